@@ -5,7 +5,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 pub use tikv_core::config::{
-    CircuitBreaker, OracleConfig, PdConfig, RegionConfig, RequestConfig, StoreConfig, TxnConfig,
+    CircuitBreaker, OracleConfig, PageSizing, PdConfig, RegionConfig, RequestConfig, StoreConfig,
+    TxnConfig,
 };
 #[cfg(feature = "serde")]
 pub use tikv_core::config::{deserialize_duration, deserialize_size};

@@ -16,16 +16,16 @@ pub(crate) struct CallErrors {
 }
 
 impl CallErrors {
-    pub(super) fn note<T>(&self, result: Result<T>) -> Result<T> {
+    /// Records the result of a call. Unless it `is_retryable`, its conflict causes no retry.
+    pub(super) fn note<T>(&self, result: &Result<T>, is_retryable: bool) {
         let error = result.as_ref().err();
-        if let Some(error) = error.filter(|error| error.is_retryable()) {
+        if let Some(error) = error.filter(|error| is_retryable && error.is_retryable()) {
             let _ = self.retryable.set(error.clone());
         }
         let is_temporary = error.is_some_and(Error::is_temporary);
         self.has_failed_temporarily
             .store(is_temporary, Ordering::Relaxed);
         self.last.set(error.map_or(CallResult::Ok, CallResult::of));
-        result
     }
 
     /// The first retryable error, if any.

@@ -4,8 +4,8 @@
 //! `timeout` is defined by each handle, since it has a different meaning for each.
 
 macro_rules! call_options {
-    ($form:ident $Handle:ident) => {
-        call_options! { @$form $Handle
+    ($form:ident $change:ident) => {
+        setters! { $form $change
             /// a priority for its requests, which decides their order in the queues in this process
             /// and in TiKV (client-go: `SetPriority`).
             with_priority set_priority priority
@@ -79,57 +79,53 @@ macro_rules! call_options {
             };
         }
     };
-    (@clone $Handle:ident $(
+}
+
+/// Defines the methods of one form for a table of options. Each passes a closure to the handle's
+/// method `$change`.
+macro_rules! setters {
+    ($form:ident $change:ident $(
         #[doc = $first:literal] $(#[$rest:meta])*
-        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $call_options:ident => $change:expr;
-    )*) => {
-        /// Options of the requests that calls send.
-        impl $Handle {$(
-            #[doc = concat!(" Returns a clone with", $first)]
-            $(#[$rest])*
-            pub fn $with(&self, $arg: $type) -> Self {
-                self.with(|$call_options| {
-                    $change;
-                })
-            }
-        )*}
+        $with:ident $set:ident $bare:ident $([$($T:ident: $Bound:path),*])?
+        ($arg:ident: $type:ty) $options:ident => $body:expr;
+    )*) => {$(
+        setters! { @$form $change $first [$(#[$rest])*] $with $set $bare
+            [$($($T: $Bound),*)?] [$arg: $type] |$options| { $body; } }
+    )*};
+    (@clone $change:ident $first:literal [$($docs:tt)*] $with:ident $set:ident $bare:ident
+        [$($generics:tt)*] [$($arg:tt)*] $closure:expr) => {
+        #[doc = concat!(" Returns a clone with", $first)]
+        $($docs)*
+        pub fn $with<$($generics)*>(&self, $($arg)*) -> Self {
+            self.$change($closure)
+        }
     };
-    (@transaction $Handle:ident $(
-        #[doc = $first:literal] $(#[$rest:meta])*
-        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $call_options:ident => $change:expr;
-    )*) => {
-        /// Options of the requests that later calls send, including the commit.
-        impl $Handle {$(
-            #[doc = concat!(" Sets", $first)]
-            $(#[$rest])*
-            pub fn $set(&self, $arg: $type) {
-                let mut shared = self.inner.call_options.lock();
-                let $call_options = std::sync::Arc::make_mut(&mut shared);
-                $change;
-            }
-        )*}
+    (@transaction $change:ident $first:literal [$($docs:tt)*] $with:ident $set:ident $bare:ident
+        [$($generics:tt)*] [$($arg:tt)*] $closure:expr) => {
+        #[doc = concat!(" Sets", $first)]
+        $($docs)*
+        pub fn $set<$($generics)*>(&self, $($arg)*) {
+            self.$change($closure)
+        }
     };
-    (@request $Handle:ident $(
-        #[doc = $first:literal] $(#[$rest:meta])*
-        $with:ident $set:ident $bare:ident ($arg:ident: $type:ty) $call_options:ident => $change:expr;
-    )*) => {
-        /// Options. Fields set in the message's context take precedence, except for
-        /// `max_execution_duration_ms`.
-        impl<M: TikvRequest> $Handle<M> {$(
-            #[doc = concat!(" Sets", $first)]
-            $(#[$rest])*
-            pub fn $bare(mut self, $arg: $type) -> Self {
-                let $call_options = self.sender.handle.options_mut();
-                $change;
-                self
-            }
-        )*}
+    (@request $change:ident $first:literal [$($docs:tt)*] $with:ident $set:ident $bare:ident
+        [$($generics:tt)*] [$($arg:tt)*] $closure:expr) => {
+        #[doc = concat!(" Sets", $first)]
+        $($docs)*
+        pub fn $bare<$($generics)*>(self, $($arg)*) -> Self {
+            self.$change($closure)
+        }
     };
 }
 
 /// The methods that both clients have, and no other handle.
 macro_rules! client_methods {
     ($Client:ident) => {
+        /// Options of the requests that calls send.
+        impl $Client {
+            call_options!(clone with);
+        }
+
         impl $Client {
             /// Returns the id of the cluster, which PD reported when the client connected
             /// (client-go: `ClusterID`, `GetClusterID`).

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryFutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::{FutureExt, TryFutureExt};
 use tikv_proto::kvrpcpb;
 
 use super::endpoints::one_of;
@@ -14,14 +14,13 @@ use crate::base::{
     BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, ProtocolConfig, Result,
     TransportError, Why, boxed,
 };
-use crate::call::{Call, CallOptions, Observers};
+use crate::call::{Call, CallOptions, Observers, counted};
 use crate::cluster::{Cluster, with_heartbeat};
 use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
 use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
 use crate::routing::{Engine, Liveness};
 use crate::task::until;
-use crate::telemetry::metrics::CallResult;
 
 /// Connects to PD, enters the keyspace, and starts refreshing the list of stores.
 pub(super) fn connect(
@@ -30,7 +29,7 @@ pub(super) fn connect(
     mode: KeyMode,
     mut config: ProtocolConfig,
 ) -> BoxFuture<'static, Result<ClientHandle>> {
-    boxed(async move {
+    boxed(counted!(driver, "connect", |io| {
         let tls = pd.tls;
         let (urls, keyspace) = pd.parse()?;
         config.keyspace = one_of(config.keyspace, keyspace)?;
@@ -41,43 +40,39 @@ pub(super) fn connect(
         }
         let mut call_options = Arc::new(call_options);
         let pd = Arc::new(PdClient::new(urls, tls, mode, call_options.clone())?);
-        let io = Io::new(&driver, "connect");
-        let run = async {
-            let until = io.now() + call_options.config.connect_timeout;
-            let found = boxed(find_leader(&io, &pd, &call_options, until)).await;
-            found.map_err(|error| with_tls_hint(error, tls))?;
-            if let Some(keyspace) = &call_options.config.keyspace {
-                let mut call =
-                    Call::new(&io, &call_options, budget::UNLIMITED).with_deadline(Some(until));
-                let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
-                call_options = Arc::new(in_keyspace(&call_options, pd.codec(), entered?));
+        let until = io.now() + call_options.config.connect_timeout;
+        let found = boxed(find_leader(io, &pd, &call_options, until)).await;
+        found.map_err(|error| with_tls_hint(error, tls))?;
+        if let Some(keyspace) = &call_options.config.keyspace {
+            let mut call =
+                Call::new(io, &call_options, budget::UNLIMITED).with_deadline(Some(until));
+            let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
+            call_options = Arc::new(in_keyspace(&call_options, pd.codec(), entered?));
+        }
+        // Not before the keyspace is known, which decides the allocator of timestamps.
+        pd.warm_up(io);
+        let cluster = Arc::new(Cluster::new(pd, call_options));
+        boxed(check_versions(io, &cluster, until)).await?;
+        let regions = Arc::downgrade(&cluster.regions);
+        let sweep = move |now| {
+            if let Some(regions) = regions.upgrade() {
+                regions.sweep_many(now);
             }
-            // Not before the keyspace is known, which decides the allocator of timestamps.
-            pd.warm_up(&io);
-            let cluster = Arc::new(Cluster::new(pd, call_options));
-            boxed(check_versions(&io, &cluster, until)).await?;
-            let regions = Arc::downgrade(&cluster.regions);
-            let sweep = move |now| {
-                if let Some(regions) = regions.upgrade() {
-                    regions.sweep_many(now);
-                }
-            };
-            cluster.stores.keep_current(&io, &cluster.background, sweep);
-            boxed(cluster.preload_regions(&io, until)).await;
-            cluster.keep_regions_current(&io);
-            let mut handle = ClientHandle {
-                driver: driver.clone(),
-                call_options: cluster.call_options.clone(),
-                cluster,
-            };
-            // The cluster's own options stay without it, for work that callers share.
-            if let Some(timeout) = handle.call_options.config.timeout {
-                handle.options_mut().timeout = Some(timeout);
-            }
-            Ok(handle)
         };
-        io.end(run.await)
-    })
+        cluster.stores.keep_current(io, &cluster.background, sweep);
+        boxed(cluster.preload_regions(io, until)).await;
+        cluster.keep_regions_current(io);
+        let mut handle = ClientHandle {
+            driver: driver.clone(),
+            call_options: cluster.call_options.clone(),
+            cluster,
+        };
+        // The cluster's own options stay without it, for work that callers share.
+        if let Some(timeout) = handle.call_options.config.timeout {
+            handle.options_mut().timeout = Some(timeout);
+        }
+        Ok(handle)
+    }))
 }
 
 /// Rejects a cluster that is too old. If PD cannot list the stores now, as before the first one has
@@ -171,10 +166,10 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
 
 /// Waits until PD returns timestamps and every store that sends heartbeats to PD responds.
 pub(super) fn ready(handle: &ClientHandle, timeout: Duration) -> BoxFuture<'_, Result<()>> {
-    boxed(async move {
-        let io = Io::new(&handle.driver, "ready");
-        io.end(probe_until_ready(&io, handle, timeout).await)
-    })
+    boxed(counted!(handle.driver, "ready", |io| probe_until_ready(
+        io, handle, timeout
+    )
+    .await))
 }
 
 async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration) -> Result<()> {
@@ -210,15 +205,19 @@ async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration
 
 /// Rejects new calls, and waits up to `grace` for background tasks.
 pub(super) fn close(handle: &ClientHandle, grace: Duration) -> BoxFuture<'_, Closed> {
-    boxed(async move {
-        let (io, cluster) = (Io::new(&handle.driver, "close"), &handle.cluster);
-        cluster.background.close();
-        let deadline = Some(io.now() + grace);
-        let idle = cluster.background.idle();
-        let _ = until(&io, deadline, Why::CloseGrace, idle).await;
-        io.end_as(CallResult::Ok);
-        Closed {
-            left: cluster.background.unfinished(),
-        }
-    })
+    let background = &handle.cluster.background;
+    let closed = counted!(handle.driver, "close", |io| {
+        background.close();
+        let _ = until(
+            io,
+            Some(io.now() + grace),
+            Why::CloseGrace,
+            background.idle(),
+        )
+        .await;
+        Ok(())
+    });
+    boxed(closed.map(|_| Closed {
+        left: background.unfinished(),
+    }))
 }

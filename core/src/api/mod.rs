@@ -24,6 +24,8 @@
 
 #[macro_use]
 mod call_options;
+#[macro_use]
+mod read;
 
 mod admin;
 mod call_errors;
@@ -35,7 +37,6 @@ mod hot_path_tests;
 mod one_call;
 mod raw_batch_scan;
 mod raw_client;
-mod read;
 mod runtime;
 mod send;
 mod shared;

@@ -1,12 +1,10 @@
 //! The reads and writes of `TransactionClient` that are one call, without a transaction to manage.
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 
-use super::transaction::Transaction;
 use super::transaction_client::TransactionClient;
-use crate::backoff::budget;
-use crate::base::{Committed, Key, Result, Value, boxed};
+use crate::base::{Committed, Key, Result, Value};
+use crate::call::counted;
 
 /// Reads and writes in one call. The calls on each key are linearizable, also together with
 /// transactions: each takes effect at one moment between its start and its return.
@@ -42,9 +40,11 @@ impl TransactionClient {
     ///
     /// Safe at any time: the call changes no data.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
-        let (key, scope) = (key.into(), self.handle.begin("get")?);
-        let mut call = scope.call(budget::READ_MS);
-        scope.end(self.shared.read_services.get_latest(&mut call, &key).await)
+        let key = key.into();
+        let get = counted!(self.handle, "get", READ_MS, |call| {
+            self.shared.read_services.get_latest(call, &key).await
+        });
+        get.await
     }
 
     /// Returns whether a key exists now. It reads the key like [`get`](Self::get).
@@ -86,8 +86,8 @@ impl TransactionClient {
     ///
     /// A commit that has begun continues, and may succeed.
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Committed> {
-        let (key, value) = (key.into(), value.into());
-        self.write("put", BlindWrite::Put(key, value)).await
+        self.write_blindly("put", &[(key.into(), Some(value.into()))], false)
+            .await
     }
 
     /// Writes a value like [`put`](Self::put), for a key that must not exist yet.
@@ -114,8 +114,8 @@ impl TransactionClient {
     ///
     /// As [`put`](Self::put).
     pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Committed> {
-        let (key, value) = (key.into(), value.into());
-        self.write("insert", BlindWrite::Insert(key, value)).await
+        self.write_blindly("insert", &[(key.into(), Some(value.into()))], true)
+            .await
     }
 
     /// Deletes a key, whether or not it exists. It commits like [`put`](Self::put).
@@ -128,7 +128,8 @@ impl TransactionClient {
     ///
     /// As [`put`](Self::put).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<Committed> {
-        self.write("delete", BlindWrite::Delete(key.into())).await
+        self.write_blindly("delete", &[(key.into(), None)], false)
+            .await
     }
 
     /// Writes many values atomically, like [`put`](Self::put). Of several values for one key, the
@@ -156,39 +157,12 @@ impl TransactionClient {
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Committed> {
-        let pairs = pairs.into_iter();
-        let pairs: Vec<(Key, Value)> = pairs
-            .map(|(key, value)| (key.into(), value.into()))
-            .collect();
-        if pairs.is_empty() {
-            return self
-                .handle
-                .begin("batch_put")?
-                .end(Ok(Committed::default()));
+        let write = |(key, value): (K, V)| (key.into(), Some(value.into()));
+        let writes: Vec<_> = pairs.into_iter().map(write).collect();
+        if writes.is_empty() {
+            let nothing = Ok(Committed::default());
+            return counted!(self.handle, "batch_put", UNLIMITED, |_| nothing).await;
         }
-        self.write("batch_put", BlindWrite::Batch(pairs)).await
-    }
-
-    fn write(&self, label: &'static str, write: BlindWrite) -> BoxFuture<'_, Result<Committed>> {
-        boxed(async move { self.write_blindly(label, |txn| write.buffer_in(txn)).await })
-    }
-}
-
-/// The writes of one call.
-enum BlindWrite {
-    Put(Key, Value),
-    Insert(Key, Value),
-    Delete(Key),
-    Batch(Vec<(Key, Value)>),
-}
-
-impl BlindWrite {
-    async fn buffer_in(&self, txn: Transaction) -> Result<()> {
-        match self {
-            BlindWrite::Put(key, value) => txn.put(key, value.clone()).await,
-            BlindWrite::Insert(key, value) => txn.insert(key, value.clone()).await,
-            BlindWrite::Delete(key) => txn.delete(key).await,
-            BlindWrite::Batch(pairs) => txn.batch_put(pairs.iter().cloned()).await,
-        }
+        self.write_blindly("batch_put", &writes, false).await
     }
 }

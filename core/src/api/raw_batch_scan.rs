@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 
 use super::raw_client::RawClient;
 use crate::base::{Key, KeyRange, KvPair, Result, boxed};
+use crate::call::counted;
 use crate::dispatch::run_parts;
 use crate::raw::RawWork;
 
@@ -71,27 +72,24 @@ impl RawClient {
         limit: usize,
         keys_only: bool,
     ) -> BoxFuture<'_, Result<Vec<Vec<KvPair>>>> {
-        boxed(async move {
-            let scope = self.handle.begin("raw_batch_scan")?;
-            let (mut client, config) = (self.with_one_deadline(), &self.handle.call_options.config);
-            client.handle = client.handle.for_steps();
+        boxed(counted!(self.handle, "raw_batch_scan", UNLIMITED, |_| {
+            let (client, config) = (self.for_steps(), &self.handle.call_options.config);
             let mut found = vec![Vec::new(); ranges.len()];
+            let is_alone = ranges.len() == 1;
             let scan = move |(index, range): (usize, KeyRange)| {
                 // One request for each range, so that the concurrency bounds the requests.
-                let scan = client.scan(range).limit(limit).prefetch(0);
+                let scan = client.scan(range).limit(limit);
+                let scan = if is_alone { scan } else { scan.prefetch(0) };
                 let scan = if keys_only { scan.keys_only() } else { scan };
                 scan.into_vec().map_ok(move |rows| (index, rows))
             };
             let ranges = stream::iter(ranges.into_iter().enumerate().map(Ok));
             let mut scans =
                 run_parts(config, RawWork::Ranges.concurrency(config), ranges, scan).boxed();
-            let collect = async move {
-                while let Some((index, rows)) = scans.try_next().await? {
-                    found[index] = rows;
-                }
-                Ok(found)
-            };
-            scope.end(collect.await)
-        })
+            while let Some((index, rows)) = scans.try_next().await? {
+                found[index] = rows;
+            }
+            Ok(found)
+        }))
     }
 }

@@ -16,12 +16,11 @@ use super::read::scan::{Scan, ScanSource};
 use super::runtime::Runtime;
 use super::send::{Replies, Request};
 use super::{Closed, Endpoints};
-use crate::backoff::budget;
 use crate::base::error::refusal::refused;
 use crate::base::{Error, Key, KeyMode, KeyRange, ProtocolConfig, Result, Value, boxed};
-use crate::call::{Call, CallOptions};
+use crate::call::{CallOptions, counted};
 use crate::dispatch::ClientHandle;
-use crate::driver::{Driver, Io};
+use crate::driver::Driver;
 use crate::raw::{
     Checksum, ColumnFamily, Pair, Raw, RawOptions, RawWork, Swap, Ttl, split_delete_range,
     whole_seconds,
@@ -216,7 +215,7 @@ impl RawClient {
     ///
     /// The value may or may not be written.
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        self.put_for(key.into(), value.into(), 0).await
+        self.put_for(key.into(), value.into(), None).await
     }
 
     /// Writes a value that expires after `ttl`. TiKV rejects it unless it runs with
@@ -248,8 +247,7 @@ impl RawClient {
         value: impl Into<Value>,
         ttl: Duration,
     ) -> Result<()> {
-        let ttl_secs = whole_seconds(ttl)?;
-        self.put_for(key.into(), value.into(), ttl_secs).await
+        self.put_for(key.into(), value.into(), Some(ttl)).await
     }
 
     /// Writes many values. If a key occurs several times, the last value wins. Not atomic: each
@@ -271,7 +269,8 @@ impl RawClient {
             value: value.into(),
             ttl_secs: 0,
         };
-        self.put_pairs(pairs.into_iter().map(pair).collect()).await
+        self.put_pairs(Ok(pairs.into_iter().map(pair).collect()))
+            .await
     }
 
     /// Writes many values that each expire after their own TTL (client-go: `BatchPutWithTTL`). Each
@@ -306,8 +305,7 @@ impl RawClient {
                 ttl_secs: whole_seconds(ttl)?,
             })
         };
-        let pairs: Result<Vec<Pair>> = rows.into_iter().map(pair).collect();
-        self.put_pairs(pairs?).await
+        self.put_pairs(rows.into_iter().map(pair).collect()).await
     }
 
     /// Writes a value atomically if the key holds `previous`.
@@ -349,7 +347,7 @@ impl RawClient {
         value: V,
     ) -> Result<Swap> {
         let (previous, value) = (previous.map(Into::into), Some(value.into()));
-        self.swap(key.into(), previous, value, 0).await
+        self.swap(key.into(), previous, value, None).await
     }
 
     /// Writes a value like [`compare_and_swap`](Self::compare_and_swap), but the new value expires
@@ -387,9 +385,8 @@ impl RawClient {
         value: V,
         ttl: Duration,
     ) -> Result<Swap> {
-        let ttl_secs = whole_seconds(ttl)?;
         let (previous, value) = (previous.map(Into::into), Some(value.into()));
-        self.swap(key.into(), previous, value, ttl_secs).await
+        self.swap(key.into(), previous, value, Some(ttl)).await
     }
 
     /// Deletes a key atomically if it holds `previous`. Otherwise as
@@ -418,7 +415,8 @@ impl RawClient {
         key: impl Into<Key>,
         previous: impl Into<Value>,
     ) -> Result<Swap> {
-        self.swap(key.into(), Some(previous.into()), None, 0).await
+        self.swap(key.into(), Some(previous.into()), None, None)
+            .await
     }
 
     /// Deletes a key, whether or not it exists.
@@ -589,67 +587,53 @@ impl RawClient {
     }
 }
 
-call_options!(clone RawClient);
 client_methods!(RawClient);
 
 /// The non-generic parts of the calls, which are compiled once.
 impl RawClient {
-    fn begin(&self, label: &'static str) -> Result<(Io<'_>, Raw<'_>)> {
-        let raw = Raw {
+    fn raw(&self) -> Raw<'_> {
+        Raw {
             cluster: &self.handle.cluster,
             options: &self.options,
-        };
-        Ok((self.handle.begin(label)?.io, raw))
-    }
-
-    fn call<'a>(&'a self, io: &'a Io<'a>) -> Call<'a> {
-        Call::new(io, &self.handle.call_options, budget::RAW_MS)
+        }
     }
 
     fn get_key(&self, key: Key) -> BoxFuture<'_, Result<Option<Bytes>>> {
-        boxed(async move {
-            let (io, raw) = self.begin("raw_get")?;
-            io.end(raw.get(&mut self.call(&io), &key).await)
-        })
+        boxed(counted!(self.handle, "raw_get", RAW_MS, |call| {
+            self.raw().get(call, &key).await
+        }))
     }
 
     fn get_keys(&self, keys: KeyList) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
-        boxed(async move {
-            let (io, raw) = self.begin("raw_batch_get")?;
-            let run = async {
-                let (distinct, indexes) = keys.into_distinct();
-                let found = raw.batch_get(&mut self.call(&io), &distinct).await?;
-                Ok(in_caller_order(found, indexes))
-            };
-            io.end(run.await)
-        })
+        boxed(counted!(self.handle, "raw_batch_get", RAW_MS, |call| {
+            let (distinct, indexes) = keys.into_distinct();
+            let found = self.raw().batch_get(call, &distinct).await?;
+            Ok(in_caller_order(found, indexes))
+        }))
     }
 
     fn ttl_of(&self, key: Key) -> BoxFuture<'_, Result<Option<Ttl>>> {
-        boxed(async move {
-            let (io, raw) = self.begin("raw_ttl")?;
-            io.end(raw.ttl(&mut self.call(&io), &key).await)
-        })
+        boxed(counted!(self.handle, "raw_ttl", RAW_MS, |call| {
+            self.raw().ttl(call, &key).await
+        }))
     }
 
     /// Writes a value that expires after `ttl_secs`, or never if that is zero.
-    fn put_for(&self, key: Key, value: Value, ttl_secs: u64) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            let (io, raw) = self.begin("raw_put")?;
-            let mut call = self.call(&io);
+    fn put_for(&self, key: Key, value: Value, ttl: Option<Duration>) -> BoxFuture<'_, Result<()>> {
+        boxed(counted!(self.handle, "raw_put", RAW_MS, |call| {
+            let ttl_secs = ttl.map_or(Ok(0), whole_seconds)?;
             call.note(Measure::RawWrite {
                 key: key.len(),
                 value: value.len(),
             });
-            io.end(raw.put(&mut call, &key, &value, ttl_secs).await)
-        })
+            self.raw().put(call, &key, &value, ttl_secs).await
+        }))
     }
 
-    fn put_pairs(&self, pairs: Vec<Pair>) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            let (io, raw) = self.begin("raw_batch_put")?;
-            io.end(raw.batch_put(&mut self.call(&io), pairs).await)
-        })
+    fn put_pairs(&self, pairs: Result<Vec<Pair>>) -> BoxFuture<'_, Result<()>> {
+        boxed(counted!(self.handle, "raw_batch_put", RAW_MS, |call| {
+            self.raw().batch_put(call, pairs?).await
+        }))
     }
 
     fn swap(
@@ -657,35 +641,35 @@ impl RawClient {
         key: Key,
         previous: Option<Value>,
         new: Option<Value>,
-        ttl_secs: u64,
+        ttl: Option<Duration>,
     ) -> BoxFuture<'_, Result<Swap>> {
-        boxed(async move {
-            let (io, raw) = self.begin("raw_compare_and_swap")?;
-            io.end(
-                raw.swap(&mut self.call(&io), &key, previous, new, ttl_secs)
-                    .await,
-            )
-        })
+        boxed(counted!(
+            self.handle,
+            "raw_compare_and_swap",
+            RAW_MS,
+            |call| {
+                let ttl_secs = ttl.map_or(Ok(0), whole_seconds)?;
+                self.raw().swap(call, &key, previous, new, ttl_secs).await
+            }
+        ))
     }
 
     fn delete_key(&self, key: Key) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            let (io, raw) = self.begin("raw_delete")?;
-            io.end(raw.delete(&mut self.call(&io), &key).await)
-        })
+        boxed(counted!(self.handle, "raw_delete", RAW_MS, |call| {
+            self.raw().delete(call, &key).await
+        }))
     }
 
     fn delete_keys(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            let (io, raw) = self.begin("raw_batch_delete")?;
-            io.end(raw.batch_delete(&mut self.call(&io), keys).await)
-        })
+        boxed(counted!(self.handle, "raw_batch_delete", RAW_MS, |call| {
+            self.raw().batch_delete(call, keys).await
+        }))
     }
 
     fn delete_all(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
+        boxed(counted!(self.handle, "raw_delete_range", RAW_MS, |_| {
             let (range, last) = split_delete_range(&self.handle.call_options.config, range)?;
-            let mut client = self.with_one_deadline();
+            let mut client = self.for_steps();
             client.options.atomic = false;
             let request = kvrpcpb::RawDeleteRangeRequest {
                 cf: self.options.column_family.name(),
@@ -699,11 +683,11 @@ impl RawClient {
                 Some(key) => client.delete_key(key).await,
                 None => Ok(()),
             }
-        })
+        }))
     }
 
     fn checksum_range(&self, range: KeyRange) -> BoxFuture<'_, Result<Checksum>> {
-        boxed(async move {
+        boxed(counted!(self.handle, "raw_checksum", RAW_MS, |_| {
             if self.options.column_family != ColumnFamily::Default {
                 let message = "TiKV calculates checksums of the column family `default` only";
                 return Err(Error::invalid_argument(message));
@@ -712,7 +696,7 @@ impl RawClient {
                 algorithm: kvrpcpb::ChecksumAlgorithm::Crc64Xor.into(),
                 ..Default::default()
             };
-            let client = self.with_one_deadline();
+            let client = self.for_steps();
             let mut replies = client.over("raw_checksum", request, range);
             let mut sum = Checksum::default();
             while let Some(reply) = replies.try_next().await? {
@@ -724,13 +708,13 @@ impl RawClient {
                 };
             }
             Ok(sum)
-        })
+        }))
     }
 
-    /// Returns a client whose calls share one timeout, which begins now.
-    pub(super) fn with_one_deadline(&self) -> Self {
+    /// Returns a clone whose calls are steps of one call, which begins now.
+    pub(super) fn for_steps(&self) -> Self {
         let until = self.handle.call_options.deadline(self.handle.driver.now());
-        self.with(|call_options| call_options.until = until)
+        self.with(|it| (it.until, it.is_step) = (until, true))
     }
 
     /// Sends a request to each region of a range.

@@ -15,8 +15,9 @@ use tikv_proto::{coprocessor, kvrpcpb};
 
 use super::admin::regions::{Peer, Region, Regions, Store};
 use crate::base::{Key, KeyRange, Result, boxed};
+use crate::call::CallOptions;
 use crate::dispatch::ClientHandle;
-use crate::replica::{ReadOptions, ReplicaChoice, ReplicaRead};
+use crate::replica::ReadOptions;
 use crate::txn::send::{Destination, Reply, ScanOrder, Sender};
 use crate::txn::snapshot::ReadServices;
 use crate::wire::{Command, Response, TikvRequest};
@@ -331,7 +332,16 @@ impl Request<kvrpcpb::RawCoprocessorRequest> {
     }
 }
 
-call_options!(request Request);
+/// Options. Fields set in the message's context take precedence, except for
+/// `max_execution_duration_ms`.
+impl<M> Request<M> {
+    call_options!(request with);
+
+    fn with(mut self, change: impl FnOnce(&mut CallOptions)) -> Self {
+        change(self.sender.handle.options_mut());
+        self
+    }
+}
 
 impl<M: TikvRequest> IntoFuture for Request<M> {
     type Output = Result<Reply<M::Response>>;
@@ -373,50 +383,12 @@ impl<T> Stream for Replies<T> {
     }
 }
 
-/// Replica selection. For reads that go to regions; other requests with these options are
-/// [invalid](crate::Error::InvalidArgument).
+/// Read options. Those that select replicas are for reads that go to regions; other requests with
+/// them are [invalid](crate::Error::InvalidArgument).
 impl<M> Request<M> {
-    /// Reads from these replicas. See
-    /// [`Snapshot::with_replica_read`](crate::Snapshot::with_replica_read).
-    pub fn replica_read(self, replicas: ReplicaRead) -> Self {
-        self.reads(|reads| reads.replicas = ReplicaChoice::Fixed(replicas))
-    }
+    read_options!(request with_reads, Duration);
 
-    /// Prefers stores with all of these labels. See
-    /// [`Snapshot::with_labels`](crate::Snapshot::with_labels).
-    pub fn labels<K: Into<Arc<str>>, V: Into<Arc<str>>>(
-        self,
-        labels: impl IntoIterator<Item = (K, V)>,
-    ) -> Self {
-        self.reads(|reads| reads.set_labels(labels))
-    }
-
-    /// Prefers the stores with these ids, as [`labels`](Self::labels) does. With both options, a
-    /// store must match both (client-go: `WithMatchStores`).
-    pub fn stores(self, ids: impl IntoIterator<Item = u64>) -> Self {
-        self.reads(|reads| reads.stores = ids.into_iter().collect())
-    }
-
-    /// Reads from any replica that has the data of the message's timestamp. See
-    /// [`Snapshot::with_stale_read`](crate::Snapshot::with_stale_read).
-    pub fn stale_read(self, on: bool) -> Self {
-        self.reads(|reads| reads.stale_read = on)
-    }
-
-    /// Tries another replica instead of waiting for longer than `threshold`. See
-    /// [`Snapshot::with_busy_threshold`](crate::Snapshot::with_busy_threshold).
-    pub fn busy_threshold(self, threshold: Duration) -> Self {
-        self.reads(|reads| reads.busy_threshold = threshold)
-    }
-
-    /// Tries another replica if the first has not responded within `timeout`. See
-    /// [`Snapshot::with_attempt_timeout`](crate::Snapshot::with_attempt_timeout).
-    pub fn attempt_timeout(self, timeout: Duration) -> Self {
-        self.reads(|reads| reads.attempt_timeout = Some(timeout))
-    }
-
-    fn reads(mut self, change: impl FnOnce(&mut ReadOptions)) -> Self {
-        change(&mut self.sender.handle.options_mut().reads);
-        self
+    fn with_reads(self, change: impl FnOnce(&mut ReadOptions)) -> Self {
+        self.with(|call_options| call_options.set_reads(change))
     }
 }

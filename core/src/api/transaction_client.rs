@@ -17,11 +17,10 @@ use super::send::Request;
 use super::shared::Shared;
 use super::transaction::{Mode, Transaction, TransactionOptions};
 use super::{Closed, Endpoints};
-use crate::backoff::budget;
 use crate::base::{Feature, KeyMode, ProtocolConfig, Result, Timestamp, boxed};
-use crate::call::CallOptions;
+use crate::call::{CallOptions, counted};
 use crate::dispatch::ClientHandle;
-use crate::driver::{Driver, Io};
+use crate::driver::Driver;
 use crate::txn::timestamps::{before, new_timestamp};
 use crate::wire::TikvRequest;
 
@@ -174,40 +173,27 @@ impl TransactionClient {
     ///
     /// No transaction begins.
     pub async fn begin_with(&self, options: TransactionOptions) -> Result<Transaction> {
-        self.handle.check_open()?;
-        options.check()?;
-        let start_ts = match options.start_ts {
-            given if options.mode == Mode::Pipelined => self.start_of_pipelined(given).await?,
-            Some(start_ts) => start_ts,
-            None => self.current_timestamp().await?,
-        };
-        let oracle = &self.handle.cluster.oracle;
-        // A lock with a timestamp in the future can crash TiKV.
-        let only_reads = options.mode == Mode::Optimistic && start_ts == Timestamp::MAX;
-        if !only_reads && !oracle.has_reached(start_ts) {
-            let scope = self.handle.scope(Io::new(&self.handle.driver, "begin"));
-            let mut call = scope.call(budget::TSO_MS);
-            scope.end(boxed(oracle.check_reached(&mut call, start_ts)).await)?;
-        }
-        let shared = self.shared.clone();
-        Ok(Transaction::new(&self.handle, shared, start_ts, options))
-    }
-
-    /// Checks that all stores support pipelined transactions, and returns the start timestamp.
-    fn start_of_pipelined(&self, given: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
-        boxed(async move {
-            let (scope, cluster) = (self.handle.begin("begin")?, &self.handle.cluster);
-            let mut call = scope.call(budget::TSO_MS);
-            let run = async {
-                let feature = Feature::PipelinedTransactions;
-                cluster.stores.require(&call, feature).await?;
-                match given {
-                    Some(start_ts) => Ok(start_ts),
-                    None => cluster.oracle.timestamp(&mut call).await,
+        let is_plain = options.start_ts.is_none() && options.mode != Mode::Pipelined;
+        let label = if is_plain { "timestamp" } else { "begin" };
+        let (cluster, wanted) = (&self.handle.cluster, &options);
+        let start_ts = counted!(self.handle, label, TSO_MS, |call| {
+            wanted.check()?;
+            if wanted.mode == Mode::Pipelined {
+                boxed(cluster.stores.require(call, Feature::PipelinedTransactions)).await?;
+            }
+            match wanted.start_ts {
+                None => new_timestamp(&cluster.oracle, call).await,
+                // Such a transaction only reads.
+                Some(Timestamp::MAX) if wanted.mode == Mode::Optimistic => Ok(Timestamp::MAX),
+                // A lock with a timestamp in the future can crash TiKV.
+                Some(given) => {
+                    self.shared.read_services.check_reached(call, given).await?;
+                    Ok(given)
                 }
-            };
-            scope.end(run.await)
-        })
+            }
+        });
+        let (start_ts, shared) = (start_ts.await?, self.shared.clone());
+        Ok(Transaction::new(&self.handle, shared, start_ts, options))
     }
 
     /// Returns a snapshot of the current data, at a new timestamp from PD.
@@ -296,9 +282,10 @@ impl TransactionClient {
     ///
     /// Safe at any time: the call changes no data.
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
-        let (scope, oracle) = (self.handle.begin("timestamp")?, &self.handle.cluster.oracle);
-        let mut call = scope.call(budget::TSO_MS);
-        scope.end(new_timestamp(oracle, &mut call).await)
+        let timestamp = counted!(self.handle, "timestamp", TSO_MS, |call| {
+            new_timestamp(&self.handle.cluster.oracle, call).await
+        });
+        timestamp.await
     }
 
     /// Returns the API for the cluster's regions and stores.
@@ -382,27 +369,22 @@ impl TransactionClient {
     /// Returns the timestamp of `age` ago by PD's clock. Uses an estimate if that is certainly in
     /// the past.
     fn timestamp_of_past(&self, age: Duration) -> BoxFuture<'_, Result<Timestamp>> {
-        boxed(async move {
-            let (scope, oracle) = (self.handle.begin("timestamp")?, &self.handle.cluster.oracle);
-            let mut call = scope.call(budget::TSO_MS);
-            let run = async {
-                let known = oracle.low_resolution(&mut call).await?;
-                let since = oracle.age_of(known, call.now()).as_millis();
-                let since = u64::try_from(since).unwrap_or(u64::MAX);
-                let now = Timestamp::new(known.physical_ms().saturating_add(since), 0);
-                let estimate = before(now, age)?;
-                match oracle.has_reached(estimate) {
-                    true => Ok(estimate),
-                    // After a leader change, PD's clock may stand still for seconds.
-                    false => before(oracle.timestamp(&mut call).await?, age),
-                }
-            };
-            scope.end(run.await)
-        })
+        let oracle = &self.handle.cluster.oracle;
+        boxed(counted!(self.handle, "timestamp", TSO_MS, |call| {
+            let known = oracle.low_resolution(call).await?;
+            let since = oracle.age_of(known, call.now()).as_millis();
+            let since = u64::try_from(since).unwrap_or(u64::MAX);
+            let now = Timestamp::new(known.physical_ms().saturating_add(since), 0);
+            let estimate = before(now, age)?;
+            match oracle.has_reached(estimate) {
+                true => Ok(estimate),
+                // After a leader change, PD's clock may stand still for seconds.
+                false => before(oracle.timestamp(call).await?, age),
+            }
+        }))
     }
 }
 
-call_options!(clone TransactionClient);
 client_methods!(TransactionClient);
 
 impl fmt::Debug for TransactionClient {

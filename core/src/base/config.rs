@@ -232,12 +232,11 @@ pub struct RequestConfig {
     /// executes after the client's timeout makes an outcome undetermined. Default 20 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub write_execution_limit: Duration,
-    /// The number of rows in the first page of a scan. It doubles after each full page, up to 16
-    /// times as many. `into_vec` reads a limit of up to four times as many at once.
-    ///
-    /// With the default, 256, pages are sized by bytes instead: about 4 MiB, from 1 to 4,096 rows.
-    /// The first has 32 rows, unless the scan reads only keys or has a limit of up to 256.
+    /// The number of rows in the first page of a scan, unless pages are sized by bytes. Default
+    /// 256.
     pub page_size: u32,
+    /// The rule for the size of a scan's pages.
+    pub page_sizing: PageSizing,
     /// The maximum number of requests in flight for one raw call. Default 0, which chooses by call:
     /// 128 for batches of keys, and 16 for range deletions, checksums and `batch_scan`, whose
     /// requests are more work for a store. With `stores.max_in_flight`, 0 means 16 for all calls.
@@ -249,8 +248,9 @@ pub struct RequestConfig {
     pub max_key_bytes: usize,
     /// The limit on the bytes of keys and values that the client's commits, lock calls, flushes and
     /// raw writes have queued or in flight. At the limit, new ones fail with
-    /// [`Error::TooManyRequests`] before anything is sent. Reads, clean-up and transactions that
-    /// have locks are not refused, and one write may be larger. Default 1 GiB.
+    /// [`Error::TooManyRequests`] before anything is sent. Clean-up and transactions that have
+    /// locks are not refused, and one write may be larger. The requests of reads, except scans,
+    /// have a separate limit of this size, at which they wait for up to `timeout`. Default 1 GiB.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_queued_bytes: usize,
     /// Whether requests name TiDB as their origin. TiKV then tolerates timestamps that are slightly
@@ -417,6 +417,28 @@ impl Default for RegionConfig {
     }
 }
 
+/// The rule for the number of rows that a scan requests at once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
+pub enum PageSizing {
+    /// `ByBytes` if [`page_size`](RequestConfig::page_size) is 256, and `Doubling` otherwise.
+    #[default]
+    Auto,
+    /// About 4 MiB, judging by the rows so far: from 1 to 4,096 rows. The first page has 32,
+    /// unless the scan reads only keys or has a limit of up to 256.
+    ByBytes,
+    /// `page_size` rows at first, and twice as many after each full page, up to 16 times as many.
+    /// `into_vec` reads a limit of up to four times as many at once.
+    Doubling,
+    /// Always `page_size` rows.
+    Fixed,
+}
+
 impl Default for RequestConfig {
     fn default() -> Self {
         RequestConfig {
@@ -424,6 +446,7 @@ impl Default for RequestConfig {
             range_timeout: Duration::from_secs(60),
             write_execution_limit: Duration::from_secs(20),
             page_size: 256,
+            page_sizing: PageSizing::Auto,
             raw_concurrency: 0,
             max_key_bytes: 8 * 1024,
             max_queued_bytes: 1024 * 1024 * 1024,

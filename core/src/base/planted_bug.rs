@@ -218,6 +218,8 @@ planted_bugs! {
     SkipUndoneDeletions = "skip-undone-deletions",
     /// Runs the lock calls of a transaction together even if they have a key in common.
     JoinCallsOnOneKey = "join-calls-on-one-key",
+    /// Locks a key at the caller's timestamp, although a rollback up to it may still arrive.
+    LockBelowLateRollback = "lock-below-late-rollback",
 }
 
 /// Whether this bug is enabled on the current thread.

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `mod` | [`Call`], which sends every request and performs every backoff |
 //! | `options` | [`CallOptions`]: a new option of calls goes here |
+//! | `counted` | the count of calls by their result |
 //! | `observe` | interceptors, statistics, metrics and trace events of requests |
 //! | `measure` | metric events that statistics do not include |
 //! | `late` | lock requests that are still in flight after their timeout |
 //! | `source`, `trace` | the request source and the trace context |
 
+mod counted;
 mod late;
 mod measure;
 mod observe;
@@ -35,10 +37,11 @@ use crate::wire::batch_commands::mux::PRIORITY_HIGH;
 use crate::wire::command::Decoding;
 use crate::wire::{Command, Response};
 
+pub(crate) use self::counted::{counted, counted_stream};
 pub(crate) use self::late::LateRequests;
 pub use self::observe::{InterceptedRequest, Interceptor};
 pub(crate) use self::observe::{Observers, TxnStage};
-pub(crate) use self::options::CallOptions;
+pub(crate) use self::options::{CallOptions, SharedDeadline};
 pub use self::source::RequestSource;
 pub(crate) use self::source::{ReadTarget, is_exempt, label_of_read};
 pub use self::trace::{TraceContext, TraceFlags};

@@ -1,6 +1,7 @@
 //! The options that a client, snapshot or transaction passes to each of its calls.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use tikv_proto::kvrpcpb;
 use super::observe::Observers;
 use super::source::RequestSource;
 use crate::base::{Counted, Gauge, Instant, Priority, ProtocolConfig, Random};
-use crate::replica::{Isolation, ReadOptions};
+use crate::replica::ReadOptions;
 use crate::telemetry::stats::StatsReport;
 
 /// The options shared by all calls of a client, snapshot or transaction.
@@ -34,8 +35,8 @@ pub(crate) struct CallOptions {
     pub(crate) heartbeats: bool,
     /// Whether calls are steps of another call, which is the only one that metrics count.
     pub(crate) is_step: bool,
-    /// Set by `transact`, which waits for these calls at `until`.
-    pub(crate) pending: Option<Gauge>,
+    /// The deadline of the `transact` call that these calls are part of.
+    pub(crate) transact: Option<Arc<SharedDeadline>>,
     /// Options that only reads use.
     pub(crate) reads: ReadOptions,
     /// The request source of reads, whose label also names the target replica. Other requests have
@@ -50,6 +51,16 @@ pub(crate) struct CallOptions {
     pub(super) observers: Option<Arc<Observers>>,
     /// A part of each request's context, encoded.
     context: Bytes,
+}
+
+/// The deadline of a call that runs the application's code. Objects that outlive the call keep a
+/// reference to it, so it is lifted when the call ends.
+#[derive(Debug, Default)]
+pub(crate) struct SharedDeadline {
+    pub(crate) until: Instant,
+    /// The calls inside it that have not ended.
+    pub(crate) pending: Gauge,
+    pub(crate) is_lifted: AtomicBool,
 }
 
 impl CallOptions {
@@ -68,7 +79,7 @@ impl CallOptions {
             commit_lock_timeout: None,
             heartbeats: true,
             is_step: false,
-            pending: None,
+            transact: None,
             reads: ReadOptions::default(),
             source: None,
             priority: Priority::Normal,
@@ -82,12 +93,15 @@ impl CallOptions {
     /// The deadline of a call that begins at `now`.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let own = self.timeout.map(|timeout| now + timeout);
-        own.into_iter().chain(self.until).min()
+        let transact = self.transact.as_deref();
+        let transact = transact.filter(|it| !it.is_lifted.load(Ordering::Relaxed));
+        let limits = own.into_iter().chain(self.until);
+        limits.chain(transact.map(|it| it.until)).min()
     }
 
     /// Counts a call of the application as pending until the result is dropped.
     pub(crate) fn enter(&self) -> Option<Counted> {
-        self.pending.as_ref().map(|pending| pending.add(1))
+        self.transact.as_ref().map(|it| it.pending.add(1))
     }
 
     pub(crate) fn set_priority(&mut self, priority: Priority) {
@@ -108,6 +122,15 @@ impl CallOptions {
             options.set_source(&RequestSource::external(default));
         }
         options
+    }
+
+    /// A copy for one attempt, which does not back off and resolves no lock.
+    pub(crate) fn for_one_attempt(&self) -> Self {
+        CallOptions {
+            retries: false,
+            fails_on_locks: true,
+            ..self.clone()
+        }
     }
 
     /// Changes the resource group; an empty name for none.
@@ -132,9 +155,16 @@ impl CallOptions {
         }
     }
 
-    pub(crate) fn set_isolation(&mut self, isolation: Isolation) {
-        self.reads.isolation = isolation;
-        self.set_context(|context| context.isolation_level = isolation.to_wire().into());
+    /// Changes the read options, of which some are fields of the context.
+    pub(crate) fn set_reads(&mut self, change: impl FnOnce(&mut ReadOptions)) {
+        change(&mut self.reads);
+        let reads = &self.reads;
+        let fields = (
+            reads.isolation.to_wire().into(),
+            reads.task_id,
+            reads.skips_cache,
+        );
+        self.set_context(|it| (it.isolation_level, it.task_id, it.not_fill_cache) = fields);
     }
 
     /// Changes the context of requests to stores.

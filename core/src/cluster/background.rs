@@ -8,6 +8,7 @@ use std::task::{Poll, Waker};
 
 use crate::base::error::limit;
 use crate::base::{Counted, Gauge, Mutex, ProtocolConfig, Result};
+use crate::task::ByteLimit;
 
 /// The background work of one client.
 pub(crate) struct Background {
@@ -18,6 +19,8 @@ pub(crate) struct Background {
     /// The size of the keys and values of the writes that are queued or in flight.
     bytes: Gauge,
     bytes_max: usize,
+    /// The size of the read requests. They wait at the limit, and cause no write to be refused.
+    pub(crate) reads: ByteLimit,
     stalled: Gauge,
     stalled_max: usize,
     /// The number of tasks stopped for lack of progress after the client was closed.
@@ -55,6 +58,7 @@ impl Background {
             tasks_max: config.txn.max_background_tasks,
             bytes: Gauge::default(),
             bytes_max: config.requests.max_queued_bytes,
+            reads: ByteLimit::new(config.requests.max_queued_bytes),
             stalled: Gauge::default(),
             stalled_max: config.txn.max_stalled_tasks,
             stopped: AtomicUsize::new(0),

@@ -1,8 +1,10 @@
 //! The position of a scan, which advances by page and by region.
 
 use super::page::Page;
-use crate::base::{Key, KeyRange, Result};
-use crate::cluster::{LookupKey, RegionListing};
+use crate::backoff::budget;
+use crate::base::{Instant, Key, KeyRange, Result};
+use crate::call::Call;
+use crate::cluster::{Cluster, LookupKey, RegionListing};
 use crate::plant;
 
 /// The position of a scan.
@@ -44,6 +46,29 @@ impl ScanCursor {
     /// The part of the unread range that `region` holds.
     pub(crate) fn part(&self, region: &KeyRange) -> KeyRange {
         self.rest.intersect(region)
+    }
+
+    /// As [`part`](Self::part), for the next region if that is cached.
+    pub(crate) fn cached_part(&self, cluster: &Cluster, now: Instant) -> Option<KeyRange> {
+        let region = cluster.regions.cached_at(self.lookup_key()?)?;
+        region.is_valid(now).then(|| self.part(region.range()))
+    }
+
+    /// Loads many regions with one request, if the scan has passed some and the next is unknown.
+    pub(crate) async fn list_ahead(&mut self, cluster: &Cluster, call: &Call<'_>) {
+        let is_unknown = |at| cluster.regions.is_unknown(at, call.now());
+        if self.listing.is_due()
+            && self.lookup_key().is_some_and(is_unknown)
+            && !cluster.background.is_closed()
+        {
+            let options = call.options().for_one_attempt();
+            let mut once =
+                Call::new(call.io(), &options, budget::LOCATE_MS).with_deadline(call.deadline());
+            let (listing, regions) = (&mut self.listing, &cluster.regions);
+            regions
+                .list_ahead(&mut once, listing, &self.rest, self.reverse)
+                .await;
+        }
     }
 
     /// Whether its position comes after that of `other`, in the direction of the scan.

@@ -16,26 +16,18 @@ pub(crate) struct ClientHandle {
     pub(crate) call_options: Arc<CallOptions>,
 }
 
-/// A started call: owns the [`Io`] that its [`Call`] borrows.
+/// A started step of a call: owns the [`Io`] that its [`Call`] borrows.
 pub(crate) struct CallScope<'h> {
-    pub(crate) io: Io<'h>,
+    io: Io<'h>,
     call_options: &'h CallOptions,
 }
 
 impl ClientHandle {
-    /// Starts a call that is named `label` in logs and metrics. Fails if the client is closed.
-    /// Its result must pass through [`CallScope::end`].
-    pub(crate) fn begin(&self, label: &'static str) -> Result<CallScope<'_>> {
-        let io = Io::new(&self.driver, label).uncounted_if(self.call_options.is_step);
-        self.call_options.mark_internal(&io);
-        self.check_open().inspect_err(|error| io.fail(error))?;
-        Ok(self.scope(io))
-    }
-
     /// Starts a step of a call. It has its own timeout, and is not measured as a call.
     pub(crate) fn begin_step(&self, label: &'static str) -> Result<CallScope<'_>> {
         self.check_open()?;
-        Ok(self.scope(Io::unmeasured(&self.driver, label)))
+        let (io, call_options) = (Io::unmeasured(&self.driver, label), &self.call_options);
+        Ok(CallScope { io, call_options })
     }
 
     /// Returns a clone whose calls are steps of another call: they are traced, but not counted.
@@ -43,12 +35,6 @@ impl ClientHandle {
         let mut handle = self.clone();
         handle.options_mut().is_step = true;
         handle
-    }
-
-    /// Starts a call on `io`, even if the client is closed.
-    pub(crate) fn scope<'h>(&'h self, io: Io<'h>) -> CallScope<'h> {
-        let call_options = &self.call_options;
-        CallScope { io, call_options }
     }
 
     pub(crate) fn check_open(&self) -> Result<()> {
@@ -73,10 +59,5 @@ impl CallScope<'_> {
     /// Returns the call, with a backoff budget from `backoff::budget`.
     pub(crate) fn call(&self, budget_ms: u32) -> Call<'_> {
         Call::new(&self.io, self.call_options, budget_ms)
-    }
-
-    /// See [`Io::end`].
-    pub(crate) fn end<T>(&self, result: Result<T>) -> Result<T> {
-        self.io.end(result)
     }
 }

@@ -15,7 +15,8 @@ use super::concurrency::concurrency;
 use super::handle::ClientHandle;
 use super::measure::RangeTaskMeter;
 use crate::backoff::budget;
-use crate::base::{Key, KeyRange, ProtocolConfig, Result, Why};
+use crate::base::{Error, Key, KeyRange, ProtocolConfig, Result, Why};
+use crate::call::counted;
 use crate::cluster::RangePart;
 use crate::routing::{CachedRegion, remaining};
 use crate::task::until;
@@ -96,15 +97,17 @@ pub(crate) async fn for_each_part(
     task: PartTask<'_>,
     mut on_progress: OnProgress<'_>,
 ) -> Result<usize> {
-    let scope = handle.begin("for_each")?;
-    let run = async {
-        let deadline = handle.call_options.deadline(scope.io.began());
+    let run = counted!(handle, "for_each", UNLIMITED, |call| {
+        if concurrency == 0 || regions_per_part == 0 {
+            let message = "concurrency and regions_per_task of a range task must not be zero";
+            return Err(Error::invalid_argument(message));
+        }
         let range = Some(range).filter(|range| !range.is_empty());
         let mut progress = Progress {
             regions: 0,
             remaining: range.clone(),
         };
-        let meter = RangeTaskMeter::new(&scope.io, name);
+        let meter = RangeTaskMeter::new(call.io(), name);
         let next = |rest| meter.next_part(next_part(handle, rest, regions_per_part));
         let parts = stream::try_unfold((VecDeque::new(), range), next);
         let work = |part: RangePart| {
@@ -128,9 +131,9 @@ pub(crate) async fn for_each_part(
             }
             Ok(progress.regions)
         };
-        until(&scope.io, deadline, Why::RangeTask, count).await?
-    };
-    scope.end(run.await)
+        until(call.io(), call.deadline(), Why::RangeTask, count).await?
+    });
+    run.await
 }
 
 /// The parts that are cut but not started, and the range behind them.

@@ -9,7 +9,6 @@ use tikv_proto::kvrpcpb;
 
 use super::batch::cut;
 use super::fan_out::{Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, fan_out};
-use super::handle::ClientHandle;
 use super::to_region::{RequestKind, SendOptions};
 use crate::backoff::budget;
 use crate::base::error::refusal::summary;
@@ -33,33 +32,30 @@ const BUDGET_MAX_MS: u32 = 120_000;
 /// Splits regions at sorted, distinct keys, and returns the new regions. Scatters them if there is
 /// a `group`, and waits for that if there is a `wait` timeout. (client-go: `SplitRegions`)
 pub(crate) async fn split_and_scatter(
-    handle: &ClientHandle,
+    cluster: &Arc<Cluster>,
+    call: &Call<'_>,
     keys: &[Key],
     group: Option<&str>,
     wait: Option<Duration>,
 ) -> Result<Vec<u64>> {
-    let (scope, cluster) = (handle.begin("split")?, &handle.cluster);
-    let run = async {
-        let count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
-        let mut call = scope.call(count.saturating_mul(BUDGET_PER_KEY_MS).min(BUDGET_MAX_MS));
-        let (new, split) = split(cluster, &mut call, keys).await;
-        // Also after a failed split: a retry would not report these regions as new.
-        let scattered = match group {
-            Some(group) => scatter_all(cluster, &call, &new, group).await,
-            None => Ok(()),
-        };
-        split.and(scattered)?;
-        if let Some(timeout) = wait {
-            let end = call.now() + timeout;
-            let deadline = call.deadline().map_or(end, |deadline| deadline.min(end));
-            let mut call = call.step(budget::UNLIMITED).with_deadline(Some(deadline));
-            for region in &new {
-                until_scattered(cluster, &mut call, *region).await?;
-            }
-        }
-        Ok(new)
+    let count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
+    let mut call = call.step(count.saturating_mul(BUDGET_PER_KEY_MS).min(BUDGET_MAX_MS));
+    let (new, split) = split(cluster, &mut call, keys).await;
+    // Also after a failed split: a retry would not report these regions as new.
+    let scattered = match group {
+        Some(group) => scatter_all(cluster, &call, &new, group).await,
+        None => Ok(()),
     };
-    scope.end(run.await)
+    split.and(scattered)?;
+    if let Some(timeout) = wait {
+        let end = call.now() + timeout;
+        let deadline = call.deadline().map_or(end, |deadline| deadline.min(end));
+        let mut call = call.step(budget::UNLIMITED).with_deadline(Some(deadline));
+        for region in &new {
+            until_scattered(cluster, &mut call, *region).await?;
+        }
+    }
+    Ok(new)
 }
 
 /// Requests the scattering of each region. Returns the first error.

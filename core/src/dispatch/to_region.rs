@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 use tikv_proto::errorpb;
 
 use super::measure;
+use crate::base::error::limit;
 use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, TransportError, Why, boxed};
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
@@ -22,6 +23,7 @@ use crate::replica::{self, SelectedReplica, Selector};
 use crate::routing::{
     CachedRegion, Effect, Flag, Liveness, RegionError, RegionVerdict, RetryDecision,
 };
+use crate::task::{BytePermit, until};
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::command::RequestEncoder;
 use crate::wire::context::{AttemptContext, RequestContext};
@@ -255,6 +257,14 @@ fn deadline_exceeded() -> errorpb::Error {
     }
 }
 
+/// Waits while other reads use `requests.max_queued_bytes`, for as long as a request may take.
+async fn wait_for_bytes(call: &Call<'_>, permit: &BytePermit<'_>, max: usize) -> Result<()> {
+    let end = call.now() + call.config().requests.timeout;
+    let admitted = until(call.io(), Some(end), Why::Response, permit.wait());
+    let admitted = call.wait(Why::Response, admitted).await?;
+    admitted.map_err(|_| limit::too_many_bytes(max))
+}
+
 /// Rare paths are boxed, so that the future of a successful request stays small.
 impl<'a> Attempts<'a> {
     fn new(
@@ -292,6 +302,16 @@ impl<'a> Attempts<'a> {
         call: &mut Call<'_>,
         command: &Command,
     ) -> Result<SendOutcome<Response>> {
+        let is_limited = match command {
+            // A scan that is not polled keeps its request.
+            Command::Scan(_) | Command::RawScan(_) | Command::ScanLock(_) => false,
+            _ => self.options.kind.is_read() || matches!(command, Command::BufferBatchGet(_)),
+        };
+        let reads = &self.cluster.background.reads;
+        let permit = is_limited.then(|| reads.enter(RequestEncoder::new(None, command).len));
+        if let Some(permit) = permit.as_ref().filter(|it| it.number.is_some()) {
+            boxed(wait_for_bytes(call, permit, reads.max)).await?;
+        }
         loop {
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {

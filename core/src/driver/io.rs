@@ -11,8 +11,6 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt, stream};
-
 use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRequest};
 use super::contract::{Driver, Span, Ticket};
 use super::responder::ReplySlot;
@@ -46,12 +44,12 @@ pub struct Io<'d> {
     began: Instant,
     reported_slow: AtomicBool,
     /// Whether it is a whole call of the application, whose time is measured.
-    is_call: bool,
+    is_call: AtomicBool,
     result: ResultCell,
     is_internal: AtomicBool,
     pub(super) expects_wait: AtomicBool,
     /// Whether metrics count the call as the shared or reverse form of its label.
-    is_variant: bool,
+    is_variant: AtomicBool,
     span: Option<SpanRef>,
     /// The trace events that were wanted when the call began.
     traced: TraceCategories,
@@ -104,11 +102,11 @@ impl<'d> Io<'d> {
             label,
             began,
             reported_slow: AtomicBool::new(false),
-            is_call,
+            is_call: AtomicBool::new(is_call),
             result: ResultCell::default(),
             is_internal: AtomicBool::new(false),
             expects_wait: AtomicBool::new(false),
-            is_variant: false,
+            is_variant: AtomicBool::new(false),
             span: None,
             traced: TraceCategories::NONE,
         };
@@ -309,15 +307,13 @@ impl<'d> Io<'d> {
     }
 
     /// Counts the call as a shared lock or a reverse scan if `is_variant`.
-    pub(crate) fn with_variant(mut self, is_variant: bool) -> Self {
-        self.is_variant = is_variant;
-        self
+    pub(crate) fn set_variant(&self, is_variant: bool) {
+        self.is_variant.store(is_variant, Ordering::Relaxed);
     }
 
-    /// Leaves the call out of the metrics if it is a step of another one.
-    pub(crate) fn uncounted_if(mut self, is_step: bool) -> Self {
-        self.is_call &= !is_step;
-        self
+    /// Leaves the call out of the metrics, as a step of another one.
+    pub(crate) fn mark_step(&self) {
+        self.is_call.store(false, Ordering::Relaxed);
     }
 
     /// Whether the driver collects metrics.
@@ -325,45 +321,24 @@ impl<'d> Io<'d> {
         self.with_driver(|driver| driver.measures()) == Some(true)
     }
 
-    /// Records the result of the call for metrics, and returns it. A call without a result counts
-    /// as dropped.
-    pub(crate) fn end<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
-        match &result {
-            Ok(_) => self.end_as(CallResult::Ok),
-            Err(error) => self.fail(error),
-        }
-        result
-    }
-
-    /// Records the error with which the call returns early.
-    pub(crate) fn fail(&self, error: &Error) {
+    /// Records the result of the call for metrics, unless it has one. A call without a result
+    /// counts as dropped.
+    pub(crate) fn end<T>(&self, result: &Result<T, Error>) {
+        let Err(error) = result else {
+            return self.end_as(CallResult::Ok);
+        };
         self.end_as(CallResult::of(error));
-        if let Some(limit) = limit::name(error).filter(|_| self.is_call) {
+        if let Some(limit) = limit::name(error).filter(|_| self.is_call.load(Ordering::Relaxed)) {
             let call = self.label;
             self.note(Measure::Overload { call, limit });
         }
     }
 
-    /// Records the result of a call that has no [`Result`].
+    /// As [`end`](Self::end), for a result that is no [`Error`].
     pub(crate) fn end_as(&self, result: CallResult) {
-        self.result.set(result);
-    }
-
-    /// Ends the call with the first error of a stream, or with its end.
-    pub(crate) fn end_with<T>(
-        self,
-        mut items: impl Stream<Item = Result<T, Error>> + Unpin,
-    ) -> impl Stream<Item = Result<T, Error>> {
-        self.expects_wait.store(true, Ordering::Relaxed);
-        stream::poll_fn(move |cx| {
-            let polled = items.poll_next_unpin(cx);
-            match (&polled, self.result.get()) {
-                (Poll::Ready(Some(Err(error))), CallResult::Dropped) => self.fail(error),
-                (Poll::Ready(None), CallResult::Dropped) => self.end_as(CallResult::Ok),
-                _ => {}
-            }
-            polled
-        })
+        if self.result.get() == CallResult::Dropped {
+            self.result.set(result);
+        }
     }
 
     /// Reports a retry after a backoff of length `pause`.
@@ -454,14 +429,14 @@ impl<'d> Io<'d> {
 impl Drop for Io<'_> {
     /// The call has ended.
     fn drop(&mut self) {
-        if !self.is_call {
+        if !*self.is_call.get_mut() {
             return;
         }
         self.with_driver(|driver| {
             if driver.measures() {
                 let (call, time) = (self.label, driver.now().since(self.began));
                 driver.measure(&Measure::Call { call, time });
-                let call = match (call, self.is_variant) {
+                let call = match (call, self.is_variant.load(Ordering::Relaxed)) {
                     ("lock_keys", true) => "shared_lock_keys",
                     ("raw_scan", true) => "raw_reverse_scan",
                     _ => call,

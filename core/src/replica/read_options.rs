@@ -93,6 +93,9 @@ pub(crate) struct ReadOptions {
     pub(crate) busy_threshold: Duration,
     pub(crate) attempt_timeout: Option<Duration>,
     pub(crate) isolation: Isolation,
+    pub(crate) task_id: u64,
+    /// Whether TiKV's block cache is left as it is.
+    pub(crate) skips_cache: bool,
 }
 
 impl ReadOptions {

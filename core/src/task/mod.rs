@@ -5,13 +5,16 @@
 //! | `singleflight` | shared work that runs to its end, even without waiters |
 //! | `shared_load` | shared loads that end with their last waiter, after a grace period |
 //! | `key_queue` | a FIFO queue for each key |
+//! | `byte_limit` | a limit on the bytes in use |
 //! | `wait` | `until`, `detached`, `attached` and `AbortOnDrop` |
 
+mod byte_limit;
 pub(crate) mod key_queue;
 pub(crate) mod shared_load;
 pub(crate) mod singleflight;
 pub(crate) mod wait;
 
+pub(crate) use byte_limit::{ByteLimit, BytePermit};
 pub(crate) use key_queue::{KeyQueues, QueuePermit};
 pub(crate) use shared_load::{Loads, grace_period};
 pub(crate) use singleflight::{Dropped, Flight, Flights};

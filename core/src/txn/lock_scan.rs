@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesOrdered;
 use tikv_proto::kvrpcpb;
 
 use super::key_error::KeyFailure;
@@ -12,7 +14,7 @@ use super::lock::{self, TxnLock};
 use super::resolver::LockResolver;
 use crate::backoff::budget;
 use crate::base::{BackoffKind, Key, KeyRange, Result, Timestamp, boxed};
-use crate::call::Call;
+use crate::call::{Call, counted};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{ClientHandle, RequestKind, ScanCursor, SendOptions, send_to};
 use crate::routing::CachedRegion;
@@ -22,6 +24,8 @@ use crate::telemetry::metrics::TxnMeasure;
 const PAGE_SIZE: u32 = 1024;
 /// The `limit` for which TiKV returns all locks.
 const NO_LIMIT: u32 = 0;
+/// The most regions that are read at once.
+const REGIONS_MAX: usize = 16;
 
 /// A scan of the locks in a range. The timeout of its handle applies to each page.
 pub(crate) struct LockScanner {
@@ -32,12 +36,19 @@ pub(crate) struct LockScanner {
     pub(crate) started_before: Option<Timestamp>,
     /// Whether the locks of two-phase commits and pessimistic locks are skipped.
     pub(crate) only_async_commits: bool,
+    /// Whether it reads several regions at once after some without locks.
+    pub(crate) looks_ahead: bool,
+    /// The number of regions without locks in a row.
+    empty: usize,
     found: VecDeque<TxnLock>,
 }
 
 impl LockScanner {
     pub(crate) fn new(handle: ClientHandle, resolver: Arc<LockResolver>, range: KeyRange) -> Self {
         LockScanner {
+            // Further requests would take the slots of other calls, which then fail.
+            looks_ahead: handle.call_options.config.stores.max_in_flight.is_none(),
+            empty: 0,
             handle,
             resolver,
             cursor: ScanCursor::new(range, false, true),
@@ -49,72 +60,81 @@ impl LockScanner {
 
     /// Returns the next lock, or `None` after the last. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Option<TxnLock>> {
+        let mut before = self.started_before;
         while self.found.is_empty() && !self.cursor.done {
-            self.read_page().await?;
+            before = Some(self.read_page(before).await?);
         }
         Ok(self.found.pop_front())
     }
 
-    fn read_page(&mut self) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            let scope = self.handle.begin("scan_locks")?;
-            let mut call = scope.call(budget::READ_MS);
-            let run = async {
-                let (cluster, oracle) = (&self.handle.cluster, &self.handle.cluster.oracle);
-                let before = match self.started_before {
-                    Some(before) if oracle.has_reached(before) => before,
-                    before => {
-                        // TiKV crashes if it is sent a timestamp that PD has not granted yet.
-                        let now = oracle.timestamp(&mut call).await?;
-                        before.map_or(now, |before| before.min(now))
-                    }
-                };
-                let max_version = before.as_u64().saturating_sub(1);
-                let rest = &self.cursor.rest;
-                let (region, mut locks) =
-                    read_locks(cluster, &mut call, rest, max_version, PAGE_SIZE).await?;
-                // TiKV counts each transaction that shares a lock.
-                let count = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
-                let is_full = count.sum::<usize>() >= PAGE_SIZE as usize;
-                let last = locks.last().map(|lock| Key::from(lock.key.clone()));
-                let is_shared = |lock: &mut kvrpcpb::LockInfo| !lock.shared_lock_infos.is_empty();
-                if is_full
-                    && let Some(key) = &last
-                    && locks.pop_if(is_shared).is_some()
-                {
-                    // The page may lack some holders of the last shared lock.
-                    let all = KeyRange::new(key.clone(), Some(key.next()));
-                    let (_, all) =
-                        read_locks(cluster, &mut call, &all, max_version, NO_LIMIT).await?;
-                    locks.extend(all);
+    /// Reads up to the first region that has locks. Later responses are dropped, so that no lock is
+    /// from before the call that returns it. Returns the bound that it has used for `before`.
+    fn read_page(&mut self, before: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
+        boxed(counted!(self.handle, "scan_locks", READ_MS, |call| {
+            let (cluster, oracle) = (&self.handle.cluster, &self.handle.cluster.oracle);
+            let before = match before {
+                Some(before) if oracle.has_reached(before) => before,
+                before => {
+                    // TiKV crashes if it is sent a timestamp that PD has not granted yet.
+                    let now = oracle.timestamp(call).await?;
+                    before.map_or(now, |before| before.min(now))
                 }
-                remove_repeated(&mut locks);
-                let part = self.cursor.part(region.range());
+            };
+            let max_version = before.as_u64().saturating_sub(1);
+            self.cursor.list_ahead(cluster, call).await;
+            let count = if self.looks_ahead {
+                self.empty.clamp(1, REGIONS_MAX)
+            } else {
+                1
+            };
+            let (mut reads, mut next) = (FuturesOrdered::new(), self.cursor.clone());
+            while reads.len() < count && !next.done {
+                let part = next.cached_part(cluster, call.now());
+                reads.push_back(read_region(
+                    cluster,
+                    call.split(),
+                    next.rest.clone(),
+                    max_version,
+                ));
+                let Some(part) = part else { break };
+                next.advance(&part, None, false);
+            }
+            while let Some(read) = reads.next().await {
+                let (part, locks, resume_after) = read?;
+                // The region before it has changed.
+                if part.start() != self.cursor.rest.start() {
+                    break;
+                }
+                let is_full = resume_after.is_some();
+                self.cursor.advance(&part, resume_after, is_full);
+                if locks.is_empty() {
+                    self.empty += 1;
+                    continue;
+                }
                 let found = locks.into_iter().flat_map(TxnLock::expand);
                 let takes_all = !self.only_async_commits;
                 self.found
                     .extend(found.filter(|lock| takes_all || lock.use_async_commit));
-                self.cursor.advance(&part, last, is_full);
-                Ok(())
-            };
-            scope.end(run.await)
-        })
+                self.empty = 0;
+                break;
+            }
+            Ok(before)
+        }))
     }
 
     /// Resolves the remaining locks, page by page, and returns their number.
     pub(crate) async fn resolve_all(mut self, rolls_back_open: bool) -> Result<u64> {
         let handle = self.handle.clone();
-        let scope = handle.begin("resolve_locks")?;
         self.handle = handle.for_steps();
-        let run = async {
+        let run = counted!(handle, "resolve_locks", UNLIMITED, |_| {
             let mut count = 0;
-            while !self.cursor.done {
-                self.read_page().await?;
+            while let Some(first) = self.next().await? {
+                self.found.push_front(first);
                 count += self.resolve_found(rolls_back_open).await?;
             }
             Ok(count)
-        };
-        scope.end(run.await)
+        });
+        run.await
     }
 
     /// Resolves the locks that were read, and returns their number.
@@ -122,9 +142,7 @@ impl LockScanner {
         let scope = self.handle.begin_step("resolve_locks")?;
         let mut call = scope.call(budget::GC_RESOLVE_MS);
         let mut locks = Vec::from(std::mem::take(&mut self.found));
-        if !locks.is_empty() {
-            call.note(TxnMeasure::Resolver("batch_resolve"));
-        }
+        call.note(TxnMeasure::Resolver("batch_resolve"));
         let caller = if rolls_back_open {
             // They count as expired.
             locks.iter_mut().for_each(|lock| lock.ttl_ms = 0);
@@ -138,6 +156,40 @@ impl LockScanner {
             .await?;
         Ok(locks.len() as u64)
     }
+}
+
+/// Reads a page from the first region of a range. Returns the region's part of the range, the
+/// locks, and the last key if more may follow.
+async fn read_region(
+    cluster: &Arc<Cluster>,
+    mut call: Call<'_>,
+    range: KeyRange,
+    max_version: u64,
+) -> Result<(KeyRange, Vec<kvrpcpb::LockInfo>, Option<Key>)> {
+    let (region, mut locks) =
+        read_locks(cluster, &mut call, &range, max_version, PAGE_SIZE).await?;
+    // TiKV counts each transaction that shares a lock.
+    let count = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
+    let is_full = count.sum::<usize>() >= PAGE_SIZE as usize;
+    let last = locks
+        .last()
+        .filter(|_| is_full)
+        .map(|lock| Key::from(lock.key.clone()));
+    if let Some(key) = &last
+        && locks
+            .pop_if(|lock| !lock.shared_lock_infos.is_empty())
+            .is_some()
+    {
+        // The page may lack some holders of the last shared lock.
+        let all = KeyRange::new(key.clone(), Some(key.next()));
+        locks.extend(
+            read_locks(cluster, &mut call, &all, max_version, NO_LIMIT)
+                .await?
+                .1,
+        );
+    }
+    remove_repeated(&mut locks);
+    Ok((range.intersect(region.range()), locks, last))
 }
 
 /// Some stores list a key twice while they move its pessimistic lock from memory to disk. If the

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use tikv_core::config::PageSizing;
 use tikv_core::{Error, KeyRange, Result, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
@@ -51,7 +52,11 @@ fn a_call_of_a_scan_after_a_dropped_one_has_its_own_timeout() {
 fn a_call_of_scan_for_update_ends_with_its_timeout() {
     calm(&[]).run(async |sim| {
         // With small pages, each call has more round trips than fit into its timeout.
-        let client = client_with(&sim, |config| config.requests.page_size = 2).await?;
+        let client = client_with(&sim, |config| {
+            config.requests.page_size = 2;
+            config.requests.page_sizing = PageSizing::Fixed;
+        })
+        .await?;
         let keys = |prefix| (0..200).map(move |n| format!("{prefix}/{n:03}"));
         let all = keys("free").chain(keys("held"));
         all.for_each(|key| sim.cluster().put(key, "1"));
@@ -83,7 +88,7 @@ fn a_call_with_two_requests_ends_with_its_timeout() {
         sim.cluster()
             .on_request(move |request| Some(Failure::Delay(delay(request.command))));
         assert_times_out(&sim, "locked", locking.batch_get_for_update(["1", "3"])).await;
-        assert_times_out(&sim, "written", locking.batch_get_for_update(["2", "4"])).await;
+        assert_times_out(&sim, "written", locking.batch_get_for_update(["1", "2"])).await;
         assert_times_out(&sim, "get", loading.get("m")).await;
         assert_times_out(&sim, "batch_get", loading.batch_get(["m"])).await;
         Ok(())

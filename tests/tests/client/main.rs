@@ -5,6 +5,7 @@ mod client_options;
 mod closing;
 mod commits;
 mod composite_deadlines;
+mod contract;
 mod deadlines;
 mod errors;
 mod gc;

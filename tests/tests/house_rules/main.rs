@@ -164,6 +164,28 @@ fn a_region_error_cannot_go_unjudged() {
 }
 
 #[test]
+fn a_call_cannot_end_uncounted() {
+    let mut broken = Vec::new();
+    for source in rust(&["core/src"]) {
+        if source.is_test() || source.path.ends_with("call/counted.rs") {
+            continue;
+        }
+        let counts = |line: &str| {
+            ["Io::new(", "Io::owned(", "io.end("]
+                .iter()
+                .any(|it| line.contains(it))
+        };
+        let lines = source.bare_code().filter(|(_, line)| counts(line));
+        broken.extend(lines.map(|(number, _)| format!("{}:{number}", source.path)));
+    }
+    none(
+        broken,
+        "Run a call of the application in `counted!`, which records its result. A step takes the \
+         call's `Io`, or `Io::unmeasured`.",
+    );
+}
+
+#[test]
 fn every_file_says_what_it_is() {
     let broken = rust(&CRATES)
         .into_iter()

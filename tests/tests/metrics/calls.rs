@@ -1,7 +1,6 @@
 //! The results under which calls are counted.
 
 use std::num::NonZeroU32;
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -238,25 +237,4 @@ async fn refusals_are_counted_by_their_limit(exporter: Exporter) {
         (&limit, 1),
         ("queued_write_bytes", 0),
     ]);
-}
-
-/// A call that does not pass its result to `end` would always count as dropped.
-#[test]
-fn every_call_that_begins_records_its_result() {
-    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src")];
-    let (mut calls, mut missing) = (0, Vec::new());
-    while let Some(path) = paths.pop() {
-        if path.is_dir() {
-            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
-            continue;
-        }
-        let text = std::fs::read_to_string(&path).unwrap();
-        for rest in text.split(".begin(\"").skip(1) {
-            calls += 1;
-            if !rest.contains(".end(") {
-                missing.push((path.clone(), rest.split('"').next().unwrap().to_owned()));
-            }
-        }
-    }
-    assert!(calls > 30 && missing.is_empty(), "{calls}: {missing:?}");
 }

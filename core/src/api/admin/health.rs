@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::{BoxFuture, join_all};
 
 use super::regions::{Peer, Region, RegionEpoch, Regions, Store};
-use crate::backoff::budget;
 use crate::base::{KeyRange, Result, Why, boxed};
+use crate::call::counted;
 use crate::routing::{RegionData, RegionVerId, StoreTable, remaining};
 
 /// The time without a heartbeat after which PD shows a store as disconnected.
@@ -74,19 +74,17 @@ impl Regions {
     ///
     /// Harmless.
     pub async fn check_stores(&self) -> Result<Vec<Store>> {
-        let scope = self.handle.begin("stores")?;
-        let mut call = scope.call(budget::LOCATE_MS);
-        let stores = &self.handle.cluster.stores;
-        let run = async {
-            let listed = stores.list(&mut call).await?;
+        counted!(self.handle, "stores", LOCATE_MS, |call| {
+            let stores = &self.handle.cluster.stores;
+            let listed = stores.list(call).await?;
             let known = listed.iter().filter_map(|store| stores.table.get(store.id));
             let known: Vec<_> = known.collect();
             let checks = known.iter().map(|store| stores.probe(call.io(), store));
             let checks = join_all(checks);
             call.wait(Why::StoreProbe, checks).await?;
             Ok(Store::all_of(listed, &stores.table, call.now()))
-        };
-        scope.end(run.await)
+        })
+        .await
     }
 
     /// Returns the regions of a range as PD knows them now, with their
@@ -118,24 +116,19 @@ impl Regions {
 
     /// Has no type parameters, so it is compiled once.
     fn scan_pd(&self, range: KeyRange) -> BoxFuture<'_, Result<Vec<Region>>> {
-        boxed(async move {
-            let scope = self.handle.begin("locate_range")?;
-            let mut call = scope.call(budget::LOCATE_MS);
+        boxed(counted!(self.handle, "locate_range", LOCATE_MS, |call| {
             let (loader, stores) = (&self.handle.cluster.regions, &self.handle.cluster.stores);
-            let run = async {
-                stores.list(&mut call).await?;
-                let (mut regions, mut left) = (Vec::new(), vec![range]);
-                left.retain(|range| !range.is_empty());
-                while !left.is_empty() {
-                    let page = loader.scan_page(&mut call, &left, PAGE).await?;
-                    left = remaining(&left, page.last().and_then(|it| it.range.end()));
-                    let page = page.into_iter().filter(|it| !it.range.is_empty());
-                    regions.extend(page.map(|it| Region::reported(it, &stores.table)));
-                }
-                Ok(regions)
-            };
-            scope.end(run.await)
-        })
+            stores.list(call).await?;
+            let (mut regions, mut left) = (Vec::new(), vec![range]);
+            left.retain(|range| !range.is_empty());
+            while !left.is_empty() {
+                let page = loader.scan_page(call, &left, PAGE).await?;
+                left = remaining(&left, page.last().and_then(|it| it.range.end()));
+                let page = page.into_iter().filter(|it| !it.range.is_empty());
+                regions.extend(page.map(|it| Region::reported(it, &stores.table)));
+            }
+            Ok(regions)
+        }))
     }
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
-use crate::backoff::budget;
 use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
+use crate::call::counted;
 use crate::dispatch::ClientHandle;
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::LockCaller;
@@ -347,24 +347,17 @@ impl Locks {
         &'a self,
         lock: &'a TxnLock,
     ) -> BoxFuture<'a, Result<(TxnStatus, Option<Duration>)>> {
-        boxed(async move {
-            let scope = self.handle.begin("txn_status")?;
-            let mut call = scope.call(budget::CLEANUP_MS);
-            let run = async {
-                let resolver = &self.services.resolver;
-                Ok(match resolver.current_status(&mut call, lock).await? {
-                    LockHolderStatus::Committed(commit_ts) => {
-                        (TxnStatus::Committed(commit_ts), None)
-                    }
-                    LockHolderStatus::RolledBack => (TxnStatus::RolledBack, None),
-                    LockHolderStatus::Alive { ttl_ms, .. } => {
-                        (TxnStatus::Open, Some(Duration::from_millis(ttl_ms)))
-                    }
-                    LockHolderStatus::Unknown => (TxnStatus::Open, None),
-                })
-            };
-            scope.end(run.await)
-        })
+        boxed(counted!(self.handle, "txn_status", CLEANUP_MS, |call| {
+            let resolver = &self.services.resolver;
+            Ok(match resolver.current_status(call, lock).await? {
+                LockHolderStatus::Committed(commit_ts) => (TxnStatus::Committed(commit_ts), None),
+                LockHolderStatus::RolledBack => (TxnStatus::RolledBack, None),
+                LockHolderStatus::Alive { ttl_ms, .. } => {
+                    (TxnStatus::Open, Some(Duration::from_millis(ttl_ms)))
+                }
+                LockHolderStatus::Unknown => (TxnStatus::Open, None),
+            })
+        }))
     }
 
     fn resolve_blocking(
@@ -372,19 +365,14 @@ impl Locks {
         caller: LockCaller,
         locks: Vec<TxnLock>,
     ) -> BoxFuture<'_, Result<Resolved>> {
-        boxed(async move {
-            let scope = self.handle.begin("resolve_locks")?;
-            let mut call = scope.call(budget::CLEANUP_MS);
-            let run = async {
-                let ts = caller.start_ts();
-                if ts != Timestamp::MAX {
-                    self.services.check_reached(&mut call, ts).await?;
-                }
-                let resolver = &self.services.resolver;
-                resolver.resolve(&mut call, caller, locks).await
-            };
-            scope.end(run.await)
-        })
+        boxed(counted!(self.handle, "resolve_locks", CLEANUP_MS, |call| {
+            let ts = caller.start_ts();
+            if ts != Timestamp::MAX {
+                self.services.check_reached(call, ts).await?;
+            }
+            let resolver = &self.services.resolver;
+            resolver.resolve(call, caller, locks).await
+        }))
     }
 }
 

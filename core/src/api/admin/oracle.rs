@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::locks::Lock;
-use crate::backoff::budget;
 use crate::base::{Result, Timestamp, boxed};
+use crate::call::counted;
 use crate::dispatch::ClientHandle;
 
 /// Cached, safe and external timestamps, for database builders (client-go: `oracle.Oracle`). New
@@ -164,45 +164,43 @@ impl Oracle {
 /// Implementations without type parameters, so that they are compiled once.
 impl Oracle {
     fn recent(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        boxed(async move {
-            let scope = self.handle.begin("timestamp")?;
-            let mut call = scope.call(budget::TSO_MS);
-            scope.end(self.handle.cluster.oracle.low_resolution(&mut call).await)
-        })
+        boxed(counted!(self.handle, "timestamp", TSO_MS, |call| {
+            self.handle.cluster.oracle.low_resolution(call).await
+        }))
     }
 
     fn external_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        boxed(async move {
-            let scope = self.handle.begin("external_timestamp")?;
-            let mut call = scope.call(budget::TSO_MS);
-            scope.end(self.handle.cluster.pd.external_timestamp(&mut call).await)
-        })
+        boxed(counted!(
+            self.handle,
+            "external_timestamp",
+            TSO_MS,
+            |call| { self.handle.cluster.pd.external_timestamp(call).await }
+        ))
     }
 
     fn set_external_timestamp(&self, at: Timestamp) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            let scope = self.handle.begin("set_external_timestamp")?;
-            let mut call = scope.call(budget::TSO_MS);
-            let pd = &self.handle.cluster.pd;
-            scope.end(pd.set_external_timestamp(&mut call, at).await)
-        })
+        boxed(counted!(
+            self.handle,
+            "set_external_timestamp",
+            TSO_MS,
+            |call| {
+                let pd = &self.handle.cluster.pd;
+                pd.set_external_timestamp(call, at).await
+            }
+        ))
     }
 
     fn min_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        boxed(async move {
-            let scope = self.handle.begin("min_timestamp")?;
-            let mut call = scope.call(budget::TSO_MS);
-            scope.end(self.handle.cluster.pd.min_timestamp(&mut call).await)
-        })
+        boxed(counted!(self.handle, "min_timestamp", TSO_MS, |call| {
+            self.handle.cluster.pd.min_timestamp(call).await
+        }))
     }
 
     fn least_safe<'a>(&'a self, zone: Option<&'a str>) -> BoxFuture<'a, Result<Timestamp>> {
-        boxed(async move {
-            let scope = self.handle.begin("safe_timestamp")?;
-            let call = scope.call(budget::LOCATE_MS);
+        boxed(counted!(self.handle, "safe_timestamp", LOCATE_MS, |call| {
             let safe = &self.handle.cluster.safe_timestamps;
-            scope.end(safe.least(&call, zone).await)
-        })
+            safe.least(call, zone).await
+        }))
     }
 }
 

@@ -9,8 +9,8 @@ use tikv_proto::resource_manager::{
     self, GroupMode, GroupRequestUnitSettings, TokenBucket, TokenLimitSettings,
 };
 
-use crate::backoff::budget;
 use crate::base::{Error, Result, boxed};
+use crate::call::counted;
 use crate::dispatch::ClientHandle;
 use crate::pd::keyspace_id;
 use crate::wire::{Command, PdRequest, Response};
@@ -309,72 +309,71 @@ impl Pd {
     }
 
     fn send_command(&self, command: Command) -> BoxFuture<'_, Result<Response>> {
-        boxed(async move {
+        boxed(counted!(self.handle, command.label(), LOCATE_MS, |call| {
             if command.is_streamed() {
                 let label = command.label();
                 return Err(Error::invalid_argument(format!(
                     "{label} has many responses; use one of the `watch_` methods of `Pd`"
                 )));
             }
-            let scope = self.handle.begin(command.label())?;
-            let mut call = scope.call(budget::LOCATE_MS);
             let pd = &self.handle.cluster.pd;
-            scope.end(pd.send_checked(&mut call, command).await)
-        })
+            pd.send_checked(call, command).await
+        }))
     }
 
     fn list_keyspaces(&self) -> BoxFuture<'_, Result<Vec<KeyspaceInfo>>> {
-        boxed(async move {
-            let scope = self.handle.begin("keyspaces")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            let run = async {
-                let all = self.handle.cluster.pd.keyspaces(&mut call).await?;
-                Ok(all
-                    .into_iter()
-                    .filter_map(KeyspaceInfo::from_wire)
-                    .collect())
-            };
-            scope.end(run.await)
-        })
+        boxed(counted!(self.handle, "keyspaces", LOCATE_MS, |call| {
+            let all = self.handle.cluster.pd.keyspaces(call).await?;
+            Ok(all
+                .into_iter()
+                .filter_map(KeyspaceInfo::from_wire)
+                .collect())
+        }))
     }
 
     fn list_resource_groups(&self) -> BoxFuture<'_, Result<Vec<ResourceGroup>>> {
-        boxed(async move {
-            let scope = self.handle.begin("resource_groups")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            let run = async {
-                let groups = self.handle.cluster.pd.resource_groups(&mut call).await?;
+        boxed(counted!(
+            self.handle,
+            "resource_groups",
+            LOCATE_MS,
+            |call| {
+                let groups = self.handle.cluster.pd.resource_groups(call).await?;
                 Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
-            };
-            scope.end(run.await)
-        })
+            }
+        ))
     }
 
     fn put(&self, group: ResourceGroup) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            if group.name.is_empty() {
-                return Err(Error::invalid_argument("a resource group must have a name"));
+        boxed(counted!(
+            self.handle,
+            "put_resource_group",
+            LOCATE_MS,
+            |call| {
+                if group.name.is_empty() {
+                    return Err(Error::invalid_argument("a resource group must have a name"));
+                }
+                // PD treats 0 as the default fill rate.
+                if group.fill_rate == 0 {
+                    return Err(Error::invalid_argument(
+                        "the fill rate of a resource group must be at least 1",
+                    ));
+                }
+                let pd = &self.handle.cluster.pd;
+                pd.put_resource_group(call, group.into_wire()).await
             }
-            // PD treats 0 as the default fill rate.
-            if group.fill_rate == 0 {
-                return Err(Error::invalid_argument(
-                    "the fill rate of a resource group must be at least 1",
-                ));
-            }
-            let scope = self.handle.begin("put_resource_group")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            let pd = &self.handle.cluster.pd;
-            scope.end(pd.put_resource_group(&mut call, group.into_wire()).await)
-        })
+        ))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
-        boxed(async move {
-            let scope = self.handle.begin("delete_resource_group")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            let pd = &self.handle.cluster.pd;
-            scope.end(pd.delete_resource_group(&mut call, name).await)
-        })
+        boxed(counted!(
+            self.handle,
+            "delete_resource_group",
+            LOCATE_MS,
+            |call| {
+                let pd = &self.handle.cluster.pd;
+                pd.delete_resource_group(call, name).await
+            }
+        ))
     }
 }
 

@@ -3,8 +3,8 @@
 use futures_util::future::BoxFuture;
 
 use super::pd::Pd;
-use crate::backoff::budget;
 use crate::base::{Result, boxed};
+use crate::call::counted;
 use crate::pd::MinResolved;
 use crate::wire::{HttpRequest, HttpResponse};
 
@@ -67,18 +67,17 @@ impl Pd {
     }
 
     fn send_http(&self, request: HttpRequest) -> BoxFuture<'_, Result<HttpResponse>> {
-        boxed(async move {
-            let scope = self.handle.begin("pd_http")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            scope.end(self.handle.cluster.pd.http(&mut call, request).await)
-        })
+        boxed(counted!(self.handle, "pd_http", LOCATE_MS, |call| {
+            self.handle.cluster.pd.http(call, request).await
+        }))
     }
 
     fn load_min_resolved<'a>(&'a self, stores: &'a [u64]) -> BoxFuture<'a, Result<MinResolved>> {
-        boxed(async move {
-            let scope = self.handle.begin("min_resolved_timestamp")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            scope.end(self.handle.cluster.pd.min_resolved(&mut call, stores).await)
-        })
+        boxed(counted!(
+            self.handle,
+            "min_resolved_timestamp",
+            LOCATE_MS,
+            |call| { self.handle.cluster.pd.min_resolved(call, stores).await }
+        ))
     }
 }

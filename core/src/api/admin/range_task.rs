@@ -6,7 +6,7 @@ use std::future::IntoFuture;
 use futures_util::future::BoxFuture;
 
 use super::regions::Regions;
-use crate::base::{Error, KeyRange, Result, boxed};
+use crate::base::{KeyRange, Result, boxed};
 use crate::dispatch::{
     ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part,
 };
@@ -136,10 +136,6 @@ impl<'t> RangeTask<'t> {
     }
 
     async fn run(self) -> Result<usize> {
-        if self.concurrency == 0 || self.regions_per_task == 0 {
-            let message = "concurrency and regions_per_task of a range task must not be zero";
-            return Err(Error::invalid_argument(message));
-        }
         let (handle, range, task) = (&self.handle, self.range, self.task);
         let (concurrency, regions) = (self.concurrency, self.regions_per_task);
         for_each_part(

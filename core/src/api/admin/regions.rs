@@ -8,9 +8,8 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::{BoxFuture, try_join_all};
 use tikv_proto::metapb;
 
-use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, KeyRange, Result, boxed};
-use crate::call::Call;
+use crate::call::{Call, counted};
 use crate::cluster::LookupKey;
 use crate::dispatch::ClientHandle;
 use crate::routing::{self, Engine, Liveness, RegionVerId, in_order, store};
@@ -423,82 +422,66 @@ impl Regions {
 /// Implementations without type parameters, so that they are compiled once.
 impl Regions {
     fn locate_key(&self, key: Key) -> BoxFuture<'_, Result<Region>> {
-        boxed(async move {
-            let scope = self.handle.begin("locate")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            let run = async {
-                let regions = &self.handle.cluster.regions;
-                let region = regions.locate_with_buckets(&mut call, &key).await?;
-                Ok(Region::of(&region))
-            };
-            scope.end(run.await)
-        })
+        boxed(counted!(self.handle, "locate", LOCATE_MS, |call| {
+            let regions = &self.handle.cluster.regions;
+            let region = regions.locate_with_buckets(call, &key).await?;
+            Ok(Region::of(&region))
+        }))
     }
 
     fn locate_last(&self, range: KeyRange) -> BoxFuture<'_, Result<Region>> {
-        boxed(async move {
+        boxed(counted!(self.handle, "locate", LOCATE_MS, |call| {
             if range.is_empty() {
                 let message = "the range is empty, so no region holds its last keys";
                 return Err(Error::invalid_argument(message));
             }
-            let scope = self.handle.begin("locate")?;
-            let mut call = scope.call(budget::LOCATE_MS);
             let (regions, end) = (&self.handle.cluster.regions, LookupKey::Before(range.end()));
-            let region = scope.end(regions.locate(&mut call, end).await)?;
+            let region = regions.locate(call, end).await?;
             Ok(Region::of(&region))
-        })
+        }))
     }
 
     fn group(&self, mut keys: Vec<Key>) -> BoxFuture<'_, Result<KeysByRegion>> {
-        boxed(async move {
-            let scope = self.handle.begin("locate_range")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            keys.sort_unstable();
-            keys.dedup();
-            let groups = self.handle.cluster.regions.group(&mut call, &keys).await;
-            let groups = scope.end(groups)?.into_iter();
+        keys.sort_unstable();
+        keys.dedup();
+        boxed(counted!(self.handle, "locate_range", LOCATE_MS, |call| {
+            let groups = self
+                .handle
+                .cluster
+                .regions
+                .group(call, &keys)
+                .await?
+                .into_iter();
             Ok(groups
                 .map(|(region, indexes)| (Region::of(&region), keys[indexes].to_vec()))
                 .collect())
-        })
+        }))
     }
 
     fn load_again(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
-        boxed(async move {
-            let scope = self.handle.begin("warm_up")?;
-            let call = scope.call(budget::LOCATE_MS);
-            scope.end(self.handle.cluster.reload_regions(&call, range).await)
-        })
+        boxed(counted!(self.handle, "warm_up", LOCATE_MS, |call| {
+            self.handle.cluster.reload_regions(call, range).await
+        }))
     }
 
     fn find(&self, id: u64) -> BoxFuture<'_, Result<Option<Region>>> {
-        boxed(async move {
-            let scope = self.handle.begin("locate")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            let run = async {
-                let found = self.handle.cluster.regions.locate_id(&mut call, id).await?;
-                Ok(found.as_deref().map(Region::of))
-            };
-            scope.end(run.await)
-        })
+        boxed(counted!(self.handle, "locate", LOCATE_MS, |call| {
+            let found = self.handle.cluster.regions.locate_id(call, id).await?;
+            Ok(found.as_deref().map(Region::of))
+        }))
     }
 
     fn locate_all(&self, ranges: Vec<KeyRange>) -> BoxFuture<'_, Result<Vec<Region>>> {
-        boxed(async move {
-            let scope = self.handle.begin("locate_range")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            let run = async {
-                let (regions, ranges) = (&self.handle.cluster.regions, in_order(ranges)?);
-                let mut found = regions.locate_ranges(&mut call, &ranges).await?;
-                if self.with_buckets {
-                    self.load_buckets(&call, &found).await?;
-                    // Regions may have changed meanwhile.
-                    found = regions.locate_ranges(&mut call, &ranges).await?;
-                }
-                Ok(found.iter().map(|region| Region::of(region)).collect())
-            };
-            scope.end(run.await)
-        })
+        boxed(counted!(self.handle, "locate_range", LOCATE_MS, |call| {
+            let (regions, ranges) = (&self.handle.cluster.regions, in_order(ranges)?);
+            let mut found = regions.locate_ranges(call, &ranges).await?;
+            if self.with_buckets {
+                self.load_buckets(call, &found).await?;
+                // Regions may have changed meanwhile.
+                found = regions.locate_ranges(call, &ranges).await?;
+            }
+            Ok(found.iter().map(|region| Region::of(region)).collect())
+        }))
     }
 
     async fn load_buckets(&self, call: &Call<'_>, of: &[Arc<routing::CachedRegion>]) -> Result<()> {
@@ -515,37 +498,25 @@ impl Regions {
     }
 
     fn load(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
-        boxed(async move {
-            let scope = self.handle.begin("warm_up")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            let run = async {
-                let regions = &self.handle.cluster.regions;
-                Ok(regions.cover(&mut call, &[range]).await?.len())
-            };
-            scope.end(run.await)
-        })
+        boxed(counted!(self.handle, "warm_up", LOCATE_MS, |call| {
+            let regions = &self.handle.cluster.regions;
+            Ok(regions.cover(call, &[range]).await?.len())
+        }))
     }
 
     fn list_stores(&self) -> BoxFuture<'_, Result<Vec<Store>>> {
-        boxed(async move {
-            let scope = self.handle.begin("stores")?;
-            let mut call = scope.call(budget::LOCATE_MS);
-            let run = async {
-                let stores = &self.handle.cluster.stores;
-                let listed = stores.list(&mut call).await?;
-                Ok(Store::all_of(listed, &stores.table, call.now()))
-            };
-            scope.end(run.await)
-        })
+        boxed(counted!(self.handle, "stores", LOCATE_MS, |call| {
+            let stores = &self.handle.cluster.stores;
+            let listed = stores.list(call).await?;
+            Ok(Store::all_of(listed, &stores.table, call.now()))
+        }))
     }
 
     fn scatters(&self, region: u64) -> BoxFuture<'_, Result<bool>> {
-        boxed(async move {
-            let scope = self.handle.begin("is_scattering")?;
-            let mut call = scope.call(budget::LOCATE_MS);
+        boxed(counted!(self.handle, "is_scattering", LOCATE_MS, |call| {
             let pd = &self.handle.cluster.pd;
-            scope.end(pd.is_scattering(&mut call, region).await)
-        })
+            pd.is_scattering(call, region).await
+        }))
     }
 }
 

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 
 use super::regions::Regions;
 use crate::base::{Error, Key, KeyMode, Result, boxed};
+use crate::call::{Call, counted};
 use crate::dispatch::{ClientHandle, split_and_scatter};
 
 /// A split of regions, from [`Regions::split_at`]. It begins when it is awaited, and returns the
@@ -93,7 +94,7 @@ impl Split {
         self.scatter()
     }
 
-    async fn run(mut self) -> Result<Vec<u64>> {
+    async fn run(mut self, call: &Call<'_>) -> Result<Vec<u64>> {
         self.keys.sort_unstable();
         self.keys.dedup();
         // The first region begins at the smallest key.
@@ -114,7 +115,7 @@ impl Split {
             return Err(Error::KeyTooLarge { size, limit });
         }
         let group = self.scatter.then_some(&*self.group);
-        split_and_scatter(&self.handle, &self.keys, group, self.wait).await
+        split_and_scatter(&self.handle.cluster, call, &self.keys, group, self.wait).await
     }
 }
 
@@ -123,7 +124,10 @@ impl IntoFuture for Split {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        boxed(self.run())
+        let handle = self.handle.clone();
+        boxed(counted!(handle, "split", UNLIMITED, |call| self
+            .run(call)
+            .await))
     }
 }
 

@@ -10,8 +10,8 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tikv_proto::pdpb::LoadGlobalConfigRequest;
 
 use super::pd::{KeyspaceInfo, Pd};
-use crate::backoff::budget;
 use crate::base::{Error, KeyRange, Result, boxed};
+use crate::call::counted;
 use crate::pd::{
     KeyspacesPosition, MetadataChange, SafePointChange, SafePointsPosition, WatchPosition, Watcher,
 };
@@ -102,12 +102,7 @@ impl Pd {
         range: impl Into<KeyRange>,
         from: Option<i64>,
     ) -> Result<Watch<MetadataChange>> {
-        let range = range.into();
-        // etcd has no empty key.
-        if range.is_empty() || range.end().is_some_and(|end| **end == [0]) {
-            return Err(Error::invalid_argument("the range to watch is empty"));
-        }
-        self.watch_range(range, from, None).await
+        self.watch_range(range.into(), from, None).await
     }
 
     /// Watches the items of the global configuration whose names begin with `path`; an empty one
@@ -162,17 +157,15 @@ impl Pd {
     ///
     /// Harmless.
     pub async fn watch_gc_safe_points(&self, from: Option<i64>) -> Result<Watch<SafePointChange>> {
-        let scope = self.handle.begin(LABEL)?;
-        let (pd, mut call) = (&self.handle.cluster.pd, scope.call(budget::LOCATE_MS));
-        let first = boxed(async {
-            match check_revision(from)? {
-                Some(from) => Ok(from),
+        let watch = counted!(self.handle, LABEL, LOCATE_MS, |call| {
+            let next = match check_revision(from)? {
+                Some(from) => from,
                 // PD's own default would move with each new stream.
-                None => pd.next_revision(&mut call).await,
-            }
+                None => self.handle.cluster.pd.next_revision(call).await?,
+            };
+            Ok(self.watch(SafePointsPosition::new(next), Some))
         });
-        let next = scope.end(first.await)?;
-        Ok(self.watch(SafePointsPosition::new(next), Some))
+        boxed(watch).await
     }
 
     /// Begins a watch of metadata. With `load`, PD first checks a path of the configuration.
@@ -182,18 +175,17 @@ impl Pd {
         from: Option<i64>,
         load: Option<LoadGlobalConfigRequest>,
     ) -> BoxFuture<'_, Result<Watch<MetadataChange>>> {
-        boxed(async move {
-            let scope = self.handle.begin(LABEL)?;
-            let (pd, mut call) = (&self.handle.cluster.pd, scope.call(budget::LOCATE_MS));
-            let position = async {
-                let from = check_revision(from)?;
-                if let Some(load) = load {
-                    pd.send_checked(&mut call, load.into()).await?;
-                }
-                pd.metadata_position(&mut call, range, from).await
-            };
-            Ok(self.watch(scope.end(position.await)?, Some))
-        })
+        boxed(counted!(self.handle, LABEL, LOCATE_MS, |call| {
+            // etcd has no empty key.
+            if range.is_empty() || range.end().is_some_and(|end| **end == [0]) {
+                return Err(Error::invalid_argument("the range to watch is empty"));
+            }
+            let (pd, from) = (&self.handle.cluster.pd, check_revision(from)?);
+            if let Some(load) = load {
+                pd.send_checked(call, load.into()).await?;
+            }
+            Ok(self.watch(pd.metadata_position(call, range, from).await?, Some))
+        }))
     }
 
     fn watch<P: WatchPosition, T: Send + 'static>(

@@ -29,7 +29,7 @@ use super::admin::regions::Regions;
 use super::send::Request;
 use super::transaction_client::TransactionClient;
 use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
-use crate::call::RequestSource;
+use crate::call::{RequestSource, counted};
 use crate::routing::Engine;
 use crate::telemetry::metrics::AdminMeasure;
 use crate::txn::gc::Collector;
@@ -159,22 +159,22 @@ impl Gc {
     ///
     /// PD may keep the barrier until `ttl` is over.
     pub async fn barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Barrier> {
-        let gc = self.collector.with_one_deadline();
-        let set = Barrier::set(gc.clone(), name, at, ttl).await;
-        if let Err(Error::Pd { .. }) = set
-            && let Ok(safe_point) = gc
-                .for_steps()
-                .state()
-                .await
-                .map(|state| state.txn_safe_point)
-            && safe_point > at
-        {
-            return Err(Error::SnapshotTooOld {
-                start_ts: at,
-                safe_point,
-            });
-        }
-        set
+        let gc = self.collector.for_steps().with_one_deadline();
+        let set = counted!(self.collector.handle, "set_gc_barrier", UNLIMITED, |_| {
+            let set = Barrier::set(gc.clone(), name, at, ttl).await;
+            if let Err(Error::Pd { .. }) = set
+                && let Ok(safe_point) = gc.state().await.map(|state| state.txn_safe_point)
+                && safe_point > at
+            {
+                let start_ts = at;
+                return Err(Error::SnapshotTooOld {
+                    start_ts,
+                    safe_point,
+                });
+            }
+            set
+        });
+        set.await
     }
 
     /// Deletes all versions of all keys in a range, region by region. Snapshots of the past lose
@@ -243,13 +243,13 @@ impl Gc {
     ///
     /// Some stores may destroy the range.
     pub async fn unsafe_destroy_range(&self, range: impl Into<KeyRange>) -> Result<()> {
-        let scope = self.collector.handle.begin("unsafe_destroy_range")?;
-        scope.end(self.destroy(range.into()).await)
+        self.destroy(range.into()).await
     }
 
     /// Has no type parameters, so it is compiled once.
     fn destroy(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
+        let handle = &self.collector.handle;
+        boxed(counted!(handle, "unsafe_destroy_range", UNLIMITED, |_| {
             // TiKV crashes if one of the two bounds is empty. In a keyspace none is.
             let range = match self.collector.handle.cluster.pd.codec().keyspace() {
                 Some(_) => range,
@@ -284,7 +284,7 @@ impl Gc {
                 .filter(|it| it.is_err())
                 .for_each(|_| failed("send"));
             ended.into_iter().collect()
-        })
+        }))
     }
 }
 

@@ -10,6 +10,7 @@ use super::Gc;
 use crate::api::Endpoints;
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Error, Result, Timestamp, boxed};
+use crate::call::counted;
 use crate::dispatch::{OnProgress, Progress};
 use crate::txn::gc::GcReport;
 use crate::txn::timestamps::before;
@@ -197,11 +198,8 @@ impl IntoFuture for GcRun {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        boxed(async move {
-            let handle = self.gc.collector.handle.clone();
-            let scope = handle.begin("gc_run")?;
-            scope.end(self.run().await)
-        })
+        let handle = self.gc.collector.handle.clone();
+        boxed(counted!(handle, "gc_run", UNLIMITED, |_| self.run().await))
     }
 }
 

@@ -1,8 +1,8 @@
 //! The state of garbage collection, for operators.
 
 use super::Gc;
-use crate::backoff::budget;
 use crate::base::{Result, Timestamp};
+use crate::call::counted;
 use crate::pd::BarrierInfo;
 
 /// The safe points and barriers in PD, from [`Gc::status`]. (client-go: `GCState`)
@@ -42,19 +42,17 @@ impl Gc {
     ///
     /// Harmless.
     pub async fn status(&self) -> Result<GcStatus> {
-        let scope = self.collector.handle.begin("gc_status")?;
         let gc = self.collector.for_steps().with_one_deadline();
-        let run = async {
+        let run = counted!(self.collector.handle, "gc_status", TSO_MS, |call| {
             let state = gc.state().await?;
             let now = gc.current_timestamp().await?;
-            let mut call = scope.call(budget::TSO_MS);
             Ok(GcStatus {
                 now,
                 safe_point: state.txn_safe_point,
                 collected: state.gc_safe_point,
-                barriers: gc.handle.cluster.pd.gc_barriers(&mut call, now).await?,
+                barriers: gc.handle.cluster.pd.gc_barriers(call, now).await?,
             })
-        };
-        scope.end(run.await)
+        });
+        run.await
     }
 }

@@ -5,8 +5,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::base::Key;
 use crate::base::key::common_prefix_len;
+use crate::base::{Key, Result};
+use crate::call::Call;
+use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 
 /// Keys in the caller's order.
 pub(crate) struct KeyList {
@@ -39,6 +41,18 @@ struct SortedKey {
 }
 
 impl KeyList {
+    /// Reads the values of the keys, in their order.
+    pub(crate) async fn read(
+        self,
+        reads: &SnapshotReader,
+        call: &mut Call<'_>,
+        wanted: ValueRequest,
+    ) -> Result<Vec<Option<ReadValue>>> {
+        let (distinct, indexes) = self.into_distinct();
+        let found = reads.batch_get(call, &distinct, wanted).await?;
+        Ok(in_caller_order(found, indexes))
+    }
+
     /// Returns the sorted, deduplicated keys, and each input key's index among them.
     pub(crate) fn into_distinct(self) -> (Vec<Key>, Vec<usize>) {
         let mut indexes = vec![0; self.keys.len()];

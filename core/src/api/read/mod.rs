@@ -2,12 +2,14 @@
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `snapshot`, `options` | `Snapshot`, and its read options |
-//! | `point`, `key_list` | gets and batch gets, and the sorting of a batch's keys |
+//! | `snapshot` | `Snapshot` |
+//! | `options` | the read options of snapshots, transactions and requests |
+//! | `key_list` | the sorting of a batch's keys |
 //! | `scan` | `Scan`, for snapshots, transactions and raw data |
 
-pub(crate) mod key_list;
+#[macro_use]
 mod options;
-pub(crate) mod point;
+
+pub(crate) mod key_list;
 pub(crate) mod scan;
 pub(crate) mod snapshot;

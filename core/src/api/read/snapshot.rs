@@ -2,16 +2,18 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::key_list::KeyList;
-use super::point::{batch_get, get};
 use super::scan::{Scan, ScanSource};
-use crate::base::{Key, KeyRange, Result, Timestamp};
-use crate::call::CallOptions;
-use crate::driver::{Driver, Io};
+use crate::backoff::budget;
+use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
+use crate::call::{Call, CallOptions, counted};
+use crate::driver::Driver;
+use crate::replica::ReadOptions;
 use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 
 /// A consistent, read-only view of the data at one timestamp (client-go: `KVSnapshot`).
@@ -94,7 +96,12 @@ impl Snapshot {
         key: Key,
         wanted: ValueRequest,
     ) -> impl Future<Output = Result<Option<ReadValue>>> + Send {
-        get(&self.driver, &self.reads, &self.call_options, key, wanted)
+        // Not boxed: allocators are slow for blocks as large as this future.
+        counted!(self.driver, "get", |io| {
+            let _pending = self.call_options.enter();
+            let mut call = Call::new(io, &self.call_options, budget::READ_MS);
+            self.reads.get(&mut call, &key, wanted).await
+        })
     }
 
     /// Returns whether a key exists.
@@ -164,8 +171,11 @@ impl Snapshot {
         keys: KeyList,
         wanted: ValueRequest,
     ) -> BoxFuture<'_, Result<Vec<Option<ReadValue>>>> {
-        let io = Io::new(&self.driver, "batch_get");
-        batch_get(io, &self.reads, &self.call_options, keys, wanted)
+        boxed(counted!(self.driver, "batch_get", |io| {
+            let _pending = self.call_options.enter();
+            let mut call = Call::new(io, &self.call_options, budget::READ_MS);
+            keys.read(&self.reads, &mut call, wanted).await
+        }))
     }
 
     /// Returns the number of keys in the cache that the snapshot shares with its clones. Gets and
@@ -196,6 +206,48 @@ impl Snapshot {
     }
 }
 
+/// Read options.
+impl Snapshot {
+    read_options!(clone with_reads, Duration);
+
+    /// Returns a clone without an [attempt timeout](Self::with_attempt_timeout).
+    pub fn without_attempt_timeout(&self) -> Self {
+        self.with_reads(|reads| reads.attempt_timeout = None)
+    }
+
+    /// Returns the timeout of [`with_attempt_timeout`](Self::with_attempt_timeout), if one is set
+    /// (client-go: `GetKVReadTimeout`).
+    pub fn attempt_timeout(&self) -> Option<Duration> {
+        self.call_options.reads.attempt_timeout
+    }
+
+    /// Returns a clone whose reads, if `on`, fail with [`Error::Locked`](crate::Error::Locked) at a
+    /// lock, without checking whether its transaction has ended. Default off.
+    pub fn with_fail_on_locks(&self, on: bool) -> Self {
+        self.with(|call_options| call_options.fails_on_locks = on)
+    }
+
+    /// Returns a clone whose reads fail if they take longer than `timeout`.
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        self.with(|call_options| call_options.timeout = Some(timeout))
+    }
+
+    fn with_reads(&self, change: impl FnOnce(&mut ReadOptions)) -> Self {
+        self.with(|call_options| call_options.set_reads(change))
+    }
+
+    fn with(&self, change: impl FnOnce(&mut CallOptions)) -> Self {
+        let mut snapshot = self.clone();
+        change(Arc::make_mut(&mut snapshot.call_options));
+        snapshot
+    }
+}
+
+/// Options of the requests that calls send.
+impl Snapshot {
+    call_options!(clone with);
+}
+
 impl fmt::Debug for Snapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Snapshot({})", self.reads.version())
@@ -204,8 +256,6 @@ impl fmt::Debug for Snapshot {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tikv_proto::kvrpcpb::{self, IsolationLevel};
 
     use super::*;

@@ -8,8 +8,12 @@ mod queue;
 use std::borrow::Cow;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
+
+use futures_util::future::BoxFuture;
 
 pub use self::closure::share_closure;
 
@@ -17,13 +21,14 @@ use self::backoff::Backoff;
 use self::queue::{QueuePolicy, Retry};
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
-use crate::base::{
-    BackoffKind, Committed, DeadlineExceeded, Error, Gauge, Instant, Result, Why, boxed,
-};
+use crate::base::{BackoffKind, Committed, DeadlineExceeded, Error, Instant, Result, Why, boxed};
+use crate::call::{SharedDeadline, counted};
+use crate::commit::Purpose;
 use crate::driver::Io;
 use crate::plant;
 use crate::task::{QueuePermit, until};
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
+use crate::txn::buffer::KeyWrite;
 
 /// The longest time that a call may block others at the head of a queue. It may be waiting for
 /// something else.
@@ -184,7 +189,8 @@ impl TransactionClient {
     ///
     /// # Dropping the future
     ///
-    /// A commit that has begun continues.
+    /// A commit that has begun continues. Before that, the transaction is rolled back, even if a
+    /// clone of it still exists.
     pub async fn transact<T, E, F, Fut>(&self, body: F) -> Result<T, E>
     where
         F: FnMut(Transaction) -> Fut,
@@ -247,38 +253,46 @@ impl TransactionClient {
         Fut: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        options.check_for_transact()?;
-        let client = self.with_deadline(self.deadline());
-        let io = Io::new(&self.handle.driver, "transact");
-        self.handle.call_options.mark_internal(&io);
-        let mut conflicts = Conflicts::new("transact", io.now());
-        let queue = QueuePolicy::new(&self.shared.key_queues, false);
-        let ended = client.run_attempts(&io, &options, &mut body, queue, &mut conflicts);
-        let ended = ended.await;
-        match ended.map_err(|error| conflicts.add_to_timeout(error)) {
-            // The attempt has recorded the result.
-            Ok(Err(failed)) => Err(failed),
-            ended => io.end(ended)?.map(|(output, _)| output),
-        }
+        let ended = self.run("transact", &options, false, &mut body).await?;
+        ended.map(|(output, _)| output)
     }
 
-    /// Commits the writes of `body`, which reads nothing, and retries after conflicts.
-    pub(super) async fn write_blindly<Fut: Future<Output = Result<()>>>(
+    /// Commits writes that depend on no read, and retries after conflicts.
+    pub(super) fn write_blindly<'a>(
+        &'a self,
+        label: &'static str,
+        writes: &'a [KeyWrite],
+        is_insert: bool,
+    ) -> BoxFuture<'a, Result<Committed>> {
+        boxed(async move {
+            // The writes were fixed before the start timestamp was requested, so that timestamp is
+            // not below any commit that they can depend on.
+            let options = TransactionOptions::optimistic().causal_consistency(true);
+            let mut body = |txn: Transaction| async move { txn.write(writes, is_insert).await };
+            Ok(self.run(label, &options, true, &mut body).await??.1)
+        })
+    }
+
+    /// Runs a whole call. The inner result is that of `body`.
+    fn run<T, E, Fut: Future<Output = Result<T, E>>>(
         &self,
         label: &'static str,
-        mut body: impl FnMut(Transaction) -> Fut,
-    ) -> Result<Committed> {
-        // The writes were fixed before the start timestamp was requested, so that timestamp is not
-        // below any commit that they can depend on.
-        let options = TransactionOptions::optimistic().causal_consistency(true);
-        let client = self.with_deadline(self.deadline());
-        let io = Io::new(&self.handle.driver, label);
-        self.handle.call_options.mark_internal(&io);
-        let mut conflicts = Conflicts::new(label, io.now());
-        let queue = QueuePolicy::new(&self.shared.key_queues, true);
-        let ended = client.run_attempts(&io, &options, &mut body, queue, &mut conflicts);
-        let ended = ended.await.map_err(|error| conflicts.add_to_timeout(error));
-        io.end(ended.and_then(|ended| Ok(ended?.1)))
+        options: &TransactionOptions,
+        is_blind: bool,
+        body: &mut impl FnMut(Transaction) -> Fut,
+    ) -> impl Future<Output = Result<Result<(T, Committed), E>>> {
+        counted!(self.handle.driver, label, |io| {
+            self.handle.call_options.mark_internal(io);
+            options.check_for_transact()?;
+            let client = WithDeadline::new(self);
+            let mut conflicts = Conflicts::new(label, io.began());
+            let queue = QueuePolicy::new(&self.shared.key_queues, is_blind);
+            let ended = client
+                .0
+                .run_attempts(io, options, body, queue, &mut conflicts);
+            let ended = ended.await;
+            ended.map_err(|error| conflicts.add_to_timeout(error))
+        })
     }
 
     /// Runs attempts until one ends without a conflict. The inner result is that of `body`.
@@ -292,21 +306,22 @@ impl TransactionClient {
     ) -> Result<Result<(T, Committed), E>> {
         loop {
             let began = io.now();
-            let txn = self.begin_with(options.clone()).await?.managed();
-            let returned = self.run_body(io, body(txn.clone())).await;
-            let cause = match returned.inspect_err(|_| txn.abandon())? {
+            let attempt = Attempt(self.begin_with(options.clone()).await?.managed());
+            let txn = &attempt.0;
+            let cause = match self.run_body(io, body(txn.clone())).await? {
                 Ok(output) => {
                     if let Some(turn) = queue.before_commit(txn.mode(), |key| txn.touches(key)) {
+                        txn.abandon();
                         wait_for_turn(io, turn, self.deadline()).await?;
                         queue.after_wait();
                         continue;
                     }
-                    match txn.commit_now().await {
+                    match txn.end(Purpose::Commit, false, None).await {
                         Err(error) if error.is_retryable() => error,
                         committed => return committed.map(|it| Ok((output, it))),
                     }
                 }
-                Err(failed) => match end_failed(&txn, io.now()).await? {
+                Err(failed) => match end_failed(txn, io.now()).await? {
                     Some(cause) => cause,
                     None => {
                         io.end_as(txn.errors().result_of_closure());
@@ -343,16 +358,6 @@ impl TransactionClient {
         self.handle.call_options.deadline(self.handle.driver.now())
     }
 
-    /// Returns a client whose calls end at `until` at the latest, and are counted while pending.
-    fn with_deadline(&self, until: Option<Instant>) -> Cow<'_, Self> {
-        let mut client = Cow::Borrowed(self);
-        if until != self.handle.call_options.until {
-            let call_options = client.to_mut().handle.options_mut();
-            (call_options.until, call_options.pending) = (until, Some(Gauge::default()));
-        }
-        client
-    }
-
     /// Runs one attempt of the closure until the deadline.
     async fn run_body<F: Future>(&self, io: &Io<'_>, body: F) -> Result<F::Output> {
         let mut body = pin!(body);
@@ -361,10 +366,10 @@ impl TransactionClient {
             ended => return ended,
         };
         // The error of a pending call says which server it was waiting for.
-        let pending = self.handle.call_options.pending.as_ref();
+        let pending = self.handle.call_options.transact.as_ref();
         let returned = poll_fn(|cx| match body.as_mut().poll(cx) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
-            Poll::Pending if pending.is_some_and(|calls| calls.count() > 0) => Poll::Pending,
+            Poll::Pending if pending.is_some_and(|it| it.pending.count() > 0) => Poll::Pending,
             Poll::Pending => Poll::Ready(None),
         });
         let grace = Some(io.now() + PENDING_CALL_GRACE);
@@ -402,6 +407,40 @@ impl TransactionClient {
     }
 }
 
+/// The transaction of one attempt, which ends with it even if the closure has kept a clone.
+struct Attempt(Transaction);
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
+}
+
+/// A client whose calls share one timeout, until this is dropped.
+struct WithDeadline<'a>(Cow<'a, TransactionClient>);
+
+impl<'a> WithDeadline<'a> {
+    fn new(client: &'a TransactionClient) -> Self {
+        let mut client = Cow::Borrowed(client);
+        if let Some(until) = client.deadline() {
+            let deadline = SharedDeadline {
+                until,
+                ..SharedDeadline::default()
+            };
+            client.to_mut().handle.options_mut().transact = Some(Arc::new(deadline));
+        }
+        WithDeadline(client)
+    }
+}
+
+impl Drop for WithDeadline<'_> {
+    fn drop(&mut self) {
+        if let Some(deadline) = &self.0.handle.call_options.transact {
+            deadline.is_lifted.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
 /// Ends an attempt whose closure has failed. Returns the cause for a retry, if any.
 ///
 /// # Errors
@@ -414,9 +453,9 @@ async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
         return Ok(cause);
     }
     let is_outage = txn.errors().has_failed_temporarily();
-    let txn = txn.with_deadline(is_outage.then(|| now + CHECK_IN_OUTAGE_MAX));
-    match txn.roll_back_checked().await {
-        Ok(()) => Ok(None),
+    let until = is_outage.then(|| now + CHECK_IN_OUTAGE_MAX);
+    match txn.end(Purpose::CheckLocks, false, until).await {
+        Ok(_) => Ok(None),
         Err(error) if error.is_retryable() => Ok(Some(error)),
         // The closure has probably returned the first error of the same outage. Keep that one.
         Err(_) if is_outage => Ok(None),

@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::Transaction;
+use super::call::TxnCall;
 use crate::api::read::scan::{Scan, ScanPosition};
-use crate::base::{Instant, Key, KeyRange, KvPair, Result};
-use crate::txn::snapshot::SnapshotReader;
+use crate::backoff::budget;
+use crate::base::{Key, KeyRange, Result};
+use crate::dispatch::Page;
+use crate::txn::snapshot::{LockedRows, SnapshotReader};
 
 /// The keys of a range that may have a row, and have not been tried yet.
 pub(super) struct Candidates {
@@ -15,34 +17,21 @@ pub(super) struct Candidates {
     pub(super) reverse: bool,
     /// The last key that was scanned.
     position: ScanPosition,
-    /// The version that a pessimistic transaction scans: the newest at the first request.
-    newest: Option<Arc<SnapshotReader>>,
+    /// The reader from when the scan was created. A pessimistic transaction scans the version that
+    /// is the newest at the first request instead.
+    pub(super) reads: Arc<SnapshotReader>,
     scan: Option<Scan>,
-    /// The number of keys until the limit of `scan`; `None` before the first one.
-    left: Option<usize>,
     has_ended: bool,
 }
 
-/// The keys that a call needs.
-#[derive(Clone, Copy)]
-pub(super) struct KeysNeeded {
-    /// The number that it cannot continue without, unless the range ends.
-    pub(super) now: usize,
-    /// The number that will probably be enough for the whole scan.
-    pub(super) total: usize,
-    /// Whether pages have the configured size from the start, and are taken whole.
-    pub(super) full_pages: bool,
-}
-
 impl Candidates {
-    pub(super) fn new(range: KeyRange, reverse: bool) -> Self {
+    pub(super) fn new(range: KeyRange, reverse: bool, reads: Arc<SnapshotReader>) -> Self {
         Candidates {
             keys: VecDeque::new(),
             reverse,
             position: ScanPosition::new(range),
-            newest: None,
+            reads,
             scan: None,
-            left: None,
             has_ended: false,
         }
     }
@@ -56,7 +45,11 @@ impl Candidates {
             (Some(key), true) => KeyRange::new(range.start(), Some(key.next())),
             (Some(key), false) => KeyRange::new(key, range.end().cloned()),
         };
-        *self = Candidates::new(rest, self.reverse);
+        self.restart(rest);
+    }
+
+    pub(super) fn restart(&mut self, range: KeyRange) {
+        *self = Candidates::new(range, self.reverse, self.reads.clone());
     }
 
     /// The part of `rest`, the end of the range, that was scanned.
@@ -69,65 +62,64 @@ impl Candidates {
         }
     }
 
-    /// Scans until there are enough keys, or the range has ended. Cancel-safe.
+    /// Scans until there are `needed` keys, or the range has ended. `expected` keys will probably
+    /// be enough for the whole scan. Cancel-safe.
     pub(super) async fn fill(
         &mut self,
-        txn: &Transaction,
-        needed: KeysNeeded,
-        deadline: Option<Instant>,
+        call: &TxnCall<'_>,
+        needed: usize,
+        expected: usize,
     ) -> Result<()> {
-        let mut has_deadline = false;
-        while self.lacks(needed) {
-            let Some(scan) = &mut self.scan else {
-                self.open(&txn.with_deadline(deadline), needed).await?;
-                has_deadline = false;
-                continue;
+        while !self.has_ended && self.keys.len() < needed {
+            let scan = match &mut self.scan {
+                Some(scan) => scan,
+                None => {
+                    let range = self.position.rest(self.reverse);
+                    let scan = open(call, self.reads.clone(), range)
+                        .await?
+                        .keys_only()
+                        .expecting(expected);
+                    self.scan
+                        .insert(if self.reverse { scan.reverse() } else { scan })
+                }
             };
-            // `next_page` reuses the deadline that `next_until` set.
-            let rows = match std::mem::replace(&mut has_deadline, true) {
-                false => scan.next_until(deadline).await?.map(|row| vec![row]),
-                true => scan.next_page().await?.map(|page| page.into_vec()),
-            };
-            match rows {
-                Some(rows) => self.add(rows),
-                None if self.left == Some(0) => self.scan = None,
-                None => self.has_ended = true,
-            }
+            let page = scan
+                .next_page_until(call.options.deadline(call.io.began()))
+                .await?;
+            self.add(page);
         }
         Ok(())
     }
 
-    fn lacks(&self, needed: KeysNeeded) -> bool {
-        let has_rest_of_page = self.scan.as_ref().is_some_and(Scan::has_buffered_rows);
-        !self.has_ended && (self.keys.len() < needed.now || needed.full_pages && has_rest_of_page)
-    }
-
-    /// Creates a scan of the rest. The first has a limit if less than a page is needed.
-    async fn open(&mut self, txn: &Transaction, needed: KeysNeeded) -> Result<()> {
-        if self.newest.is_none() {
-            self.newest = txn.newest_reader().await?;
+    /// Takes the keys of further regions that have arrived already, up to `keys_max` in total.
+    pub(super) fn add_arrived(&mut self, keys_max: usize) -> Result<()> {
+        while self.keys.len() < keys_max
+            && let Some(page) = self.scan.as_mut().and_then(Scan::arrived_page)
+        {
+            self.add(Some(page?));
         }
-        let page_size = txn.options().config.requests.page_size;
-        let limit = match self.left.is_none() && needed.total < page_size as usize {
-            true => needed.total,
-            false => usize::MAX,
-        };
-        let scan = txn.scan_to_lock(self.newest.clone(), self.position.rest(self.reverse));
-        let mut scan = scan.keys_only().limit(limit);
-        if needed.full_pages {
-            scan = scan.page_size(page_size);
-        }
-        self.scan = Some(if self.reverse { scan.reverse() } else { scan });
-        self.left = Some(limit);
         Ok(())
     }
 
-    fn add(&mut self, rows: Vec<KvPair>) {
-        self.left = self.left.map(|left| left.saturating_sub(rows.len()));
-        if let Some(last) = rows.last() {
-            self.position.last = Some(last.key().clone());
+    fn add(&mut self, page: Option<Page>) {
+        self.has_ended = page.is_none();
+        if let Some(page) = page {
+            self.position.last = page.last_key();
+            self.keys
+                .extend(page.into_iter().map(|row| row.into_parts().0));
         }
-        let keys = rows.into_iter().map(|row| row.into_parts().0);
-        self.keys.extend(keys);
     }
+}
+
+async fn open(call: &TxnCall<'_>, reads: Arc<SnapshotReader>, range: KeyRange) -> Result<Scan> {
+    let (txn, mut options) = (call.txn, call.options.clone());
+    Arc::make_mut(&mut options).is_step = true;
+    let Some(locks) = txn.inner.written.locks() else {
+        return Ok(txn.scan_of(reads, options, range, LockedRows::Wait));
+    };
+    // The versions that the scan reads must not count as conflicts.
+    let newest = locks.raise_to_now(&mut call.step(budget::TSO_MS)).await?;
+    let reads = Arc::new(txn.inner.shared.reads(newest));
+    // Lock requests do the waiting: `lock_timeout` and the deadlock detector apply to them.
+    Ok(txn.scan_of(reads, options, range, LockedRows::ReturnKeys))
 }

@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 use super::read_options::writes_after_inexact_reads;
 use super::{Mode, Transaction, TransactionInner};
 use crate::backoff::budget;
-use crate::base::{Committed, Error, Mutex, Result, Timestamp, Why, boxed};
-use crate::call::Call;
+use crate::base::{Committed, Error, Instant, Mutex, Result, Timestamp, Why, boxed};
+use crate::call::{Call, counted};
 use crate::commit::latch::Latched;
 use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit, measure};
 use crate::driver::Io;
@@ -63,65 +63,65 @@ impl Transaction {
     /// a flush or a local latch, the transaction is rolled back. It stops after `txn.lock_ttl`
     /// without progress, or sooner if `txn.max_stalled_tasks` is reached.
     pub async fn commit(self) -> Result<Committed> {
-        self.check_unmanaged()?;
-        self.commit_now().await
+        self.end(Purpose::Commit, self.managed, None).await
     }
 
-    fn check_unmanaged(&self) -> Result<()> {
-        match self.managed {
-            true => Err(Error::invalid_argument(
+    /// Ends the transaction, unless it has ended or the call `is_refused` as one of the closure of
+    /// `transact`.
+    fn begin_end(&self, io: &Io<'_>, is_refused: bool) -> Result<()> {
+        self.inner.call_options.lock().mark_internal(io);
+        if is_refused && !self.has_ended() {
+            return Err(Error::invalid_argument(
                 "`transact` commits or rolls back this transaction when its closure returns",
-            )),
+            ));
+        }
+        match self.inner.ended.swap(true, Ordering::AcqRel) {
+            true => Err(Error::TransactionEnded),
             false => Ok(()),
         }
     }
 
-    /// Commits, even if `transact` manages the transaction.
-    pub(crate) fn commit_now(&self) -> BoxFuture<'_, Result<Committed>> {
-        boxed(self.end(Purpose::Commit))
-    }
-
-    /// Rolls back a pessimistic transaction, and checks that it still held its locks.
+    /// Commits, or rolls back a pessimistic transaction and checks that it still held its locks.
+    /// The call ends at `until` at the latest.
     ///
     /// # Errors
     ///
-    /// A [retryable](Error::is_retryable) error if another transaction may have written a key while
-    /// this one relied on its lock. Otherwise as [`commit`](Self::commit).
-    pub(crate) fn roll_back_checked(&self) -> BoxFuture<'_, Result<()>> {
-        boxed(async { self.end(Purpose::CheckLocks).await.map(drop) })
-    }
-
-    async fn end(&self, purpose: Purpose) -> Result<Committed> {
-        if self.inner.ended.swap(true, Ordering::AcqRel) {
-            return Err(Error::TransactionEnded);
-        }
+    /// As [`commit`](Self::commit). That of a check is [retryable](Error::is_retryable) if another
+    /// transaction may have written a key while this one relied on its lock.
+    pub(crate) fn end(
+        &self,
+        purpose: Purpose,
+        is_refused: bool,
+        until: Option<Instant>,
+    ) -> BoxFuture<'_, Result<Committed>> {
         let label = match purpose {
             Purpose::Commit => "commit",
             Purpose::CheckLocks => "rollback",
         };
-        let io = Io::new(&self.inner.driver, label);
-        let roll_back = RollBackOnDrop(&self.inner);
-        let input = self.commit_input(&io, purpose).await;
-        std::mem::forget(roll_back);
-        // From here on the commit owns the locks. Without a commit they are released.
-        match input {
-            Ok(Some(input)) => {
-                // Only optimistic transactions wait here, which have no locks yet.
-                let latched = self.latch(&io, &input).await;
-                let latched = latched.inspect_err(|error| io.fail(error))?;
-                io.end(commit(&io, input, latched).await)
+        boxed(counted!(self.inner.driver, label, |io| {
+            self.begin_end(io, is_refused)?;
+            let roll_back = RollBackOnDrop(&self.inner);
+            let input = self.commit_input(io, purpose, until).await;
+            std::mem::forget(roll_back);
+            // From here on the commit owns the locks. Without a commit they are released.
+            match input {
+                Ok(Some(input)) => {
+                    // Only optimistic transactions wait here, which have no locks yet.
+                    let latched = self.latch(io, &input).await?;
+                    commit(io, input, latched).await
+                }
+                Ok(None) => {
+                    self.inner.roll_back_later();
+                    Ok(Committed::default())
+                }
+                Err(error) => {
+                    // This may be the last handle of a closed client, whose background tasks stop with
+                    // it.
+                    self.inner.roll_back(io).await;
+                    Err(error)
+                }
             }
-            Ok(None) => {
-                self.inner.roll_back_later();
-                io.end(Ok(Committed::default()))
-            }
-            Err(error) => {
-                // This may be the last handle of a closed client, whose background tasks stop with
-                // it.
-                self.inner.roll_back(&io).await;
-                io.end(Err(error))
-            }
-        }
+        }))
     }
 
     /// Waits for other commits of this client that write the same keys, if local latches are
@@ -143,11 +143,18 @@ impl Transaction {
 
     /// Collects the mutations and settings of the commit. Returns `None` if there is nothing to
     /// commit.
-    async fn commit_input(&self, io: &Io<'_>, purpose: Purpose) -> Result<Option<CommitInput>> {
+    async fn commit_input(
+        &self,
+        io: &Io<'_>,
+        purpose: Purpose,
+        until: Option<Instant>,
+    ) -> Result<Option<CommitInput>> {
         // First, since a setter that is still running changes the call options under this lock.
         let options = self.inner.options.lock().clone();
-        let call_options = self.options();
-        call_options.mark_internal(io);
+        let mut call_options = self.options();
+        if until.is_some() {
+            Arc::make_mut(&mut call_options).until = until;
+        }
         let flushed = match self.inner.written.pipeline() {
             Some(pipeline) => pipeline.finish(io, &call_options).await?,
             None => None,
@@ -266,20 +273,20 @@ impl Transaction {
     ///
     /// The rollback continues in the background while it makes progress.
     pub async fn rollback(self) -> Result<()> {
-        self.check_unmanaged()?;
-        if self.inner.ended.swap(true, Ordering::AcqRel) {
-            return Err(Error::TransactionEnded);
-        }
-        let io = Io::new(&self.inner.driver, "rollback");
-        self.inner.roll_back(&io).await;
-        io.end(Ok(()))
+        let rollback = counted!(self.inner.driver, "rollback", |io| {
+            self.begin_end(io, self.managed)?;
+            self.inner.roll_back(io).await;
+            Ok(())
+        });
+        rollback.await
     }
 
-    /// Ends the transaction, even if `transact` manages it. Its locks are removed in the
-    /// background.
+    /// Ends the transaction if it is open, even if `transact` manages it. Its locks are removed in
+    /// the background.
     pub(crate) fn abandon(&self) {
-        self.inner.ended.store(true, Ordering::Release);
-        self.inner.roll_back_later();
+        if !self.inner.ended.swap(true, Ordering::AcqRel) {
+            self.inner.roll_back_later();
+        }
     }
 }
 
@@ -298,7 +305,6 @@ impl TransactionInner {
     fn roll_back<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, ()> {
         boxed(async move {
             let call_options = self.call_options.lock().clone();
-            call_options.mark_internal(io);
             if let Some(removal) = self.written.roll_back(&call_options) {
                 let caller = Arc::new(());
                 let waiting = Arc::downgrade(&caller);

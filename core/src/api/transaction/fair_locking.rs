@@ -3,9 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
 use super::Transaction;
+use super::call::txn_call;
 use crate::base::{Error, Key, Result, boxed};
-use crate::driver::Io;
 use crate::txn::pessimistic::TxnLocks;
 
 /// A statement of a pessimistic transaction with fair locking, from [`Transaction::fair_locking`].
@@ -42,7 +44,8 @@ use crate::txn::pessimistic::TxnLocks;
 ///
 /// The statement owns the exclusive locks that `lock_keys` takes on a single key. All other locks
 /// are held until the transaction ends: those that `lock_keys` takes on several keys or in share
-/// mode, and those of writes and of reads for update.
+/// mode, and those of writes and of reads for update. The transaction's first lock is its primary,
+/// which all others name. So it stays too, once the transaction keeps any other.
 ///
 /// # Dropping
 ///
@@ -108,9 +111,7 @@ impl FairLocking {
     ///
     /// Either the current attempt continues, or the next one has begun.
     pub async fn retry(&self) -> Result<()> {
-        let (io, call_options) = (self.io(), self.txn.options());
-        let _pending = call_options.enter();
-        io.end(boxed(self.locks.retry_statement(&io, &call_options)).await)
+        self.end_attempt(true).await
     }
 
     /// Ends the statement. The keys that its last attempt locked stay locked until the transaction
@@ -126,10 +127,7 @@ impl FairLocking {
     ///
     /// The statement is finished or cancelled.
     pub async fn finish(mut self) -> Result<()> {
-        let (io, call_options) = (self.io(), self.txn.options());
-        let _pending = call_options.enter();
-        io.end(boxed(self.locks.finish_statement(&io, &call_options)).await)?;
-        drop(io);
+        self.end_attempt(false).await?;
         self.is_finished = true;
         Ok(())
     }
@@ -138,11 +136,16 @@ impl FairLocking {
     /// key that only an earlier attempt or statement has locked
     /// (client-go: `IsInAggressiveLockingStage`).
     pub fn has_locked(&self, key: impl Into<Key>) -> bool {
-        self.locks.is_locked_by_attempt(&key.into())
+        !self.txn.has_ended() && self.locks.is_locked_by_attempt(&key.into())
     }
 
-    fn io(&self) -> Io<'_> {
-        Io::new(&self.txn.inner.driver, "fair_locking")
+    fn end_attempt(&self, is_retried: bool) -> BoxFuture<'_, Result<()>> {
+        boxed(txn_call!(self.txn, "fair_locking", |call| {
+            self.txn.check_open()?;
+            self.locks
+                .end_attempt(call.io, &call.options, is_retried)
+                .await
+        }))
     }
 }
 

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::Transaction;
+use super::call::txn_call;
+use super::read_options::ReadPurpose;
 use crate::base::{Error, Key, Result, Timestamp, boxed};
 use crate::txn::pessimistic::{LockOptions, LockedKey};
 
@@ -92,26 +94,18 @@ impl Transaction {
     /// Locks keys without writing them. In an optimistic transaction, the commit fails if another
     /// transaction writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
     pub fn lock_keys<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> LockKeys {
+        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
         LockKeys {
             txn: self.clone(),
-            keys: keys.into_iter().map(Into::into).collect(),
             options: LockOptions {
-                timeout: self.lock_timeout(),
-                ..LockOptions::default()
+                // By the caller's keys, of which some may need no request.
+                is_permanent: keys.iter().any(|key| *key != keys[0]),
+                reports_conflicts: true,
+                ..self.permanent_locks()
             },
+            keys,
             needs_pessimistic: None,
         }
-    }
-
-    /// Locks keys that the transaction writes or has returned to its caller. Unlike those of
-    /// [`lock_keys`](Self::lock_keys), the locks never belong to a statement with fair locking.
-    pub(super) fn lock_permanently<K: Into<Key>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> LockKeys {
-        let mut locking = self.lock_keys(keys);
-        locking.options.is_permanent = true;
-        locking
     }
 }
 
@@ -161,7 +155,8 @@ impl LockKeys {
     ///
     /// The transaction must already have locked another key, as each write does. It then uses
     /// two-phase commit. All stores need TiKV 8.5.6; otherwise the call fails with
-    /// [`Error::Unsupported`].
+    /// [`Error::Unsupported`]. In a statement, the call takes exclusive locks if the attempt
+    /// before has locked one of its keys.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -191,42 +186,39 @@ impl LockKeys {
     /// read may miss a commit before `at`. So after one, the call fails as
     /// [invalid](Error::InvalidArgument) unless `at` is above the timestamp of that read. Reads of
     /// a [`Snapshot`](crate::Snapshot) are not checked.
-    ///
-    /// After a failed lock call, use a new timestamp. With the old one, other clients may remove
-    /// the new locks together with those of the failed call, and the commit may fail.
     pub fn for_update_ts(self, at: Timestamp) -> Self {
         self.with("for_update_ts", |options| options.for_update_ts = Some(at))
     }
 
-    /// Fails with [`Error::KeyExists`] for keys that have a value.
-    pub(crate) fn must_not_exist(self) -> Self {
-        self.with("must_not_exist", |options| options.must_not_exist = true)
-    }
-
-    /// Does not wait, for a caller that skips the keys of other transactions.
-    pub(super) fn or_skip(mut self) -> Self {
-        self.options.skips_held = true;
-        self.no_wait()
-    }
-
     async fn run(self) -> Result<LockedKeys> {
-        let LockKeys { txn, keys, .. } = self;
-        match self.needs_pessimistic {
-            Some(name) if !txn.is_pessimistic() => Err(Error::invalid_argument(format!(
-                "`{name}` applies to pessimistic transactions only"
-            ))),
-            _ if self.options.shared && self.options.only_if_exists => {
-                Err(Error::invalid_argument(
-                    "`only_if_exists` applies to exclusive locks only: TiKV also locks keys without a value in share mode",
-                ))
+        let (txn, keys, options) = (&self.txn, &self.keys, self.options);
+        if !txn.is_pessimistic() {
+            if let Some(name) = self.needs_pessimistic {
+                let message = format!("`{name}` applies to pessimistic transactions only");
+                return Err(Error::invalid_argument(message));
             }
-            _ => {
-                if let Some(at) = self.options.for_update_ts {
-                    txn.check_exact_at(at)?;
-                }
-                Ok(LockedKeys(txn.lock_now(&keys, self.options).await?))
-            }
+            txn.protect(ReadPurpose::ForUpdate, keys)?;
+            return Ok(LockedKeys::default());
         }
+        let lock = txn_call!(txn, "lock_keys", |call| {
+            call.io.set_variant(options.shared);
+            if options.shared && options.only_if_exists {
+                return Err(Error::invalid_argument(
+                    "`only_if_exists` applies to exclusive locks only: TiKV also locks keys without a value in share mode",
+                ));
+            }
+            if let Some(at) = options.for_update_ts {
+                txn.check_exact_at(at)?;
+                // If the caller read before the transaction began, a retry would only fail again.
+                call.is_retryable = at >= txn.start_timestamp();
+            }
+            let mut locked = call.lock(keys, options).await?;
+            if options.return_values {
+                call.read_locked(&mut locked, keys.clone()).await?;
+            }
+            Ok(LockedKeys(locked))
+        });
+        lock.await
     }
 }
 

@@ -5,13 +5,15 @@
 //! | `options` | `TransactionOptions` and its enums |
 //! | `read_options`, `commit_options` | the options that change while it runs |
 //! | `getters` | the current values of those options |
-//! | `reads` | the steps that its reads share |
+//! | `call` | the count and the deadline of one call |
+//! | `reads`, `writes` | the steps that its reads and its writes share |
 //! | `commit` | `commit` and `rollback` |
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
 //! | `locking` | the steps that those share |
 //! | `candidates`, `skip_locked` | the keys that `scan_for_update` tries or skips |
 //! | `written` | the pessimistic locks or flushed writes of an open transaction |
 
+mod call;
 mod candidates;
 mod commit;
 mod commit_options;
@@ -24,9 +26,9 @@ mod read_options;
 mod reads;
 pub(crate) mod scan_for_update;
 mod skip_locked;
+mod writes;
 mod written;
 
-use std::borrow::Cow;
 use std::fmt;
 use std::ops::DerefMut;
 use std::sync::Arc;
@@ -48,7 +50,6 @@ use crate::call::CallOptions;
 use crate::commit::CommitAfter;
 use crate::dispatch::ClientHandle;
 use crate::driver::Driver;
-use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{Checkpoint, MemBuffer};
 use crate::txn::snapshot::{ReadValue, ValueRequest};
 
@@ -98,22 +99,34 @@ use crate::txn::snapshot::{ReadValue, ValueRequest};
 /// # }
 /// ```
 ///
-/// # Dropping
+/// # The end of a transaction
 ///
-/// Clones share one transaction. If it is open when the last of them is dropped, it is rolled back,
-/// and its locks are removed in the background. A [`LockKeys`](crate::LockKeys) or a
-/// [`ScanForUpdate`](crate::ScanForUpdate) holds a clone. If the transaction outlives its client
-/// and the driver ends with it, the locks stay until they expire; await
-/// [`rollback`](Self::rollback) in that case. Clones of an ended transaction cannot write; they can
-/// read unless it is pipelined.
+/// Clones share one transaction. It ends when one of them begins to commit or roll back, when its
+/// attempt of [`transact`](crate::TransactionClient::transact) ends or is dropped, or when the last
+/// clone is dropped. A [`LockKeys`](crate::LockKeys), a [`ScanForUpdate`](crate::ScanForUpdate) and
+/// a [`FairLocking`] each hold a clone. Without a commit, its locks are removed in the background.
+/// If the driver ends with it, they stay until they expire; await [`rollback`](Self::rollback) in
+/// that case.
+///
+/// Whatever outlives a transaction or a call gives the right result or fails with
+/// [`Error::TransactionEnded`], whatever the timing:
+///
+/// - Each call that writes, locks or ends fails, also for rows that a scan has locked ahead.
+/// - Plain reads and [`Scan`]s still see the data at their timestamp and the transaction's writes,
+///   also after a rollback. In a pipelined transaction they fail.
+/// - A [`Snapshot`] sees each commit whole or not at all.
+/// - The deadline of `transact` applies only until that call ends.
+///
+/// # Calls on several keys
+///
+/// A call that is refused, for a limit, an option or another transaction's lock, writes and locks
+/// none of its keys.
 #[must_use = "a transaction that is not committed writes nothing"]
 #[derive(Clone)]
 pub struct Transaction {
     inner: Arc<TransactionInner>,
     /// Whether `transact` ends it.
     managed: bool,
-    /// The deadline of the call that this handle's calls are part of.
-    until: Option<Instant>,
 }
 
 /// The state that the clones of a transaction share.
@@ -195,7 +208,6 @@ impl Transaction {
         Transaction {
             inner: Arc::new(inner),
             managed: false,
-            until: None,
         }
     }
 
@@ -242,8 +254,7 @@ impl Transaction {
 
     /// Sets the timeout of each later call.
     pub fn set_timeout(&self, timeout: Duration) {
-        let mut call_options = self.inner.call_options.lock();
-        Arc::make_mut(&mut call_options).timeout = Some(timeout);
+        self.set_options(|call_options| call_options.timeout = Some(timeout));
     }
 
     /// Requires a commit timestamp above `commit_ts`, such as that of a transaction in another
@@ -257,34 +268,7 @@ impl Transaction {
     }
 
     fn options(&self) -> Arc<CallOptions> {
-        let mut call_options = self.inner.call_options.lock().clone();
-        if self.until.is_some() {
-            let until = self.until.into_iter().chain(call_options.until).min();
-            Arc::make_mut(&mut call_options).until = until;
-        }
-        call_options
-    }
-
-    /// The deadline of a call that begins now.
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        let now = self.inner.driver.now();
-        let own = self.inner.call_options.lock().deadline(now);
-        own.into_iter().chain(self.until).min()
-    }
-
-    /// Returns a handle for the parts of one call, which share its deadline.
-    pub(super) fn with_deadline(&self, until: Option<Instant>) -> Cow<'_, Self> {
-        let mut txn = Cow::Borrowed(self);
-        if until.is_some() {
-            txn.to_mut().until = until;
-        }
-        txn
-    }
-
-    /// As [`with_deadline`](Self::with_deadline), for a call that only has several parts if the
-    /// transaction is pipelined.
-    fn with_deadline_if_pipelined(&self) -> Cow<'_, Self> {
-        self.with_deadline(self.inner.written.pipeline().and_then(|_| self.deadline()))
+        self.inner.call_options.lock().clone()
     }
 
     /// The errors that its calls have returned.
@@ -324,7 +308,11 @@ impl Transaction {
     /// The returned guard blocks all other calls of this transaction; do not hold it across an
     /// `await`.
     pub fn buffer(&self) -> impl DerefMut<Target = MemBuffer> + '_ {
-        self.lock()
+        let mut buffer = self.lock();
+        if self.has_ended() {
+            buffer.close();
+        }
+        buffer
     }
 
     /// Reads the value of a key. Returns `None` if the key does not exist.
@@ -387,7 +375,6 @@ impl Transaction {
         match self.is_pessimistic() {
             true => Ok(self.lock_and_read(vec![key]).await?.pop().flatten()),
             false => {
-                self.lock_at_commit(std::slice::from_ref(&key))?;
                 let found = self.read(key, ReadPurpose::ForUpdate, ValueRequest::Value);
                 Ok(found.await?.map(value))
             }
@@ -423,7 +410,6 @@ impl Transaction {
         match self.is_pessimistic() {
             true => self.lock_and_read(keys).await,
             false => {
-                self.lock_at_commit(&keys)?;
                 self.read_many(keys, ReadPurpose::ForUpdate, ValueRequest::Value, value)
                     .await
             }
@@ -492,7 +478,7 @@ impl Transaction {
     /// been fetched yet. A write that was [undone](Self::rollback_to) is not returned. In a
     /// pipelined transaction the scan fails.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
-        self.scan_for(ReadPurpose::Plain, range.into())
+        self.scan_at_read_timestamp(range.into())
     }
 
     /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it
@@ -512,13 +498,7 @@ impl Transaction {
     ///
     /// The key may be locked until the transaction ends.
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        let (key, value) = (key.into(), value.into());
-        if self.is_pessimistic() {
-            self.lock().check_put(&key, value.as_bytes())?;
-            self.lock_permanently([&key]).await?;
-        }
-        self.flush_if_needed().await?;
-        self.write(|buffer| buffer.try_put_shared(&key, value.as_bytes(), &[]))
+        self.write(&[(key.into(), Some(value.into()))], false).await
     }
 
     /// Writes many values. A pessimistic transaction first locks all keys, in a request per region.
@@ -536,27 +516,9 @@ impl Transaction {
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<()> {
-        let pairs = pairs.into_iter();
-        let pairs: Vec<(Key, Value)> = pairs
-            .map(|(key, value)| (key.into(), value.into()))
-            .collect();
-        if self.is_pessimistic() {
-            {
-                let buffer = self.lock();
-                let check = |(key, value): &(Key, Value)| buffer.check_put(key, value.as_bytes());
-                pairs.iter().try_for_each(check)?;
-            }
-            self.lock_permanently(pairs.iter().map(|(key, _)| key))
-                .await?;
-        }
-        self.flush_if_needed().await?;
-        self.write(|buffer| {
-            buffer.all_or_nothing(|buffer| {
-                let put =
-                    |(key, value): &(Key, Value)| buffer.try_put_shared(key, value.as_bytes(), &[]);
-                pairs.iter().try_for_each(put)
-            })
-        })
+        let write = |(key, value): (K, V)| (key.into(), Some(value.into()));
+        let writes: Vec<_> = pairs.into_iter().map(write).collect();
+        self.write(&writes, false).await
     }
 
     /// Writes a value for a key that must not exist yet.
@@ -571,25 +533,7 @@ impl Transaction {
     ///
     /// As [`put`](Self::put).
     pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        let (key, value) = (key.into(), value.into());
-        if self.is_pessimistic() {
-            let own = self.lock().lookup(&key)?;
-            self.lock().check_put(&key, value.as_bytes())?;
-            match own {
-                Overlay::Value(_) => return Err(Error::KeyExists { key }),
-                Overlay::Deleted => self.lock_permanently([&key]).await?,
-                Overlay::Unknown => self.lock_permanently([&key]).must_not_exist().await?,
-            };
-            return self.write(|buffer| match buffer.lookup(&key)? {
-                // Another insertion of this transaction came first.
-                Overlay::Value(_) => Err(Error::KeyExists { key: key.clone() }),
-                Overlay::Deleted | Overlay::Unknown => {
-                    buffer.try_put_shared(&key, value.as_bytes(), &[])
-                }
-            });
-        }
-        let txn = self.with_deadline_if_pipelined();
-        txn.insert_unlocked(&key, value.as_bytes()).await
+        self.write(&[(key.into(), Some(value.into()))], true).await
     }
 
     /// Deletes a key, whether or not it exists. A pessimistic transaction locks it first.
@@ -603,15 +547,15 @@ impl Transaction {
     ///
     /// As [`put`](Self::put).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
-        self.batch_delete([key]).await
+        self.write(&[(key.into(), None)], false).await
     }
 
     /// Deletes many keys. A pessimistic transaction first locks all keys, in a request per region.
     ///
     /// # Errors
     ///
-    /// As [`delete`](Self::delete). If a key cannot be locked, nothing is deleted. If a limit is
-    /// exceeded, the keys before the failing one are deleted.
+    /// As [`delete`](Self::delete). After an error no key is deleted, as for
+    /// [`batch_put`](Self::batch_put).
     ///
     /// # Dropping the future
     ///
@@ -620,43 +564,19 @@ impl Transaction {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<()> {
-        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
-        if self.is_pessimistic() {
-            self.lock_permanently(&keys).await?;
-        }
-        self.flush_if_needed().await?;
-        self.write(|buffer| keys.iter().try_for_each(|key| buffer.try_delete(key)))
+        let writes: Vec<_> = keys.into_iter().map(|key| (key.into(), None)).collect();
+        self.write(&writes, false).await
+    }
+
+    fn has_ended(&self) -> bool {
+        self.inner.ended.load(Ordering::Acquire)
     }
 
     fn check_open(&self) -> Result<()> {
-        match self.inner.ended.load(Ordering::Acquire) {
+        match self.has_ended() {
             true => Err(Error::TransactionEnded),
             false => Ok(()),
         }
-    }
-
-    fn write(&self, write: impl FnOnce(&mut MemBuffer) -> Result<()>) -> Result<()> {
-        self.change(write)?;
-        self.check_memory()
-    }
-
-    fn change(&self, change: impl FnOnce(&mut MemBuffer) -> Result<()>) -> Result<()> {
-        let mut buffer = self.lock();
-        // Checked under the lock: a commit that has begun in the meantime would miss the change.
-        self.check_open()?;
-        change(&mut buffer)
-    }
-
-    /// Calls the memory hook, if there is one.
-    fn check_memory(&self) -> Result<()> {
-        let Some(hook) = self.inner.options.lock().hooks.memory.clone() else {
-            return Ok(());
-        };
-        let memory = match self.inner.written.pipeline() {
-            Some(pipeline) => pipeline.memory(),
-            None => self.lock().memory(),
-        };
-        hook(memory)
     }
 
     /// Creates a savepoint to [roll back to](Self::rollback_to). Sends no request. The values that
@@ -680,7 +600,7 @@ impl Transaction {
                 "the savepoint belongs to another transaction",
             ));
         }
-        self.change(|buffer| buffer.revert_to(savepoint.checkpoint))
+        self.buffer().revert_to(savepoint.checkpoint)
     }
 }
 
@@ -696,13 +616,21 @@ fn value_and_commit_ts(found: ReadValue) -> (Bytes, Option<Timestamp>) {
 impl Drop for TransactionInner {
     fn drop(&mut self) {
         self.roll_back_later();
-        if self.written.is_used_in_background() {
+        // Only the background work and this refer to the buffer, unless a scan still reads it.
+        if self.written.is_used_in_background() && Arc::strong_count(&self.buffer) == 2 {
             self.buffer.lock().keep_only_locks();
         }
     }
 }
 
-call_options!(transaction Transaction);
+/// Options of the requests that later calls send, including the commit.
+impl Transaction {
+    call_options!(transaction set_options);
+
+    fn set_options(&self, change: impl FnOnce(&mut CallOptions)) {
+        change(Arc::make_mut(&mut self.inner.call_options.lock()));
+    }
+}
 
 impl fmt::Debug for Transaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{Mode, Transaction};
 use crate::base::{Error, Result, Timestamp};
 use crate::call::CallOptions;
-use crate::replica::{Isolation, ReadOptions, ReplicaChoice, ReplicaRead};
+use crate::replica::{Isolation, ReadOptions};
 use crate::txn::snapshot::SnapshotReader;
 
 /// The reader and the read options of a transaction.
@@ -18,7 +18,7 @@ pub(super) struct ReadState {
     /// only.
     pub(super) reader: Arc<SnapshotReader>,
     /// `None` until an option is set.
-    settings: Option<Box<ReadSettings>>,
+    settings: Option<Box<ReadOptions>>,
     /// Whether the read timestamp has ever been above the start timestamp.
     pub(super) has_moved: bool,
     /// The newest version of a read that [may have missed a commit](may_miss_commits).
@@ -37,24 +37,10 @@ impl ReadState {
 
     /// Adds the read options to those of a call.
     pub(super) fn apply(&self, call_options: &mut Arc<CallOptions>) {
-        let Some(settings) = &self.settings else {
-            return;
-        };
-        let call_options = Arc::make_mut(call_options);
-        call_options.reads = settings.reads.clone();
-        call_options.set_context(|context| {
-            context.isolation_level = settings.reads.isolation.to_wire().into();
-            context.task_id = settings.task_id;
-            context.not_fill_cache = settings.skips_block_cache;
-        });
+        if let Some(settings) = &self.settings {
+            Arc::make_mut(call_options).set_reads(|reads| reads.clone_from(settings));
+        }
     }
-}
-
-#[derive(Default)]
-struct ReadSettings {
-    reads: ReadOptions,
-    task_id: u64,
-    skips_block_cache: bool,
 }
 
 /// The purpose of a read at the read timestamp.
@@ -87,100 +73,23 @@ pub(super) fn writes_after_inexact_reads() -> Error {
 ///
 /// Locking reads, such as [`get_for_update`](Self::get_for_update), ignore these options. Options
 /// that contradict each other fail a read as [invalid](Error::InvalidArgument).
+///
+/// # Inexact reads
+///
+/// A stale read, or one with [`Isolation::ReadCommitted`], may miss a commit that is not detected
+/// as a conflict. So after one, the commit of an optimistic transaction fails as invalid if it
+/// writes or locks a key. In a pipelined transaction the read itself fails. A pessimistic
+/// transaction can commit, but only a locking read protects a value:
+/// [`for_update_ts`](crate::LockKeys::for_update_ts) refuses the timestamp of such a read, and the
+/// conflicts that fair locking reports do not include the missed commit. For SQL's
+/// `READ COMMITTED`, [move the read timestamp](Self::set_read_timestamp) instead.
 impl Transaction {
-    /// Sets the replicas that serve reads, as [`Snapshot::with_replica_read`] does
-    /// (client-go: `SetReplicaRead`).
-    ///
-    /// ```
-    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
-    /// txn.set_replica_read(tikv_core::ReplicaRead::Mixed);
-    /// txn.set_labels([("zone", "eu-1")]);
-    /// txn.put("a", "1").await?;
-    /// // The transaction's own write, and a value from the local zone.
-    /// let values = txn.batch_get(["a", "b"]).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// [`Snapshot::with_replica_read`]: crate::Snapshot::with_replica_read
-    pub fn set_replica_read(&self, replicas: ReplicaRead) {
-        self.set_reads(|settings| settings.reads.replicas = ReplicaChoice::Fixed(replicas));
-    }
-
-    /// Calls `choose` to select the replicas for each request, as
-    /// [`Snapshot::with_replica_read_by`](crate::Snapshot::with_replica_read_by) does
-    /// (client-go: `SetReplicaReadAdjuster`).
-    pub fn set_replica_read_by(
-        &self,
-        choose: impl Fn(usize) -> ReplicaRead + Send + Sync + 'static,
-    ) {
-        let choice = ReplicaChoice::ByKeys(Arc::new(choose));
-        self.set_reads(|settings| settings.reads.replicas = choice);
-    }
-
-    /// Sets the labels of the preferred stores, as
-    /// [`Snapshot::with_labels`](crate::Snapshot::with_labels) does
-    /// (client-go: `SetMatchStoreLabels`).
-    pub fn set_labels<K: Into<Arc<str>>, V: Into<Arc<str>>>(
-        &self,
-        labels: impl IntoIterator<Item = (K, V)>,
-    ) {
-        let labels = Vec::from_iter(labels);
-        self.set_reads(|settings| settings.reads.set_labels(labels));
-    }
-
-    /// Turns [stale reads](crate::Snapshot::with_stale_read) on or off
-    /// (client-go: `SetIsStalenessReadOnly`).
-    ///
-    /// A stale read may miss a commit that is not detected as a conflict. So after one, the commit
-    /// of an optimistic transaction fails as [invalid](Error::InvalidArgument) if it writes or
-    /// locks a key. In a pipelined transaction the read itself fails. A pessimistic transaction
-    /// can commit, but only a locking read, such as [`get_for_update`](Self::get_for_update),
-    /// protects a value: [`for_update_ts`](crate::LockKeys::for_update_ts) refuses the timestamp of
-    /// such a read, and the conflicts that fair locking reports do not include the missed commit.
-    pub fn set_stale_read(&self, on: bool) {
-        self.set_reads(|settings| settings.reads.stale_read = on);
-    }
-
-    /// Sets the estimated wait above which a read goes to another replica, as
-    /// [`Snapshot::with_busy_threshold`](crate::Snapshot::with_busy_threshold) does
-    /// (client-go: `SetLoadBasedReplicaReadThreshold`).
-    pub fn set_busy_threshold(&self, threshold: Duration) {
-        self.set_reads(|settings| settings.reads.busy_threshold = threshold);
-    }
-
-    /// Sets the time after which a read goes to another replica, as
-    /// [`Snapshot::with_attempt_timeout`](crate::Snapshot::with_attempt_timeout) does. `None`, the
-    /// default, turns that off (client-go: `SetKVReadTimeout`).
-    pub fn set_attempt_timeout(&self, timeout: impl Into<Option<Duration>>) {
-        let timeout = timeout.into();
-        self.set_reads(|settings| settings.reads.attempt_timeout = timeout);
-    }
-
-    /// Sets the isolation level of reads. Default [`Isolation::Snapshot`]
-    /// (client-go: `SetIsolationLevel`).
-    ///
-    /// [`Isolation::ReadCommitted`] restricts writes as [stale reads](Self::set_stale_read) do. For
-    /// SQL's `READ COMMITTED`, [move the read timestamp](Self::set_read_timestamp) instead.
-    pub fn set_isolation(&self, isolation: Isolation) {
-        self.set_reads(|settings| settings.reads.isolation = isolation);
-    }
-
-    /// Sets the task id of reads, as [`Snapshot::with_task_id`](crate::Snapshot::with_task_id) does
-    /// (client-go: `SetTaskID`).
-    pub fn set_task_id(&self, task: u64) {
-        self.set_reads(|settings| settings.task_id = task);
-    }
-
-    /// Sets whether reads fill TiKV's block cache. Default on (client-go: `SetNotFillCache`).
-    pub fn set_fill_cache(&self, on: bool) {
-        self.set_reads(|settings| settings.skips_block_cache = !on);
-    }
+    read_options!(transaction set_reads, impl Into<Option<Duration>>);
 
     /// Returns the version that reads see: the start timestamp, unless it was
     /// [moved](Self::set_read_timestamp).
     pub fn read_timestamp(&self) -> Timestamp {
-        self.inner.reads.lock().reader.version()
+        self.reader().version()
     }
 
     /// Makes later reads see the data at `read_ts`, such as a new timestamp for each statement of a
@@ -222,16 +131,21 @@ impl Transaction {
         let mut state = self.inner.reads.lock();
         if read_ts != state.reader.version() {
             let reader = self.inner.shared.reads(read_ts);
-            if self.mode() == Mode::Pipelined {
-                reader.ignore_locks_of(start_ts);
+            if let Some(pipeline) = self.inner.written.pipeline() {
+                reader.ignore_locks_of(start_ts, &pipeline.is_committing);
             }
             (state.reader, state.has_moved) = (Arc::new(reader), true);
         }
         Ok(())
     }
 
-    fn set_reads(&self, change: impl FnOnce(&mut ReadSettings)) {
+    fn set_reads(&self, change: impl FnOnce(&mut ReadOptions)) {
         change(self.inner.reads.lock().settings.get_or_insert_default());
+    }
+
+    /// The reader of the read timestamp.
+    pub(super) fn reader(&self) -> Arc<SnapshotReader> {
+        self.inner.reads.lock().reader.clone()
     }
 
     /// Returns the reader for a read that begins now, and adds the read options to `call_options`.

@@ -5,35 +5,41 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Transaction;
+use super::call::{TxnCall, txn_call};
 use super::options::Mode;
 use super::read_options::ReadPurpose;
-use crate::api::read::point::{batch_get, get};
-use crate::api::read::scan::{Scan, ScanSource};
-use crate::base::{Key, KeyRange, Result, Timestamp};
+use crate::api::read::key_list::KeyList;
+use crate::api::read::scan::{Scan, ScanSource, TxnSource};
+use crate::backoff::budget;
+use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
 use crate::call::CallOptions;
 use crate::commit::pipelined::FlushedRead;
-use crate::driver::Io;
-use crate::txn::buffer::merge::Overlay;
+use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
 use crate::txn::snapshot::{LockedRows, ReadValue, SnapshotReader, ValueRequest};
 
 impl Transaction {
     /// Reads one key. The commit timestamp of an own write is zero.
-    pub(super) async fn read(
+    pub(super) fn read(
         &self,
         key: Key,
         purpose: ReadPurpose,
         wanted: ValueRequest,
-    ) -> Result<Option<ReadValue>> {
-        let txn = self.with_deadline_if_pipelined();
-        match txn.own_write(&key).await? {
-            Overlay::Value(value) => return Ok(Some(uncommitted(value))),
-            Overlay::Deleted => return Ok(None),
-            Overlay::Unknown => {}
-        }
-        let mut call_options = txn.options();
-        let reads = self.begin_read(purpose, &mut call_options)?;
-        let found = get(&self.inner.driver, &reads, &call_options, key, wanted).await;
-        self.errors().note(found)
+    ) -> impl Future<Output = Result<Option<ReadValue>>> + Send {
+        txn_call!(self, "get", |call| {
+            let keys = std::slice::from_ref(&key);
+            self.check_purpose(purpose, keys)?;
+            let found = match call.own_write(&key).await? {
+                Overlay::Value(value) => Some(uncommitted(value)),
+                Overlay::Deleted => None,
+                Overlay::Unknown => {
+                    let reads = self.begin_read(purpose, &mut call.options)?;
+                    reads
+                        .get(&mut call.step(budget::READ_MS), &key, wanted)
+                        .await?
+                }
+            };
+            self.protect(purpose, keys).map(|()| found)
+        })
     }
 
     /// As [`read`](Self::read), for many keys. Returns the `output` of each value.
@@ -44,43 +50,19 @@ impl Transaction {
         wanted: ValueRequest,
         output: fn(ReadValue) -> T,
     ) -> Result<Vec<Option<T>>> {
-        let txn = self.with_deadline_if_pipelined();
-        let own = txn.own_writes(&keys, FlushedRead::FillCache).await?;
-        let unknown = keys.into_iter().zip(&own);
-        let unknown = unknown.filter_map(|(key, own)| (*own == Overlay::Unknown).then_some(key));
-        let unknown = unknown.collect();
-        let mut call_options = txn.options();
-        let reads = match own.contains(&Overlay::Unknown) {
-            true => self.begin_read(purpose, &mut call_options)?,
-            // No stored value is read, so none can restrict the commit.
-            false => self.inner.reads.lock().reader.clone(),
-        };
-        let io = Io::new(&self.inner.driver, "batch_get");
-        let read = batch_get(io, &reads, &call_options, unknown, wanted).await;
-        // `read` is in the caller's order, including duplicates.
-        let mut read = self.errors().note(read)?.into_iter();
-        let visible = |own| match own {
-            Overlay::Value(value) => Some(output(uncommitted(value))),
-            Overlay::Deleted => None,
-            Overlay::Unknown => read.next().flatten().map(output),
-        };
-        Ok(own.into_iter().map(visible).collect())
+        let read = txn_call!(self, "batch_get", |call| {
+            call.read_many(&keys, purpose, None, wanted).await
+        });
+        let found = boxed(read).await?.into_iter();
+        Ok(found.map(|found| found.map(output)).collect())
     }
 
-    /// Creates a scan at the read timestamp.
-    pub(super) fn scan_for(&self, purpose: ReadPurpose, range: KeyRange) -> Scan {
-        // Not `self.options()`: the scan outlives the call that makes it.
-        let mut call_options = self.inner.call_options.lock().clone();
-        match self.begin_read(purpose, &mut call_options) {
-            Ok(reads) if self.mode() != Mode::Pipelined => {
-                self.scan_of(reads, call_options, range, LockedRows::Wait)
-            }
-            // Only reads of pipelined transactions are refused, and these can't scan at all.
-            Ok(_) | Err(_) => {
-                let driver = self.inner.driver.clone();
-                Scan::new(driver, ScanSource::Pipelined, range, call_options)
-            }
-        }
+    pub(super) fn scan_at_read_timestamp(&self, range: KeyRange) -> Scan {
+        let mut call_options = self.options();
+        // Only reads of pipelined transactions are refused, and these can't scan at all.
+        let reads = self.begin_read(ReadPurpose::Plain, &mut call_options);
+        let reads = reads.unwrap_or_else(|_| self.reader());
+        self.scan_of(reads, call_options, range, LockedRows::Wait)
     }
 
     /// Creates a scan that merges the buffered writes into the rows of `reads`.
@@ -91,13 +73,85 @@ impl Transaction {
         range: KeyRange,
         locked_rows: LockedRows,
     ) -> Scan {
-        let source = ScanSource::Transaction {
-            reads,
-            buffer: self.inner.buffer.clone(),
-            errors: self.inner.errors.clone(),
-            locked_rows,
+        let source = match self.mode() {
+            Mode::Pipelined => ScanSource::Pipelined,
+            Mode::Optimistic | Mode::Pessimistic => ScanSource::Transaction(TxnSource {
+                reads,
+                buffer: self.inner.buffer.clone(),
+                locks: self.inner.written.locks().cloned(),
+                errors: self.inner.errors.clone(),
+                locked_rows,
+            }),
         };
         Scan::new(self.inner.driver.clone(), source, range, call_options)
+    }
+
+    /// Returns the buffered writes to these keys.
+    pub(super) fn buffered(&self, keys: &[Key]) -> Result<Vec<Overlay>> {
+        let buffer = self.lock();
+        keys.iter().map(|key| buffer.lookup(key)).collect()
+    }
+}
+
+impl TxnCall<'_> {
+    /// Reads many keys, in their order: with `reads`, or else at the read timestamp.
+    pub(super) async fn read_many(
+        &mut self,
+        keys: &[Key],
+        purpose: ReadPurpose,
+        reads: Option<Arc<SnapshotReader>>,
+        wanted: ValueRequest,
+    ) -> Result<Vec<Option<ReadValue>>> {
+        let txn = self.txn;
+        txn.check_purpose(purpose, keys)?;
+        let own = self.own_writes(keys, FlushedRead::FillCache).await?;
+        let reads = match reads {
+            Some(reads) => reads,
+            None if own.contains(&Overlay::Unknown) => {
+                txn.begin_read(purpose, &mut self.options)?
+            }
+            // No stored value is read, so none can restrict the commit.
+            None => txn.reader(),
+        };
+        let unknown = keys
+            .iter()
+            .zip(&own)
+            .filter(|(_, own)| **own == Overlay::Unknown);
+        let unknown: KeyList = unknown.map(|(key, _)| key).collect();
+        let read = unknown
+            .read(&reads, &mut self.step(budget::READ_MS), wanted)
+            .await;
+        let mut read = read?.into_iter();
+        txn.protect(purpose, keys)?;
+        let visible = |own| match own {
+            Overlay::Value(value) => Some(uncommitted(value)),
+            Overlay::Deleted => None,
+            Overlay::Unknown => read.next().flatten(),
+        };
+        Ok(own.into_iter().map(visible).collect())
+    }
+
+    /// Returns the transaction's own write to a key, buffered or flushed.
+    pub(super) async fn own_write(&self, key: &Key) -> Result<Overlay> {
+        let buffered = self.txn.lock().lookup(key)?;
+        let is_known = buffered != Overlay::Unknown && !self.txn.has_ended();
+        if is_known || self.txn.mode() != Mode::Pipelined {
+            return Ok(buffered);
+        }
+        let own = boxed(self.own_writes(std::slice::from_ref(key), FlushedRead::Once)).await?;
+        Ok(own.into_iter().next().unwrap_or(Overlay::Unknown))
+    }
+
+    /// As [`own_write`](Self::own_write), for many keys.
+    async fn own_writes(&self, keys: &[Key], read: FlushedRead) -> Result<Vec<Overlay>> {
+        let buffered = self.txn.buffered(keys)?;
+        let Some(pipeline) = self.txn.inner.written.pipeline() else {
+            return Ok(buffered);
+        };
+        self.txn.check_open()?;
+        let flushed = boxed(pipeline.read(self.io, &self.options, keys, read)).await?;
+        let merge = |(buffered, flushed)| Overlay::or(buffered, overlay_of_flushed(flushed));
+        Ok(buffered.into_iter().zip(flushed).map(merge).collect())
     }
 }
 

@@ -7,20 +7,23 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::Transaction;
-use super::candidates::{Candidates, KeysNeeded};
-use super::skip_locked::Skipping;
+use super::call::{TxnCall, txn_call};
+use super::candidates::Candidates;
+use super::read_options::ReadPurpose;
+use super::skip_locked::{SPARE_KEYS, Skipping};
 use crate::api::read::scan::ScanPosition;
-use crate::base::{Error, Instant, Key, KeyRange, KvPair, Result, boxed};
+use crate::base::{Error, Key, KeyRange, KvPair, Result, boxed};
 use crate::plant;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{MemBuffer, UndoMark};
+use crate::txn::snapshot::ValueRequest;
 
 /// A scan that locks the rows that it returns, from [`Transaction::scan_for_update`].
 ///
 /// A pessimistic transaction locks each row before it returns it, with the newest value. An
-/// optimistic one returns the rows at its start timestamp, and its commit fails if another
-/// transaction has written one of them since. Gaps between rows are not locked: other transactions
-/// may add rows to the range.
+/// optimistic one returns the rows at the read timestamp that it had when it created the scan, and
+/// its commit fails if another transaction has written one of them since its start. Gaps between
+/// rows are not locked: other transactions may add rows to the range.
 ///
 /// A job queue takes the first jobs that no other worker has locked. Workers compete for the
 /// first free row, so many workers should take several jobs at once with
@@ -65,7 +68,7 @@ impl Transaction {
             position: ScanPosition::new(range.clone()),
             left: usize::MAX,
             skip_locked: false,
-            found: Candidates::new(range, false),
+            found: Candidates::new(range, false, self.reader()),
             locked: VecDeque::new(),
             mark: None,
         }
@@ -87,7 +90,8 @@ impl ScanForUpdate {
     }
 
     /// Skips rows that another transaction has locked, instead of waiting for them. For pessimistic
-    /// transactions.
+    /// transactions. With [`fail_on_locks`](crate::TransactionOptions::fail_on_locks), it skips
+    /// nothing and fails at such a row.
     ///
     /// A pessimistic lock counts as held until it is removed or expires, even if its transaction
     /// has ended. [`try_next`](Self::try_next) locks only the row that it returns.
@@ -111,8 +115,7 @@ impl ScanForUpdate {
     ///
     /// As after an error. Rows may already be locked.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
-        let mut call = LockScanCall::new(&self.txn, false);
-        self.next(&mut call).await
+        Ok(self.take(false).await?.pop())
     }
 
     /// Collects all remaining rows. This is one call: a timeout covers all rows. It locks up to
@@ -136,34 +139,32 @@ impl ScanForUpdate {
     ///
     /// Rows may stay locked until the transaction ends.
     pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
-        let (mut rows, mut call) = (Vec::new(), LockScanCall::new(&self.txn, true));
-        while let Some(row) = self.next(&mut call).await? {
-            rows.push(row);
-        }
-        Ok(rows)
+        self.take(true).await
     }
 
-    /// Boxed, so that it is compiled once.
-    fn next<'a>(&'a mut self, call: &'a mut LockScanCall) -> BoxFuture<'a, Result<Option<KvPair>>> {
-        boxed(async move {
-            let mut is_exhausted = false;
-            while self.left > 0 {
-                let is_restarted = self.restart_if_undone();
+    /// Takes the next row, or `all` rows, in one call.
+    fn take(&mut self, all: bool) -> BoxFuture<'_, Result<Vec<KvPair>>> {
+        let txn = self.txn.clone();
+        boxed(txn_call!(txn, "scan_for_update", |call| {
+            let (mut rows, mut skipping, mut is_exhausted) =
+                (Vec::new(), Skipping::default(), false);
+            while self.left > 0 && (all || rows.is_empty()) {
+                txn.check_open()?;
+                is_exhausted &= !self.restart_if_undone();
                 if let Some(row) = self.take_locked()? {
-                    return Ok(Some(row));
-                }
-                if is_exhausted && !is_restarted {
+                    rows.push(row);
+                } else if is_exhausted {
                     // A finished scan stays finished.
                     self.left = 0;
-                    break;
+                } else {
+                    // Concurrent calls may write the rows that are read, and undo those writes.
+                    let now = txn.buffer().undo_mark(&KeyRange::empty());
+                    self.mark = Some(now.with_later_writes());
+                    is_exhausted = !self.lock_more(call, &mut skipping, all).await?;
                 }
-                // Concurrent calls may write the rows that are read below, and undo those writes.
-                let now = self.txn.buffer().undo_mark(&KeyRange::empty());
-                self.mark = Some(now.with_later_writes());
-                is_exhausted = !self.lock_more(call).await?;
             }
-            Ok(None)
-        })
+            Ok(rows)
+        }))
     }
 
     /// Discards the rows that were read ahead if they may contain writes that were undone since.
@@ -175,7 +176,7 @@ impl ScanForUpdate {
         let buffer = self.txn.buffer();
         if is_outdated(&buffer, mark) {
             self.mark = None;
-            self.found = Candidates::new(self.rest(), self.found.reverse);
+            self.found.restart(self.rest());
             self.locked.clear();
             return true;
         }
@@ -208,54 +209,38 @@ impl ScanForUpdate {
     }
 
     /// Tries to lock the next rows. Returns `false` if the range has ended.
-    async fn lock_more(&mut self, call: &mut LockScanCall) -> Result<bool> {
-        let locks = self.txn.inner.written.locks().filter(|_| self.skip_locked);
+    async fn lock_more(
+        &mut self,
+        call: &mut TxnCall<'_>,
+        skipping: &mut Skipping,
+        all: bool,
+    ) -> Result<bool> {
+        let locks = call.txn.inner.written.locks();
         if self.skip_locked && locks.is_none() {
             return Err(Error::invalid_argument(
                 "`skip_locked` has an effect in pessimistic transactions only: \
                  use `begin_pessimistic`, or `transact_with(TransactionOptions::pessimistic(), ..)`",
             ));
         }
-        let wanted = self
-            .left
-            .min(rows_per_lock(call.collects, self.skip_locked));
-        let needed = match self.skip_locked {
-            true => Skipping::needed(wanted),
-            false => KeysNeeded {
-                now: wanted,
-                total: self.left,
-                full_pages: call.collects,
-            },
+        let (wanted, found) = (
+            self.left.min(rows_per_lock(all, self.skip_locked)),
+            &mut self.found,
+        );
+        let expected = if self.skip_locked {
+            wanted + SPARE_KEYS
+        } else {
+            self.left
         };
-        self.found.fill(&self.txn, needed, call.deadline).await?;
-        if self.found.keys.is_empty() {
+        found.fill(call, wanted, expected).await?;
+        if found.keys.is_empty() {
             return Ok(false);
         }
-        let (txn, found) = (self.txn.with_deadline(call.deadline), &mut self.found);
-        let rows = match locks {
-            Some(locks) => call.skipping.round(&txn, locks, found, wanted).await?,
-            None => lock_first(&txn, &mut found.keys, wanted).await?,
+        let rows = match locks.filter(|_| self.skip_locked && !call.options.fails_on_locks) {
+            Some(locks) => skipping.round(call, locks, found, wanted).await?,
+            None => lock_first(call, found, wanted).await?,
         };
         self.locked.extend(rows);
         Ok(true)
-    }
-}
-
-/// The state of one call of a [`ScanForUpdate`].
-struct LockScanCall {
-    deadline: Option<Instant>,
-    /// Whether it returns all remaining rows.
-    collects: bool,
-    skipping: Skipping,
-}
-
-impl LockScanCall {
-    fn new(txn: &Transaction, collects: bool) -> Self {
-        LockScanCall {
-            deadline: txn.deadline(),
-            collects,
-            skipping: Skipping::default(),
-        }
     }
 }
 
@@ -273,14 +258,26 @@ fn rows_per_lock(collects: bool, skip_locked: bool) -> usize {
 
 /// Locks the first `count` keys and removes them. Returns those that have a row.
 async fn lock_first(
-    txn: &Transaction,
-    keys: &mut VecDeque<Key>,
+    call: &mut TxnCall<'_>,
+    found: &mut Candidates,
     count: usize,
 ) -> Result<Vec<KvPair>> {
-    let first: Vec<Key> = keys.iter().take(count).cloned().collect();
-    let values = txn.batch_get_for_update(first).await?;
+    let keys: Vec<Key> = found.keys.iter().take(count).cloned().collect();
+    let values = match call.txn.is_pessimistic() {
+        true => {
+            call.lock_and_read(&keys, call.txn.permanent_locks())
+                .await?
+        }
+        false => {
+            let (reads, purpose) = (Some(found.reads.clone()), ReadPurpose::ForUpdate);
+            let values = call
+                .read_many(&keys, purpose, reads, ValueRequest::Value)
+                .await?;
+            values.into_iter().map(|it| Some(it?.value)).collect()
+        }
+    };
     let row = |(key, value): (Key, Option<Bytes>)| Some(KvPair::new(key, value?));
-    let rows = keys.drain(..values.len()).zip(values);
+    let rows = found.keys.drain(..values.len()).zip(values);
     Ok(rows.filter_map(row).collect())
 }
 

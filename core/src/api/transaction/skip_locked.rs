@@ -12,18 +12,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{Either, join_all, select};
 
-use super::Transaction;
-use super::candidates::{Candidates, KeysNeeded};
+use super::call::TxnCall;
+use super::candidates::Candidates;
 use crate::backoff::budget;
 use crate::base::{Error, Key, KvPair, Mutex, Result, Why};
-use crate::call::Call;
-use crate::driver::Io;
 use crate::task::until;
 use crate::txn::buffer::merge::Overlay;
-use crate::txn::pessimistic::TxnLocks;
+use crate::txn::pessimistic::{LockOptions, TxnLocks};
 
 /// The keys that the first request scans beyond those that are wanted, for rows that others hold.
-const SPARE_KEYS: usize = 32;
+pub(super) const SPARE_KEYS: usize = 32;
+/// The most keys that are collected from small regions for one list of locks.
+const LISTED_KEYS: usize = 256;
 /// The number of deleted rows after which the keys are scanned again. Other workers may delete the
 /// rows of a queue faster than this one can try them.
 const DELETED_MAX: usize = 2;
@@ -55,31 +55,25 @@ enum Tried {
 }
 
 impl Skipping {
-    /// The keys that the next round needs for so many rows.
-    pub(super) fn needed(wanted: usize) -> KeysNeeded {
-        KeysNeeded {
-            now: wanted,
-            total: wanted + SPARE_KEYS,
-            full_pages: true,
-        }
-    }
-
     /// Tries the first candidates. Returns those that it has locked, `wanted` at most.
     pub(super) async fn round(
         &mut self,
-        txn: &Transaction,
+        call: &TxnCall<'_>,
         locks: &TxnLocks,
         candidates: &mut Candidates,
         wanted: usize,
     ) -> Result<Vec<KvPair>> {
+        if self.is_contended {
+            candidates.add_arrived(LISTED_KEYS)?;
+        }
         // It must be certain that the primary exists before other locks name it.
         let count = if locks.primary().is_some() { wanted } else { 1 };
         let (keys, passed) = choose(&candidates.keys, &self.held, count);
         let tried = if self.is_contended && !keys.is_empty() {
             let following = candidates.keys.range(passed..).cloned().collect();
-            self.try_and_list(txn, locks, &keys, following, wanted)
+            self.try_and_list(call, locks, &keys, following, wanted)
                 .await?
-        } else if let Some(tried) = try_together(txn, locks, &keys).await? {
+        } else if let Some(tried) = try_together(call, locks, &keys).await? {
             tried
         } else {
             self.is_contended = true;
@@ -107,7 +101,7 @@ impl Skipping {
     /// Tries each of `keys` with a call of its own, and lists the locks of the `following` keys.
     async fn try_and_list(
         &mut self,
-        txn: &Transaction,
+        call: &TxnCall<'_>,
         locks: &TxnLocks,
         keys: &[Key],
         mut following: Vec<Key>,
@@ -117,23 +111,21 @@ impl Skipping {
         let is_due = self.rounds_without_held == 0 || self.rounds_without_held.is_power_of_two();
         self.rounds_without_held = self.rounds_without_held.saturating_add(1);
         if following.is_empty() || !is_due {
-            return try_each(txn, keys).await;
+            return try_each(call, keys).await;
         }
         following.sort();
-        let io = Io::unmeasured(&txn.inner.driver, "scan_for_update");
-        let (call_options, held) = (txn.options(), Mutex::default());
-        let _pending = call_options.enter();
-        let mut call = Call::new(&io, &call_options, budget::READ_MS);
-        let listing = pin!(locks.list_held(&mut call, &following, &held));
-        let tried = match select(pin!(try_each(txn, keys)), listing).await {
+        let (io, began, held) = (call.io, call.io.now(), Mutex::default());
+        let mut step = call.step(budget::READ_MS);
+        let listing = pin!(locks.list_held(&mut step, &following, &held));
+        let tried = match select(pin!(try_each(call, keys)), listing).await {
             Either::Right(((), trying)) => trying.await?,
             Either::Left((tried, listing)) => {
                 let tried = tried?;
                 let locked = tried.iter().filter(|it| matches!(it, Tried::Locked(_)));
                 if locked.count() < wanted {
                     // After another round trip, trying the next row would have been as fast.
-                    let end = io.now() + io.now().since(io.began()).max(LIST_WAIT_MIN);
-                    let _ = until(&io, Some(end), Why::Response, listing).await;
+                    let end = io.now() + io.now().since(began).max(LIST_WAIT_MIN);
+                    let _ = until(io, Some(end), Why::Response, listing).await;
                 }
                 tried
             }
@@ -162,46 +154,47 @@ fn choose(keys: &VecDeque<Key>, held: &BTreeSet<Key>, count: usize) -> (Vec<Key>
 
 /// Tries all rows with one call if it can. `None`: that was refused, and its locks are released.
 async fn try_together(
-    txn: &Transaction,
+    call: &TxnCall<'_>,
     locks: &TxnLocks,
     keys: &[Key],
 ) -> Result<Option<Vec<Tried>>> {
-    let is_unwritten = |key: &Key| matches!(txn.lock().lookup(key), Ok(Overlay::Unknown));
+    let is_unwritten = |key: &Key| matches!(call.txn.lock().lookup(key), Ok(Overlay::Unknown));
     if keys.len() < 2 || !keys.iter().all(is_unwritten) {
-        return try_each(txn, keys).await.map(Some);
+        return try_each(call, keys).await.map(Some);
     }
-    let locking = txn.lock_permanently(keys).or_skip();
-    let locked = match locking.only_if_exists().await {
-        Err(Error::Locked(_) | Error::WriteConflict(_)) => return Ok(None),
+    let tried = |value: Option<Bytes>| value.map_or(Tried::Deleted, Tried::Locked);
+    match call.lock_and_read(keys, without_waiting(true)).await {
+        Err(Error::Locked(_) | Error::WriteConflict(_)) => Ok(None),
         // An earlier call has failed to lock the primary.
-        Err(Error::InvalidArgument { .. }) if locks.primary().is_none() => return Ok(None),
-        locked => locked?,
-    };
-    let value = |key| locked.get(key).and_then(|found| found.value.clone());
-    let tried = |key| value(key).map_or(Tried::Deleted, Tried::Locked);
-    Ok(Some(keys.iter().map(tried).collect()))
+        Err(Error::InvalidArgument { .. }) if locks.primary().is_none() => Ok(None),
+        values => Ok(Some(values?.into_iter().map(tried).collect())),
+    }
 }
 
-async fn try_each(txn: &Transaction, keys: &[Key]) -> Result<Vec<Tried>> {
-    let tried = join_all(keys.iter().map(|key| try_one(txn, key))).await;
+async fn try_each(call: &TxnCall<'_>, keys: &[Key]) -> Result<Vec<Tried>> {
+    let tried = join_all(keys.iter().map(|key| try_one(call, key))).await;
     tried.into_iter().collect()
 }
 
-async fn try_one(txn: &Transaction, key: &Key) -> Result<Tried> {
-    let own = txn.lock().lookup(key)?;
-    let locking = txn.lock_permanently([key]).or_skip();
-    let tried = match own {
-        // It is locked already, unless it was written through `buffer()`.
-        Overlay::Value(value) => locking.await.map(|_| Tried::Locked(value)),
-        Overlay::Deleted => Ok(Tried::Hidden),
-        Overlay::Unknown => {
-            let locked = locking.only_if_exists().await;
-            locked.map(|locked| locked.into_value(key).map_or(Tried::Deleted, Tried::Locked))
-        }
-    };
-    match tried {
+async fn try_one(call: &TxnCall<'_>, key: &Key) -> Result<Tried> {
+    let own = call.txn.lock().lookup(key)?;
+    if own == Overlay::Deleted {
+        return Ok(Tried::Hidden);
+    }
+    // An own write needs its lock, whether the key has a stored value or not.
+    let options = without_waiting(own == Overlay::Unknown);
+    match call.lock_and_read(std::slice::from_ref(key), options).await {
         Err(Error::Locked(_)) => Ok(Tried::Refused),
-        tried => tried,
+        value => Ok(value?.pop().flatten().map_or(Tried::Deleted, Tried::Locked)),
+    }
+}
+
+fn without_waiting(only_if_exists: bool) -> LockOptions {
+    LockOptions {
+        skips_held: true,
+        is_permanent: true,
+        only_if_exists,
+        ..LockOptions::default()
     }
 }
 

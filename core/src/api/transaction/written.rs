@@ -4,18 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use super::call::txn_call;
 use super::{Mode, Transaction, TransactionOptions};
 use crate::api::shared::Shared;
 use crate::backoff::budget;
-use crate::base::{Error, Instant, Key, Mutex, Result, boxed};
-use crate::call::{Call, CallOptions};
-use crate::commit::pipelined::{FlushedRead, Pipeline, WriteTotals};
+use crate::base::{Instant, Mutex, Result, boxed};
+use crate::call::CallOptions;
+use crate::commit::pipelined::{Pipeline, WriteTotals};
 use crate::driver::Io;
-use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
-use crate::txn::buffer::{FlagOp, MemBuffer};
+use crate::txn::buffer::MemBuffer;
 use crate::txn::pessimistic::TxnLocks;
 use crate::txn::snapshot::SnapshotReader;
 use crate::txn::unattended::Abandoned;
@@ -46,12 +45,17 @@ impl WrittenState {
         match options.mode {
             Mode::Optimistic => WrittenState::Nothing,
             Mode::Pessimistic => {
-                let (cluster, resolver) = (cluster.clone(), resolver.clone());
-                let locks = TxnLocks::new(cluster, resolver, buffer.clone(), start_ts, began);
+                let locks = TxnLocks::new(
+                    shared.read_services.clone(),
+                    buffer.clone(),
+                    start_ts,
+                    began,
+                );
                 WrittenState::Locks(Arc::new(locks))
             }
             Mode::Pipelined => {
-                reads.ignore_locks_of(start_ts);
+                let is_committing = Arc::<AtomicBool>::default();
+                reads.ignore_locks_of(start_ts, &is_committing);
                 WrittenState::Pipeline(Arc::new(Pipeline {
                     cluster: cluster.clone(),
                     resolver: resolver.clone(),
@@ -65,6 +69,7 @@ impl WrittenState {
                     progress: Mutex::default(),
                     key_queues: Arc::default(),
                     abandoned: Abandoned::default(),
+                    is_committing,
                 }))
             }
         }
@@ -119,7 +124,7 @@ impl Transaction {
     /// A pessimistic transaction can still commit if no other has written or locked its keys; see
     /// [`fail_on_expired_locks`](TransactionOptions::fail_on_expired_locks). A pipelined one fails
     /// once its heartbeats have ended.
-    /// The result is `false` for a transaction without locks.
+    /// The result is `false` for a transaction that has no locks, or has ended.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -133,6 +138,7 @@ impl Transaction {
     pub fn locks_expired(&self) -> bool {
         let now = self.inner.driver.now();
         match &self.inner.written {
+            _ if self.has_ended() => false,
             WrittenState::Nothing => false,
             WrittenState::Locks(locks) => locks.have_expired(now),
             WrittenState::Pipeline(pipeline) => pipeline.locks_expired(now),
@@ -155,15 +161,14 @@ impl Transaction {
     ///
     /// The lock may still be extended.
     pub async fn send_heartbeat(&self) -> Result<Option<Duration>> {
-        self.check_open()?;
         let Some(locks) = self.inner.written.locks() else {
-            return Ok(None);
+            return self.check_open().map(|()| None);
         };
-        let io = Io::unmeasured(&self.inner.driver, "heartbeat");
-        let call_options = self.options();
-        let _pending = call_options.enter();
-        let call = Call::new(&io, &call_options, budget::HEARTBEAT_MS);
-        self.errors().note(boxed(locks.send_heartbeat(&call)).await)
+        let heartbeat = txn_call!(self, "heartbeat", |call| {
+            self.check_open()?;
+            locks.send_heartbeat(&call.step(budget::HEARTBEAT_MS)).await
+        });
+        boxed(heartbeat).await
     }
 
     /// Returns the total time that writes, [`flush`](Self::flush) and the commit have waited for
@@ -193,39 +198,6 @@ impl Transaction {
         }
     }
 
-    /// Returns the transaction's own write to a key, buffered or flushed.
-    pub(super) async fn own_write(&self, key: &Key) -> Result<Overlay> {
-        let buffered = self.lock().lookup(key)?;
-        match self.inner.written.pipeline() {
-            Some(_) if buffered == Overlay::Unknown => {
-                let keys = std::slice::from_ref(key);
-                let own = boxed(self.own_writes(keys, FlushedRead::Once)).await?;
-                Ok(own.into_iter().next().unwrap_or(Overlay::Unknown))
-            }
-            _ => Ok(buffered),
-        }
-    }
-
-    /// As [`own_write`](Self::own_write), for many keys.
-    pub(super) async fn own_writes(&self, keys: &[Key], read: FlushedRead) -> Result<Vec<Overlay>> {
-        let buffered = self.buffered(keys)?;
-        let Some(pipeline) = self.inner.written.pipeline() else {
-            return Ok(buffered);
-        };
-        let (io, call_options) = (Io::unmeasured(&self.inner.driver, "get"), self.options());
-        let _pending = call_options.enter();
-        let flushed = boxed(pipeline.read(&io, &call_options, keys, read)).await;
-        let flushed = self.errors().note(flushed)?;
-        let merge = |(buffered, flushed)| newest(buffered, overlay_of_flushed(flushed));
-        Ok(buffered.into_iter().zip(flushed).map(merge).collect())
-    }
-
-    /// Returns the buffered writes to these keys.
-    pub(super) fn buffered(&self, keys: &[Key]) -> Result<Vec<Overlay>> {
-        let buffer = self.lock();
-        keys.iter().map(|key| buffer.lookup(key)).collect()
-    }
-
     /// Sends the writes of a pipelined transaction to TiKV, and waits until they are locked there.
     ///
     /// Writes flush automatically when the buffer is large; an explicit flush detects conflicts
@@ -252,62 +224,13 @@ impl Transaction {
     /// flush: the transaction cannot be committed. [`Error::InvalidArgument`] while a stage of the
     /// [buffer](Self::buffer) is open.
     pub async fn flush(&self) -> Result<()> {
-        self.check_open()?;
         let Some(pipeline) = self.inner.written.pipeline() else {
-            return Ok(());
+            return self.check_open();
         };
-        let (io, call_options) = (Io::new(&self.inner.driver, "flush"), self.options());
-        let _pending = call_options.enter();
-        let flushed = boxed(pipeline.flush_all(&io, &call_options)).await;
-        self.errors().note(io.end(flushed))
-    }
-
-    /// Flushes the writes of a pipelined transaction if the buffer is large enough.
-    pub(super) async fn flush_if_needed(&self) -> Result<()> {
-        let Some(pipeline) = self.inner.written.pipeline() else {
-            return Ok(());
-        };
-        let (io, call_options) = (Io::unmeasured(&self.inner.driver, "flush"), self.options());
-        let _pending = call_options.enter();
-        let flushed = boxed(pipeline.flush_if_needed(&io, &call_options)).await;
-        self.errors().note(flushed)
-    }
-
-    /// Writes a value for a key that must not exist. TiKV checks that when it receives the write.
-    pub(super) async fn insert_unlocked(&self, key: &Key, value: &Bytes) -> Result<()> {
-        self.flush_if_needed().await?;
-        let pipeline = self.inner.written.pipeline();
-        let generation = || pipeline.map(|pipeline| pipeline.generation());
-        loop {
-            let before = generation();
-            let flushed = match pipeline {
-                // TiKV detects a flushed value itself, but ignores a flushed deletion.
-                Some(pipeline) if pipeline.has_deletions() => self.own_write(key).await?,
-                _ => Overlay::Unknown,
-            };
-            let mut buffer = self.lock();
+        let flush = txn_call!(self, "flush", |call| {
             self.check_open()?;
-            if generation() != before {
-                // Concurrent writes may have been flushed.
-                continue;
-            }
-            match newest(buffer.lookup(key)?, flushed) {
-                Overlay::Value(_) => return Err(Error::KeyExists { key: key.clone() }),
-                // The transaction has deleted the key, so a committed value is no conflict.
-                Overlay::Deleted => buffer.try_put_shared(key, value, &[])?,
-                Overlay::Unknown => {
-                    buffer.try_put_shared(key, value, &[FlagOp::SetPresumeKeyNotExists])?;
-                }
-            }
-            drop(buffer);
-            return self.check_memory();
-        }
-    }
-}
-
-fn newest(buffered: Overlay, flushed: Overlay) -> Overlay {
-    match buffered {
-        Overlay::Unknown => flushed,
-        written => written,
+            pipeline.flush_all(call.io, &call.options).await
+        });
+        boxed(flush).await
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn message(store: u64, limit: u32) -> String {
             "{limit} background tasks are running, which is the limit (Config::txn.max_background_tasks)"
         ),
         BYTES => format!(
-            "at least {limit} bytes of writes are queued or in flight, so the limit is reached \
+            "at least {limit} bytes of requests are queued or in flight, so the limit is reached \
              (Config::requests.max_queued_bytes)"
         ),
         _ => format!(

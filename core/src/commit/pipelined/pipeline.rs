@@ -56,6 +56,8 @@ pub(crate) struct Pipeline {
     pub(crate) key_queues: Arc<KeyQueues>,
     /// Set by the rollback: nobody waits for the running flush any more.
     pub(crate) abandoned: Abandoned,
+    /// Set before the commit gets its timestamp.
+    pub(crate) is_committing: Arc<AtomicBool>,
 }
 
 /// The primary and the locks that a commit takes over.
@@ -433,6 +435,7 @@ impl Pipeline {
         io: &Io<'_>,
         call_options: &Arc<CallOptions>,
     ) -> Result<Option<Flushed>> {
+        self.is_committing.store(true, Ordering::SeqCst);
         loop {
             let (flush, waits) = {
                 let mut progress = self.progress.lock();

@@ -84,7 +84,7 @@ impl CallResult {
             "transact" | "for_each" | "resolve_locks" | "split" | "gc_run" | "close" => {
                 Duration::MAX
             }
-            "lock_keys" | "shared_lock_keys" => SLOW_CALL + SILENT_LOCK_WAIT,
+            "lock_keys" | "shared_lock_keys" | "scan_for_update" => SLOW_CALL + SILENT_LOCK_WAIT,
             _ => SLOW_CALL,
         };
         match time >= slow_after && !expects_wait {

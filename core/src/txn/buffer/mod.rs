@@ -56,6 +56,7 @@ pub use flags::{Assertion, FlagOp, KeyFlags};
 pub use iter::{Buffered, Cursor, Entry, Handle, Iter, Write};
 pub use stages::{Checkpoint, History, StageEntries, StageHandle};
 pub(crate) use undos::UndoMark;
+pub(crate) use write::KeyWrite;
 pub use write::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 
 use crate::base::{Error, Key, Result};
@@ -113,6 +114,8 @@ pub struct MemBuffer {
     /// Whether a key was ever deleted.
     has_deletions: bool,
     refuses_empty_values: bool,
+    /// Whether its transaction has ended.
+    is_closed: bool,
     undos: Undos,
     emptied: Option<Box<EmptiedRanges>>,
     /// Grows with every write; cursors are bound to it.
@@ -141,6 +144,7 @@ impl MemBuffer {
             dirty: false,
             has_deletions: false,
             refuses_empty_values: false,
+            is_closed: false,
             undos: Undos::default(),
             emptied: None,
             write_seq: 0,

@@ -12,3 +12,14 @@ pub enum Overlay {
     /// The transaction did not write the key. Its value comes from the snapshot.
     Unknown,
 }
+
+impl Overlay {
+    /// This write, or else an older one.
+    pub(crate) fn or(self, older: Overlay) -> Overlay {
+        if self == Overlay::Unknown {
+            older
+        } else {
+            self
+        }
+    }
+}

@@ -125,7 +125,7 @@ impl MemBuffer {
     /// Fails with [`Error::InvalidArgument`] if the buffer was reverted to an earlier state
     /// since, or if the checkpoint lies before the beginning of an open stage.
     pub fn revert_to(&mut self, checkpoint: Checkpoint) -> Result<()> {
-        self.check_values()?;
+        self.check_open()?;
         let found = self
             .checkpoints
             .binary_search_by_key(&checkpoint, |live| live.handle);

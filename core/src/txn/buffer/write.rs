@@ -1,18 +1,23 @@
 //! Writes into the buffer, and their size limits.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::MemBuffer;
 use super::arena::ArenaInput;
 use super::flags::{FlagOp, KeyFlags};
 use super::table::EntryId;
-use crate::base::{Error, Result};
+use crate::base::{Error, Key, Result, Value};
 
 /// The maximum key size in bytes (client-go: `MaxKeyLen`).
 pub const KEY_SIZE_MAX: usize = u16::MAX as usize;
 
 /// The maximum value size in bytes, which is the capacity of one block in client-go.
 pub const VALUE_SIZE_MAX: usize = (128 << 20) - 20;
+
+/// A key with its new value, or with `None` for a deletion.
+pub(crate) type KeyWrite = (Key, Option<Value>);
 
 impl MemBuffer {
     /// Sets the maximum size in bytes of one entry and of all entries together; zero means no limit
@@ -32,6 +37,11 @@ impl MemBuffer {
     /// pipelined transaction could not read one back.
     pub(crate) fn refuse_empty_values(&mut self) {
         self.refuses_empty_values = true;
+    }
+
+    /// Refuses the application's writes from now on, since no commit would include them.
+    pub(crate) fn close(&mut self) {
+        self.is_closed = true;
     }
 
     /// Takes out everything that was written, to be flushed. The limits stay, and earlier
@@ -59,8 +69,7 @@ impl MemBuffer {
         let all = self.take_writes();
         for entry in all.iter_with_flags(..) {
             if entry.flags().is_locked() {
-                // The key was accepted under the same limits before.
-                let _ = self.update_flags(entry.key(), &[FlagOp::SetKeyLocked]);
+                self.set_flags(entry.key(), &[FlagOp::SetKeyLocked]);
             }
         }
     }
@@ -70,7 +79,7 @@ impl MemBuffer {
     /// # Errors
     ///
     /// Nothing is stored after [`Error::EmptyValue`], [`Error::KeyTooLarge`],
-    /// [`Error::EntryTooLarge`] and, once the values are discarded, [`Error::TransactionEnded`].
+    /// [`Error::EntryTooLarge`] and [`Error::TransactionEnded`].
     /// After [`Error::TransactionTooLarge`] the write **is** stored: the caller undoes it with
     /// the stage it belongs to. [`MemBuffer::try_put`] checks before it writes.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
@@ -91,7 +100,7 @@ impl MemBuffer {
 
     /// As [`MemBuffer::put`], but stores nothing after [`Error::TransactionTooLarge`] either.
     pub fn try_put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.check_total(key, value.len())?;
+        self.check_total([(key, value.len())].into_iter())?;
         self.put(key, value)
     }
 
@@ -109,7 +118,7 @@ impl MemBuffer {
 
     /// As [`MemBuffer::delete`], but stores nothing after [`Error::TransactionTooLarge`] either.
     pub fn try_delete(&mut self, key: &[u8]) -> Result<()> {
-        self.check_total(key, 0)?;
+        self.check_total([(key, 0)].into_iter())?;
         self.delete(key)
     }
 
@@ -144,9 +153,9 @@ impl MemBuffer {
         self.flags(key).is_some_and(KeyFlags::presumes_not_exists)
     }
 
-    /// Whether a value can be written, by its own size and its key's. Fails as [`MemBuffer::put`].
-    pub(crate) fn check_put(&self, key: &[u8], value: &Bytes) -> Result<()> {
-        self.check_write(key, &Change::Value(ArenaInput::Shared(value)))
+    /// Applies `ops` to the flags of a key that has passed [`check_key`](Self::check_key).
+    pub(crate) fn set_flags(&mut self, key: &[u8], ops: &[FlagOp]) {
+        self.store(key, Change::FlagsOnly, ops);
     }
 
     /// Whether a key can have flags. Fails as [`MemBuffer::update_flags`].
@@ -154,33 +163,32 @@ impl MemBuffer {
         self.check_write(key, &Change::FlagsOnly)
     }
 
-    /// As [`put_shared`](Self::put_shared), but nothing is stored after an error.
-    pub(crate) fn try_put_shared(
-        &mut self,
-        key: &[u8],
-        value: &Bytes,
-        ops: &[FlagOp],
-    ) -> Result<()> {
-        self.check_put(key, value)?;
-        self.check_total(key, value.len())?;
-        self.put_shared(key, value, ops)
+    /// Whether all writes are within the limits. Fails as [`MemBuffer::put`].
+    pub(crate) fn check_writes(&self, writes: &[KeyWrite]) -> Result<()> {
+        for (key, value) in writes {
+            self.check_write(key, &Change::of(value))?;
+        }
+        let len = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.len());
+        self.check_total(writes.iter().map(|(key, value)| (&**key, len(value))))
     }
 
-    /// Runs `write`, and undoes its writes if it fails.
-    pub(crate) fn all_or_nothing(
-        &mut self,
-        write: impl FnOnce(&mut Self) -> Result<()>,
-    ) -> Result<()> {
-        // Not a checkpoint, which would keep the replaced values until the transaction ends.
-        let stage = self.staging();
-        match write(self) {
-            Ok(()) => self.release(stage),
-            Err(error) => self.cleanup(stage).and(Err(error)),
+    /// Stores all writes, or none after an error. Large values are shared.
+    pub(crate) fn write_all(&mut self, writes: &[KeyWrite], ops: &[FlagOp]) -> Result<()> {
+        self.check_writes(writes)?;
+        for (key, value) in writes {
+            self.store(key, Change::of(value), ops);
         }
+        Ok(())
     }
 
     fn write(&mut self, key: &[u8], change: Change<'_>, ops: &[FlagOp]) -> Result<()> {
         self.check_write(key, &change)?;
+        let is_write = !matches!(change, Change::FlagsOnly);
+        self.store(key, change, ops);
+        self.check_size(if is_write { self.size } else { 0 })
+    }
+
+    fn store(&mut self, key: &[u8], change: Change<'_>, ops: &[FlagOp]) {
         let in_stage = !self.stages.is_empty();
         self.write_seq += 1;
         self.has_deletions |= matches!(change, Change::Deletion);
@@ -214,15 +222,16 @@ impl MemBuffer {
         match change {
             Change::Value(value) => self.write_value(id, Some(value)),
             Change::Deletion => self.write_value(id, None),
-            Change::FlagsOnly => return Ok(()),
+            Change::FlagsOnly => {}
         }
-        if self.size > self.total_limit {
-            return Err(Error::TransactionTooLarge {
-                size: self.size,
-                limit: self.total_limit,
-            });
+    }
+
+    /// Whether the application may change values.
+    pub(crate) fn check_open(&self) -> Result<()> {
+        match self.is_closed {
+            true => Err(Error::TransactionEnded),
+            false => self.check_values(),
         }
-        Ok(())
     }
 
     fn check_write(&self, key: &[u8], change: &Change<'_>) -> Result<()> {
@@ -234,7 +243,10 @@ impl MemBuffer {
             Change::Deletion => Some(0),
             Change::FlagsOnly => None,
         };
-        self.check_values()?;
+        match value_len {
+            Some(_) => self.check_open()?,
+            None => self.check_values()?,
+        }
         if key.len() > self.key_limit {
             return Err(Error::KeyTooLarge {
                 size: key.len(),
@@ -255,9 +267,9 @@ impl MemBuffer {
                 return Err(too_large(VALUE_SIZE_MAX));
             }
         }
-        // Numbers of entries and records are 32 bits wide, and the last ones mean "none".
+        // Numbers of entries and records are 32 bits wide. Half of them are left for a batch.
         let most = self.table.len().max(self.log.end() as usize);
-        if most >= u32::MAX as usize - 1 {
+        if most >= u32::MAX as usize / 2 {
             return Err(Error::TransactionTooLarge {
                 size: self.size,
                 limit: self.size,
@@ -266,22 +278,30 @@ impl MemBuffer {
         Ok(())
     }
 
-    /// Fails if a value of `value_len` bytes for `key` would make the buffer too large.
-    fn check_total(&self, key: &[u8], value_len: usize) -> Result<()> {
-        if self.size + key.len() + value_len <= self.total_limit {
+    /// Fails if the buffer would be too large after writes of these keys and value lengths.
+    fn check_total<'k>(
+        &self,
+        writes: impl Iterator<Item = (&'k [u8], usize)> + Clone,
+    ) -> Result<()> {
+        let added: usize = writes.clone().map(|(key, len)| key.len() + len).sum();
+        if added == 0 || self.size + added <= self.total_limit {
             return Ok(());
         }
-        let held = self
-            .entry(key)
-            .map_or(0, |entry| entry.key().len() + entry.value_len());
-        let size = self.size - held + key.len() + value_len;
-        if size > self.total_limit {
-            return Err(Error::TransactionTooLarge {
-                size,
-                limit: self.total_limit,
-            });
+        // Of several writes of a key, the last one counts.
+        let (last, mut size) = (writes.collect::<BTreeMap<_, _>>(), self.size);
+        for (key, len) in last {
+            let held = self.entry(key).map_or(0, |it| key.len() + it.value_len());
+            size = size - held + key.len() + len;
         }
-        Ok(())
+        self.check_size(size)
+    }
+
+    fn check_size(&self, size: usize) -> Result<()> {
+        let limit = self.total_limit;
+        match size > limit {
+            true => Err(Error::TransactionTooLarge { size, limit }),
+            false => Ok(()),
+        }
     }
 
     fn find_or_add(&mut self, key: &[u8]) -> EntryId {
@@ -329,4 +349,11 @@ enum Change<'a> {
     Value(ArenaInput<'a>),
     Deletion,
     FlagsOnly,
+}
+
+impl<'a> Change<'a> {
+    fn of(value: &'a Option<Value>) -> Self {
+        let shared = |value: &'a Value| Change::Value(ArenaInput::Shared(value.as_bytes()));
+        value.as_ref().map_or(Change::Deletion, shared)
+    }
 }

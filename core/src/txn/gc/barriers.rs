@@ -10,6 +10,7 @@ use futures_util::future::AbortHandle;
 use super::Collector;
 use crate::backoff::budget;
 use crate::base::{Error, Mutex, Result, Timestamp, Why};
+use crate::call::{Call, counted};
 use crate::driver::Io;
 use crate::task::{KeyQueues, QueuePermit};
 
@@ -110,36 +111,33 @@ impl Collector {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<QueuePermit> {
-        let scope = self.handle.begin("set_gc_barrier")?;
+        let scope = self.handle.begin_step("set_gc_barrier")?;
         let mut call = scope.call(budget::TSO_MS);
-        let run = async {
-            let turn = self.barriers.key_queues.enter(name.into());
-            call.wait(Why::Response, turn.wait()).await?;
-            let pd = &self.handle.cluster.pd;
-            // No version of PD compares a barrier with the GC safe point, which another collector
-            // may have advanced alone.
-            let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;
-            if safe_point > at {
-                return Err(Error::SnapshotTooOld {
-                    start_ts: at,
-                    safe_point,
-                });
+        let turn = self.barriers.key_queues.enter(name.into());
+        call.wait(Why::Response, turn.wait()).await?;
+        let pd = &self.handle.cluster.pd;
+        // No version of PD compares a barrier with the GC safe point, which another collector
+        // may have advanced alone.
+        let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;
+        if safe_point > at {
+            return Err(Error::SnapshotTooOld {
+                start_ts: at,
+                safe_point,
+            });
+        }
+        if let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at) {
+            match pd
+                .set_gc_barrier(&mut call, &guard_name(name, from), from, stored_ttl(ttl))
+                .await
+            {
+                // The earlier barrier is lost already.
+                Err(Error::SnapshotTooOld { .. }) => {}
+                set => set?,
             }
-            if let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at) {
-                match pd
-                    .set_gc_barrier(&mut call, &guard_name(name, from), from, stored_ttl(ttl))
-                    .await
-                {
-                    // The earlier barrier is lost already.
-                    Err(Error::SnapshotTooOld { .. }) => {}
-                    set => set?,
-                }
-            }
-            pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
-                .await?;
-            Ok(turn)
-        };
-        scope.end(run.await)
+        }
+        pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
+            .await?;
+        Ok(turn)
     }
 
     /// Renews a barrier. After that, it needs no guard.
@@ -174,10 +172,8 @@ impl Collector {
         let scope = self.handle.begin_step("set_gc_barrier")?;
         let mut call = scope.call(budget::TSO_MS);
         let pd = &self.handle.cluster.pd;
-        scope.end(
-            pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
-                .await,
-        )
+        pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
+            .await
     }
 
     /// Ends the renewals of a barrier, and removes it unless it is left. Does nothing if another
@@ -198,18 +194,25 @@ impl Collector {
         if is_left {
             return Ok(());
         }
-        self.delete_barrier(name).await?;
-        match ended.filter(|ended| ended.has_guard) {
-            Some(ended) => self.delete_barrier(&guard_name(name, ended.at)).await,
-            None => Ok(()),
-        }
+        let removal = counted!(self.handle.driver, "delete_gc_barrier", |io| {
+            self.handle.call_options.mark_internal(io);
+            self.delete_barrier(name).await?;
+            match ended.filter(|ended| ended.has_guard) {
+                Some(ended) => self.delete_barrier(&guard_name(name, ended.at)).await,
+                None => Ok(()),
+            }
+        });
+        removal.await
     }
 
     pub(crate) async fn delete_barrier(&self, name: &str) -> Result<()> {
         // The client may be closed by now.
-        let handle = &self.handle;
-        let scope = handle.scope(Io::new(&handle.driver, "delete_gc_barrier"));
-        let mut call = scope.call(budget::TSO_MS);
-        scope.end(handle.cluster.pd.delete_gc_barrier(&mut call, name).await)
+        let io = Io::unmeasured(&self.handle.driver, "delete_gc_barrier");
+        let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
+        self.handle
+            .cluster
+            .pd
+            .delete_gc_barrier(&mut call, name)
+            .await
     }
 }

@@ -25,6 +25,7 @@ use super::snapshot::ReadServices;
 use super::timestamps::new_timestamp;
 use crate::backoff::budget;
 use crate::base::{Error, Key, KeyMode, KeyRange, Keyspace, Result, Timestamp, boxed};
+use crate::call::counted;
 use crate::dispatch::{
     ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part,
 };
@@ -74,8 +75,8 @@ impl Collector {
     }
 
     pub(crate) async fn current_timestamp(&self) -> Result<Timestamp> {
-        let scope = self.handle.begin("timestamp")?;
-        scope.end(new_timestamp(&self.handle.cluster.oracle, &mut scope.call(budget::TSO_MS)).await)
+        let scope = self.handle.begin_step("timestamp")?;
+        new_timestamp(&self.handle.cluster.oracle, &mut scope.call(budget::TSO_MS)).await
     }
 
     /// Resolves the locks of all transactions that began before a safe point, and lets TiKV
@@ -169,7 +170,8 @@ impl Collector {
             let task: PartTask<'_> = Box::new(|part| {
                 let resolver = self.services.resolver.clone();
                 let mut scanner = LockScanner::new(self.handle.clone(), resolver, part);
-                scanner.started_before = started_before;
+                // The round's concurrency bounds its requests.
+                (scanner.started_before, scanner.looks_ahead) = (started_before, false);
                 boxed(async move {
                     resolved.fetch_add(scanner.resolve_all(true).await?, Ordering::Relaxed);
                     Ok(())
@@ -200,46 +202,43 @@ impl Collector {
     /// The keys to which the safe point of a round applies. Fails if this client must not run one,
     /// so it is called before the safe point is advanced.
     pub(crate) async fn ranges(&self) -> Result<Vec<KeyRange>> {
-        let scope = self.handle.begin("gc_keyspaces")?;
-        let mut call = scope.call(budget::TSO_MS);
-        let run = async {
-            let left_out = self.handle.cluster.pd.plan_gc_round(&mut call).await?;
+        counted!(self.handle, "gc_keyspaces", TSO_MS, |call| {
+            let left_out = self.handle.cluster.pd.plan_gc_round(call).await?;
             Ok(ranges_without(&left_out))
-        };
-        scope.end(run.await)
+        })
+        .await
     }
 
     pub(crate) async fn state(&self) -> Result<GcState> {
-        let scope = self.handle.begin("gc_state")?;
-        let mut call = scope.call(budget::TSO_MS);
-        scope.end(self.handle.cluster.pd.gc_state(&mut call).await)
+        counted!(self.handle, "gc_state", TSO_MS, |call| {
+            self.handle.cluster.pd.gc_state(call).await
+        })
+        .await
     }
 
     /// Advances the transaction safe point toward `target`, as far as barriers allow.
     pub(crate) async fn advance(&self, target: Timestamp) -> Result<Advanced> {
-        let scope = self.handle.begin("advance_txn_safe_point")?;
+        let scope = self.handle.begin_step("advance_txn_safe_point")?;
         let mut call = scope.call(budget::TSO_MS);
         // Closing the client waits for this.
         let running = Arc::new(self.handle.cluster.background.enter());
         let pd = &self.handle.cluster.pd;
-        scope.end(pd.advance_txn_safe_point(&mut call, target, running).await)
+        pd.advance_txn_safe_point(&mut call, target, running).await
     }
 
     /// Lets TiKV remove the versions that are not visible at `safe_point` or later.
     async fn advance_gc_safe_point(&self, safe_point: Timestamp) -> Result<GcAdvance> {
-        let scope = self.handle.begin("advance_gc_safe_point")?;
-        let mut call = scope.call(budget::TSO_MS);
-        let run = async {
+        counted!(self.handle, "advance_gc_safe_point", TSO_MS, |call| {
             let pd = &self.handle.cluster.pd;
-            match pd.advance_gc_safe_point(&mut call, safe_point).await {
+            match pd.advance_gc_safe_point(call, safe_point).await {
                 // A later round has already finished.
                 Err(Error::Pd { .. }) if self.state().await?.gc_safe_point >= safe_point => {
                     Ok(GcAdvance::Done)
                 }
                 other => other,
             }
-        };
-        scope.end(run.await)
+        })
+        .await
     }
 }
 

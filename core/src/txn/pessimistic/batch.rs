@@ -1,20 +1,24 @@
 //! One batch of a lock call: builds its request, handles the response, and decides on a retry.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tikv_proto::kvrpcpb;
+use tikv_proto::kvrpcpb::{self, PessimisticLockWakeUpMode};
 
-use super::call::LockCall;
-use super::request::request;
-use super::response::{Blocker, LockResponseVerdict, judge};
-use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, boxed};
-use crate::call::Call;
-use crate::dispatch::{Batch, BatchOutcome, BatchWork, RequestKind, SendOptions};
+use super::call::{LockProgress, Wanted};
+use super::locks::TxnLocks;
+use super::response::{Blocker, LockResponseVerdict, LockedValue, judge};
+use super::wait::LockWait;
+use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, boxed};
+use crate::call::{Call, CallOptions, LateRequests};
+use crate::dispatch::{Batch, BatchOutcome, BatchWork, RequestKind, SendOptions, SentItems};
 use crate::driver::Io;
 use crate::txn::lock::TxnLock;
+use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
+use crate::txn::unattended::Abandoned;
 
 /// TiKV normally waits before it reports a blocker. If responses repeatedly arrive sooner than
 /// this, the client backs off.
@@ -26,6 +30,41 @@ const NEWER_VERSIONS_MAX: u32 = 3;
 const CALLER: LockCaller = LockCaller::Writer {
     start_ts: Timestamp::ZERO,
 };
+
+/// One lock call, shared by its caller, its task and its batches.
+pub(super) struct LockCall {
+    pub(super) locks: Arc<TxnLocks>,
+    pub(super) call_options: Arc<CallOptions>,
+    pub(super) wanted: Wanted,
+    /// Locked after the buffer and the table.
+    pub(super) progress: Mutex<LockProgress>,
+    pub(super) wait: LockWait,
+    /// The caller's deadline.
+    pub(super) deadline: Option<Instant>,
+    /// Whether the transaction has no lock besides the requested one: then it can't be part of a
+    /// deadlock.
+    pub(super) is_only_lock: bool,
+    /// Whether the caller has stopped waiting, or a part of the call has failed.
+    pub(super) is_cancelled: AtomicBool,
+    pub(super) abandoned: Abandoned,
+    /// The keys that its requests may have locked.
+    pub(super) sent_keys: SentItems,
+    pub(super) late: LateRequests,
+}
+
+impl LockCall {
+    pub(super) fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Release);
+    }
+
+    /// Makes the next requests use the transaction's present `for_update_ts`.
+    pub(super) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<()> {
+        let reached = self.locks.reach_for_update_ts(call).await?;
+        let mut progress = self.progress.lock();
+        progress.for_update_ts = progress.for_update_ts.max(reached);
+        Ok(())
+    }
+}
 
 /// The requests of a call.
 pub(super) struct Locking<'a> {
@@ -54,25 +93,62 @@ impl BatchWork for Locking<'_> {
     type State = LockAttempts;
 
     fn key(&self, item: usize) -> &[u8] {
-        &self.call.keys[item]
+        &self.call.wanted.keys[item]
     }
 
     fn weight(&self, item: usize) -> usize {
-        self.call.keys[item].len()
+        self.call.wanted.keys[item].len()
     }
 
+    /// It always checks whether the keys exist, which costs TiKV nothing and serves a later insert.
     fn request(&self, batch: &Batch<LockAttempts>) -> kvrpcpb::PessimisticLockRequest {
         let (call, now) = (self.call, self.io.now());
-        // The first request has to find out whether there is anything that the statement has not
-        // read.
-        let read_ts = call.options.read_ts;
-        let read_ts = read_ts.filter(|_| call.newest.lock().is_zero());
-        let for_update_ts = call.options.for_update_ts.or(read_ts);
-        let for_update_ts = for_update_ts.unwrap_or_else(|| *call.for_update_ts.lock());
-        *call.sent.lock() = (for_update_ts, now);
+        let (locks, wanted, options) = (&call.locks, &call.wanted, &call.wanted.options);
+        let for_update_ts = call.progress.lock().on_send(now);
         let last = &batch.state.for_update_ts;
         last.store(for_update_ts.as_u64(), Ordering::Relaxed);
-        request(call, &batch.items, for_update_ts, now)
+        // Counted from the start timestamp, so it grows with each request.
+        let age = locks
+            .cluster()
+            .oracle
+            .txn_age(locks.start_ts, locks.began, now);
+        let ttl = age + call.call_options.config.txn.lock_ttl;
+        let op = match options.shared {
+            true => kvrpcpb::Op::SharedPessimisticLock,
+            false => kvrpcpb::Op::PessimisticLock,
+        };
+        let buffer = locks.buffer.lock();
+        let mutation = |item: &usize| {
+            let key = wanted.keys[*item].as_bytes().clone();
+            let assertion = match buffer.presumes_not_exists(&key) || options.must_not_exist {
+                true => kvrpcpb::Assertion::NotExist,
+                false => kvrpcpb::Assertion::None,
+            };
+            kvrpcpb::Mutation {
+                op: op.into(),
+                key,
+                assertion: assertion.into(),
+                ..Default::default()
+            }
+        };
+        kvrpcpb::PessimisticLockRequest {
+            mutations: batch.items.iter().map(mutation).collect(),
+            primary_lock: wanted.primary.as_bytes().clone(),
+            start_version: locks.start_ts.as_u64(),
+            lock_ttl: millis(ttl),
+            for_update_ts: for_update_ts.as_u64(),
+            is_first_lock: call.is_only_lock,
+            wait_timeout: call.wait.on_the_wire(now),
+            return_values: options.return_values,
+            check_existence: !options.return_values,
+            lock_only_if_exists: options.only_if_exists,
+            wake_up_mode: match wanted.is_forced {
+                true => PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
+                false => PessimisticLockWakeUpMode::WakeUpModeNormal.into(),
+            },
+            min_commit_ts: for_update_ts.next().as_u64(),
+            ..Default::default()
+        }
     }
 
     fn options(&self, batch: &mut Batch<LockAttempts>) -> SendOptions {
@@ -92,41 +168,19 @@ impl BatchWork for Locking<'_> {
         batch: &mut Batch<LockAttempts>,
         response: kvrpcpb::PessimisticLockResponse,
     ) -> Result<BatchOutcome<Blocker>> {
-        let call = self.call;
-        call.note_lost_request(batch.is_retry);
-        match judge(response, batch.items.len(), &call.options) {
-            LockResponseVerdict::Locked(locked) => {
-                let sent_ts = Timestamp::from(batch.state.for_update_ts.load(Ordering::Relaxed));
-                let keys = batch.items.iter().map(|item| &call.keys[*item]);
-                match &locked[..] {
-                    [locked] if call.is_forced() => call.note_forced(locked)?,
-                    _ if call.locks.may_have_lock_above(sent_ts) => {
-                        call.may_have_missed_commit.store(true, Ordering::Release);
-                        for (key, _) in keys.zip(&locked).filter(|(_, it)| call.locks_key(it)) {
-                            call.locks.note_forced(key, sent_ts);
-                        }
-                    }
-                    _ => call.locks.remove_forced(keys),
-                }
-                let (mut found, newest) = (call.found.lock(), *call.newest.lock());
-                for (item, mut locked) in batch.items.iter().zip(locked) {
-                    locked.conflict_ts = locked.conflict_ts.max(newest);
-                    found[*item] = Some(locked);
-                }
-                drop(found);
-                if call.is_first && batch.items.first() == Some(&0) {
-                    let (call_options, sent_at) = (call.call_options.clone(), batch.state.sent_at);
-                    call.locks.start_heartbeats(self.io, call_options, sent_at);
-                }
-                Ok(BatchOutcome::Done)
-            }
+        let (call, wanted) = (self.call, &self.call.wanted);
+        if batch.is_retry && wanted.is_forced {
+            call.locks.table().on_lost_request();
+        }
+        match judge(response, batch.items.len(), &wanted.options) {
+            LockResponseVerdict::Locked(locked) => self.on_locked(batch, locked),
             LockResponseVerdict::Blocked(blocker) => Ok(BatchOutcome::Blocked(blocker)),
             LockResponseVerdict::Fail(mut error) => {
                 call.cancel();
                 if let Error::Deadlock(deadlock) = &mut error {
                     deadlock.is_call_retryable = deadlock.cycle.iter().any(|wait| {
                         wait.held_by == call.locks.start_ts
-                            && call.keys.binary_search(&wait.key).is_ok()
+                            && wanted.keys.binary_search(&wait.key).is_ok()
                     });
                 }
                 Err(error)
@@ -148,6 +202,44 @@ impl BatchWork for Locking<'_> {
 }
 
 impl Locking<'_> {
+    fn on_locked(
+        &self,
+        batch: &Batch<LockAttempts>,
+        locked: Vec<LockedValue>,
+    ) -> Result<BatchOutcome<Blocker>> {
+        let (call, wanted) = (self.call, &self.call.wanted);
+        let sent_ts = Timestamp::from(batch.state.for_update_ts.load(Ordering::Relaxed));
+        // A forced lock has the timestamp of the commit that it has met.
+        let locked_at = match locked.first().and_then(LockedValue::conflict) {
+            Some(newer) if newer <= sent_ts => {
+                return Err(Error::protocol(format!(
+                    "a key was locked at {sent_ts}, in conflict with a commit at {newer}"
+                )));
+            }
+            newer => newer.unwrap_or(sent_ts),
+        };
+        let keys = batch.items.iter().zip(&locked);
+        let keys = keys.filter(|(_, found)| wanted.options.locks(found.exists));
+        let keys = keys.map(|(item, _)| &wanted.keys[*item]);
+        let is_checked = call
+            .locks
+            .table()
+            .on_batch(keys, locked_at, wanted.is_forced);
+        let mut progress = call.progress.lock();
+        progress.may_have_missed_commit |= is_checked && !wanted.is_forced;
+        for (item, mut locked) in batch.items.iter().zip(locked) {
+            locked.conflict_ts = locked.conflict_ts.max(progress.newest);
+            progress.found[*item] = Some(locked);
+        }
+        drop(progress);
+        if wanted.is_first && batch.items.first() == Some(&0) {
+            let (call_options, sent_at) = (call.call_options.clone(), batch.state.sent_at);
+            call.locks
+                .start_heartbeats(self.io, call_options, &wanted.primary, sent_at);
+        }
+        Ok(BatchOutcome::Done)
+    }
+
     /// Decides whether to retry, and backs off if needed. The wait for a lock happens in TiKV.
     async fn wait(
         &self,
@@ -164,12 +256,12 @@ impl Locking<'_> {
             // rolled back. The next request is sent at once, or the restarted owner would lock the
             // key first.
             Blocker::NewerVersion(conflict) => {
-                locks.raise_for_update_ts(conflict.conflict_commit_ts);
+                locks.table().raise(conflict.conflict_commit_ts);
                 self.call.reach_for_update_ts(call).await?;
                 attempts.newer += 1;
                 {
-                    let mut newest = self.call.newest.lock();
-                    *newest = newest.max(conflict.conflict_commit_ts);
+                    let newest = &mut self.call.progress.lock().newest;
+                    *newest = conflict.conflict_commit_ts.max(*newest);
                 }
                 if wait.is_over(call.now()) && attempts.newer >= NEWER_VERSIONS_MAX {
                     return Err(Error::WriteConflict(conflict));
@@ -180,12 +272,13 @@ impl Locking<'_> {
                 held,
                 mut to_resolve,
             } => {
-                if self.call.options.skips_held {
+                if self.call.wanted.options.skips_held {
                     to_resolve.retain(|lock| !locks.is_held(lock, call.now()));
                 }
-                locks.resolver.list_wait(call, locks.start_ts, &to_resolve);
+                let resolver = &locks.services.resolver;
+                resolver.list_wait(call, locks.start_ts, &to_resolve);
                 let is_alive = to_resolve.is_empty() || {
-                    let resolved = locks.resolver.resolve(call, CALLER, to_resolve.clone());
+                    let resolved = resolver.resolve(call, CALLER, to_resolve.clone());
                     resolved.await?.wait_ms.is_some()
                 };
                 if is_alive {
@@ -204,10 +297,10 @@ impl Locking<'_> {
                 held
             }
         };
-        if locks.cluster.background.is_closed() {
+        if locks.cluster().background.is_closed() {
             return Err(Error::Closed);
         }
-        if self.call.is_cancelled() {
+        if self.call.is_cancelled.load(Ordering::Acquire) || locks.table().has_ended() {
             return Err(cause);
         }
         match backoff {

@@ -31,7 +31,7 @@ impl TxnLocks {
         held: &Mutex<BTreeSet<Key>>,
     ) {
         // The store raises its `max_ts` to it, so it must come from PD.
-        let Ok(max_version) = self.cluster.oracle.low_resolution(call).await else {
+        let Ok(max_version) = self.cluster().oracle.low_resolution(call).await else {
             return;
         };
         let io = call.io();
@@ -62,12 +62,12 @@ impl TxnLocks {
             metrics: FanOutMetrics::Off,
         };
         let all = (0..keys.len()).collect();
-        let _ = fan_out(&self.cluster, call, &work, all, policy).await;
+        let _ = fan_out(self.cluster(), call, &work, all, policy).await;
     }
 
     /// Whether a lock is another transaction's, and may be skipped without a status check.
     pub(super) fn is_held(&self, lock: &TxnLock, now: Instant) -> bool {
-        let age = self.cluster.oracle.age_of(lock.txn, now);
+        let age = self.cluster().oracle.age_of(lock.txn, now);
         lock.txn != self.start_ts && is_presumed_alive(lock, age)
     }
 }

@@ -3,33 +3,36 @@
 //!
 //! | file | holds |
 //! |---|---|
+//! | `table` | the lock state of a transaction, and the events that change it |
+//! | `locks` | `TxnLocks`, which holds the table: timestamps, heartbeats, removal |
 //! | `start` | the entry of a lock call, `TxnLocks::lock` |
 //! | `turn` | the order of calls, and which of them run together |
 //! | `plan` | the options of a call, and the keys that need a request |
-//! | `call` | the state and the results of a call |
+//! | `call` | the keys of a call, and the progress of its requests |
 //! | `run` | its background task, with the rollback after a failure |
-//! | `batch` | the attempts of one batch |
-//! | `request`, `response` | the request, and the meaning of its response |
+//! | `batch` | the requests of one batch, and its retries |
+//! | `response` | the meaning of a response |
 //! | `wait` | the lock wait timeout |
-//! | `locks` | the locks of a transaction: primary, `for_update_ts`, heartbeats, removal |
 //! | `held` | the locks of other transactions that a scan skips |
-//! | `statement` | the locks of a statement that may be retried (fair locking) |
+//! | `statement`, `fair` | the locks of a statement that may be retried, and the calls that end it |
 //!
 //! (client-go: `actionPessimisticLock`, `actionPessimisticRollback`, `KVTxn.lockKeys`)
 
 mod batch;
 mod call;
+mod fair;
 mod held;
 mod locks;
 mod plan;
-mod request;
 mod response;
 mod run;
 mod start;
 mod statement;
+mod table;
 mod turn;
 mod wait;
 
-pub(crate) use locks::{HandedOver, TxnLocks};
+pub(crate) use locks::TxnLocks;
 pub(crate) use plan::LockOptions;
 pub use plan::LockedKey;
+pub(crate) use table::HandedOver;

@@ -32,8 +32,23 @@ pub(crate) struct LockOptions {
     /// Whether the locks stay until the transaction ends, even if they were taken for a statement
     /// that is cancelled.
     pub(crate) is_permanent: bool,
+    /// Whether the caller learns of conflicts with a statement's reads for keys that were locked
+    /// before.
+    pub(crate) reports_conflicts: bool,
     /// The read timestamp of the statement that needs the locks. Newer commits are reported.
     pub(crate) read_ts: Option<Timestamp>,
+}
+
+impl LockOptions {
+    /// The timestamp at which the caller has read the keys, if newer commits matter to it.
+    pub(super) fn read_at(&self) -> Option<Timestamp> {
+        self.for_update_ts.or(self.read_ts)
+    }
+
+    /// Whether a key with this result is locked.
+    pub(super) fn locks(&self, exists: bool) -> bool {
+        exists || !self.only_if_exists
+    }
 }
 
 /// The result of a lock call for one key.

@@ -6,11 +6,8 @@
 //! when its response arrives.
 
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use super::batch::Locking;
-use super::call::LockCall;
+use super::batch::{LockCall, Locking};
 use super::response::LockedValue;
 use super::turn::Turn;
 use crate::backoff::budget;
@@ -20,39 +17,31 @@ use crate::dispatch::{Failed, FanOutMetrics, FanOutPolicy, fan_out, key_of, pres
 use crate::driver::Io;
 use crate::plant;
 use crate::replica::Isolation;
-use crate::txn::snapshot::{ReadServices, SnapshotReader, ValueRequest};
-use crate::txn::{snapshot, unattended};
+use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
+use crate::txn::unattended;
 
 impl LockCall {
     pub(super) async fn run(&self, io: &Io<'_>, turn: Turn) -> Result<()> {
+        let (locks, wanted) = (&self.locks, &self.wanted);
         let locked = {
             let (abandoned, work) = (self.abandoned.wait(), pin!(self.lock_all(io)));
-            unattended::limit_after(io, &self.locks.cluster, abandoned, work).await
+            unattended::limit_after(io, locks.cluster(), abandoned, work).await
         };
         self.roll_back_late_requests(io);
         let (error, may_be_applied) = match locked {
-            Ok(Ok(())) => return Ok(()),
+            Ok(Ok(())) => {
+                locks.with(|table, buffer| table.on_locked(buffer, wanted, &self.progress.lock()));
+                return Ok(());
+            }
             Ok(Err(failed)) => (failed.error, failed.may_be_applied),
             Err(stopped) => (stopped, true),
         };
-        self.note_lost_request(may_be_applied);
-        if self.is_first {
-            self.locks.unset_primary();
-        }
-        self.locks.presume_nothing(&self.keys);
-        // If TiKV refused the only key, there is no lock but one of the attempt before.
-        let was_locked = self.locks.state.lock().remove_previous(&self.keys);
-        if self.keys.len() > 1 || may_be_applied || was_locked {
-            // The `for_update_ts` of such a lock is not known if the response was lost.
-            let up_to = match self.is_forced() {
-                true => Timestamp::MAX,
-                false => self.locks.for_update_ts(),
-            };
-            if self.is_first && self.keys.len() > 1 {
-                self.locks.protect_later_locks(&mut self.locks.state.lock());
-            }
-            self.roll_back(io, turn, up_to, was_locked);
-        }
+        let copy = |item: &usize| unattended::copy_key(&wanted.keys[*item]);
+        let sent = self.sent_keys.take(|_| false).iter().map(copy).collect();
+        let release =
+            locks.with(|table, buffer| table.on_failed(buffer, wanted, sent, may_be_applied));
+        locks.pass_late_rollbacks();
+        locks.remove_later(io, &self.call_options, Some(turn), release);
         Err(error)
     }
 
@@ -61,8 +50,13 @@ impl LockCall {
             .with_deadline(self.deadline)
             .with_late_requests(&self.late)
             .in_stage(TxnStage::Locking);
-        let cluster = &self.locks.cluster;
-        presplit(cluster, &call, &self.keys, key_of, |key| key.len()).await;
+        let (cluster, keys) = (self.locks.cluster(), &self.wanted.keys);
+        presplit(cluster, &call, keys, key_of, |key| key.len()).await;
+        // A late rollback would remove locks at such a timestamp. They get a new one, and a read
+        // finds the commits in between.
+        let read_at = self.wanted.options.read_at();
+        let unchecked = read_at.filter(|at| self.is_below_late_rollback(*at));
+        self.progress.lock().read_at = read_at.xor(unchecked);
         let reached = self.reach_for_update_ts(&mut call).await;
         reached.map_err(Failed::unsent)?;
         let policy = FanOutPolicy {
@@ -70,41 +64,24 @@ impl LockCall {
             concurrency: call.config().txn.commit_concurrency,
             // The other locks name the primary, so it has to be locked, and kept alive while they
             // wait.
-            first: self.is_first.then_some(0),
+            first: self.wanted.is_first.then_some(0),
             // All requests must end before the locks are removed.
             continue_on_error: true,
             metrics: FanOutMetrics::All,
         };
-        let (work, all) = (Locking { call: self, io }, (0..self.keys.len()).collect());
+        let (work, all) = (Locking { call: self, io }, (0..keys.len()).collect());
         fan_out(cluster, &mut call, &work, all, policy).await?;
-        self.finish(&mut call).await.map_err(|error| Failed {
-            error,
-            may_be_applied: true,
-        })
+        self.finish(&mut call, unchecked)
+            .await
+            .map_err(|error| Failed {
+                error,
+                may_be_applied: true,
+            })
     }
 
-    /// Makes the next requests use the transaction's present `for_update_ts`.
-    pub(super) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<()> {
-        let reached = self.locks.reach_for_update_ts(call).await?;
-        let mut for_update_ts = self.for_update_ts.lock();
-        *for_update_ts = for_update_ts.max(reached);
-        Ok(())
-    }
-
-    /// Removes the locks of this call in the background: those that were requested, or `all`.
-    fn roll_back(&self, io: &Io<'_>, turn: Turn, up_to: Timestamp, all: bool) {
-        let items = self.sent_keys.take(|_| all);
-        if items.is_empty() {
-            return;
-        }
-        let copy = |item: usize| unattended::copy_key(&self.keys[item]);
-        let keys = items.iter().copied().map(copy).collect();
-        let (locks, call_options) = (self.locks.clone(), self.call_options.clone());
-        let running = locks.cluster.background.enter();
-        io.spawn("pessimistic_rollback", move |io| async move {
-            let (_running, _turn) = (running, turn);
-            locks.remove(&io, &call_options, keys, up_to).await;
-        });
+    fn is_below_late_rollback(&self, at: Timestamp) -> bool {
+        plant!(LockBelowLateRollback => false);
+        at <= self.locks.table().late_rollback_ts()
     }
 
     /// Removes the locks that late requests take, in the background.
@@ -113,44 +90,71 @@ impl LockCall {
         let Some(late) = self.late.take() else {
             return;
         };
-        self.locks.state.lock().after_commit.get_or_insert_default();
+        self.locks.after_commit.get_or_init(Default::default);
         let (locks, call_options) = (self.locks.clone(), self.call_options.clone());
-        let running = locks.cluster.background.enter();
+        let running = locks.cluster().background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {
             let _running = running;
-            let codec = locks.cluster.regions.codec();
+            let codec = locks.cluster().regions.codec();
             let prefix = codec.prefix().map_or(0, |it| it.len());
             while let Some(keys) = late.next().await {
                 let keys = keys.iter().map(|key| Key::from(key.slice(prefix..)));
-                locks
-                    .remove_unwanted(&io, &call_options, keys.collect())
-                    .await;
+                locks.remove_late(&io, &call_options, keys.collect()).await;
             }
         });
     }
 
-    /// Completes and records the results, once all keys are locked.
-    async fn finish(&self, call: &mut Call<'_>) -> Result<()> {
-        if self.options.shared {
+    /// Completes the results, once all keys are locked.
+    async fn finish(&self, call: &mut Call<'_>, unchecked: Option<Timestamp>) -> Result<()> {
+        let options = &self.wanted.options;
+        if let Some(read_at) = unchecked {
+            boxed(self.find_conflict(call, read_at)).await?;
+        }
+        if options.shared {
             boxed(self.complete_shared(call)).await?;
-        } else if self.options.only_if_exists && self.may_have_missed_commit.load(Ordering::Acquire)
-        {
+        } else if options.only_if_exists && self.progress.lock().may_have_missed_commit {
             boxed(self.check_skipped(call)).await?;
         }
-        self.record()
+        Ok(())
+    }
+
+    /// Looks for a commit of the keys after `read_at`, as a lock request at that timestamp would.
+    async fn find_conflict(&self, call: &Call<'_>, read_at: Timestamp) -> Result<()> {
+        let (keys, check) = (&self.wanted.keys, Isolation::ReadCommittedCheck);
+        let mut conflict = match self
+            .read(call, keys, read_at, check, ValueRequest::Value)
+            .await
+        {
+            Err(Error::WriteConflict(conflict)) => conflict,
+            other => return other.map(drop),
+        };
+        let commit_ts = conflict.conflict_commit_ts;
+        if self.wanted.options.read_ts.is_none() || commit_ts.is_zero() {
+            (conflict.start_ts, conflict.reason) =
+                (self.locks.start_ts, ConflictReason::PessimisticRetry);
+            return Err(Error::WriteConflict(conflict));
+        }
+        for found in self.progress.lock().found.iter_mut().flatten() {
+            found.conflict_ts = found.conflict_ts.max(commit_ts);
+        }
+        Ok(())
     }
 
     /// Checks the keys that were skipped as absent. If a delayed request has locked one, TiKV reads
     /// it at the `for_update_ts` and reports no newer commit. For keys that are not skipped, the
     /// commit detects that.
     async fn check_skipped(&self, call: &mut Call<'_>) -> Result<()> {
-        let Some((key, row)) = self.read_absent(call, ValueRequest::CommitTs).await?.pop() else {
+        let mut rows = match self.read_absent(call, ValueRequest::CommitTs).await {
+            // Only the error's details need the commit timestamp.
+            Err(Error::Unsupported(_)) => self.read_absent(call, ValueRequest::Value).await?,
+            rows => rows?,
+        };
+        let Some((index, row)) = rows.pop() else {
             return Ok(());
         };
-        // Raise `for_update_ts` to at least that of the delayed lock, so that this call's rollback
-        // removes the lock.
-        let now = self.locks.cluster.oracle.timestamp(call).await?;
-        self.locks.raise_for_update_ts(now);
+        // To at least the timestamp of the delayed lock, so that this call's rollback removes it.
+        self.locks.raise_to_now(call).await?;
+        let key = self.wanted.keys[index].clone();
         Err(Error::WriteConflict(Box::new(WriteConflict {
             reason: ConflictReason::PessimisticRetry,
             conflict_commit_ts: row.commit_ts,
@@ -160,56 +164,62 @@ impl LockCall {
 
     /// Corrects the results of shared locks: TiKV also reports "absent" for a key whose lock the
     /// transaction shares already, as after a lost response.
-    async fn complete_shared(&self, call: &mut Call<'_>) -> Result<()> {
+    async fn complete_shared(&self, call: &Call<'_>) -> Result<()> {
         // Nobody else can commit to the keys now.
-        let rows = self.read_absent(call, ValueRequest::Value).await?;
-        let mut found = self.found.lock();
-        for (key, row) in rows {
-            if let Ok(index) = self.keys.binary_search(&key) {
-                let met = found[index].as_ref().map(|found| found.conflict_ts);
-                found[index] = Some(LockedValue {
-                    value: self.options.return_values.then_some(row.value),
-                    exists: true,
-                    conflict_ts: met.unwrap_or_default(),
-                });
+        for (index, row) in self.read_absent(call, ValueRequest::Value).await? {
+            if let Some(found) = &mut self.progress.lock().found[index] {
+                found.value = self.wanted.options.return_values.then_some(row.value);
+                found.exists = true;
             }
         }
         Ok(())
     }
 
-    /// Reads the newest version of the keys that TiKV reported as absent. Returns those that have a
-    /// value.
+    /// Reads the newest version of the keys that TiKV reported as absent. Returns the indexes of
+    /// those that have a value.
     async fn read_absent(
         &self,
         call: &Call<'_>,
         wanted: ValueRequest,
-    ) -> Result<Vec<(Key, snapshot::ReadValue)>> {
-        let absent: Vec<Key> = {
-            let found = self.found.lock();
-            let is_absent =
-                |found: &Option<LockedValue>| found.as_ref().is_none_or(|found| !found.exists);
-            let keys = self.keys.iter().zip(found.iter());
-            let absent = keys.filter(|(_, found)| is_absent(found));
-            absent.map(|(key, _)| key.clone()).collect()
+    ) -> Result<Vec<(usize, ReadValue)>> {
+        let (indexes, absent): (Vec<usize>, Vec<Key>) = {
+            let found = &self.progress.lock().found;
+            let exists = |found: &LockedValue| found.exists;
+            let keys = self.wanted.keys.iter().cloned().enumerate();
+            keys.filter(|(index, _)| !found[*index].as_ref().is_some_and(exists))
+                .unzip()
         };
         if absent.is_empty() {
             return Ok(Vec::new());
         }
-        let (cluster, resolver) = (self.locks.cluster.clone(), self.locks.resolver.clone());
-        let shared = ReadServices {
-            cluster,
-            resolver,
-            safe_point: Arc::default(),
-        };
-        let newest = SnapshotReader::new(Arc::new(shared), Timestamp::MAX);
         // Only keys that this transaction has locked matter, so the read does not wait for the
         // locks of others.
+        let rows = self.read(
+            call,
+            &absent,
+            Timestamp::MAX,
+            Isolation::ReadCommitted,
+            wanted,
+        );
+        let rows = indexes.into_iter().zip(rows.await?);
+        Ok(rows
+            .filter_map(|(index, row)| Some((index, row?)))
+            .collect())
+    }
+
+    async fn read(
+        &self,
+        call: &Call<'_>,
+        keys: &[Key],
+        version: Timestamp,
+        isolation: Isolation,
+        wanted: ValueRequest,
+    ) -> Result<Vec<Option<ReadValue>>> {
         let mut call_options = CallOptions::clone(&self.call_options);
-        call_options.set_isolation(Isolation::ReadCommitted);
+        call_options.set_reads(|reads| reads.isolation = isolation);
         let mut call = Call::new(call.io(), &call_options, budget::PESSIMISTIC_LOCK_MS)
             .with_deadline(self.deadline);
-        let rows = newest.batch_get(&mut call, &absent, wanted).await?;
-        let rows = absent.into_iter().zip(rows);
-        Ok(rows.filter_map(|(key, row)| Some((key, row?))).collect())
+        let reader = SnapshotReader::new(self.locks.services.clone(), version);
+        reader.batch_get(&mut call, keys, wanted).await
     }
 }

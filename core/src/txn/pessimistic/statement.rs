@@ -18,11 +18,11 @@ pub(super) struct Statement {
     pub(super) read_ts: Timestamp,
     /// Whether there was an attempt before.
     pub(super) is_retried: bool,
-    /// Whether the caller has dropped it.
-    pub(super) is_dropped: bool,
+    /// Whether the caller has finished or dropped it.
+    is_dropped: bool,
     /// The number of dropped statements whose locks are still to be released. The next one may have
     /// begun since.
-    pub(super) cancellations: u32,
+    cancellations: u32,
     /// The newest commit that this attempt has not read, among the keys that stay locked until the
     /// transaction ends.
     pub(super) conflict_ts: Timestamp,
@@ -75,6 +75,16 @@ pub(super) struct Settled {
 }
 
 impl Held {
+    pub(super) fn new(found: LockedValue, primary: Key, sent_at: Instant) -> Self {
+        Held {
+            found,
+            primary,
+            sent_at,
+            is_permanent: false,
+            is_rewritten: false,
+        }
+    }
+
     /// The flags that the key would have if the transaction had locked it.
     pub(super) fn flags(&self) -> KeyFlags {
         match self.found.exists {
@@ -89,6 +99,21 @@ impl Statement {
     pub(super) fn begin(&mut self, read_ts: Timestamp) {
         (self.read_ts, self.is_retried, self.is_dropped) = (read_ts, false, false);
         self.forget_read_conflict();
+    }
+
+    /// Notes that the caller has dropped it. Its locks stay until [`Ending::Cancel`].
+    pub(super) fn on_drop(&mut self) {
+        self.is_dropped = true;
+        self.cancellations += 1;
+    }
+
+    pub(super) fn is_dropped(&self) -> bool {
+        self.is_dropped
+    }
+
+    /// Whether the locks belong to a dropped statement, and are about to be released.
+    pub(super) fn is_cancelling(&self) -> bool {
+        self.cancellations > 0
     }
 
     fn forget_read_conflict(&mut self) {
@@ -208,8 +233,10 @@ impl Statement {
                 Ending::Cancel => _ = settled.released.insert(key),
             }
         }
-        if let Ending::Retry(read_ts) = ending {
-            (self.read_ts, self.is_retried) = (read_ts, true);
+        match ending {
+            Ending::Retry(read_ts) => (self.read_ts, self.is_retried) = (read_ts, true),
+            Ending::Finish => self.is_dropped = true,
+            Ending::Cancel => self.cancellations = self.cancellations.saturating_sub(1),
         }
         settled
     }

@@ -41,7 +41,7 @@ use super::snapshot::ReadServices;
 use crate::backoff::budget;
 use crate::base::error::refusal::rejection;
 use crate::base::{Error, Key, KeyRange, Result, Timestamp, Undetermined, Why, boxed};
-use crate::call::Call;
+use crate::call::{Call, counted, counted_stream};
 use crate::cluster::LookupKey;
 use crate::dispatch::{
     ClientHandle, Failed, RegionPart, SendOptions, SendOutcome, concurrency, require, run_parts,
@@ -187,48 +187,47 @@ impl Sender {
 
     /// Sends the request and waits for its one response.
     pub(crate) fn one(self) -> BoxFuture<'static, Result<Reply<Response>>> {
-        boxed(async move {
+        let (driver, label) = (self.handle.driver.clone(), self.label);
+        boxed(counted!(driver, label, |io| {
+            self.handle.call_options.apply_to(io);
             let sender = self.prepare(false)?;
-            let scope = sender.handle.begin(sender.label)?;
-            let mut call = scope.call(budget::READ_MS);
-            let run = async {
-                sender.check_store(&call).await?;
-                let exact;
-                let to = match &sender.to {
-                    Destination::Key(key) => To::RegionOf(LookupKey::At(key)),
-                    Destination::Region(version, start) => {
-                        exact = sender.locate_version(&mut call, *version, start).await?;
-                        To::Region(&exact)
-                    }
-                    Destination::Store(store) => {
-                        return sender.send_to_store(&mut call, *store).await;
-                    }
-                    Destination::Tiflash(region, peers) => {
-                        return sender.send_to_tiflash(&mut call, *region, peers).await;
-                    }
-                    Destination::Missing | Destination::Ranges(_) => {
-                        return Err(Error::invalid_argument("no single destination"));
-                    }
-                };
-                let request = |_: &CachedRegion| sender.command.clone();
-                Ok(sender.send_to_region(&mut call, to, request).await?.1)
+            sender.handle.check_open()?;
+            let mut call = Call::new(io, &sender.handle.call_options, budget::READ_MS);
+            sender.check_store(&call).await?;
+            let exact;
+            let to = match &sender.to {
+                Destination::Key(key) => To::RegionOf(LookupKey::At(key)),
+                Destination::Region(version, start) => {
+                    exact = sender.locate_version(&mut call, *version, start).await?;
+                    To::Region(&exact)
+                }
+                Destination::Store(store) => {
+                    return sender.send_to_store(&mut call, *store).await;
+                }
+                Destination::Tiflash(region, peers) => {
+                    return sender.send_to_tiflash(&mut call, *region, peers).await;
+                }
+                Destination::Missing | Destination::Ranges(_) => {
+                    return Err(Error::invalid_argument("no single destination"));
+                }
             };
-            scope.end(run.await)
-        })
+            let request = |_: &CachedRegion| sender.command.clone();
+            Ok(sender.send_to_region(&mut call, to, request).await?.1)
+        }))
     }
 
     pub(crate) fn stream(self) -> BoxStream<'static, Result<Reply<Response>>> {
-        match (&self.to, self.command.is_streamed()) {
-            (Destination::Ranges(_), _) => match self.prepare(true) {
-                Ok(sender) => match sender.paging {
-                    Some(order) => sender.over_in_pages(order),
-                    None => sender.over(),
-                },
-                Err(error) => stream::once(async { Err(error) }).boxed(),
-            },
-            (_, true) => stream::once(self.open()).try_flatten().boxed(),
-            (_, false) => stream::once(self.one()).boxed(),
+        let is_over_ranges = matches!(self.to, Destination::Ranges(_));
+        if !is_over_ranges && !self.command.is_streamed() {
+            return stream::once(self.one()).boxed();
         }
+        let (handle, label) = (self.handle.clone(), self.label);
+        let open = |io| match self.prepare(true) {
+            Ok(sender) if !is_over_ranges => stream::once(sender.open(io)).try_flatten().boxed(),
+            Ok(sender) => sender.over(),
+            Err(error) => stream::once(async { Err(error) }).boxed(),
+        };
+        counted_stream(handle.driver, &handle.call_options, label, open)
     }
 
     /// Runs a step of a stream in a task. Otherwise it would stand still while the consumer works
@@ -244,30 +243,20 @@ impl Sender {
     /// Sends the request to each region of its ranges.
     fn over(self) -> BoxStream<'static, Result<Reply<Response>>> {
         let (config, concurrency) = (self.handle.call_options.config.clone(), self.concurrency);
-        // The call ends with the stream.
-        let io = Io::owned(self.handle.driver.clone(), self.label);
-        let io = io.uncounted_if(self.handle.call_options.is_step);
         let sender = Arc::new(self);
         let parts = stream::once(sender.in_task(boxed(sender.clone().parts())));
+        if let Some(order) = sender.paging {
+            // Only polling the stream starts requests, so it holds at most one page for each.
+            let replies = parts.map_ok(move |parts| sender.clone().pages_of(parts, order));
+            return replies.try_flatten().boxed();
+        }
         let parts = parts.map_ok(|parts| stream::iter(parts).map(Ok));
         let replies = run_parts(&config, concurrency, parts.try_flatten(), move |part| {
             let own = sender.clone();
             sender.in_task(boxed(async move { own.send_part(part).await }))
         });
         let replies = replies.map_ok(|replies| stream::iter(replies).map(Ok));
-        io.end_with(replies.try_flatten().boxed()).boxed()
-    }
-
-    /// As [`over`](Self::over), with a response for each page. Only polling the stream starts
-    /// requests, so it holds at most one page for each request in flight.
-    fn over_in_pages(self, order: ScanOrder) -> BoxStream<'static, Result<Reply<Response>>> {
-        // The call ends with the stream.
-        let io = Io::owned(self.handle.driver.clone(), self.label);
-        let io = io.uncounted_if(self.handle.call_options.is_step);
-        let sender = Arc::new(self);
-        let parts = stream::once(sender.in_task(boxed(sender.clone().parts())));
-        let replies = parts.map_ok(move |parts| sender.clone().pages_of(parts, order));
-        io.end_with(replies.try_flatten().boxed()).boxed()
+        replies.try_flatten().boxed()
     }
 
     /// Reads several parts at once, and the pages of each one after the other.
@@ -520,50 +509,42 @@ impl Sender {
     }
 
     /// Sends the request to a store that responds with a stream.
-    async fn open(self) -> Result<impl Stream<Item = Result<Reply<Response>>> + Send + 'static> {
-        let sender = self.prepare(true)?;
+    async fn open(
+        self,
+        io: Arc<Io<'static>>,
+    ) -> Result<impl Stream<Item = Result<Reply<Response>>> + Send + 'static> {
+        let sender = self;
         let Destination::Store(id) = sender.to else {
             return Err(Error::invalid_argument(
                 "a streaming request needs `to_store`",
             ));
         };
         sender.handle.check_open()?;
-        let io = Io::owned(sender.handle.driver.clone(), sender.label);
         let mut call = Call::new(&io, &sender.handle.call_options, budget::READ_MS);
         if let Command::BatchCoprocessor(request) = &sender.command {
             call.note_regions(sender.command.label(), || request.regions.len());
         }
         let timeout = call.config().requests.range_timeout;
-        let open = async {
-            sender.check_reached(&mut call).await?;
-            let to = sender.handle.cluster.stores.endpoint(&call, id).await?;
-            sender.preflight(&call, id, &to).await?;
-            let deadline = call.request_deadline(call.now(), timeout)?;
-            let stores = &sender.handle.cluster.stores;
-            let responses = stores.open(&mut call, &to, sender.command.clone(), deadline);
-            let responses = responses.await.map_err(|error| to.failure(error))?;
-            Ok((to, responses))
-        };
-        let (to, responses) = open.await.inspect_err(|error| io.fail(error))?;
+        sender.check_reached(&mut call).await?;
+        let to = sender.handle.cluster.stores.endpoint(&call, id).await?;
+        sender.preflight(&call, id, &to).await?;
+        let deadline = call.request_deadline(call.now(), timeout)?;
+        let stores = &sender.handle.cluster.stores;
+        let responses = stores.open(&mut call, &to, sender.command.clone(), deadline);
+        let responses = responses.await.map_err(|error| to.failure(error))?;
         let attempts = call.attempts();
         drop(call);
         let responses = stream::try_unfold(
             (sender, io, responses),
             move |(sender, io, mut responses)| async move {
-                let read = async {
-                    let deadline = Some(io.now() + timeout);
-                    let next = until(&io, deadline, Why::Response, responses.next());
-                    let next = next.await?.transpose();
-                    let next = next.map_err(|error| error.at(Some(id)))?;
-                    let call = Call::new(&io, &sender.handle.call_options, budget::READ_MS)
-                        .with_deadline(None);
-                    sender.check_safe_point(&call).await?;
-                    Ok(next)
-                };
-                let next = read.await.inspect_err(|error| io.fail(error))?;
-                if next.is_none() {
-                    io.end(Ok(()))?;
-                }
+                let deadline = Some(io.now() + timeout);
+                let next = until(&io, deadline, Why::Response, responses.next());
+                let next = next.await?.transpose();
+                let next = next.map_err(|error| error.at(Some(id)))?;
+                let call = Call::new(&io, &sender.handle.call_options, budget::READ_MS)
+                    .with_deadline(None);
+                sender.check_safe_point(&call).await?;
+                drop(call);
                 Ok(next.map(|message| (message, (sender, io, responses))))
             },
         );

@@ -5,6 +5,8 @@
 //! retry. A read keeps all that it has met, or one that meets many locks would never end.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::Timestamp;
 use crate::txn::resolver::Resolved;
@@ -31,15 +33,16 @@ impl Bypass {
 /// The transactions that all reads of a snapshot bypass.
 #[derive(Default)]
 pub(super) struct KnownLocks {
-    /// The pipelined transaction that reads. It is never dropped: a read would wait for its locks.
-    own: Option<Timestamp>,
+    /// The pipelined transaction that reads. It is bypassed until its flag says that it commits:
+    /// from then on, its commit timestamp may be below the version of a read.
+    own: Option<(Timestamp, Arc<AtomicBool>)>,
     /// Oldest first.
     recent: VecDeque<Bypass>,
 }
 
 impl KnownLocks {
-    pub(super) fn set_own(&mut self, txn: Timestamp) {
-        self.own = Some(txn);
+    pub(super) fn set_own(&mut self, txn: Timestamp, is_committing: Arc<AtomicBool>) {
+        self.own = Some((txn, is_committing));
     }
 
     pub(super) fn add(&mut self, txn: Bypass) {
@@ -65,7 +68,11 @@ impl ReadLocks {
     pub(super) fn update(&mut self, known: &KnownLocks) {
         self.known.clear();
         if known.own.is_some() || !known.recent.is_empty() {
-            self.known.extend(known.own.map(Bypass::Ignore));
+            let own = known
+                .own
+                .iter()
+                .filter(|(_, it)| !it.load(Ordering::SeqCst));
+            self.known.extend(own.map(|(txn, _)| Bypass::Ignore(*txn)));
             self.known.extend(&known.recent);
         }
     }
@@ -102,7 +109,7 @@ mod tests {
     #[test]
     fn a_request_lists_the_reader_the_newest_and_all_that_its_read_has_met() {
         let (mut known, mut read) = (KnownLocks::default(), ReadLocks::default());
-        known.set_own(1.into());
+        known.set_own(1.into(), Arc::default());
         for ts in 100..1_000 {
             known.add(ignore(ts));
             // A transaction that is met again counts as new.

@@ -101,8 +101,8 @@ impl SnapshotReader {
     }
 
     /// Makes reads ignore the locks of the pipelined transaction that they belong to.
-    pub(crate) fn ignore_locks_of(&self, txn: Timestamp) {
-        self.known.lock().set_own(txn);
+    pub(crate) fn ignore_locks_of(&self, txn: Timestamp, is_committing: &Arc<AtomicBool>) {
+        self.known.lock().set_own(txn, is_committing.clone());
     }
 
     /// Frees the cached values.
@@ -397,7 +397,8 @@ impl SnapshotReader {
             cursor.accept(&page, region.range(), limit)?;
             if locked_rows == LockedRows::Wait && !locked.is_empty() {
                 let locked = locked.into_iter().map(|(key, _)| key).collect();
-                page = boxed(self.read_locked(call, page, locked)).await?;
+                // The batch get meets the same locks, and resolves them together.
+                page = boxed(self.read_values(call, page, locked)).await?;
             }
             return Ok(page);
         }
@@ -457,17 +458,16 @@ impl SnapshotReader {
         Ok(learned || may_wait)
     }
 
-    /// Reads the values of the locked rows of a page, and removes those that have none.
-    async fn read_locked(
+    /// Reads the values of some rows of a page, and removes those that have none.
+    pub(crate) async fn read_values(
         &self,
         call: &mut Call<'_>,
         page: Page,
-        mut locked: Vec<Key>,
+        mut keys: Vec<Key>,
     ) -> Result<Page> {
-        locked.sort();
-        // `batch_get` meets the same locks and resolves them together.
-        let mut found = self.batch_get(call, &locked, ValueRequest::Value).await?;
-        let read = |row: KvPair| match locked.binary_search(row.key()) {
+        keys.sort();
+        let mut found = self.batch_get(call, &keys, ValueRequest::Value).await?;
+        let read = |row: KvPair| match keys.binary_search(row.key()) {
             Ok(index) => Some(KvPair::new(row.into_parts().0, found[index].take()?.value)),
             Err(_) => Some(row),
         };

@@ -155,7 +155,7 @@ fn a_late_rollback_does_not_free_the_rows_that_were_returned() {
 }
 
 #[test]
-fn locks_that_a_late_rollback_takes_from_a_statement_fail_the_commit() {
+fn a_late_rollback_takes_no_lock_from_a_scan_in_a_statement() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         add_jobs(&client).await?;
@@ -169,9 +169,9 @@ fn locks_that_a_late_rollback_takes_from_a_statement_fail_the_commit() {
         txn.scan_for_update(..).skip_locked().into_vec().await?;
         statement.finish().await?;
         sim.sleep(delay).await;
-        client.put("job/2", "other").await?;
+        assert!(crate::lock_on(&sim, "job/2").is_some());
         txn.delete("job/2").await?;
-        assert!(txn.commit().await.unwrap_err().is_retryable());
+        txn.commit().await?;
         Ok(())
     });
 }

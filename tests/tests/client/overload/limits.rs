@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tikv_core::{Error, ProtocolConfig, RawClient, Result, TransactionOptions};
 
 use super::{Probe, SECOND, all_modes, delay_writes, hang, write};
-use crate::{calm, two_phase, writing};
+use crate::{calm, client_with, two_phase, writing};
 
 #[track_caller]
 fn assert_refused(result: Result<()>, option: &str) {
@@ -159,4 +159,23 @@ mod slow {
             Ok(())
         });
     }
+}
+
+#[test]
+fn reads_wait_at_the_limit_of_bytes_and_refuse_no_write() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |config| config.requests.max_queued_bytes = 2_500).await?;
+        let snapshot = client.snapshot().await?;
+        snapshot.get("k").await?;
+        let slow = |name| (name == "BatchGet").then_some(tikv_mock::Failure::Delay(SECOND));
+        sim.cluster()
+            .on_request(move |request| slow(request.command));
+        let (began, read) = (sim.now(), |number: u8| {
+            snapshot.batch_get([[number; 1_000]])
+        });
+        let reads = futures_util::future::try_join_all((0..9).map(read));
+        let (read, written) = futures_util::future::join(reads, client.put("k", "1")).await;
+        assert_eq!((read?.len(), (sim.now() - began).as_secs()), (9, 3));
+        Ok(written.map(drop)?)
+    });
 }

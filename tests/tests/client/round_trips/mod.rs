@@ -1,6 +1,8 @@
 //! The sequential round trips of everyday calls, and the growth of their cost, in virtual time.
 
 mod connecting;
+mod deletions;
+mod empty_regions;
 mod locks;
 mod look_ahead;
 mod memory;

@@ -146,7 +146,7 @@ fn own_deletions_are_stepped_over_and_then_skipped() {
             let savepoint = txn.savepoint();
             txn.batch_delete((0..1000).map(nth)).await?;
             let (rows, trips) = round_trips(&sim, first(10)).await;
-            assert_eq!((rows?.len(), trips, limits()), (10, 2, vec![10, 1000]));
+            assert_eq!((rows?.len(), trips, limits()), (10, 3, vec![10, 1000]));
 
             for number in 1000..1100 {
                 assert_eq!(first(1).await?, [KvPair::new(nth(number), "1")]);

@@ -3,14 +3,7 @@
 use crate::base::{Key, KeyRange};
 use crate::dispatch::{Page, ScanCursor};
 use crate::txn::buffer::merge::merge_writes;
-use crate::txn::buffer::{Direction, Entry, MemBuffer, UndoMark};
-
-/// The position from which to scan again if writes that were merged into fetched pages are undone.
-pub(super) struct Rewind {
-    /// The writes that were merged.
-    pub(super) mark: UndoMark,
-    pub(super) position: ScanPosition,
-}
+use crate::txn::buffer::{Direction, Entry, Iter, KeyFlags, MemBuffer, UndoMark};
 
 /// The progress of a scan: its range and the last returned key.
 #[derive(Debug)]
@@ -35,27 +28,31 @@ impl ScanPosition {
     }
 }
 
-/// Merges the transaction's buffered writes into a page. Also returns a mark of the buffer if there
+/// Merges the transaction's buffered writes into a page. Returns a mark of the buffer if there
 /// were any.
 pub(super) fn overlay(
     buffer: &MemBuffer,
     before: &ScanCursor,
     after: &mut ScanCursor,
-    mut page: Page,
+    page: &mut Page,
     wanted: usize,
-) -> (Page, Option<UndoMark>) {
+) -> Option<UndoMark> {
     let covered = after.covered_since(before);
-    let written = buffer.iter(covered.clone()).filter_map(Entry::to_write);
+    let written =
+        in_order(buffer.iter(covered.clone()), before.reverse).filter_map(Entry::to_write);
     let has_writes = buffer.iter(covered.clone()).next().is_some();
     if has_writes {
-        page = Page::owned(match before.reverse {
-            true => merge_writes(written.rev(), page, Direction::Reverse)
+        let direction = if before.reverse {
+            Direction::Reverse
+        } else {
+            Direction::Forward
+        };
+        let stored = std::mem::replace(page, Page::owned(Vec::new()));
+        *page = Page::owned(
+            merge_writes(written, stored, direction)
                 .take(wanted)
                 .collect(),
-            false => merge_writes(written, page, Direction::Forward)
-                .take(wanted)
-                .collect(),
-        });
+        );
     }
     if page.len() >= wanted {
         // Rows may have been left out.
@@ -63,7 +60,7 @@ pub(super) fn overlay(
         *after = before.clone();
         after.advance(&covered, page.last_key(), true);
     }
-    (page, has_writes.then(|| buffer.undo_mark(&covered)))
+    has_writes.then(|| buffer.undo_mark(&covered))
 }
 
 /// The keys that a merged page covered before its first row.
@@ -75,30 +72,53 @@ pub(super) fn first_gap(before: &ScanCursor, after: &ScanCursor, page: &Page) ->
     }
 }
 
-/// Moves the cursor past the range of `emptied` that it is in. Returns whether there is one.
-pub(super) fn skip_emptied(emptied: &[KeyRange], cursor: &mut ScanCursor) -> bool {
+/// The cursor after the range of `emptied` that it is in, if there is one.
+pub(super) fn skip_emptied(emptied: &[KeyRange], cursor: &ScanCursor) -> Option<ScanCursor> {
     let is_next = |part: &KeyRange| match cursor.reverse {
         true => part.end() == cursor.rest.end(),
         false => part.start() == cursor.rest.start(),
     };
     let mut parts = emptied.iter().map(|range| cursor.part(range));
-    let Some(part) = parts.find(|part| !part.is_empty() && is_next(part)) else {
-        return false;
-    };
-    let listing = cursor.listing;
-    cursor.advance(&part, None, false);
+    let (part, mut after) = (
+        parts.find(|part| !part.is_empty() && is_next(part))?,
+        cursor.clone(),
+    );
+    after.advance(&part, None, false);
     // No region has ended.
-    cursor.listing = listing;
-    true
+    after.listing = cursor.listing;
+    Some(after)
+}
+
+/// The entries of a range, in the order of the scan.
+fn in_order<'a>(mut entries: Iter<'a>, reverse: bool) -> impl Iterator<Item = Entry<'a>> {
+    std::iter::from_fn(move || {
+        if reverse {
+            entries.next_back()
+        } else {
+            entries.next()
+        }
+    })
 }
 
 /// The number of deletions among the next `writes` writes after the cursor.
 pub(super) fn deletions_ahead(buffer: &MemBuffer, cursor: &ScanCursor, writes: usize) -> usize {
-    let ahead = buffer.iter(cursor.rest.clone());
-    match cursor.reverse {
-        true => ahead.rev().take(writes).filter(Entry::is_delete).count(),
-        false => ahead.take(writes).filter(Entry::is_delete).count(),
-    }
+    let ahead = in_order(buffer.iter(cursor.rest.clone()), cursor.reverse);
+    ahead.take(writes).filter(Entry::is_delete).count()
+}
+
+/// The stored rows at the start of `part` that the transaction has locked and deleted: the first
+/// key, the last, and their number.
+pub(super) fn locked_deletions(
+    buffer: &MemBuffer,
+    part: KeyRange,
+    reverse: bool,
+) -> Option<(Key, Key, usize)> {
+    let ahead = in_order(buffer.iter_with_flags(part), reverse);
+    let deleted = ahead.take_while(|it| it.is_delete() && it.flags().is_locked());
+    let mut stored = deleted.filter(|it| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS));
+    let first = stored.next()?;
+    let (last, count) = stored.fold((first, 1), |(_, count), entry| (entry, count + 1));
+    Some((first.to_key(), last.to_key(), count))
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! Decides the row limit of each request of a scan. No I/O.
 
-/// The default of `requests.page_size`, with which pages are sized by bytes.
-const DEFAULT_ROWS: u32 = 256;
+use crate::base::config::PageSizing;
+
+/// The default of `requests.page_size`. A limit up to it is small.
+pub(super) const DEFAULT_ROWS: u32 = 256;
 /// The first page of a scan that knows neither the size of its rows nor a small limit.
 const PROBE_ROWS: u32 = 32;
 /// The expected size of a page that is sized by bytes.
@@ -24,9 +26,9 @@ const GROWING_PAGE_BYTES: usize = 512 * 1024;
 const LARGE_PAGE_BYTES: usize = 4 * GROWING_PAGE_BYTES;
 
 pub(super) struct PageSize {
+    /// Never `Auto`.
+    sizing: PageSizing,
     first: u32,
-    /// The size that the caller has set.
-    fixed: Option<u32>,
     doublings: u32,
     /// Whether any page so far exceeded [`GROWING_PAGE_BYTES`].
     had_large_page: bool,
@@ -43,10 +45,17 @@ pub(super) struct PageSize {
 }
 
 impl PageSize {
-    pub(super) fn new(first: u32) -> Self {
+    pub(super) fn new(sizing: PageSizing, first: u32) -> Self {
+        let (sizing, first) = match (sizing, first) {
+            (PageSizing::Auto, DEFAULT_ROWS) | (PageSizing::ByBytes, _) => {
+                (PageSizing::ByBytes, DEFAULT_ROWS)
+            }
+            (PageSizing::Auto, _) => (PageSizing::Doubling, first),
+            other => other,
+        };
         PageSize {
+            sizing,
             first,
-            fixed: None,
             doublings: 0,
             had_large_page: false,
             hidden: 0,
@@ -58,7 +67,7 @@ impl PageSize {
     }
 
     pub(super) fn set(&mut self, rows: u32) {
-        self.fixed = Some(rows.max(1));
+        (self.sizing, self.first) = (PageSizing::Fixed, rows.max(1));
     }
 
     pub(super) fn set_limit(&mut self, rows: usize) {
@@ -66,60 +75,63 @@ impl PageSize {
     }
 
     pub(super) fn is_fixed(&self) -> bool {
-        self.fixed.is_some()
+        self.sizing == PageSizing::Fixed
     }
 
-    fn is_by_bytes(&self) -> bool {
-        self.fixed.is_none() && self.first == DEFAULT_ROWS
+    pub(super) fn has_small_limit(&self) -> bool {
+        self.limit <= DEFAULT_ROWS as usize
     }
 
     /// The rows of a full page.
     pub(super) fn rows(&self, keys_only: bool) -> u32 {
-        if self.is_by_bytes() {
-            let rows = self.predicted(keys_only).min(self.fitting(PAGE_BYTES));
-            return rows.min(DEFAULT_ROWS << DOUBLINGS_MAX);
+        match self.sizing {
+            PageSizing::ByBytes => self.predicted(keys_only).min(self.most_rows()),
+            PageSizing::Fixed => self.first.min(PAGE_ROWS_MAX),
+            _ => self
+                .first
+                .saturating_mul(1 << self.doublings)
+                .min(PAGE_ROWS_MAX),
         }
-        let grown = self.first.saturating_mul(1 << self.doublings);
-        self.fixed.unwrap_or(grown).min(PAGE_ROWS_MAX)
     }
 
     /// The number of rows whose size is taken as known. Keys are short, and a small limit is the
     /// caller's own bound.
     fn predicted(&self, keys_only: bool) -> u32 {
-        let is_bounded = keys_only || self.limit <= DEFAULT_ROWS as usize;
+        let is_bounded = keys_only || self.has_small_limit();
         let least = if is_bounded { DEFAULT_ROWS } else { PROBE_ROWS };
         let most = self.seen.saturating_add(GROWTH_ROWS_MAX);
         saturate(self.seen.saturating_mul(PREDICTED_PER_ROW).min(most)).max(least)
     }
 
-    fn fitting(&self, bytes: usize) -> u32 {
-        saturate(bytes / self.row_bytes).max(1)
+    /// The rows of a page that is sized by bytes, if they are like the last ones.
+    pub(super) fn most_rows(&self) -> u32 {
+        saturate(PAGE_BYTES / self.row_bytes).clamp(1, DEFAULT_ROWS << DOUBLINGS_MAX)
     }
 
-    /// The rows that the requests for the next regions may ask for together: at most a page.
-    pub(super) fn rows_ahead(&self, left: usize, keys_only: bool) -> u32 {
-        // Its last rows may be in the next region, so further requests would be wasted.
-        if self.limit <= DEFAULT_ROWS as usize {
-            return 0;
-        }
-        let rows = self.rows(keys_only).min(self.fitting(PAGE_BYTES));
-        rows.min(saturate(left))
+    /// Whether a request for `limit` rows with their values would be out of proportion to a small
+    /// limit of the scan, because the transaction has deleted rows.
+    pub(super) fn wastes_values(&self, limit: u32, left: usize) -> bool {
+        let values = self
+            .seen
+            .saturating_add(limit as usize)
+            .saturating_add(left);
+        self.has_small_limit() && self.hidden > 0 && values > DEFAULT_ROWS as usize
     }
 
     /// The limit of the next request, if `left` more rows are wanted.
     pub(super) fn limit(&self, left: usize, is_collected: bool, keys_only: bool) -> u32 {
         let (left, rows) = (saturate(left), self.rows(keys_only));
         if let Some(deletions) = self.deletions.map(saturate) {
-            let most = match self.is_by_bytes() {
-                true => self.fitting(PAGE_BYTES).min(DEFAULT_ROWS << DOUBLINGS_MAX),
+            let most = match self.sizing == PageSizing::ByBytes {
+                true => self.most_rows(),
                 false => rows,
             };
             return left.min(rows).saturating_add(deletions).min(most);
         }
         // A caller that collects a few pages keeps all their rows anyway, and saves round trips.
         let few = self.first.saturating_mul(PAGES_AT_ONCE).min(PAGE_ROWS_MAX);
-        let fits = !self.had_large_page || self.is_by_bytes() && self.seen > 0;
-        match is_collected && self.hidden == 0 && self.fixed.is_none() && fits && left <= few {
+        let fits = !self.had_large_page || self.sizing == PageSizing::ByBytes && self.seen > 0;
+        match is_collected && self.hidden == 0 && !self.is_fixed() && fits && left <= few {
             true => left,
             // Adds the hidden rows, so that requests double while deleted rows are skipped.
             false => left.saturating_add(saturate(self.hidden)).min(rows),
@@ -159,7 +171,7 @@ impl PageSize {
     }
 }
 
-fn saturate(rows: usize) -> u32 {
+pub(super) fn saturate(rows: usize) -> u32 {
     u32::try_from(rows).unwrap_or(u32::MAX)
 }
 
@@ -169,7 +181,10 @@ mod tests {
 
     #[test]
     fn default_pages_are_sized_by_bytes() {
-        let mut size = PageSize::new(crate::ProtocolConfig::default().requests.page_size);
+        let mut size = PageSize::new(
+            PageSizing::Auto,
+            crate::ProtocolConfig::default().requests.page_size,
+        );
         for (rows, row_bytes, next) in [
             (0, 0, 32),
             (32, 100, 512),
@@ -191,8 +206,24 @@ mod tests {
     }
 
     #[test]
+    fn the_configured_rule_applies_whatever_the_page_size_is() {
+        for (sizing, first, expected) in [
+            (PageSizing::Auto, 256, [32, 512]),
+            (PageSizing::Auto, 255, [255, 510]),
+            (PageSizing::ByBytes, 255, [32, 512]),
+            (PageSizing::Doubling, 256, [256, 512]),
+            (PageSizing::Fixed, 256, [256, 256]),
+        ] {
+            let mut size = PageSize::new(sizing, first);
+            let first = size.rows(false);
+            size.on_page(first as usize, 1_000);
+            assert_eq!([first, size.rows(false)], expected, "{sizing:?}");
+        }
+    }
+
+    #[test]
     fn full_pages_grow_while_they_are_small() {
-        let mut size = PageSize::new(10);
+        let mut size = PageSize::new(PageSizing::Auto, 10);
         for (rows, bytes, next) in [
             (9, 1, 10),
             (10, 512 << 10, 20),
@@ -214,7 +245,7 @@ mod tests {
     #[test]
     fn requests_double_up_to_a_page_while_their_rows_are_hidden() {
         for is_collected in [false, true] {
-            let mut size = PageSize::new(10);
+            let mut size = PageSize::new(PageSizing::Auto, 10);
             for limit in [1, 2, 4, 8, 10, 10] {
                 assert_eq!(size.limit(1, is_collected, false), limit);
                 size.on_hidden(limit as usize);
@@ -224,7 +255,7 @@ mod tests {
 
     #[test]
     fn few_small_pages_are_collected_at_once() {
-        let mut size = PageSize::new(10);
+        let mut size = PageSize::new(PageSizing::Auto, 10);
         for (left, is_collected, limit) in [
             (40, true, 40),
             (41, true, 10),

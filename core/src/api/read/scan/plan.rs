@@ -1,0 +1,274 @@
+//! Decides what a scan requests: how many rows, of how many regions, and when. No I/O.
+
+use super::page_size::{DEFAULT_ROWS, PageSize, saturate};
+use crate::base::ProtocolConfig;
+
+/// The most parts that are in flight or held.
+const PARTS_MAX: u32 = 16;
+/// A part may request this many rows even after empty regions.
+const PART_ROWS_MIN: u32 = 8;
+
+/// The sizes of the regions that a scan has passed.
+#[derive(Clone, Copy, Debug, Default)]
+struct RegionSizes {
+    /// The number of small regions in a row.
+    small: u32,
+    /// The rows of the last region, or a decaying share of those of a larger one before it.
+    recent: u32,
+    /// The rows so far of the current region.
+    current: u32,
+}
+
+impl RegionSizes {
+    /// Records a page. `budget` is the number of rows that all parts together may request.
+    fn on_page(&mut self, rows: usize, ends_region: bool, budget: u32) {
+        let rows = u32::try_from(rows).unwrap_or(u32::MAX);
+        self.current = self.current.saturating_add(rows);
+        if ends_region {
+            let earlier = self.recent.min(budget / 4) * 3 / 4;
+            self.recent = std::mem::take(&mut self.current).max(earlier);
+            self.small = match self.part_rows(budget) <= budget / 2 {
+                true => PARTS_MAX.min(self.small + 1),
+                false => 0,
+            };
+        }
+    }
+
+    /// The row limit of a part: enough for a region twice as large as recent ones. Any more
+    /// would cost memory if the next rows are large.
+    fn part_rows(&self, budget: u32) -> u32 {
+        let rows = self.recent.max(self.current).saturating_mul(2);
+        rows.saturating_add(1)
+            .max(PART_ROWS_MIN.min(budget / PARTS_MAX))
+    }
+
+    /// The number of parts, which doubles with each round trip.
+    fn parts(&self, budget: u32) -> u32 {
+        self.small.min(budget / self.part_rows(budget))
+    }
+}
+
+/// The policy of one scan. `left` is always the number of rows that are wanted and not fetched.
+pub(super) struct ScanPlan {
+    pub(super) page_size: PageSize,
+    pub(super) keys_only: bool,
+    /// The maximum number of prefetched pages, if the caller has set it.
+    pub(super) pages_ahead: Option<usize>,
+    /// Whether all rows are fetched by one call.
+    pub(super) is_one_call: bool,
+    /// The rows that will probably be enough; zero if that is unknown.
+    pub(super) expected: usize,
+    /// Whether the stored rows are the same whenever they are read.
+    is_repeatable: bool,
+    /// The share of a store's `max_in_flight` that parts may take.
+    slots: Option<u32>,
+    regions: RegionSizes,
+    last: PageFacts,
+}
+
+/// The next requests of a scan.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Requests {
+    /// The row limit of the request at the scan's position.
+    pub(super) limit: u32,
+    /// Whether it reads keys, and a second request the values of those that are not deleted.
+    pub(super) keys_first: bool,
+    /// Whether to try first to step over the transaction's deletions.
+    pub(super) skips_deletions: bool,
+    /// The number of regions from the position on that are read at once; zero to start none.
+    pub(super) parts: u32,
+    /// The row limit of each.
+    pub(super) part_rows: u32,
+    /// The rows that all parts together may request.
+    pub(super) budget: u32,
+}
+
+/// The facts about a fetched page that decide the next requests.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PageFacts {
+    /// The number of rows from TiKV.
+    pub(super) stored: usize,
+    /// Their size.
+    pub(super) bytes: usize,
+    /// The number of rows after the transaction's writes were merged in.
+    pub(super) visible: usize,
+    pub(super) ends_region: bool,
+    /// Whether the transaction has deleted the last stored row.
+    pub(super) ends_in_deletion: bool,
+}
+
+impl ScanPlan {
+    pub(super) fn new(config: &ProtocolConfig, is_repeatable: bool) -> Self {
+        ScanPlan {
+            page_size: PageSize::new(config.requests.page_sizing, config.requests.page_size),
+            keys_only: false,
+            pages_ahead: None,
+            is_one_call: false,
+            expected: 0,
+            is_repeatable,
+            slots: config.stores.max_in_flight.map(|slots| slots.get() / 4),
+            regions: RegionSizes::default(),
+            last: PageFacts::default(),
+        }
+    }
+
+    pub(super) fn next(&self, left: usize) -> Requests {
+        let is_expected = (1..DEFAULT_ROWS as usize).contains(&self.expected);
+        let wanted = if is_expected {
+            left.min(self.expected)
+        } else {
+            left
+        };
+        let limit = self
+            .page_size
+            .limit(wanted, self.is_one_call, self.keys_only);
+        let budget = self.budget(left);
+        let parts = self
+            .regions
+            .parts(budget)
+            .min(self.slots.unwrap_or(u32::MAX));
+        Requests {
+            limit,
+            keys_first: !self.keys_only && self.page_size.wastes_values(limit, left),
+            skips_deletions: self.last.ends_in_deletion,
+            parts: if parts > 1 && self.regions.current == 0 {
+                parts
+            } else {
+                0
+            },
+            part_rows: self.regions.part_rows(budget).min(saturate(left)),
+            budget,
+        }
+    }
+
+    /// The rows that the requests for the next regions may ask for together: at most a page.
+    fn budget(&self, left: usize) -> u32 {
+        let size = &self.page_size;
+        let rows = size.rows(self.keys_only).min(size.most_rows());
+        match (self.pages_ahead, self.slots) {
+            // By default, parts do not take the slots of other calls, which would then fail.
+            (Some(0), _) | (None, Some(_)) => 0,
+            // Any scan passes empty regions together, since its call has nothing to return yet.
+            _ if self.last.ends_region && self.last.stored == 0 => rows,
+            // Its last rows may be in the next region, so further requests would be wasted.
+            _ if size.has_small_limit() => 0,
+            (None, _) if size.is_fixed() || !self.keeps_parts() => 0,
+            _ => rows.min(saturate(left)),
+        }
+    }
+
+    /// Whether a call may return the rows of parts that an earlier call has requested. They would
+    /// miss the writes in between.
+    pub(super) fn keeps_parts(&self) -> bool {
+        self.is_repeatable || self.is_one_call || self.pages_ahead.is_some()
+    }
+
+    /// Whether to fetch the next page while so many rows are `buffered`. `into_vec` and `count`
+    /// gain nothing from that.
+    pub(super) fn wants_prefetch(&self, buffered: usize, left: usize) -> bool {
+        let rows =
+            |pages: usize| pages.saturating_mul(self.page_size.rows(self.keys_only) as usize);
+        self.pages_ahead
+            .is_some_and(|pages| buffered < rows(pages) && left > 0 && !self.is_one_call)
+    }
+
+    /// Records a page. `deletions(n)` counts the deletions in the transaction's next `n` writes.
+    pub(super) fn on_page(
+        &mut self,
+        page: PageFacts,
+        left: usize,
+        deletions: impl FnOnce(usize) -> usize,
+    ) {
+        (self.last, self.expected) = (page, self.expected.saturating_sub(page.visible));
+        self.page_size.on_page(page.stored, page.bytes);
+        self.page_size
+            .on_hidden(page.stored.saturating_sub(page.visible));
+        if page.visible == 0 && page.stored > 0 {
+            self.page_size.on_all_hidden(page.stored, deletions);
+        }
+        self.regions
+            .on_page(page.stored, page.ends_region, self.budget(left));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_follow_small_regions_and_share_the_budget() {
+        for (regions, budget, parts, rows) in [
+            (&[0][..], 32, 1, 2),
+            (&[0; 3], 32, 3, 2),
+            (&[0; 20], 32, 16, 2),
+            (&[1; 20], 16, 5, 3),
+            (&[10; 20], 4096, 16, 21),
+            (&[0; 20], 4096, 16, 8),
+            (&[100, 0], 4096, 2, 151),
+            (&[100_000, 0], 4096, 1, 1537),
+            (&[0, 0, 2000], 4096, 0, 4001),
+            (&[0; 20], 0, 0, 1),
+        ] {
+            let mut sizes = RegionSizes::default();
+            (regions.iter()).for_each(|rows| sizes.on_page(*rows, true, budget));
+            let found = (sizes.parts(budget), sizes.part_rows(budget));
+            assert_eq!(found, (parts, rows), "{regions:?}");
+        }
+    }
+
+    /// The requests of a scan with this limit, after it has passed regions of these sizes.
+    fn after(regions: &[usize], limit: usize, change: impl FnOnce(&mut ScanPlan)) -> Requests {
+        let (mut plan, mut left) = (ScanPlan::new(&ProtocolConfig::default(), true), limit);
+        plan.page_size.set_limit(limit);
+        change(&mut plan);
+        for &stored in regions {
+            let page = PageFacts {
+                stored,
+                visible: stored,
+                ends_region: true,
+                ..PageFacts::default()
+            };
+            plan.on_page(page, left, |_| 0);
+            left -= stored;
+        }
+        plan.next(left)
+    }
+
+    #[test]
+    fn any_scan_reads_ahead_after_empty_regions_unless_it_is_told_not_to() {
+        let (empty, small) = (&[0; 20][..], &[1; 20][..]);
+        let changes: [(fn(&mut ScanPlan), _); 6] = [
+            (|_| (), [16, 16]),
+            (|plan| plan.page_size.set_limit(100), [16, 0]),
+            (|plan| plan.page_size.set(4), [4, 0]),
+            (|plan| plan.is_repeatable = false, [16, 0]),
+            (|plan| plan.pages_ahead = Some(0), [0, 0]),
+            (|plan| plan.slots = Some(4), [0, 0]),
+        ];
+        for (index, (change, expected)) in changes.into_iter().enumerate() {
+            let parts = [empty, small].map(|regions| after(regions, 1_000, change).parts);
+            assert_eq!(parts, expected, "{index}");
+        }
+        assert_eq!(after(&[0], 1, |_| ()).parts, 0);
+        assert_eq!(after(empty, 1, |_| ()).part_rows, 1);
+    }
+
+    #[test]
+    fn a_small_limit_reads_keys_first_among_many_deletions() {
+        for (limit, deletions, keys_first) in [(10, 200, false), (10, 300, true), (257, 300, false)]
+        {
+            let mut plan = ScanPlan::new(&ProtocolConfig::default(), true);
+            plan.page_size.set_limit(limit);
+            let hidden = PageFacts {
+                stored: 10,
+                ..PageFacts::default()
+            };
+            plan.on_page(hidden, limit, |_| deletions);
+            assert_eq!(
+                plan.next(limit).keys_first,
+                keys_first,
+                "{limit} {deletions}"
+            );
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The timeout of a scan's calls, which may be dropped and resumed. Time is an argument.
+
+use std::time::Duration;
+
+use crate::base::Instant;
+use crate::call::CallOptions;
+
+/// A stream that is polled this long after its deadline was not being awaited.
+const UNPOLLED: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct ScanTimer {
+    /// The time since which the current call waits.
+    pub(super) began: Option<Instant>,
+    /// The time that dropped calls have waited for the next row.
+    dropped_wait: Duration,
+    /// The deadline of the call that the current one is part of.
+    pub(super) until: Option<Instant>,
+    /// Whether the stream has restarted the timeout of the next row.
+    pub(super) is_resumed: bool,
+}
+
+impl ScanTimer {
+    /// Starts a new timeout. Returns whether the request of a dropped call is retried if its
+    /// deadline passes: not once dropped calls have together waited for a whole timeout.
+    pub(super) fn on_call(&mut self, timeout: Option<Duration>) -> Option<bool> {
+        if self.began.take().is_none() {
+            self.dropped_wait = Duration::ZERO;
+            return None;
+        }
+        Some(timeout.is_some_and(|limit| self.dropped_wait < limit))
+    }
+
+    pub(super) fn on_drop(&mut self, now: impl FnOnce() -> Instant) {
+        self.dropped_wait += self
+            .began
+            .map_or(Duration::ZERO, |began| now().since(began));
+    }
+
+    /// Whether a poll of the stream counts as a new call. A stream cannot see that its consumer has
+    /// stopped waiting. Once per row, so that the wait has a bound.
+    pub(super) fn on_poll(&mut self, options: &CallOptions, now: impl FnOnce() -> Instant) -> bool {
+        let deadline = self.began.and_then(|began| options.deadline(began));
+        let is_new = !self.is_resumed && deadline.is_some_and(|at| now().since(at) > UNPOLLED);
+        self.is_resumed |= is_new;
+        is_new
+    }
+
+    pub(super) fn deadline(&self, options: &CallOptions, now: Instant) -> Option<Instant> {
+        self.until
+            .or_else(|| options.deadline(self.began.unwrap_or(now)))
+    }
+}

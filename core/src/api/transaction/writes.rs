@@ -1,0 +1,125 @@
+//! The steps that the writes of a transaction share. A call's writes are buffered together or not
+//! at all.
+
+use futures_util::future::BoxFuture;
+
+use super::call::{TxnCall, txn_call};
+use super::{Mode, Transaction};
+use crate::base::{Error, Key, Result, boxed};
+use crate::commit::pipelined::Pipeline;
+use crate::txn::buffer::merge::Overlay;
+use crate::txn::buffer::{FlagOp, KeyWrite, MemBuffer};
+use crate::txn::pessimistic::LockOptions;
+
+impl Transaction {
+    /// Buffers writes. With `is_insert`, there is one, whose key must not exist.
+    pub(in crate::api) async fn write(&self, writes: &[KeyWrite], is_insert: bool) -> Result<()> {
+        if self.mode() != Mode::Optimistic {
+            return self.write_with_requests(writes, is_insert).await;
+        }
+        store(
+            &mut self.buffer(),
+            writes,
+            is_insert.then_some(Overlay::Unknown),
+        )?;
+        self.check_memory()
+    }
+
+    fn write_with_requests<'a>(
+        &'a self,
+        writes: &'a [KeyWrite],
+        is_insert: bool,
+    ) -> BoxFuture<'a, Result<()>> {
+        let pipeline = self.inner.written.pipeline();
+        let label = pipeline.map_or("lock_keys", |_| "pipelined_write");
+        boxed(txn_call!(self, label, |call| {
+            self.check_open()?;
+            match pipeline {
+                Some(pipeline) => {
+                    pipeline.flush_if_needed(call.io, &call.options).await?;
+                    call.write_pipelined(pipeline, writes, is_insert).await?;
+                }
+                None => boxed(call.lock_and_write(writes, is_insert)).await?,
+            }
+            self.check_memory()
+        }))
+    }
+
+    /// Calls the memory hook, if there is one.
+    fn check_memory(&self) -> Result<()> {
+        let Some(hook) = self.inner.options.lock().hooks.memory.clone() else {
+            return Ok(());
+        };
+        let memory = match self.inner.written.pipeline() {
+            Some(pipeline) => pipeline.memory(),
+            None => self.lock().memory(),
+        };
+        hook(memory)
+    }
+}
+
+impl TxnCall<'_> {
+    async fn lock_and_write(&self, writes: &[KeyWrite], is_insert: bool) -> Result<()> {
+        let must_not_exist = {
+            let buffer = self.txn.buffer();
+            buffer.check_writes(writes)?;
+            is_insert && is_unwritten(&buffer, writes, Overlay::Unknown)?
+        };
+        let keys: Vec<Key> = writes.iter().map(|(key, _)| key.clone()).collect();
+        let options = LockOptions {
+            must_not_exist,
+            ..self.txn.permanent_locks()
+        };
+        self.lock(&keys, options).await?;
+        // The lock has shown that the key has no stored value, or the transaction has deleted it.
+        store(
+            &mut self.txn.buffer(),
+            writes,
+            is_insert.then_some(Overlay::Deleted),
+        )
+    }
+
+    async fn write_pipelined(
+        &self,
+        pipeline: &Pipeline,
+        writes: &[KeyWrite],
+        is_insert: bool,
+    ) -> Result<()> {
+        loop {
+            let generation = pipeline.generation();
+            let flushed = match writes {
+                // TiKV detects a flushed value itself, but ignores a flushed deletion.
+                [(key, _)] if is_insert && pipeline.has_deletions() => self.own_write(key).await?,
+                _ => Overlay::Unknown,
+            };
+            let mut buffer = self.txn.buffer();
+            // Otherwise concurrent writes may have been flushed.
+            if !is_insert || pipeline.generation() == generation {
+                return store(&mut buffer, writes, is_insert.then_some(flushed));
+            }
+        }
+    }
+}
+
+/// Stores writes. For an insertion, `below` is the transaction's write that the buffer lacks.
+fn store(buffer: &mut MemBuffer, writes: &[KeyWrite], below: Option<Overlay>) -> Result<()> {
+    buffer.check_open()?;
+    match below.map_or(Ok(false), |below| is_unwritten(buffer, writes, below))? {
+        // TiKV checks that when it receives the write.
+        true => buffer.write_all(writes, &[FlagOp::SetPresumeKeyNotExists]),
+        false => buffer.write_all(writes, &[]),
+    }
+}
+
+/// Whether a stored value would refuse an insertion. It doesn't if the transaction has deleted it.
+///
+/// # Errors
+///
+/// The transaction has written a value.
+fn is_unwritten(buffer: &MemBuffer, insertion: &[KeyWrite], below: Overlay) -> Result<bool> {
+    let key = &insertion[0].0;
+    match buffer.lookup(key)?.or(below) {
+        Overlay::Value(_) => Err(Error::KeyExists { key: key.clone() }),
+        own => Ok(own == Overlay::Unknown),
+    }
+}

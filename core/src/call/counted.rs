@@ -1,0 +1,82 @@
+//! Counts each call of the application once, with its result.
+//!
+//! Only this file begins a counted [`Io`], and it always records the result. The steps of a call
+//! use its `Io`, or a handle whose options say that they are steps.
+
+use std::sync::Arc;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+
+use super::CallOptions;
+use crate::base::{Counted, Result};
+use crate::driver::{Driver, Io};
+
+/// Returns a future that runs `body` as one call of the application. `?` and `return` end the body.
+///
+/// - `counted!(driver, label, |io| body)`
+/// - `counted!(handle, label, BUDGET, |call| body)` for a call of a client, which fails if that is
+///   closed.
+///
+/// A macro, since the compiler can't prove `Send` for a function that takes an async closure.
+macro_rules! counted {
+    ($driver:expr, $label:expr, |$io:pat_param| $body:expr) => {
+        async move {
+            let io = $crate::driver::Io::new(&$driver, $label);
+            let result = async {
+                let $io = &io;
+                $body
+            }
+            .await;
+            io.end(&result);
+            result
+        }
+    };
+    ($handle:expr, $label:expr, $budget:ident, |$call:pat_param| $body:expr) => {
+        $crate::call::counted!($handle.driver, $label, |io| {
+            let _pending = $handle.call_options.apply_to(io);
+            $handle.check_open()?;
+            let budget = $crate::backoff::budget::$budget;
+            let $call = &mut $crate::call::Call::new(io, &$handle.call_options, budget);
+            $body
+        })
+    };
+}
+pub(crate) use counted;
+
+/// Counts a stream as one call, which ends with its first error or with the stream.
+pub(crate) fn counted_stream<T: 'static>(
+    driver: Arc<dyn Driver>,
+    call_options: &CallOptions,
+    label: &'static str,
+    open: impl FnOnce(Arc<Io<'static>>) -> BoxStream<'static, Result<T>>,
+) -> BoxStream<'static, Result<T>> {
+    let io = Arc::new(Io::owned(driver, label));
+    call_options.apply_to(&io);
+    let mut items = open(io.clone());
+    let counted = stream::poll_fn(move |cx| {
+        let polled = items.poll_next_unpin(cx);
+        // The consumer decides how long the stream lasts.
+        io.expect_wait(true);
+        polled.map(|item| {
+            match &item {
+                Some(Ok(_)) => {}
+                Some(failed) => io.end(failed),
+                None => io.end(&Ok(())),
+            }
+            item
+        })
+    });
+    counted.boxed()
+}
+
+impl CallOptions {
+    /// Applies the options to a call that begins. It is [pending](Self::enter) until the result is
+    /// dropped.
+    pub(crate) fn apply_to(&self, io: &Io<'_>) -> Option<Counted> {
+        self.mark_internal(io);
+        if self.is_step {
+            io.mark_step();
+        }
+        self.enter()
+    }
+}

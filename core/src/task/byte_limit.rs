@@ -1,0 +1,117 @@
+//! A limit on the bytes in use, with a FIFO queue.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::task::{Poll, Waker};
+
+use crate::base::Mutex;
+
+/// Admits users while fewer than `max` bytes are in use, so the last one may exceed that.
+pub(crate) struct ByteLimit {
+    pub(crate) max: usize,
+    state: Mutex<ByteUsers>,
+}
+
+#[derive(Default)]
+struct ByteUsers {
+    used: usize,
+    next_number: u64,
+    /// Empty unless the limit is reached.
+    waiting: BTreeMap<u64, (usize, Waker)>,
+}
+
+/// Bytes that are in use or waited for, until this is dropped.
+pub(crate) struct BytePermit<'a> {
+    limit: &'a ByteLimit,
+    bytes: usize,
+    /// Its number in the queue, if it has had to wait.
+    pub(crate) number: Option<u64>,
+}
+
+impl ByteLimit {
+    pub(crate) fn new(max: usize) -> Self {
+        let state = Mutex::default();
+        ByteLimit { max, state }
+    }
+
+    /// Takes the bytes, or joins the queue.
+    pub(crate) fn enter(&self, bytes: usize) -> BytePermit<'_> {
+        let (mut state, limit) = (self.state.lock(), self);
+        let number = (state.used >= self.max).then_some(state.next_number);
+        match number {
+            Some(number) => {
+                state.next_number += 1;
+                state.waiting.insert(number, (bytes, Waker::noop().clone()));
+            }
+            None => state.used += bytes,
+        }
+        BytePermit {
+            limit,
+            bytes,
+            number,
+        }
+    }
+}
+
+impl BytePermit<'_> {
+    pub(crate) async fn wait(&self) {
+        poll_fn(|cx| {
+            let waiting = &mut self.limit.state.lock().waiting;
+            let waiter = self.number.and_then(|number| waiting.get_mut(&number));
+            waiter.map_or(Poll::Ready(()), |(_, waker)| {
+                waker.clone_from(cx.waker());
+                Poll::Pending
+            })
+        })
+        .await;
+    }
+}
+
+impl Drop for BytePermit<'_> {
+    fn drop(&mut self) {
+        let (mut state, mut admitted) = (self.limit.state.lock(), Vec::new());
+        match self.number.and_then(|number| state.waiting.remove(&number)) {
+            Some((_, own)) => admitted.push(own),
+            None => state.used -= self.bytes,
+        }
+        // Admitted here, so that a waiter that is not polled does not hold up the queue.
+        while state.used < self.limit.max
+            && let Some((_, (bytes, waker))) = state.waiting.pop_first()
+        {
+            state.used += bytes;
+            admitted.push(waker);
+        }
+        drop(state);
+        admitted.into_iter().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn users_are_admitted_in_order_while_the_limit_is_not_reached() {
+        for (sizes, dropped, expected) in [
+            (&[4, 5, 100, 1][..], &[][..], &[0, 1, 2][..]),
+            (&[10, 5, 5, 1], &[], &[0]),
+            (&[10, 5, 5, 1], &[0], &[1, 2]),
+            (&[10, 5, 5, 1], &[1], &[0]),
+            (&[10, 5, 5, 1], &[1, 0], &[2, 3]),
+            (&[10, 5, 5, 1], &[0, 2], &[1, 3]),
+        ] {
+            let limit = ByteLimit::new(10);
+            let mut users: Vec<_> = sizes.iter().map(|it| Some(limit.enter(*it))).collect();
+            dropped.iter().for_each(|index| users[*index] = None);
+            let is_admitted = |it: &BytePermit<'_>| it.wait().now_or_never().is_some();
+            let admitted = (0..4).filter(|index| users[*index].as_ref().is_some_and(is_admitted));
+            assert_eq!(
+                Vec::from_iter(admitted),
+                expected,
+                "{sizes:?} without {dropped:?}"
+            );
+        }
+    }
+}

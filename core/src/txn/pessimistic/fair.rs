@@ -1,0 +1,97 @@
+//! The calls that begin and end the attempts of a statement with fair locking.
+//!
+//! Attempts end between two lock calls, in a turn of their own. So a statement that its caller
+//! drops is cancelled once the running call has ended. (client-go: `StartAggressiveLocking`,
+//! `RetryAggressiveLocking`, `DoneAggressiveLocking`, `CancelAggressiveLocking`)
+
+use std::sync::Arc;
+
+use super::locks::TxnLocks;
+use super::statement::Ending;
+use crate::backoff::budget;
+use crate::base::{Key, Result, Why, boxed};
+use crate::call::{Call, CallOptions};
+use crate::driver::io::spawn;
+use crate::driver::{Driver, Io};
+use crate::task::{detached, until};
+
+impl TxnLocks {
+    /// Begins a statement, unless another one is running.
+    pub(crate) fn begin_statement(&self) -> Result<()> {
+        self.table().begin_statement()
+    }
+
+    /// Whether the current attempt of the statement holds a lock of `key`.
+    pub(crate) fn is_locked_by_attempt(&self, key: &Key) -> bool {
+        self.table().of_attempt(key).is_some()
+    }
+
+    /// Ends the attempt. If it `is_retried`, the next one reads at a new timestamp. Otherwise the
+    /// statement ends, and the transaction keeps what the attempt has locked.
+    ///
+    /// # Errors
+    ///
+    /// The deadline has passed, PD is unavailable or the transaction has ended. The attempt
+    /// continues.
+    pub(crate) async fn end_attempt(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        call_options: &Arc<CallOptions>,
+        is_retried: bool,
+    ) -> Result<()> {
+        let turn = self.enter(io, call_options.deadline(io.began())).await?;
+        let mut ending = Ending::Finish;
+        if is_retried {
+            let mut call = Call::new(io, call_options, budget::TSO_MS);
+            ending = Ending::Retry(self.renew_for_update_ts(&mut call).await?);
+            call_options.update_stats(|report| report.locking.retries += 1);
+        }
+        let release = self.with(|table, buffer| table.end_attempt(buffer, ending));
+        self.remove_later(io, call_options, Some(turn), release);
+        Ok(())
+    }
+
+    /// Ends the statement and releases its locks, in the background.
+    pub(crate) fn drop_statement(
+        self: &Arc<Self>,
+        driver: &Arc<dyn Driver>,
+        call_options: Arc<CallOptions>,
+    ) {
+        // Before the next statement can lock anything.
+        let turn = self.turns.enter();
+        if !self.table().drop_statement() {
+            return;
+        }
+        self.pass_late_rollbacks();
+        let (locks, running) = (self.clone(), self.cluster().background.enter());
+        spawn(driver, "pessimistic_rollback", move |io| async move {
+            let _running = running;
+            turn.wait_exclusive().await;
+            let release = locks.with(|table, buffer| table.end_attempt(buffer, Ending::Cancel));
+            locks.remove(&io, &call_options, release).await;
+        });
+    }
+
+    /// Ends the statement, if there is one, because the transaction commits.
+    ///
+    /// # Errors
+    ///
+    /// It is still running and has locked keys. Or the deadline has passed while its locks were
+    /// removed.
+    pub(crate) async fn end_statement(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        call_options: &Arc<CallOptions>,
+    ) -> Result<()> {
+        let release = self.with(|table, buffer| table.cancel_for_commit(buffer))?;
+        if release.keys.is_empty() || self.primary().is_some() {
+            self.remove_later(io, call_options, None, release);
+            return Ok(());
+        }
+        // Without a primary the prewrite is optimistic, and TiKV refuses it at such a lock.
+        let deadline = call_options.deadline(io.began());
+        let removal = self.removal(call_options, None, release);
+        let removed = detached(io, "pessimistic_rollback", removal);
+        Ok(until(io, deadline, Why::EarlierLockCall, boxed(removed)).await??)
+    }
+}

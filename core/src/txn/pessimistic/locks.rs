@@ -1,0 +1,371 @@
+//! `TxnLocks`: holds the [`LockTable`] of a transaction, orders the calls that change it, and sends
+//! what its events require: timestamp requests, heartbeats and rollbacks.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tikv_proto::kvrpcpb;
+
+use super::table::{HandedOver, LockTable, Release};
+use super::turn::{Turn, Turns};
+use crate::backoff::budget;
+use crate::base::{
+    BackoffKind, Error, Instant, Key, Mutex, MutexGuard, Result, Timestamp, Why, boxed,
+};
+use crate::call::{Call, CallOptions};
+use crate::cluster::Cluster;
+use crate::dispatch::{
+    FanOutMetrics, FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, concurrency,
+    fan_out, key_of, to_bytes,
+};
+use crate::driver::Io;
+use crate::task::{KeyQueues, until};
+use crate::txn::buffer::MemBuffer;
+use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock, send_one};
+use crate::txn::lock::ttl::millis;
+use crate::txn::resolver::rolled_back;
+use crate::txn::snapshot::ReadServices;
+use crate::txn::unattended;
+
+/// The longest wait for the timestamp that limits a rollback.
+const ROLLBACK_TS_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The locks of one pessimistic transaction.
+pub(crate) struct TxnLocks {
+    pub(super) services: Arc<ReadServices>,
+    pub(super) buffer: Arc<Mutex<MemBuffer>>,
+    pub(super) start_ts: Timestamp,
+    /// The start time of the transaction, on the driver's clock.
+    pub(super) began: Instant,
+    /// Orders the calls that take or remove locks, and the commit.
+    pub(super) turns: Arc<Turns>,
+    table: Mutex<LockTable>,
+    /// The queue in which the locks of late requests wait for the commit to end. Set by the first
+    /// late request.
+    pub(super) after_commit: OnceLock<Arc<KeyQueues>>,
+}
+
+impl TxnLocks {
+    /// The transaction of this start timestamp and buffer, which has no locks yet.
+    pub(crate) fn new(
+        services: Arc<ReadServices>,
+        buffer: Arc<Mutex<MemBuffer>>,
+        start_ts: Timestamp,
+        began: Instant,
+    ) -> Self {
+        let mut table = LockTable::default();
+        table.raise(start_ts);
+        TxnLocks {
+            services,
+            buffer,
+            start_ts,
+            began,
+            turns: Arc::default(),
+            table: Mutex::new(table),
+            after_commit: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn cluster(&self) -> &Arc<Cluster> {
+        &self.services.cluster
+    }
+
+    /// The table, for an event that does not need the buffer. The application may hold that.
+    pub(super) fn table(&self) -> MutexGuard<'_, LockTable> {
+        self.table.lock()
+    }
+
+    /// Applies an event to the table and the buffer at once.
+    pub(super) fn with<T>(&self, event: impl FnOnce(&mut LockTable, &mut MemBuffer) -> T) -> T {
+        let mut buffer = self.buffer.lock();
+        event(&mut self.table(), &mut buffer)
+    }
+
+    /// The primary, if any key is locked.
+    pub(crate) fn primary(&self) -> Option<Key> {
+        self.table().primary().cloned()
+    }
+
+    pub(crate) fn for_update_ts(&self) -> Timestamp {
+        self.table().for_update_ts()
+    }
+
+    /// Whether the primary lock is not kept alive, although the transaction has not ended.
+    pub(crate) fn have_expired(&self, now: Instant) -> bool {
+        self.table()
+            .heartbeats()
+            .is_some_and(|it| it.have_expired(now))
+    }
+
+    /// Waits until earlier calls have ended, including the rollbacks of failed ones. Later calls
+    /// wait until the result is dropped.
+    ///
+    /// # Errors
+    ///
+    /// The deadline has passed, or the transaction has ended meanwhile.
+    pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
+        let turn = self.turns.enter();
+        until(io, deadline, Why::EarlierLockCall, turn.wait_exclusive()).await?;
+        self.unless_ended(turn)
+    }
+
+    /// As [`enter`](Self::enter), for a lock call on these distinct keys, which may run together
+    /// with calls on other keys.
+    pub(super) async fn enter_for_keys(
+        &self,
+        io: &Io<'_>,
+        call_options: &CallOptions,
+        keys: Vec<Key>,
+    ) -> Result<Turn> {
+        let (config, deadline) = (&call_options.config, call_options.deadline(io.began()));
+        let keys_max = concurrency(config, config.txn.commit_concurrency);
+        let mut turn = self.turns.enter();
+        // The call that chooses the primary has an exclusive turn until it has locked or unset it.
+        let wait = turn.wait_for_keys(keys, keys_max, || self.table().allows_joined_calls());
+        until(io, deadline, Why::EarlierLockCall, wait).await?;
+        self.unless_ended(turn)
+    }
+
+    fn unless_ended(&self, turn: Turn) -> Result<Turn> {
+        match self.table().has_ended() {
+            true => Err(Error::TransactionEnded),
+            false => Ok(turn),
+        }
+    }
+
+    /// Gives the locks to the commit. To be called in its [turn](Self::enter).
+    pub(crate) fn hand_over(&self) -> HandedOver {
+        HandedOver {
+            late_rollback_permit: self.after_commit.get().map(|it| it.enter(Key::EMPTY)),
+            ..self.table().hand_over()
+        }
+    }
+
+    /// Ends the transaction. The returned future removes its locks, once the running calls have
+    /// ended. `None`: there are none, or it has ended already.
+    pub(crate) fn roll_back(
+        self: &Arc<Self>,
+        call_options: Arc<CallOptions>,
+    ) -> Option<impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<>> {
+        if !self.table().roll_back() {
+            return None;
+        }
+        let (locks, running) = (self.clone(), self.cluster().background.enter());
+        let turn = self.turns.enter();
+        Some(move |io| -> BoxFuture<'static, ()> {
+            boxed(async move {
+                let _running = running;
+                turn.wait_exclusive().await;
+                let release = locks.with(|table, buffer| table.release_all(buffer));
+                locks.remove(&io, &call_options, release).await;
+            })
+        })
+    }
+
+    /// Removes locks in the background, during the turn if there is one.
+    pub(super) fn remove_later(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        call_options: &Arc<CallOptions>,
+        turn: Option<Turn>,
+        release: Release,
+    ) {
+        if !release.keys.is_empty() {
+            io.spawn(
+                "pessimistic_rollback",
+                self.removal(call_options, turn, release),
+            );
+        }
+    }
+
+    /// A background task that removes locks.
+    pub(super) fn removal(
+        self: &Arc<Self>,
+        call_options: &Arc<CallOptions>,
+        turn: Option<Turn>,
+        release: Release,
+    ) -> impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<> {
+        let (locks, call_options) = (self.clone(), call_options.clone());
+        let running = self.cluster().background.enter();
+        move |io| {
+            boxed(async move {
+                let _held = (running, turn);
+                locks.remove(&io, &call_options, release).await;
+            })
+        }
+    }
+
+    /// Removes locks. After a failure, other transactions resolve them once they have expired.
+    /// Unless the transaction has ended, the caller holds a turn for the keys.
+    pub(super) async fn remove(&self, io: &Io<'_>, call_options: &CallOptions, release: Release) {
+        let (keys, has_ended) = (release.keys, self.table().has_ended());
+        let up_to = match release.up_to {
+            _ if keys.is_empty() => return,
+            Some(known) => known,
+            None if has_ended => Timestamp::MAX,
+            None => boxed(self.above_all_locks(io, call_options)).await,
+        };
+        let mut call = Call::new(io, call_options, budget::CLEANUP_MS).in_background();
+        let policy = FanOutPolicy {
+            batch_limit: call.config().txn.commit_batch_bytes,
+            concurrency: call.config().txn.commit_concurrency,
+            first: None,
+            continue_on_error: true,
+            metrics: FanOutMetrics::All,
+        };
+        let is_repeated = AtomicBool::new(false);
+        let work = KeyWork {
+            items: &keys,
+            key: key_of,
+            weight: |key| key.len(),
+            options: SendOptions::new(RequestKind::Write),
+            request: |keys: Vec<&Key>| kvrpcpb::PessimisticRollbackRequest {
+                start_version: self.start_ts.as_u64(),
+                for_update_ts: up_to.as_u64(),
+                keys: to_bytes(keys),
+                ..Default::default()
+            },
+            on_response: |sent: KeyRequest, response| {
+                is_repeated.fetch_or(sent.is_retry, Ordering::Relaxed);
+                rolled_back(response)
+            },
+        };
+        let all = (0..keys.len()).collect();
+        let removal = pin!(fan_out(self.cluster(), &mut call, &work, all, policy));
+        let removed = unattended::limit(io, self.cluster(), removal).await;
+        let removed = removed.and_then(|removed| Ok(removed?));
+        if !has_ended && (removed.is_err() || is_repeated.load(Ordering::Relaxed)) {
+            self.table().on_late_rollback(up_to);
+        }
+        io.report_cleanup(self.start_ts, removed);
+    }
+
+    /// A `for_update_ts` that covers all present locks, even forced ones whose response was lost,
+    /// and that later locks can exceed. Without PD it is an estimate of PD's time.
+    async fn above_all_locks(&self, io: &Io<'_>, call_options: &CallOptions) -> Timestamp {
+        let mut call = Call::new(io, call_options, budget::TSO_MS).in_background();
+        let (oracle, end) = (&self.cluster().oracle, io.now() + ROLLBACK_TS_WAIT_MAX);
+        let now = match until(io, Some(end), Why::Response, oracle.timestamp(&mut call)).await {
+            Ok(Ok(now)) => now,
+            _ => Timestamp::new(millis(oracle.age_of(Timestamp::ZERO, io.now())), 0),
+        };
+        now.max(self.for_update_ts())
+    }
+
+    /// Removes the locks that a late request may have taken on these keys, unless the transaction
+    /// has locked them since and still needs them.
+    pub(super) async fn remove_late(
+        &self,
+        io: &Io<'_>,
+        call_options: &CallOptions,
+        keys: Vec<Key>,
+    ) {
+        let turn = self.turns.enter();
+        turn.wait_exclusive().await;
+        if self.table().has_ended() {
+            drop(turn);
+            let queue = self.after_commit.get_or_init(Arc::default);
+            queue.enter(Key::EMPTY).wait().await;
+        }
+        let release = self.with(|table, buffer| table.on_late_response(buffer, keys));
+        self.remove(io, call_options, release).await;
+    }
+
+    /// Raises the `for_update_ts` above the rollbacks that may still arrive, without a request.
+    /// Not if that could be above PD's next timestamp, where reads are refused.
+    pub(super) fn pass_late_rollbacks(&self) {
+        let mut table = self.table();
+        let late = table.late_rollback_ts();
+        if self.cluster().oracle.has_reached(late) {
+            table.raise(late.next());
+        }
+    }
+
+    /// Returns the `for_update_ts` for requests, which is above that of each rollback that may
+    /// still arrive. A concurrent call may raise that of the transaction again at any time.
+    ///
+    /// One that a store has calculated may be ahead of PD, and is replaced. With it, requests would
+    /// push later commits ahead of PD too, where a transaction that begins next does not see them.
+    pub(super) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+        let wanted = self.for_update_ts();
+        if wanted <= self.table().late_rollback_ts() {
+            return boxed(self.renew_for_update_ts(call)).await;
+        }
+        match self.cluster().oracle.has_reached(wanted) {
+            true => Ok(wanted),
+            false => Ok(self.raise_to_now(call).await?.max(wanted)),
+        }
+    }
+
+    /// Raises the `for_update_ts` to a new timestamp of PD, and returns that.
+    pub(crate) async fn raise_to_now(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+        let now = self.cluster().oracle.timestamp(call).await?;
+        self.table().raise(now);
+        Ok(now)
+    }
+
+    /// As [`raise_to_now`](Self::raise_to_now), and waits until that is above every commit that the
+    /// locks have met, and every rollback that may still arrive.
+    pub(super) async fn renew_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+        loop {
+            // Read first: a concurrent call may store a later timestamp of PD meanwhile.
+            let wanted = self.for_update_ts();
+            let wanted = wanted.max(self.table().late_rollback_ts());
+            let commit_ts = self.raise_to_now(call).await?;
+            if commit_ts > wanted {
+                return Ok(commit_ts);
+            }
+            let cause = Error::CommitTsLag { commit_ts, wanted };
+            call.back_off(BackoffKind::CommitTsLag, cause).await?;
+        }
+    }
+
+    /// Extends the lock of the primary from now on, until the transaction ends.
+    pub(super) fn start_heartbeats(
+        &self,
+        io: &Io<'_>,
+        call_options: Arc<CallOptions>,
+        key: &Key,
+        sent_at: Instant,
+    ) {
+        let lock = self.primary_lock(key.clone(), &call_options);
+        // The TTL counts from when the request was sent, which may have waited for another lock
+        // since.
+        let due = sent_at + call_options.config.txn.lock_ttl / 2;
+        let heartbeats = Heartbeats::start(io, call_options, self.cluster().clone(), lock, due);
+        self.table().on_primary_locked(key.clone(), heartbeats);
+    }
+
+    /// Extends the lock of the primary once. Returns its TTL, or `None` if there is none to extend.
+    pub(crate) async fn send_heartbeat(&self, call: &Call<'_>) -> Result<Option<Duration>> {
+        let Some(key) = self.primary() else {
+            return Ok(None);
+        };
+        let lock = self.primary_lock(key, call.options());
+        let until = call.now() + call.config().txn.lock_ttl;
+        let step = || call.step(budget::HEARTBEAT_MS);
+        let ttl = send_one(call, step, self.cluster(), &lock).await?;
+        let table = self.table();
+        if let Some(heartbeats) = table
+            .heartbeats()
+            .filter(|_| table.primary() == Some(&lock.key))
+        {
+            heartbeats.record(ttl.map(|_| until));
+        }
+        Ok(ttl)
+    }
+
+    fn primary_lock(&self, key: Key, call_options: &CallOptions) -> PrimaryLock {
+        PrimaryLock {
+            key,
+            start_ts: self.start_ts,
+            is_locked: true,
+            raises_min_commit_ts: false,
+            max_life: call_options.config.txn.max_lock_ttl,
+            margin: call_options.config.txn.lock_ttl / 2,
+        }
+    }
+}

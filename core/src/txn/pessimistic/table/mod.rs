@@ -1,0 +1,360 @@
+//! The lock state of a pessimistic transaction, and the events that change it. No I/O.
+//!
+//! The locked keys are flags in the transaction's buffer, where applications read them, or belong
+//! to the running [`Statement`]. Only this module changes either. An event that gives up locks
+//! returns a [`Release`].
+
+mod statements;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use super::call::{LockProgress, Wanted};
+use super::plan::{LockOptions, Plan, plan};
+use super::statement::{Held, Statement};
+use crate::base::{Error, Key, Result, Timestamp};
+use crate::task::QueuePermit;
+use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
+use crate::txn::lock::heartbeat::Heartbeats;
+
+/// The locks of one transaction.
+#[derive(Default)]
+pub(super) struct LockTable {
+    /// The first key that was locked. All locks name it, but for those of an earlier attempt of the
+    /// statement.
+    primary: Option<Key>,
+    /// The heartbeats of the primary, or of the previous attempt's primary until a new attempt has
+    /// one.
+    alive: Option<(Key, Heartbeats)>,
+    /// An upper bound of the `for_update_ts` of all locks.
+    for_update_ts: Timestamp,
+    /// The highest `for_update_ts` of the rollbacks that may still arrive. Later locks need a
+    /// higher one, or such a rollback would remove them.
+    late_rollback_ts: Timestamp,
+    /// Keys that were locked by `WakeUpModeForceLock`, and the `for_update_ts` of their locks. If
+    /// such a lock is lost, a late copy of its request could lock the key again, although others
+    /// have written it meanwhile. The commit checks for that.
+    forced: BTreeMap<Key, Timestamp>,
+    /// Whether such a request got no response. It may lock its key at any timestamp.
+    has_lost_forced_request: bool,
+    /// The statement with fair locking that is running.
+    statement: Option<Statement>,
+    /// Whether a commit or a rollback has taken over.
+    has_ended: bool,
+}
+
+/// Locks that are to be removed.
+#[derive(Debug, PartialEq)]
+pub(super) struct Release {
+    /// Sorted.
+    pub(super) keys: Vec<Key>,
+    /// At least the `for_update_ts` of each lock. `None` if a response with one was lost.
+    pub(super) up_to: Option<Timestamp>,
+}
+
+/// The lock state that a commit takes over.
+#[derive(Default)]
+pub(crate) struct HandedOver {
+    /// The largest `for_update_ts` of any lock.
+    pub(crate) for_update_ts: Timestamp,
+    /// The `for_update_ts` that some locks must have.
+    pub(crate) locked_at: BTreeMap<Key, Timestamp>,
+    /// They keep the locks alive until the commit does.
+    pub(crate) heartbeats: Option<Heartbeats>,
+    /// To be dropped when the commit has ended. Until then, the locks of late requests are not
+    /// removed.
+    pub(crate) late_rollback_permit: Option<QueuePermit>,
+}
+
+impl LockTable {
+    pub(super) fn primary(&self) -> Option<&Key> {
+        self.primary.as_ref()
+    }
+
+    pub(super) fn for_update_ts(&self) -> Timestamp {
+        self.for_update_ts
+    }
+
+    /// The `for_update_ts` that each new lock has to exceed.
+    pub(super) fn late_rollback_ts(&self) -> Timestamp {
+        self.late_rollback_ts
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Whether any key is locked, or about to be.
+    pub(super) fn has_locks(&self) -> bool {
+        // Between two attempts of a statement there is no primary.
+        self.primary.is_some() || self.statement_keys().next().is_some()
+    }
+
+    /// Whether lock calls may run together: the primary is locked, and no statement may release it.
+    pub(super) fn allows_joined_calls(&self) -> bool {
+        self.primary.is_some() && self.statement.is_none()
+    }
+
+    /// The heartbeats of the primary. Those of an earlier attempt's primary do not count: the
+    /// statement locks its keys again.
+    pub(super) fn heartbeats(&self) -> Option<&Heartbeats> {
+        let (key, heartbeats) = self.alive.as_ref()?;
+        (self.primary() == Some(key)).then_some(heartbeats)
+    }
+
+    /// The flags of a key, with those of the running attempt's lock.
+    fn flags(&self, buffer: &MemBuffer, key: &Key) -> KeyFlags {
+        let of_attempt = self.of_attempt(key).map(Held::flags);
+        of_attempt.or_else(|| buffer.flags(key)).unwrap_or_default()
+    }
+
+    /// Locks are taken with this `for_update_ts` from now on, unless theirs is larger already.
+    pub(super) fn raise(&mut self, to: Timestamp) {
+        self.for_update_ts = self.for_update_ts.max(to);
+    }
+
+    /// Finds the keys of a call that need a request. A call that needs none is complete.
+    ///
+    /// # Errors
+    ///
+    /// As [`plan`], or a locked key has a value although it is presumed absent.
+    pub(super) fn plan(
+        &mut self,
+        buffer: &mut MemBuffer,
+        keys: &[Key],
+        options: &LockOptions,
+    ) -> Result<Plan> {
+        let mut plan = plan(keys, |key| self.flags(buffer, key), options)?;
+        let is_refuted = |key: &&Key| plan.known[*key].exists && buffer.presumes_not_exists(key);
+        if let Some(key) = plan.known.keys().rfind(is_refuted).cloned() {
+            presume_nothing(buffer, keys);
+            return Err(Error::KeyExists { key });
+        }
+        let met = self.statement.as_ref().map(|it| it.conflict_ts);
+        let met = met.filter(|ts| options.reports_conflicts && !ts.is_zero());
+        for (key, known) in &mut plan.known {
+            let own = self.of_attempt(key).and_then(|held| held.found.conflict());
+            known.conflict_ts = own.max(met);
+        }
+        if plan.to_lock.is_empty() && options.is_permanent {
+            self.keep(plan.known.keys());
+        }
+        Ok(plan)
+    }
+
+    /// Begins the requests for `keys`, which are sorted and not empty. If there is no primary, the
+    /// first becomes it.
+    ///
+    /// # Errors
+    ///
+    /// The transaction has ended, so nobody would remove the locks; or no key can be the primary.
+    pub(super) fn begin_requests(
+        &mut self,
+        keys: &[Key],
+        options: &LockOptions,
+    ) -> Result<(Key, bool)> {
+        let problem = match &self.primary {
+            _ if self.has_ended => return Err(Error::TransactionEnded),
+            Some(primary) => return Ok((primary.clone(), false)),
+            None if options.shared => {
+                "the first lock of a transaction can't be shared: write a key or lock one exclusively first"
+            }
+            None if options.only_if_exists && keys.len() > 1 => {
+                "`only_if_exists` takes one key, as long as the transaction has locked none"
+            }
+            None => return Ok((self.primary.insert(keys[0].clone()).clone(), true)),
+        };
+        Err(Error::invalid_argument(problem))
+    }
+
+    /// Notes a forced request that got no response.
+    pub(super) fn on_lost_request(&mut self) {
+        self.has_lost_forced_request = true;
+    }
+
+    /// Notes that a request has locked these keys at `locked_at`. Returns whether the commit has to
+    /// check that timestamp: the request was forced, or a failed call may have left a lock with a
+    /// higher one. For such a key, TiKV responds with the old value and no conflict.
+    pub(super) fn on_batch<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k Key>,
+        locked_at: Timestamp,
+        is_forced: bool,
+    ) -> bool {
+        self.raise(locked_at);
+        let is_checked =
+            is_forced || self.has_lost_forced_request || locked_at < self.for_update_ts;
+        for key in keys {
+            match is_checked {
+                true => self.forced.insert(key.clone(), locked_at),
+                false => self.forced.remove(key),
+            };
+        }
+        is_checked
+    }
+
+    /// Notes that the primary is locked, and kept alive until the transaction ends.
+    pub(super) fn on_primary_locked(&mut self, key: Key, heartbeats: Heartbeats) {
+        self.alive = Some((key, heartbeats));
+    }
+
+    /// Records a call whose requests have all succeeded.
+    pub(super) fn on_locked(
+        &mut self,
+        buffer: &mut MemBuffer,
+        call: &Wanted,
+        ended: &LockProgress,
+    ) {
+        let options = &call.options;
+        let found = call.keys.iter().zip(ended.found.iter().flatten());
+        let locked = found.clone().filter(|(_, it)| options.locks(it.exists));
+        if call.is_first && locked.clone().next().is_none() {
+            self.unset_primary();
+        }
+        if let Some(statement) = &mut self.statement {
+            if options.only_if_exists {
+                call.keys
+                    .iter()
+                    .for_each(|key| statement.note_rewritten(key));
+            }
+            if options.read_ts.is_some() && !options.is_permanent {
+                for (key, found) in locked {
+                    let held = Held::new(found.clone(), call.primary.clone(), ended.sent_at);
+                    statement.add(key.clone(), held);
+                }
+                return;
+            }
+            // The caller may have been cancelled, and request the same keys again. Or it does not
+            // know of conflicts, and a statement requests them later.
+            let met = found.map(|(_, it)| it.conflict_ts).chain([ended.newest]);
+            // A call that began before the statement has not reported commits up to its timestamp,
+            // which another such call may have raised above the statement's reads.
+            let is_earlier = options.read_ts.is_none() && statement.read_ts < ended.sent_ts;
+            let met = met.chain(is_earlier.then_some(ended.sent_ts));
+            statement.conflict_ts = met.fold(statement.conflict_ts, Timestamp::max);
+        }
+        for (key, found) in locked.clone() {
+            set_locked(buffer, key, found.exists, options.shared);
+        }
+        self.keep(locked.map(|(key, _)| key).chain(&call.known));
+    }
+
+    /// Records a call that has failed after requests for the keys in `sent`.
+    pub(super) fn on_failed(
+        &mut self,
+        buffer: &mut MemBuffer,
+        call: &Wanted,
+        sent: Vec<Key>,
+        may_be_applied: bool,
+    ) -> Release {
+        self.has_lost_forced_request |= may_be_applied && call.is_forced;
+        if call.is_first {
+            self.unset_primary();
+        }
+        presume_nothing(buffer, &call.keys);
+        // A request may have rewritten a lock of the previous attempt, so that is removed too.
+        let mut keys = call.keys.clone();
+        keys.retain(|key| {
+            self.statement
+                .as_mut()
+                .is_some_and(|it| it.remove_previous(key))
+        });
+        // If TiKV has refused the only key, it is not locked.
+        if call.keys.len() > 1 || may_be_applied {
+            keys.extend(sent);
+            keys.sort();
+            keys.dedup();
+        }
+        let up_to = Some(self.for_update_ts).filter(|_| !call.is_forced);
+        if call.is_first && call.keys.len() > 1 && !keys.is_empty() {
+            self.on_abandoned_primary();
+        }
+        Release { keys, up_to }
+    }
+
+    /// Handles the response to a request that had timed out. Releases the keys that the transaction
+    /// does not need.
+    pub(super) fn on_late_response(&self, buffer: &MemBuffer, mut keys: Vec<Key>) -> Release {
+        let is_needed = |key: &Key| {
+            let statement = self.statement.as_ref();
+            statement.is_some_and(|it| it.current(key).is_some() || it.was_locked(key))
+                || buffer.flags(key).is_some_and(KeyFlags::is_locked)
+        };
+        keys.retain(|key| self.has_ended || !is_needed(key));
+        keys.sort();
+        keys.dedup();
+        Release { keys, up_to: None }
+    }
+
+    /// Notes a rollback up to this timestamp that may still arrive.
+    pub(super) fn on_late_rollback(&mut self, up_to: Timestamp) {
+        self.late_rollback_ts = self.late_rollback_ts.max(up_to);
+    }
+
+    /// Notes that locks may remain that name an abandoned primary. A client that finds one removes
+    /// all of this transaction's locks in the region, up to that lock's `for_update_ts`.
+    fn on_abandoned_primary(&mut self) {
+        self.on_late_rollback(self.for_update_ts);
+    }
+
+    /// Gives the locks to the commit, which ends them whatever its outcome is.
+    pub(super) fn hand_over(&mut self) -> HandedOver {
+        self.has_ended = true;
+        HandedOver {
+            for_update_ts: self.for_update_ts,
+            locked_at: std::mem::take(&mut self.forced),
+            heartbeats: self.alive.take().map(|(_, heartbeats)| heartbeats),
+            late_rollback_permit: None,
+        }
+    }
+
+    /// Ends the transaction without a commit. Returns whether [`release_all`](Self::release_all)
+    /// has to follow, after the running calls.
+    pub(super) fn roll_back(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_ended, true) && self.has_locks()
+    }
+
+    pub(super) fn release_all(&mut self, buffer: &MemBuffer) -> Release {
+        let locked = buffer
+            .iter_with_flags(..)
+            .filter(|it| it.flags().is_locked());
+        let of_statement = self.statement_keys().cloned();
+        let mut keys: Vec<Key> = locked.map(|it| it.to_key()).chain(of_statement).collect();
+        keys.sort();
+        (self.primary, self.alive, self.statement) = (None, None, None);
+        let up_to = Some(self.for_update_ts);
+        Release { keys, up_to }
+    }
+
+    /// The primary is not locked after all.
+    fn unset_primary(&mut self) {
+        let primary = self.primary.take();
+        // If it was not locked yet, they keep the primary of the statement's last attempt alive.
+        self.alive
+            .take_if(|(key, _)| Some(&*key) == primary.as_ref());
+    }
+}
+
+fn set_locked(buffer: &mut MemBuffer, key: &Key, exists: bool, shared: bool) {
+    let mode = match shared {
+        true => FlagOp::SetKeyLockedInShareMode,
+        false => FlagOp::SetKeyLockedInExclusiveMode,
+    };
+    let value = match exists {
+        true => FlagOp::SetKeyLockedValueExists,
+        false => FlagOp::SetKeyLockedValueNotExists,
+    };
+    buffer.set_flags(key, &[FlagOp::SetKeyLocked, mode, value]);
+}
+
+/// Clears the flag of keys that were presumed absent, and could not be locked. With it, a later
+/// write would be an insertion. A value that was inserted already keeps it, and is checked by the
+/// commit.
+fn presume_nothing(buffer: &mut MemBuffer, keys: &[Key]) {
+    for key in keys {
+        if buffer.presumes_not_exists(key) && matches!(buffer.get(key), Ok(None)) {
+            buffer.set_flags(key, &[FlagOp::DelPresumeKeyNotExists]);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The events of fair locking: what a [`Statement`] means for the primary, its heartbeats and the
+//! locks that are no longer needed.
+//!
+//! [`Statement`]: super::Statement
+
+use std::time::Duration;
+
+use super::{LockTable, Release, set_locked};
+use crate::base::{Error, Instant, Key, Result};
+use crate::txn::buffer::MemBuffer;
+use crate::txn::pessimistic::plan::{LockOptions, LockedKey, Plan};
+use crate::txn::pessimistic::statement::{Ending, Held, Settled};
+
+impl LockTable {
+    pub(super) fn statement_keys(&self) -> impl Iterator<Item = &Key> {
+        self.statement.iter().flat_map(|statement| statement.keys())
+    }
+
+    /// The running attempt's lock of a key. One that is about to be released has to be taken again.
+    pub(in crate::txn::pessimistic) fn of_attempt(&self, key: &Key) -> Option<&Held> {
+        let running = self.statement.as_ref().filter(|it| !it.is_cancelling());
+        running?.current(key)
+    }
+
+    /// Begins a statement, which reads at the present `for_update_ts`.
+    ///
+    /// # Errors
+    ///
+    /// Another one is running.
+    pub(in crate::txn::pessimistic) fn begin_statement(&mut self) -> Result<()> {
+        if self.statement.as_ref().is_some_and(|it| !it.is_dropped()) {
+            return Err(Error::invalid_argument(
+                "the transaction has a statement with fair locking already: finish or drop it first",
+            ));
+        }
+        // The locks of one that was dropped are released before this one can lock anything.
+        self.statement
+            .get_or_insert_default()
+            .begin(self.for_update_ts);
+        Ok(())
+    }
+
+    /// Notes that the statement was dropped. Returns whether [`Ending::Cancel`] has to follow: the
+    /// call that ends the transaction removes its locks.
+    pub(in crate::txn::pessimistic) fn drop_statement(&mut self) -> bool {
+        let Some(statement) = self.statement.as_mut().filter(|_| !self.has_ended) else {
+            return false;
+        };
+        statement.on_drop();
+        if statement.keys().next().is_some() {
+            self.on_abandoned_primary();
+        }
+        true
+    }
+
+    /// Cancels the statement, if there is one, because the transaction commits.
+    ///
+    /// # Errors
+    ///
+    /// It is still running and has locked keys, so it may not have succeeded.
+    pub(in crate::txn::pessimistic) fn cancel_for_commit(
+        &mut self,
+        buffer: &mut MemBuffer,
+    ) -> Result<Release> {
+        // The task that cancels a dropped statement does not run once the driver is closed.
+        match &self.statement {
+            Some(running) if !running.is_cancelling() && running.has_locks() => {
+                Err(Error::invalid_argument(
+                    "a statement with fair locking was neither finished nor dropped before the commit",
+                ))
+            }
+            _ => Ok(self.end_attempt(buffer, Ending::Cancel)),
+        }
+    }
+
+    /// Ends the running attempt.
+    pub(in crate::txn::pessimistic) fn end_attempt(
+        &mut self,
+        buffer: &mut MemBuffer,
+        ending: Ending,
+    ) -> Release {
+        let Settled { kept, released } = self
+            .statement
+            .as_mut()
+            .map(|it| it.end(ending))
+            .unwrap_or_default();
+        // The next attempt may begin with another key. Until it does, the old primary is kept
+        // alive: the locks that can be taken over name it.
+        let was_locked = |key: &Key| self.statement.as_ref().is_some_and(|it| it.was_locked(key));
+        self.primary
+            .take_if(|key| released.contains(key) || was_locked(key));
+        self.alive.take_if(|(key, _)| released.contains(key));
+        self.statement
+            .take_if(|it| it.is_dropped() && !it.is_cancelling());
+        for (key, exists) in kept {
+            set_locked(buffer, &key, exists, false);
+        }
+        for key in &released {
+            self.forced.remove(key);
+        }
+        let (keys, up_to) = (released.into_iter().collect(), Some(self.for_update_ts));
+        Release { keys, up_to }
+    }
+
+    /// The options of a call for these keys during a statement: it finds the commits that the
+    /// statement has not read.
+    ///
+    /// # Errors
+    ///
+    /// The call is about older reads than those of its attempt.
+    pub(in crate::txn::pessimistic) fn for_statement(
+        &self,
+        plan: &Plan,
+        options: LockOptions,
+    ) -> Result<LockOptions> {
+        let Some(statement) = &self.statement else {
+            return Ok(options);
+        };
+        let read_ts = options.for_update_ts.unwrap_or(statement.read_ts);
+        if statement.is_retried && read_ts < statement.read_ts {
+            return Err(Error::invalid_argument(format!(
+                "`for_update_ts` is {read_ts}, before the statement was begun again at {}",
+                statement.read_ts
+            )));
+        }
+        Ok(LockOptions {
+            for_update_ts: None,
+            read_ts: Some(read_ts),
+            // TiKV would wait for the exclusive lock of the attempt before.
+            shared: options.shared && !plan.to_lock.iter().any(|key| statement.was_locked(key)),
+            ..options
+        })
+    }
+
+    /// Completes a call for one more key with the lock of the attempt before. `None`: it needs a
+    /// request.
+    pub(in crate::txn::pessimistic) fn take_over(
+        &mut self,
+        buffer: &MemBuffer,
+        plan: &Plan,
+        options: &LockOptions,
+        now: Instant,
+        lock_ttl: Duration,
+    ) -> Option<(Key, LockedKey)> {
+        let statement = self.statement.as_mut()?;
+        let key = plan.to_lock.first().filter(|_| plan.to_lock.len() == 1)?;
+        // The first key that an attempt locks becomes the primary.
+        let primary = self.primary.as_ref().unwrap_or(key);
+        let (alive, heartbeats) = self.alive.as_ref()?;
+        if alive != primary || heartbeats.are_lost() || buffer.presumes_not_exists(key) {
+            return None;
+        }
+        let is_expired = |sent_at: Instant| now - sent_at >= lock_ttl;
+        let locked = statement.take_over(key, primary, options, is_expired)?;
+        self.primary.get_or_insert_with(|| key.clone());
+        if options.is_permanent {
+            self.keep(plan.known.keys().chain([key]));
+        }
+        Some((key.clone(), locked))
+    }
+
+    /// The transaction keeps the locks of these keys, so it has to keep the primary that they name.
+    pub(super) fn keep<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) {
+        if let Some(statement) = &mut self.statement {
+            for key in keys {
+                statement.keep(key);
+                self.primary.iter().for_each(|key| statement.keep(key));
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! A rollback that arrives after its retry frees no lock that was taken in between.
+
+use tikv_core::{Error, Result, Transaction};
+use tikv_mock::Failure;
+use tikv_mock::sim::Sim;
+
+use super::{SECOND, with_old};
+use crate::{calm, fail_once, lock_on};
+
+/// Returns a transaction that has locked `p`, and whose rollback of `k` arrives in 40 s.
+async fn with_late_rollback(sim: &Sim) -> Result<Transaction> {
+    let txn = with_old(sim, &["k"]).await?.begin_pessimistic().await?;
+    txn.put("p", "1").await?;
+    let statement = txn.fair_locking()?;
+    txn.lock_keys(["k"]).await?;
+    fail_once(sim, "PessimisticRollback", Failure::Delay(40 * SECOND));
+    drop(statement);
+    Ok(txn)
+}
+
+async fn assert_stays_locked(sim: &Sim, txn: Transaction) -> Result<()> {
+    assert!(lock_on(sim, "k").is_some());
+    sim.sleep(45 * SECOND).await;
+    assert!(lock_on(sim, "k").is_some(), "the rollback has freed it");
+    txn.put("k", "new").await?;
+    txn.commit().await.map(drop)
+}
+
+#[test]
+fn a_later_statement_keeps_its_lock_and_learns_of_conflicts() {
+    for has_conflict in [false, true] {
+        calm(&[]).run(async move |sim| {
+            let txn = with_late_rollback(&sim).await?;
+            let statement = txn.fair_locking()?;
+            sim.sleep(35 * SECOND).await;
+            let mut conflict_ts = None;
+            if has_conflict {
+                conflict_ts = sim.client().await?.put("k", "other").await?.commit_ts;
+            }
+            assert_eq!(txn.lock_keys(["k"]).await?.max_conflict_ts(), conflict_ts);
+            statement.finish().await?;
+            Ok(assert_stays_locked(&sim, txn).await?)
+        });
+    }
+}
+
+#[test]
+fn a_lock_at_an_explicit_timestamp_stays() {
+    calm(&[]).run(async |sim| {
+        let txn = with_late_rollback(&sim).await?;
+        txn.lock_keys(["k"])
+            .for_update_ts(txn.start_timestamp())
+            .await?;
+        Ok(assert_stays_locked(&sim, txn).await?)
+    });
+}
+
+#[test]
+fn a_lock_at_an_explicit_timestamp_still_conflicts() {
+    calm(&[]).run(async |sim| {
+        let txn = with_late_rollback(&sim).await?;
+        sim.sleep(35 * SECOND).await;
+        sim.client().await?.put("k", "other").await?;
+        let locked = txn
+            .lock_keys(["k"])
+            .for_update_ts(txn.start_timestamp())
+            .await;
+        assert!(matches!(locked, Err(Error::WriteConflict(_))), "{locked:?}");
+        sim.sleep(SECOND).await;
+        assert!(lock_on(&sim, "k").is_none());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_rollback_without_pd_has_a_bound() {
+    calm(&[])
+        .configure(|config| config.pd_members = 1)
+        .run(async |sim| {
+            let txn = with_old(&sim, &["k"]).await?.begin_pessimistic().await?;
+            txn.put("p", "1").await?;
+            sim.partition_pd_from_clients(0, 5 * SECOND);
+            let failures = std::sync::Mutex::new(vec![
+                ("PessimisticRollback", Failure::Delay(40 * SECOND)),
+                ("PessimisticLock", Failure::LoseReply),
+            ]);
+            sim.cluster().on_request(move |request| {
+                let next = failures
+                    .lock()
+                    .unwrap()
+                    .pop_if(|(name, _)| *name == request.command);
+                next.map(|(_, failure)| failure)
+            });
+            txn.set_retries(false);
+            txn.set_timeout(SECOND);
+            txn.lock_keys(["k"]).await.unwrap_err();
+            txn.set_retries(true);
+            txn.set_timeout(60 * SECOND);
+            txn.lock_keys(["k"]).await?;
+            Ok(assert_stays_locked(&sim, txn).await?)
+        });
+}

@@ -1,0 +1,127 @@
+//! Scans among the rows that their transaction has deleted.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use tikv_core::wire::Command;
+use tikv_core::{KvPair, Result, Transaction};
+use tikv_mock::sim::Sim;
+
+use super::round_trips;
+use super::scans::{key, limits};
+use crate::{calm, client_with};
+
+async fn take_first(txn: &Transaction, reverse: bool, skips: bool) -> Result<Option<KvPair>> {
+    let scan = txn.scan_for_update(..).limit(1);
+    let scan = if reverse { scan.reverse() } else { scan };
+    let row = if skips { scan.skip_locked() } else { scan }
+        .try_next()
+        .await?;
+    txn.batch_delete(row.iter().map(KvPair::key)).await?;
+    Ok(row)
+}
+
+#[test]
+fn taking_the_first_row_with_a_new_scan_each_time_requests_linear_rows() {
+    for (reverse, skips) in [(false, false), (true, false), (false, true), (true, true)] {
+        for count in [100, 400] {
+            calm(&["k0050"]).run(async move |sim| {
+                (0..count).for_each(|number| sim.cluster().put(key(number), "1"));
+                let (client, limits) = (client_with(&sim, |_| {}).await?, limits(&sim));
+                let (holder, txn) = (
+                    client.begin_pessimistic().await?,
+                    client.begin_pessimistic().await?,
+                );
+                let mut order: Vec<_> = (0..count).map(key).collect();
+                if reverse {
+                    order.reverse();
+                }
+                holder.lock_keys(order.drain(..usize::from(skips))).await?;
+                for key in order {
+                    assert_eq!(
+                        take_first(&txn, reverse, skips).await?,
+                        Some(KvPair::new(key, "1"))
+                    );
+                }
+                assert_eq!(take_first(&txn, reverse, skips).await?, None);
+                let each = limits().iter().sum::<u32>() / count as u32;
+                assert!(
+                    each <= if skips { 400 } else { 25 },
+                    "{each} {reverse} {skips} {count}"
+                );
+                Ok(())
+            });
+        }
+    }
+}
+
+#[test]
+fn a_row_that_is_added_between_the_deleted_ones_is_found() {
+    for (reverse, added) in [(false, 0), (false, 50), (false, 78), (true, 98), (true, 20)] {
+        calm(&[]).run(async move |sim| {
+            (0..100).for_each(|number| sim.cluster().put(key(number), "1"));
+            let client = client_with(&sim, |_| {}).await?;
+            let (txn, added) = (client.begin_pessimistic().await?, key(added) + "+");
+            let savepoint = txn.savepoint();
+            let first = take_first(&txn, reverse, false).await?;
+            for _ in 1..80 {
+                take_first(&txn, reverse, false).await?;
+            }
+            client.put(&added, "2").await?;
+            assert_eq!(
+                take_first(&txn, reverse, false).await?,
+                Some(KvPair::new(added, "2"))
+            );
+            txn.rollback_to(savepoint)?;
+            assert_eq!(take_first(&txn, reverse, false).await?, first);
+            Ok(())
+        });
+    }
+}
+
+/// Counts the values that stores are asked for from now on.
+fn count_values(sim: &Sim) -> Arc<AtomicU32> {
+    let values = Arc::new(AtomicU32::new(0));
+    let counted = values.clone();
+    sim.cluster().on_request(move |request| {
+        let more = match request.message {
+            Command::Scan(scan) if !scan.key_only => scan.limit,
+            Command::BatchGet(get) => get.keys.len() as u32,
+            _ => 0,
+        };
+        counted.fetch_add(more, Ordering::Relaxed);
+        None
+    });
+    values
+}
+
+#[test]
+fn a_small_limit_requests_few_values_wherever_the_deletions_are() {
+    let layouts: [(fn(usize) -> bool, u128); 3] = [
+        (|row| !(10..1_700).contains(&row), 3),
+        (|row| row < 1_000, 3),
+        (|row| row % 200 != 199, 5),
+    ];
+    for (index, (is_deleted, trips_max)) in layouts.into_iter().enumerate() {
+        calm(&[]).run(async move |sim| {
+            (0..3_000).for_each(|row| sim.cluster().put(key(row), "1"));
+            let txn = client_with(&sim, |_| {}).await?.begin().await?;
+            txn.get("k").await?;
+            txn.batch_delete((0..3_000).filter(|row| is_deleted(*row)).map(key))
+                .await?;
+            let values = count_values(&sim);
+            let (rows, trips) = round_trips(&sim, txn.scan(..).limit(10).into_vec()).await;
+            let expected = (0..3_000).filter(|row| !is_deleted(*row)).take(10);
+            assert_eq!(
+                rows?,
+                Vec::from_iter(expected.map(|row| KvPair::new(key(row), "1")))
+            );
+            let values = values.load(Ordering::Relaxed);
+            assert!(
+                values <= 256 && trips <= trips_max,
+                "{index}: {values} {trips}"
+            );
+            Ok(())
+        });
+    }
+}
