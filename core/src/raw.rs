@@ -408,13 +408,8 @@ impl Raw<'_> {
         items: usize,
         batch_limit: usize,
     ) -> Result<(), Failed> {
-        let policy = FanOutPolicy {
-            batch_limit,
-            concurrency: RawWork::Keys.concurrency(call.config()),
-            first: None,
-            continue_on_error: false,
-            metrics: FanOutMetrics::Off,
-        };
+        let mut policy = FanOutPolicy::new(batch_limit, RawWork::Keys.concurrency(call.config()));
+        policy.metrics = FanOutMetrics::Off;
         fan_out(self.cluster, call, work, (0..items).collect(), policy).await
     }
 

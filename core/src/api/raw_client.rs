@@ -521,10 +521,7 @@ impl RawClient {
     /// # }
     /// ```
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
-        let source = ScanSource::Raw {
-            cluster: self.handle.cluster.clone(),
-            options: self.options,
-        };
+        let source = ScanSource::Raw(self.handle.cluster.clone(), self.options);
         let call_options = self.handle.call_options.clone();
         Scan::new(self.driver(), source, range.into(), call_options)
     }
@@ -643,15 +640,11 @@ impl RawClient {
         new: Option<Value>,
         ttl: Option<Duration>,
     ) -> BoxFuture<'_, Result<Swap>> {
-        boxed(counted!(
-            self.handle,
-            "raw_compare_and_swap",
-            RAW_MS,
-            |call| {
-                let ttl_secs = ttl.map_or(Ok(0), whole_seconds)?;
-                self.raw().swap(call, &key, previous, new, ttl_secs).await
-            }
-        ))
+        let label = "raw_compare_and_swap";
+        boxed(counted!(self.handle, label, RAW_MS, |call| {
+            let ttl_secs = ttl.map_or(Ok(0), whole_seconds)?;
+            self.raw().swap(call, &key, previous, new, ttl_secs).await
+        }))
     }
 
     fn delete_key(&self, key: Key) -> BoxFuture<'_, Result<()>> {

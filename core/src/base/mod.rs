@@ -44,6 +44,6 @@ pub(crate) use key::{Key, KeyRange, KvPair, Value};
 pub(crate) use keyspace::{KeyCodec, KeyMode, Keyspace};
 pub(crate) use keyspace_codec::KeyspaceCodec;
 pub(crate) use random::Random;
-pub(crate) use sync::{Counted, Gauge, Mutex, MutexGuard, RwLock};
+pub(crate) use sync::{Counted, Gauge, Mutex, MutexGuard, OnDrop, RwLock};
 pub(crate) use time::{Instant, Timestamp};
 pub(crate) use wait_reason::{BackoffKind, Why};

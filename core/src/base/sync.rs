@@ -1,4 +1,4 @@
-//! The standard library's locks without poisoning, and a shared counter.
+//! The standard library's locks without poisoning, a shared counter, and a scope guard.
 //!
 //! Nothing in this crate leaves data half changed when it panics.
 
@@ -82,5 +82,14 @@ impl Gauge {
 impl Drop for Counted {
     fn drop(&mut self) {
         self.0.0.fetch_sub(self.1, Relaxed);
+    }
+}
+
+/// Calls a function when it is dropped, unless it is passed to `mem::forget`.
+pub(crate) struct OnDrop<F: FnMut()>(pub(crate) F);
+
+impl<F: FnMut()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        self.0();
     }
 }

@@ -55,12 +55,27 @@ pub(crate) struct CallOptions {
 
 /// The deadline of a call that runs the application's code. Objects that outlive the call keep a
 /// reference to it, so it is lifted when the call ends.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct SharedDeadline {
-    pub(crate) until: Instant,
+    until: Instant,
     /// The calls inside it that have not ended.
     pub(crate) pending: Gauge,
-    pub(crate) is_lifted: AtomicBool,
+    is_lifted: AtomicBool,
+}
+
+impl SharedDeadline {
+    pub(crate) fn new(until: Instant) -> Arc<Self> {
+        let (pending, is_lifted) = Default::default();
+        Arc::new(SharedDeadline {
+            until,
+            pending,
+            is_lifted,
+        })
+    }
+
+    pub(crate) fn lift(&self) {
+        self.is_lifted.store(true, Ordering::Relaxed);
+    }
 }
 
 impl CallOptions {
@@ -158,12 +173,8 @@ impl CallOptions {
     /// Changes the read options, of which some are fields of the context.
     pub(crate) fn set_reads(&mut self, change: impl FnOnce(&mut ReadOptions)) {
         change(&mut self.reads);
-        let reads = &self.reads;
-        let fields = (
-            reads.isolation.to_wire().into(),
-            reads.task_id,
-            reads.skips_cache,
-        );
+        let (reads, level) = (&self.reads, self.reads.isolation.to_wire().into());
+        let fields = (level, reads.task_id, reads.skips_cache);
         self.set_context(|it| (it.isolation_level, it.task_id, it.not_fill_cache) = fields);
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 
 use crate::base::error::limit;
-use crate::base::{Counted, Gauge, Mutex, ProtocolConfig, Result};
+use crate::base::{Counted, Gauge, Mutex, OnDrop, ProtocolConfig, Result};
 use crate::task::ByteLimit;
 
 /// The background work of one client.
@@ -34,17 +34,6 @@ struct BackgroundState {
     /// The tasks that wait for the client to close, by a number of their own.
     until_closed: BTreeMap<u64, Waker>,
     next_number: u64,
-}
-
-/// Removes an entry of `until_closed` when it is dropped.
-struct CloseWaiter<'a>(&'a Mutex<BackgroundState>, u64);
-
-impl Drop for CloseWaiter<'_> {
-    fn drop(&mut self) {
-        let waker = self.0.lock().until_closed.remove(&self.1);
-        // Outside of the lock: it may own a task.
-        drop(waker);
-    }
 }
 
 /// Counts a task as running until it is dropped.
@@ -135,17 +124,21 @@ impl Background {
 
     /// Waits until the client is closed.
     pub(crate) async fn closed(&self) {
-        let waiter = {
+        let number = {
             let mut state = self.state.lock();
             state.next_number += 1;
-            CloseWaiter(&self.state, state.next_number)
+            state.next_number
         };
+        let _remove = OnDrop(|| {
+            // The waker is dropped outside of the lock: it may own a task.
+            let _waker = self.state.lock().until_closed.remove(&number);
+        });
         poll_fn(|cx| {
             let mut state = self.state.lock();
             if self.is_closed() {
                 return Poll::Ready(());
             }
-            let replaced = state.until_closed.insert(waiter.1, cx.waker().clone());
+            let replaced = state.until_closed.insert(number, cx.waker().clone());
             drop((state, replaced));
             Poll::Pending
         })

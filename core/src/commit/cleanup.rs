@@ -67,13 +67,8 @@ impl RemainingLocks {
                 .end(io, cluster, &self.call_options, self.outcome)
                 .await;
         }
-        let mut policy = FanOutPolicy {
-            batch_limit: config.commit_batch_bytes,
-            concurrency: config.commit_concurrency,
-            first: None,
-            continue_on_error: true,
-            metrics: FanOutMetrics::All,
-        };
+        let mut policy = FanOutPolicy::of_writes(config);
+        policy.continue_on_error = true;
         let call = |budget| Call::new(io, &self.call_options, budget).in_background();
         let all = (0..self.keys.len()).collect();
         let removed = match self.outcome {

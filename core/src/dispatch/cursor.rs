@@ -56,18 +56,16 @@ impl ScanCursor {
 
     /// Loads many regions with one request, if the scan has passed some and the next is unknown.
     pub(crate) async fn list_ahead(&mut self, cluster: &Cluster, call: &Call<'_>) {
-        let is_unknown = |at| cluster.regions.is_unknown(at, call.now());
-        if self.listing.is_due()
-            && self.lookup_key().is_some_and(is_unknown)
+        let (regions, is_due) = (&cluster.regions, self.listing.is_due());
+        let position = self.lookup_key().filter(|_| is_due);
+        if position.is_some_and(|at| regions.is_unknown(at, call.now()))
             && !cluster.background.is_closed()
         {
             let options = call.options().for_one_attempt();
-            let mut once =
-                Call::new(call.io(), &options, budget::LOCATE_MS).with_deadline(call.deadline());
-            let (listing, regions) = (&mut self.listing, &cluster.regions);
-            regions
-                .list_ahead(&mut once, listing, &self.rest, self.reverse)
-                .await;
+            let once = Call::new(call.io(), &options, budget::LOCATE_MS);
+            let once = &mut once.with_deadline(call.deadline());
+            let listed = regions.list_ahead(once, &mut self.listing, &self.rest, self.reverse);
+            listed.await;
         }
     }
 

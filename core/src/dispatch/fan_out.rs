@@ -18,6 +18,7 @@ use super::batch::cut;
 use super::concurrency::concurrency;
 use super::to_key::Failed;
 use super::to_region::{Relocate, SendOptions, SendOutcome, send};
+use crate::base::config::TxnConfig;
 use crate::base::{Error, Key, Result, Why, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
@@ -112,6 +113,24 @@ pub(crate) struct FanOutPolicy {
     /// Whether the other batches continue after one has failed.
     pub(crate) continue_on_error: bool,
     pub(crate) metrics: FanOutMetrics,
+}
+
+impl FanOutPolicy {
+    /// Sends the batches in any order, ends at the first failure, and records all metrics.
+    pub(crate) fn new(batch_limit: usize, concurrency: usize) -> Self {
+        FanOutPolicy {
+            batch_limit,
+            concurrency,
+            first: None,
+            continue_on_error: false,
+            metrics: FanOutMetrics::All,
+        }
+    }
+
+    /// As [`new`](Self::new), with the limits of a transaction's writes.
+    pub(crate) fn of_writes(config: &TxnConfig) -> Self {
+        FanOutPolicy::new(config.commit_batch_bytes, config.commit_concurrency)
+    }
 }
 
 /// The metrics of transactions that a fan-out records.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::{Error, Result, Why};
-use crate::call::{Call, CallOptions};
+use crate::call::CallOptions;
 use crate::cluster::Cluster;
 use crate::driver::{Driver, Io};
 
@@ -16,18 +16,11 @@ pub(crate) struct ClientHandle {
     pub(crate) call_options: Arc<CallOptions>,
 }
 
-/// A started step of a call: owns the [`Io`] that its [`Call`] borrows.
-pub(crate) struct CallScope<'h> {
-    io: Io<'h>,
-    call_options: &'h CallOptions,
-}
-
 impl ClientHandle {
     /// Starts a step of a call. It has its own timeout, and is not measured as a call.
-    pub(crate) fn begin_step(&self, label: &'static str) -> Result<CallScope<'_>> {
+    pub(crate) fn begin_step(&self, label: &'static str) -> Result<Io<'_>> {
         self.check_open()?;
-        let (io, call_options) = (Io::unmeasured(&self.driver, label), &self.call_options);
-        Ok(CallScope { io, call_options })
+        Ok(Io::unmeasured(&self.driver, label))
     }
 
     /// Returns a clone whose calls are steps of another call: they are traced, but not counted.
@@ -52,12 +45,5 @@ impl ClientHandle {
     pub(crate) async fn sleep(&self, time: Duration) {
         let io = Io::unmeasured(&self.driver, "sleep");
         io.sleep_until(io.now() + time, Why::Application).await;
-    }
-}
-
-impl CallScope<'_> {
-    /// Returns the call, with a backoff budget from `backoff::budget`.
-    pub(crate) fn call(&self, budget_ms: u32) -> Call<'_> {
-        Call::new(&self.io, self.call_options, budget_ms)
     }
 }

@@ -16,7 +16,7 @@ use super::handle::ClientHandle;
 use super::measure::RangeTaskMeter;
 use crate::backoff::budget;
 use crate::base::{Error, Key, KeyRange, ProtocolConfig, Result, Why};
-use crate::call::counted;
+use crate::call::{Call, counted};
 use crate::cluster::RangePart;
 use crate::routing::{CachedRegion, remaining};
 use crate::task::until;
@@ -146,8 +146,8 @@ async fn next_part(
     limit: usize,
 ) -> Result<Option<(RangePart, Unstarted)>> {
     if let Some(range) = rest.take_if(|_| parts.is_empty()) {
-        let scope = handle.begin_step("for_each")?;
-        let mut call = scope.call(budget::LOCATE_MS);
+        let io = handle.begin_step("for_each")?;
+        let mut call = Call::new(&io, &handle.call_options, budget::LOCATE_MS);
         // A request to PD for each small part would limit the concurrency.
         let regions = limit * (REGIONS_PER_PART / limit).max(1);
         let (loaded, after) = handle

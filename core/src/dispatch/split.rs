@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::batch::cut;
-use super::fan_out::{Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, fan_out};
+use super::fan_out::{Batch, BatchOutcome, BatchWork, FanOutPolicy, fan_out};
 use super::to_region::{RequestKind, SendOptions};
 use crate::backoff::budget;
 use crate::base::error::refusal::summary;
@@ -100,14 +100,9 @@ async fn split(
         is_raw: cluster.regions.codec().mode() == KeyMode::Raw,
         new: Mutex::new(Vec::new()),
     };
-    let policy = FanOutPolicy {
-        batch_limit: KEYS_PER_REQUEST,
-        concurrency: CONCURRENCY,
-        first: None,
-        // The regions that are split despite a failure have to be scattered.
-        continue_on_error: true,
-        metrics: FanOutMetrics::All,
-    };
+    let mut policy = FanOutPolicy::new(KEYS_PER_REQUEST, CONCURRENCY);
+    // The regions that are split despite a failure have to be scattered.
+    policy.continue_on_error = true;
     let items = (0..keys.len()).collect();
     let ended = fan_out(cluster, call, &work, items, policy).await;
     (work.new.into_inner(), ended.map_err(Error::from))

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::io::Io;
+use crate::base::OnDrop;
 
-impl<'d> Io<'d> {
+impl Io<'_> {
     /// Records whether the call waits for another transaction or for the application, so that its
     /// duration is no sign of an outage.
     pub(crate) fn expect_wait(&self, is_expected: bool) {
@@ -20,10 +21,7 @@ impl<'d> Io<'d> {
     /// the guard is dropped, this call takes over what the task [expects](Self::expect_wait).
     pub(crate) fn follow_task(
         &self,
-    ) -> (
-        Follower<'_, 'd>,
-        impl FnOnce(&Io<'_>) + Send + 'static + use<>,
-    ) {
+    ) -> (impl Sized, impl FnOnce(&Io<'_>) + Send + 'static + use<>) {
         let shared: Option<Arc<AtomicBool>> = self.measures().then(Arc::default);
         let of_task = shared.clone();
         let link = move |task: &Io<'_>| {
@@ -31,17 +29,11 @@ impl<'d> Io<'d> {
                 let _ = progress.expects_wait.set(shared);
             }
         };
-        (Follower(self, shared), link)
-    }
-}
-
-/// From [`Io::follow_task`].
-pub(crate) struct Follower<'a, 'd>(&'a Io<'d>, Option<Arc<AtomicBool>>);
-
-impl Drop for Follower<'_, '_> {
-    fn drop(&mut self) {
-        if let Some(shared) = &self.1 {
-            self.0.expect_wait(shared.load(Ordering::Relaxed));
-        }
+        let follow = move || {
+            shared
+                .iter()
+                .for_each(|it| self.expect_wait(it.load(Ordering::Relaxed)))
+        };
+        (OnDrop(follow), link)
     }
 }

@@ -17,7 +17,9 @@ use super::responder::ReplySlot;
 use super::task_progress::TaskProgress;
 use crate::backoff::Backoffer;
 use crate::base::error::limit;
-use crate::base::{BackoffKind, Error, Instant, Mutex, Timestamp, TransportError, Why, boxed};
+use crate::base::{
+    BackoffKind, Error, Instant, Mutex, OnDrop, Timestamp, TransportError, Why, boxed,
+};
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::telemetry::metrics::{CallResult, EndedCall, Measure, ResultCell};
 use crate::telemetry::trace::{TraceCategories, TraceEvent};
@@ -288,9 +290,11 @@ impl<'d> Io<'d> {
     pub(crate) fn note_on_drop<F: Fn(Duration) -> Measure<'static>>(
         &self,
         measure: F,
-    ) -> impl Sized + use<'_, 'd, F> {
-        self.measures()
-            .then(|| NoteOnDrop(self, self.now(), measure))
+    ) -> Option<impl Sized + use<'_, 'd, F>> {
+        let began = self.measures().then(|| self.now())?;
+        Some(OnDrop(move || {
+            self.measure(&measure(self.now().since(began)))
+        }))
     }
 
     /// The number and total time of the backoffs of this background task.
@@ -454,14 +458,6 @@ impl Drop for Io<'_> {
                 }));
             }
         });
-    }
-}
-
-struct NoteOnDrop<'a, 'd, F: Fn(Duration) -> Measure<'static>>(&'a Io<'d>, Instant, F);
-
-impl<F: Fn(Duration) -> Measure<'static>> Drop for NoteOnDrop<'_, '_, F> {
-    fn drop(&mut self) {
-        self.0.measure(&self.2(self.0.now().since(self.1)));
     }
 }
 

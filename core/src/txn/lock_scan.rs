@@ -24,8 +24,6 @@ use crate::telemetry::metrics::TxnMeasure;
 const PAGE_SIZE: u32 = 1024;
 /// The `limit` for which TiKV returns all locks.
 const NO_LIMIT: u32 = 0;
-/// The most regions that are read at once.
-const REGIONS_MAX: usize = 16;
 
 /// A scan of the locks in a range. The timeout of its handle applies to each page.
 pub(crate) struct LockScanner {
@@ -36,8 +34,8 @@ pub(crate) struct LockScanner {
     pub(crate) started_before: Option<Timestamp>,
     /// Whether the locks of two-phase commits and pessimistic locks are skipped.
     pub(crate) only_async_commits: bool,
-    /// Whether it reads several regions at once after some without locks.
-    pub(crate) looks_ahead: bool,
+    /// The most regions that are read at once, after some without locks.
+    pub(crate) regions_max: usize,
     /// The number of regions without locks in a row.
     empty: usize,
     found: VecDeque<TxnLock>,
@@ -45,9 +43,10 @@ pub(crate) struct LockScanner {
 
 impl LockScanner {
     pub(crate) fn new(handle: ClientHandle, resolver: Arc<LockResolver>, range: KeyRange) -> Self {
+        let slots = handle.call_options.config.stores.max_in_flight;
         LockScanner {
             // Further requests would take the slots of other calls, which then fail.
-            looks_ahead: handle.call_options.config.stores.max_in_flight.is_none(),
+            regions_max: slots.map_or(16, |_| 1),
             empty: 0,
             handle,
             resolver,
@@ -82,20 +81,12 @@ impl LockScanner {
             };
             let max_version = before.as_u64().saturating_sub(1);
             self.cursor.list_ahead(cluster, call).await;
-            let count = if self.looks_ahead {
-                self.empty.clamp(1, REGIONS_MAX)
-            } else {
-                1
-            };
+            let count = self.empty.clamp(1, self.regions_max);
             let (mut reads, mut next) = (FuturesOrdered::new(), self.cursor.clone());
             while reads.len() < count && !next.done {
                 let part = next.cached_part(cluster, call.now());
-                reads.push_back(read_region(
-                    cluster,
-                    call.split(),
-                    next.rest.clone(),
-                    max_version,
-                ));
+                let (call, rest) = (call.split(), next.rest.clone());
+                reads.push_back(read_region(cluster, call, rest, max_version));
                 let Some(part) = part else { break };
                 next.advance(&part, None, false);
             }
@@ -111,10 +102,9 @@ impl LockScanner {
                     self.empty += 1;
                     continue;
                 }
+                let is_wanted = |lock: &TxnLock| lock.use_async_commit || !self.only_async_commits;
                 let found = locks.into_iter().flat_map(TxnLock::expand);
-                let takes_all = !self.only_async_commits;
-                self.found
-                    .extend(found.filter(|lock| takes_all || lock.use_async_commit));
+                self.found.extend(found.filter(is_wanted));
                 self.empty = 0;
                 break;
             }
@@ -139,8 +129,8 @@ impl LockScanner {
 
     /// Resolves the locks that were read, and returns their number.
     async fn resolve_found(&mut self, rolls_back_open: bool) -> Result<u64> {
-        let scope = self.handle.begin_step("resolve_locks")?;
-        let mut call = scope.call(budget::GC_RESOLVE_MS);
+        let io = self.handle.begin_step("resolve_locks")?;
+        let mut call = Call::new(&io, &self.handle.call_options, budget::GC_RESOLVE_MS);
         let mut locks = Vec::from(std::mem::take(&mut self.found));
         call.note(TxnMeasure::Resolver("batch_resolve"));
         let caller = if rolls_back_open {
@@ -166,27 +156,19 @@ async fn read_region(
     range: KeyRange,
     max_version: u64,
 ) -> Result<(KeyRange, Vec<kvrpcpb::LockInfo>, Option<Key>)> {
-    let (region, mut locks) =
-        read_locks(cluster, &mut call, &range, max_version, PAGE_SIZE).await?;
+    let call = &mut call;
+    let (region, mut locks) = read_locks(cluster, call, &range, max_version, PAGE_SIZE).await?;
     // TiKV counts each transaction that shares a lock.
     let count = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
     let is_full = count.sum::<usize>() >= PAGE_SIZE as usize;
-    let last = locks
-        .last()
-        .filter(|_| is_full)
-        .map(|lock| Key::from(lock.key.clone()));
-    if let Some(key) = &last
-        && locks
-            .pop_if(|lock| !lock.shared_lock_infos.is_empty())
-            .is_some()
-    {
+    let last = locks.last().filter(|_| is_full);
+    let last = last.map(|lock| Key::from(lock.key.clone()));
+    let is_shared = |lock: &mut kvrpcpb::LockInfo| !lock.shared_lock_infos.is_empty();
+    if let Some(key) = last.as_ref().filter(|_| locks.pop_if(is_shared).is_some()) {
         // The page may lack some holders of the last shared lock.
         let all = KeyRange::new(key.clone(), Some(key.next()));
-        locks.extend(
-            read_locks(cluster, &mut call, &all, max_version, NO_LIMIT)
-                .await?
-                .1,
-        );
+        let (_, all) = read_locks(cluster, call, &all, max_version, NO_LIMIT).await?;
+        locks.extend(all);
     }
     remove_repeated(&mut locks);
     Ok((range.intersect(region.range()), locks, last))

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-
 use super::locks::Lock;
 use crate::base::{Result, Timestamp, boxed};
 use crate::call::counted;
@@ -45,7 +43,10 @@ impl Oracle {
     ///
     /// Harmless.
     pub async fn low_resolution(&self) -> Result<Timestamp> {
-        self.recent().await
+        let run = counted!(self.handle, "timestamp", TSO_MS, |call| {
+            self.handle.cluster.oracle.low_resolution(call).await
+        });
+        boxed(run).await
     }
 
     /// Returns the timestamp up to which all replicas have the data: a stale read of this version,
@@ -76,7 +77,11 @@ impl Oracle {
     ///
     /// Harmless.
     pub async fn safe_timestamp(&self, zone: Option<&str>) -> Result<Timestamp> {
-        self.least_safe(zone).await
+        let run = counted!(self.handle, "safe_timestamp", LOCATE_MS, |call| {
+            let safe = &self.handle.cluster.safe_timestamps;
+            safe.least(call, zone).await
+        });
+        boxed(run).await
     }
 
     /// Returns the remaining TTL of a lock, by an estimate of PD's time; zero once other
@@ -109,7 +114,10 @@ impl Oracle {
     ///
     /// Harmless.
     pub async fn external(&self) -> Result<Timestamp> {
-        self.external_timestamp().await
+        let run = counted!(self.handle, "external_timestamp", TSO_MS, |call| {
+            self.handle.cluster.pd.external_timestamp(call).await
+        });
+        boxed(run).await
     }
 
     /// Sets the timestamp that [`external`](Self::external) returns (client-go:
@@ -133,7 +141,11 @@ impl Oracle {
     ///
     /// The timestamp may or may not be set.
     pub async fn set_external(&self, at: Timestamp) -> Result<()> {
-        self.set_external_timestamp(at).await
+        let run = counted!(self.handle, "set_external_timestamp", TSO_MS, |call| {
+            let pd = &self.handle.cluster.pd;
+            pd.set_external_timestamp(call, at).await
+        });
+        boxed(run).await
     }
 
     /// Returns the minimum current timestamp of the timestamp oracles of all keyspace groups.
@@ -157,50 +169,10 @@ impl Oracle {
     ///
     /// Harmless.
     pub async fn min_of_keyspace_groups(&self) -> Result<Timestamp> {
-        self.min_timestamp().await
-    }
-}
-
-/// Implementations without type parameters, so that they are compiled once.
-impl Oracle {
-    fn recent(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        boxed(counted!(self.handle, "timestamp", TSO_MS, |call| {
-            self.handle.cluster.oracle.low_resolution(call).await
-        }))
-    }
-
-    fn external_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        boxed(counted!(
-            self.handle,
-            "external_timestamp",
-            TSO_MS,
-            |call| { self.handle.cluster.pd.external_timestamp(call).await }
-        ))
-    }
-
-    fn set_external_timestamp(&self, at: Timestamp) -> BoxFuture<'_, Result<()>> {
-        boxed(counted!(
-            self.handle,
-            "set_external_timestamp",
-            TSO_MS,
-            |call| {
-                let pd = &self.handle.cluster.pd;
-                pd.set_external_timestamp(call, at).await
-            }
-        ))
-    }
-
-    fn min_timestamp(&self) -> BoxFuture<'_, Result<Timestamp>> {
-        boxed(counted!(self.handle, "min_timestamp", TSO_MS, |call| {
+        let run = counted!(self.handle, "min_timestamp", TSO_MS, |call| {
             self.handle.cluster.pd.min_timestamp(call).await
-        }))
-    }
-
-    fn least_safe<'a>(&'a self, zone: Option<&'a str>) -> BoxFuture<'a, Result<Timestamp>> {
-        boxed(counted!(self.handle, "safe_timestamp", LOCATE_MS, |call| {
-            let safe = &self.handle.cluster.safe_timestamps;
-            safe.least(call, zone).await
-        }))
+        });
+        boxed(run).await
     }
 }
 

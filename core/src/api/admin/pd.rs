@@ -251,7 +251,14 @@ impl Pd {
     ///
     /// Harmless.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
-        self.list_keyspaces().await
+        let run = counted!(self.handle, "keyspaces", LOCATE_MS, |call| {
+            let all = self.handle.cluster.pd.keyspaces(call).await?;
+            Ok(all
+                .into_iter()
+                .filter_map(KeyspaceInfo::from_wire)
+                .collect())
+        });
+        boxed(run).await
     }
 
     /// Returns the resource groups of the client's keyspace, sorted by name (client-go:
@@ -265,7 +272,11 @@ impl Pd {
     ///
     /// Harmless.
     pub async fn resource_groups(&self) -> Result<Vec<ResourceGroup>> {
-        self.list_resource_groups().await
+        let run = counted!(self.handle, "resource_groups", LOCATE_MS, |call| {
+            let groups = self.handle.cluster.pd.resource_groups(call).await?;
+            Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
+        });
+        boxed(run).await
     }
 
     /// Adds a resource group, or changes the one of that name (client-go: `AddResourceGroup`,
@@ -290,7 +301,20 @@ impl Pd {
     ///
     /// The group may or may not have been changed.
     pub async fn put_resource_group(&self, group: ResourceGroup) -> Result<()> {
-        self.put(group).await
+        let run = counted!(self.handle, "put_resource_group", LOCATE_MS, |call| {
+            if group.name.is_empty() {
+                return Err(Error::invalid_argument("a resource group must have a name"));
+            }
+            // PD treats 0 as the default fill rate.
+            if group.fill_rate == 0 {
+                return Err(Error::invalid_argument(
+                    "the fill rate of a resource group must be at least 1",
+                ));
+            }
+            let pd = &self.handle.cluster.pd;
+            pd.put_resource_group(call, group.into_wire()).await
+        });
+        boxed(run).await
     }
 
     /// Deletes a resource group, if there is one of that name (client-go: `DeleteResourceGroup`).
@@ -305,7 +329,11 @@ impl Pd {
     ///
     /// The group may or may not have been deleted.
     pub async fn delete_resource_group(&self, name: &str) -> Result<()> {
-        self.delete(name).await
+        let run = counted!(self.handle, "delete_resource_group", LOCATE_MS, |call| {
+            let pd = &self.handle.cluster.pd;
+            pd.delete_resource_group(call, name).await
+        });
+        boxed(run).await
     }
 
     fn send_command(&self, command: Command) -> BoxFuture<'_, Result<Response>> {
@@ -319,61 +347,6 @@ impl Pd {
             let pd = &self.handle.cluster.pd;
             pd.send_checked(call, command).await
         }))
-    }
-
-    fn list_keyspaces(&self) -> BoxFuture<'_, Result<Vec<KeyspaceInfo>>> {
-        boxed(counted!(self.handle, "keyspaces", LOCATE_MS, |call| {
-            let all = self.handle.cluster.pd.keyspaces(call).await?;
-            Ok(all
-                .into_iter()
-                .filter_map(KeyspaceInfo::from_wire)
-                .collect())
-        }))
-    }
-
-    fn list_resource_groups(&self) -> BoxFuture<'_, Result<Vec<ResourceGroup>>> {
-        boxed(counted!(
-            self.handle,
-            "resource_groups",
-            LOCATE_MS,
-            |call| {
-                let groups = self.handle.cluster.pd.resource_groups(call).await?;
-                Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
-            }
-        ))
-    }
-
-    fn put(&self, group: ResourceGroup) -> BoxFuture<'_, Result<()>> {
-        boxed(counted!(
-            self.handle,
-            "put_resource_group",
-            LOCATE_MS,
-            |call| {
-                if group.name.is_empty() {
-                    return Err(Error::invalid_argument("a resource group must have a name"));
-                }
-                // PD treats 0 as the default fill rate.
-                if group.fill_rate == 0 {
-                    return Err(Error::invalid_argument(
-                        "the fill rate of a resource group must be at least 1",
-                    ));
-                }
-                let pd = &self.handle.cluster.pd;
-                pd.put_resource_group(call, group.into_wire()).await
-            }
-        ))
-    }
-
-    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
-        boxed(counted!(
-            self.handle,
-            "delete_resource_group",
-            LOCATE_MS,
-            |call| {
-                let pd = &self.handle.cluster.pd;
-                pd.delete_resource_group(call, name).await
-            }
-        ))
     }
 }
 

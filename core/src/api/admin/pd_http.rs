@@ -1,7 +1,5 @@
 //! The calls of PD's HTTP API.
 
-use futures_util::future::BoxFuture;
-
 use super::pd::Pd;
 use crate::base::{Result, boxed};
 use crate::call::counted;
@@ -39,7 +37,10 @@ impl Pd {
     ///
     /// The request may or may not be executed.
     pub async fn http(&self, request: HttpRequest) -> Result<HttpResponse> {
-        self.send_http(request).await
+        let run = counted!(self.handle, "pd_http", LOCATE_MS, |call| {
+            self.handle.cluster.pd.http(call, request).await
+        });
+        boxed(run).await
     }
 
     /// Returns the minimum resolved timestamp of each of these stores, or that of the whole cluster
@@ -63,21 +64,9 @@ impl Pd {
     ///
     /// Harmless.
     pub async fn min_resolved_timestamp(&self, stores: &[u64]) -> Result<MinResolved> {
-        self.load_min_resolved(stores).await
-    }
-
-    fn send_http(&self, request: HttpRequest) -> BoxFuture<'_, Result<HttpResponse>> {
-        boxed(counted!(self.handle, "pd_http", LOCATE_MS, |call| {
-            self.handle.cluster.pd.http(call, request).await
-        }))
-    }
-
-    fn load_min_resolved<'a>(&'a self, stores: &'a [u64]) -> BoxFuture<'a, Result<MinResolved>> {
-        boxed(counted!(
-            self.handle,
-            "min_resolved_timestamp",
-            LOCATE_MS,
-            |call| { self.handle.cluster.pd.min_resolved(call, stores).await }
-        ))
+        let run = counted!(self.handle, "min_resolved_timestamp", LOCATE_MS, |call| {
+            self.handle.cluster.pd.min_resolved(call, stores).await
+        });
+        boxed(run).await
     }
 }

@@ -295,7 +295,11 @@ impl Regions {
     ///
     /// Harmless.
     pub async fn locate_id(&self, id: u64) -> Result<Option<Region>> {
-        self.find(id).await
+        let run = counted!(self.handle, "locate", LOCATE_MS, |call| {
+            let found = self.handle.cluster.regions.locate_id(call, id).await?;
+            Ok(found.as_deref().map(Region::of))
+        });
+        boxed(run).await
     }
 
     /// Loads the regions of a range into the cache, and returns their number.
@@ -352,7 +356,12 @@ impl Regions {
     ///
     /// Harmless.
     pub async fn stores(&self) -> Result<Vec<Store>> {
-        self.list_stores().await
+        let run = counted!(self.handle, "stores", LOCATE_MS, |call| {
+            let stores = &self.handle.cluster.stores;
+            let listed = stores.list(call).await?;
+            Ok(Store::all_of(listed, &stores.table, call.now()))
+        });
+        boxed(run).await
     }
 
     /// Returns a store as this client knows it now, without a request; `None` if it is unknown or
@@ -415,7 +424,11 @@ impl Regions {
     ///
     /// Harmless.
     pub async fn is_scattering(&self, region: u64) -> Result<bool> {
-        self.scatters(region).await
+        let run = counted!(self.handle, "is_scattering", LOCATE_MS, |call| {
+            let pd = &self.handle.cluster.pd;
+            pd.is_scattering(call, region).await
+        });
+        boxed(run).await
     }
 }
 
@@ -464,13 +477,6 @@ impl Regions {
         }))
     }
 
-    fn find(&self, id: u64) -> BoxFuture<'_, Result<Option<Region>>> {
-        boxed(counted!(self.handle, "locate", LOCATE_MS, |call| {
-            let found = self.handle.cluster.regions.locate_id(call, id).await?;
-            Ok(found.as_deref().map(Region::of))
-        }))
-    }
-
     fn locate_all(&self, ranges: Vec<KeyRange>) -> BoxFuture<'_, Result<Vec<Region>>> {
         boxed(counted!(self.handle, "locate_range", LOCATE_MS, |call| {
             let (regions, ranges) = (&self.handle.cluster.regions, in_order(ranges)?);
@@ -501,21 +507,6 @@ impl Regions {
         boxed(counted!(self.handle, "warm_up", LOCATE_MS, |call| {
             let regions = &self.handle.cluster.regions;
             Ok(regions.cover(call, &[range]).await?.len())
-        }))
-    }
-
-    fn list_stores(&self) -> BoxFuture<'_, Result<Vec<Store>>> {
-        boxed(counted!(self.handle, "stores", LOCATE_MS, |call| {
-            let stores = &self.handle.cluster.stores;
-            let listed = stores.list(call).await?;
-            Ok(Store::all_of(listed, &stores.table, call.now()))
-        }))
-    }
-
-    fn scatters(&self, region: u64) -> BoxFuture<'_, Result<bool>> {
-        boxed(counted!(self.handle, "is_scattering", LOCATE_MS, |call| {
-            let pd = &self.handle.cluster.pd;
-            pd.is_scattering(call, region).await
         }))
     }
 }

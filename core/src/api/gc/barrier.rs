@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, Abortable};
 
 use crate::api::runtime::Runtime;
-use crate::base::{Error, Result, Timestamp};
+use crate::base::{Error, OnDrop, Result, Timestamp};
 use crate::pd::GcState;
 use crate::telemetry::event::Event;
 use crate::txn::gc::Collector;
@@ -63,21 +63,6 @@ pub struct Barrier {
     held: AbortHandle,
 }
 
-/// Restores the barrier that a failed or dropped request may have replaced.
-struct RestoreOnDrop<'a> {
-    gc: &'a Collector,
-    name: &'a str,
-}
-
-impl Drop for RestoreOnDrop<'_> {
-    fn drop(&mut self) {
-        let (gc, name) = (self.gc.clone().without_deadline(), self.name.to_owned());
-        // If it fails, the next renewal does it.
-        Runtime::new(self.gc.handle.driver.clone())
-            .spawn(async move { gc.restore_barrier(&name).await });
-    }
-}
-
 impl Barrier {
     pub(super) async fn set(
         gc: Collector,
@@ -85,7 +70,13 @@ impl Barrier {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<Self> {
-        let restore = RestoreOnDrop { gc: &gc, name };
+        // Restores the barrier that a failed or dropped request may have replaced.
+        let restore = OnDrop(|| {
+            let (gc, name) = (gc.clone().without_deadline(), name.to_owned());
+            // If it fails, the next renewal does it.
+            Runtime::new(gc.handle.driver.clone())
+                .spawn(async move { gc.restore_barrier(&name).await });
+        });
         let turn = gc.set_barrier(name, at, ttl).await?;
         std::mem::forget(restore);
         let (renewals, registration) = AbortHandle::new_pair();

@@ -1,15 +1,13 @@
 //! The worker that runs periodic GC rounds until it is dropped.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable};
 
 use super::Gc;
 use crate::api::runtime::Runtime;
-use crate::base::Error;
-use crate::driver::Driver;
+use crate::base::{Error, OnDrop};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::AdminMeasure;
 use crate::txn::gc::schedule::{INTERVAL, run_if_due};
@@ -51,7 +49,9 @@ impl Gc {
         let runtime = Runtime::new(gc.handle.driver.clone());
         let work = async move {
             let (driver, mut unfinished) = (&gc.handle.driver, None);
-            let _running = Running::new(driver);
+            let gauge = |is_running| driver.measure(&AdminMeasure::GcWorker { is_running }.into());
+            gauge(true);
+            let _running = OnDrop(|| gauge(false));
             loop {
                 let began = driver.now();
                 let delay = match run_if_due(&gc, keep, &mut unfinished).await {
@@ -67,23 +67,6 @@ impl Gc {
         };
         runtime.spawn(Abortable::new(work, registration));
         GcWorker { task }
-    }
-}
-
-/// Marks a worker as running in the metrics, until it is dropped.
-struct Running<'a>(&'a Arc<dyn Driver>);
-
-impl<'a> Running<'a> {
-    fn new(driver: &'a Arc<dyn Driver>) -> Self {
-        driver.measure(&AdminMeasure::GcWorker { is_running: true }.into());
-        Running(driver)
-    }
-}
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        self.0
-            .measure(&AdminMeasure::GcWorker { is_running: false }.into());
     }
 }
 

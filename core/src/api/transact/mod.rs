@@ -8,8 +8,6 @@ mod queue;
 use std::borrow::Cow;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -21,7 +19,9 @@ use self::backoff::Backoff;
 use self::queue::{QueuePolicy, Retry};
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
-use crate::base::{BackoffKind, Committed, DeadlineExceeded, Error, Instant, Result, Why, boxed};
+use crate::base::{
+    BackoffKind, Committed, DeadlineExceeded, Error, Instant, OnDrop, Result, Why, boxed,
+};
 use crate::call::{SharedDeadline, counted};
 use crate::commit::Purpose;
 use crate::driver::Io;
@@ -284,12 +284,15 @@ impl TransactionClient {
         counted!(self.handle.driver, label, |io| {
             self.handle.call_options.mark_internal(io);
             options.check_for_transact()?;
-            let client = WithDeadline::new(self);
+            let mut client = Cow::Borrowed(self);
+            let deadline = self.deadline().map(SharedDeadline::new);
+            if deadline.is_some() {
+                client.to_mut().handle.options_mut().transact = deadline.clone();
+            }
+            let _lift = OnDrop(|| deadline.iter().for_each(|it| it.lift()));
             let mut conflicts = Conflicts::new(label, io.began());
             let queue = QueuePolicy::new(&self.shared.key_queues, is_blind);
-            let ended = client
-                .0
-                .run_attempts(io, options, body, queue, &mut conflicts);
+            let ended = client.run_attempts(io, options, body, queue, &mut conflicts);
             let ended = ended.await;
             ended.map_err(|error| conflicts.add_to_timeout(error))
         })
@@ -306,8 +309,9 @@ impl TransactionClient {
     ) -> Result<Result<(T, Committed), E>> {
         loop {
             let began = io.now();
-            let attempt = Attempt(self.begin_with(options.clone()).await?.managed());
-            let txn = &attempt.0;
+            let txn = &self.begin_with(options.clone()).await?.managed();
+            // The transaction ends with its attempt, even if the closure has kept a clone.
+            let _end = OnDrop(|| txn.abandon());
             let cause = match self.run_body(io, body(txn.clone())).await? {
                 Ok(output) => {
                     if let Some(turn) = queue.before_commit(txn.mode(), |key| txn.touches(key)) {
@@ -404,40 +408,6 @@ impl TransactionClient {
         let why = Why::Backoff(BackoffKind::TxnLockFast);
         let end = io.now() + Duration::from_micros(micros);
         until(io, self.deadline(), why, io.sleep_until(end, why)).await
-    }
-}
-
-/// The transaction of one attempt, which ends with it even if the closure has kept a clone.
-struct Attempt(Transaction);
-
-impl Drop for Attempt {
-    fn drop(&mut self) {
-        self.0.abandon();
-    }
-}
-
-/// A client whose calls share one timeout, until this is dropped.
-struct WithDeadline<'a>(Cow<'a, TransactionClient>);
-
-impl<'a> WithDeadline<'a> {
-    fn new(client: &'a TransactionClient) -> Self {
-        let mut client = Cow::Borrowed(client);
-        if let Some(until) = client.deadline() {
-            let deadline = SharedDeadline {
-                until,
-                ..SharedDeadline::default()
-            };
-            client.to_mut().handle.options_mut().transact = Some(Arc::new(deadline));
-        }
-        WithDeadline(client)
-    }
-}
-
-impl Drop for WithDeadline<'_> {
-    fn drop(&mut self) {
-        if let Some(deadline) = &self.0.handle.call_options.transact {
-            deadline.is_lifted.store(true, Ordering::Relaxed);
-        }
     }
 }
 

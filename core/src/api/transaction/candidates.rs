@@ -75,17 +75,13 @@ impl Candidates {
                 Some(scan) => scan,
                 None => {
                     let range = self.position.rest(self.reverse);
-                    let scan = open(call, self.reads.clone(), range)
-                        .await?
-                        .keys_only()
-                        .expecting(expected);
-                    self.scan
-                        .insert(if self.reverse { scan.reverse() } else { scan })
+                    let scan = open(call, self.reads.clone(), range).await?.keys_only();
+                    let scan = if self.reverse { scan.reverse() } else { scan };
+                    self.scan.insert(scan.expecting(expected))
                 }
             };
-            let page = scan
-                .next_page_until(call.options.deadline(call.io.began()))
-                .await?;
+            let deadline = call.options.deadline(call.io.began());
+            let page = scan.next_page_until(deadline).await?;
             self.add(page);
         }
         Ok(())
@@ -106,7 +102,7 @@ impl Candidates {
         if let Some(page) = page {
             self.position.last = page.last_key();
             self.keys
-                .extend(page.into_iter().map(|row| row.into_parts().0));
+                .extend(page.into_iter().map(|it| it.into_parts().0));
         }
     }
 }

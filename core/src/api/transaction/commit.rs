@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::read_options::writes_after_inexact_reads;
 use super::{Mode, Transaction, TransactionInner};
 use crate::backoff::budget;
-use crate::base::{Committed, Error, Instant, Mutex, Result, Timestamp, Why, boxed};
+use crate::base::{Committed, Error, Instant, Mutex, OnDrop, Result, Timestamp, Why, boxed};
 use crate::call::{Call, counted};
 use crate::commit::latch::Latched;
 use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit, measure};
@@ -100,7 +100,8 @@ impl Transaction {
         };
         boxed(counted!(self.inner.driver, label, |io| {
             self.begin_end(io, is_refused)?;
-            let roll_back = RollBackOnDrop(&self.inner);
+            // For a commit that is dropped before it takes over the locks.
+            let roll_back = OnDrop(|| self.inner.roll_back_later());
             let input = self.commit_input(io, purpose, until).await;
             std::mem::forget(roll_back);
             // From here on the commit owns the locks. Without a commit they are released.
@@ -115,8 +116,7 @@ impl Transaction {
                     Ok(Committed::default())
                 }
                 Err(error) => {
-                    // This may be the last handle of a closed client, whose background tasks stop with
-                    // it.
+                    // This may be the last handle of a closed client, whose tasks stop with it.
                     self.inner.roll_back(io).await;
                     Err(error)
                 }
@@ -287,15 +287,6 @@ impl Transaction {
         if !self.inner.ended.swap(true, Ordering::AcqRel) {
             self.inner.roll_back_later();
         }
-    }
-}
-
-/// Ends a transaction whose commit was dropped before it took over the locks.
-struct RollBackOnDrop<'a>(&'a TransactionInner);
-
-impl Drop for RollBackOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.roll_back_later();
     }
 }
 

@@ -180,7 +180,7 @@ impl LockKeys {
     ///
     /// Keys that the transaction has already locked are not checked, so call this before writing
     /// them. With fair locking, [`max_conflict_ts`](LockedKeys::max_conflict_ts) reports the
-    /// conflict instead.
+    /// conflict instead, and after a retry `at` must not be below the statement's timestamp.
     ///
     /// A [stale](Transaction::set_stale_read) or [`ReadCommitted`](crate::Isolation::ReadCommitted)
     /// read may miss a commit before `at`. So after one, the call fails as

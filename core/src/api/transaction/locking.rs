@@ -21,6 +21,9 @@ use crate::txn::snapshot::ValueRequest;
 /// The result of a lock call for each key.
 pub(super) type Locked = BTreeMap<Key, LockedKey>;
 
+/// The value of each key, if it has one.
+type Values = Vec<Option<Bytes>>;
+
 impl Transaction {
     /// The options for keys that the transaction writes or returns to its caller. The locks never
     /// belong to a statement with fair locking.
@@ -33,10 +36,7 @@ impl Transaction {
     }
 
     /// Locks keys and reads their newest values.
-    pub(super) fn lock_and_read(
-        &self,
-        keys: Vec<Key>,
-    ) -> BoxFuture<'_, Result<Vec<Option<Bytes>>>> {
+    pub(super) fn lock_and_read(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<Values>> {
         boxed(txn_call!(self, "lock_keys", |call| {
             call.lock_and_read(&keys, self.permanent_locks()).await
         }))
@@ -75,11 +75,8 @@ impl TxnCall<'_> {
     /// Locks keys in TiKV. Returns no values for those that were locked before.
     pub(super) async fn lock(&self, keys: &[Key], options: LockOptions) -> Result<Locked> {
         let txn = self.txn;
-        let Some(locks) = txn.inner.written.locks() else {
-            return Err(Error::invalid_argument(
-                "the transaction is not pessimistic",
-            ));
-        };
+        let refusal = || Error::invalid_argument("the transaction is not pessimistic");
+        let locks = txn.inner.written.locks().ok_or_else(refusal)?;
         txn.check_lockable(&txn.buffer(), keys)?;
         let fails_early = txn.inner.options.lock().fail_on_expired_locks;
         if fails_early && txn.locks_expired() {
@@ -92,30 +89,17 @@ impl TxnCall<'_> {
     pub(super) async fn lock_and_read(
         &self,
         keys: &[Key],
-        options: LockOptions,
-    ) -> Result<Vec<Option<Bytes>>> {
+        mut options: LockOptions,
+    ) -> Result<Values> {
         // Written keys are locked already, unless they were written through `buffer()`.
-        let return_values = true;
-        let mut locked = self
-            .lock(
-                keys,
-                LockOptions {
-                    return_values,
-                    ..options
-                },
-            )
-            .await?;
+        options.return_values = true;
+        let mut locked = self.lock(keys, options).await?;
         let own = self.txn.buffered(keys)?;
         self.read_locked(&mut locked, unwritten(keys, &own)).await?;
         self.visible(keys, own, locked).await
     }
 
-    async fn visible(
-        &self,
-        keys: &[Key],
-        own: Vec<Overlay>,
-        locked: Locked,
-    ) -> Result<Vec<Option<Bytes>>> {
+    async fn visible(&self, keys: &[Key], own: Vec<Overlay>, locked: Locked) -> Result<Values> {
         plant!(ReadBeforeLock => boxed(self.txn.batch_get(keys.to_vec())).await);
         let visible = |(key, own)| match own {
             Overlay::Value(value) => Some(value),

@@ -61,7 +61,8 @@ use crate::txn::snapshot::{ReadValue, ValueRequest};
 /// concurrently.
 ///
 /// An optimistic transaction takes no locks before it commits. The commit fails if another
-/// transaction has committed a write to one of the keys since this one began.
+/// transaction has written or locked one of the keys in a commit since this one began, in rare
+/// cases even if that commit has failed.
 ///
 /// A pessimistic transaction locks each key before writing it, even if another transaction has
 /// written the key since this one began. Read every value that a write depends on with
@@ -303,7 +304,7 @@ impl Transaction {
     ///
     /// For authors of databases: its methods take no locks in TiKV and send no requests. A
     /// pessimistic transaction does not detect conflicts on keys that are written here and not
-    /// [locked](Self::lock_keys).
+    /// [locked](Self::lock_keys), and its commit rolls back other transactions that lock them.
     ///
     /// The returned guard blocks all other calls of this transaction; do not hold it across an
     /// `await`.

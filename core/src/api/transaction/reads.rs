@@ -14,6 +14,7 @@ use crate::backoff::budget;
 use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
 use crate::call::CallOptions;
 use crate::commit::pipelined::FlushedRead;
+use crate::replica::Isolation;
 use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
 use crate::txn::snapshot::{LockedRows, ReadValue, SnapshotReader, ValueRequest};
 
@@ -33,9 +34,8 @@ impl Transaction {
                 Overlay::Deleted => None,
                 Overlay::Unknown => {
                     let reads = self.begin_read(purpose, &mut call.options)?;
-                    reads
-                        .get(&mut call.step(budget::READ_MS), &key, wanted)
-                        .await?
+                    let step = &mut call.step(budget::READ_MS);
+                    reads.get(step, &key, wanted).await?
                 }
             };
             self.protect(purpose, keys).map(|()| found)
@@ -73,15 +73,17 @@ impl Transaction {
         range: KeyRange,
         locked_rows: LockedRows,
     ) -> Scan {
+        let of = &call_options.reads;
         let source = match self.mode() {
             Mode::Pipelined => ScanSource::Pipelined,
-            Mode::Optimistic | Mode::Pessimistic => ScanSource::Transaction(TxnSource {
+            _ => ScanSource::Transaction(Arc::new(TxnSource {
+                is_exact: of.isolation == Isolation::Snapshot && !of.stale_read,
                 reads,
                 buffer: self.inner.buffer.clone(),
                 locks: self.inner.written.locks().cloned(),
                 errors: self.inner.errors.clone(),
                 locked_rows,
-            }),
+            })),
         };
         Scan::new(self.inner.driver.clone(), source, range, call_options)
     }
@@ -105,23 +107,16 @@ impl TxnCall<'_> {
         let txn = self.txn;
         txn.check_purpose(purpose, keys)?;
         let own = self.own_writes(keys, FlushedRead::FillCache).await?;
+        let unknown = keys.iter().zip(&own).filter(|it| *it.1 == Overlay::Unknown);
+        let has_unknown = own.contains(&Overlay::Unknown);
         let reads = match reads {
-            Some(reads) => reads,
-            None if own.contains(&Overlay::Unknown) => {
-                txn.begin_read(purpose, &mut self.options)?
-            }
-            // No stored value is read, so none can restrict the commit.
-            None => txn.reader(),
+            None if has_unknown => txn.begin_read(purpose, &mut self.options)?,
+            // Without a read of stored values, none can restrict the commit.
+            given => given.unwrap_or_else(|| txn.reader()),
         };
-        let unknown = keys
-            .iter()
-            .zip(&own)
-            .filter(|(_, own)| **own == Overlay::Unknown);
         let unknown: KeyList = unknown.map(|(key, _)| key).collect();
-        let read = unknown
-            .read(&reads, &mut self.step(budget::READ_MS), wanted)
-            .await;
-        let mut read = read?.into_iter();
+        let step = &mut self.step(budget::READ_MS);
+        let mut read = unknown.read(&reads, step, wanted).await?.into_iter();
         txn.protect(purpose, keys)?;
         let visible = |own| match own {
             Overlay::Value(value) => Some(uncommitted(value)),

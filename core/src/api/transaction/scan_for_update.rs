@@ -146,8 +146,8 @@ impl ScanForUpdate {
     fn take(&mut self, all: bool) -> BoxFuture<'_, Result<Vec<KvPair>>> {
         let txn = self.txn.clone();
         boxed(txn_call!(txn, "scan_for_update", |call| {
-            let (mut rows, mut skipping, mut is_exhausted) =
-                (Vec::new(), Skipping::default(), false);
+            let (mut rows, mut is_exhausted) = (Vec::new(), false);
+            let mut skipping = Skipping::default();
             while self.left > 0 && (all || rows.is_empty()) {
                 txn.check_open()?;
                 is_exhausted &= !self.restart_if_undone();
@@ -222,15 +222,9 @@ impl ScanForUpdate {
                  use `begin_pessimistic`, or `transact_with(TransactionOptions::pessimistic(), ..)`",
             ));
         }
-        let (wanted, found) = (
-            self.left.min(rows_per_lock(all, self.skip_locked)),
-            &mut self.found,
-        );
-        let expected = if self.skip_locked {
-            wanted + SPARE_KEYS
-        } else {
-            self.left
-        };
+        let wanted = self.left.min(rows_per_lock(all, self.skip_locked));
+        let expected = self.skip_locked.then_some(wanted + SPARE_KEYS);
+        let (found, expected) = (&mut self.found, expected.unwrap_or(self.left));
         found.fill(call, wanted, expected).await?;
         if found.keys.is_empty() {
             return Ok(false);

@@ -1,6 +1,8 @@
 //! The steps that the writes of a transaction share. A call's writes are buffered together or not
 //! at all.
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 
 use super::call::{TxnCall, txn_call};
@@ -9,37 +11,26 @@ use crate::base::{Error, Key, Result, boxed};
 use crate::commit::pipelined::Pipeline;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{FlagOp, KeyWrite, MemBuffer};
-use crate::txn::pessimistic::LockOptions;
 
 impl Transaction {
     /// Buffers writes. With `is_insert`, there is one, whose key must not exist.
     pub(in crate::api) async fn write(&self, writes: &[KeyWrite], is_insert: bool) -> Result<()> {
         if self.mode() != Mode::Optimistic {
-            return self.write_with_requests(writes, is_insert).await;
+            return self.send_write(writes, is_insert).await;
         }
-        store(
-            &mut self.buffer(),
-            writes,
-            is_insert.then_some(Overlay::Unknown),
-        )?;
+        let below = is_insert.then_some(Overlay::Unknown);
+        store(&mut self.buffer(), writes, below)?;
         self.check_memory()
     }
 
-    fn write_with_requests<'a>(
-        &'a self,
-        writes: &'a [KeyWrite],
-        is_insert: bool,
-    ) -> BoxFuture<'a, Result<()>> {
+    fn send_write<'a>(&'a self, writes: &'a [KeyWrite], insert: bool) -> BoxFuture<'a, Result<()>> {
         let pipeline = self.inner.written.pipeline();
         let label = pipeline.map_or("lock_keys", |_| "pipelined_write");
         boxed(txn_call!(self, label, |call| {
             self.check_open()?;
             match pipeline {
-                Some(pipeline) => {
-                    pipeline.flush_if_needed(call.io, &call.options).await?;
-                    call.write_pipelined(pipeline, writes, is_insert).await?;
-                }
-                None => boxed(call.lock_and_write(writes, is_insert)).await?,
+                Some(pipeline) => call.write_pipelined(pipeline, writes, insert).await?,
+                None => boxed(call.lock_and_write(writes, insert)).await?,
             }
             self.check_memory()
         }))
@@ -66,25 +57,21 @@ impl TxnCall<'_> {
             is_insert && is_unwritten(&buffer, writes, Overlay::Unknown)?
         };
         let keys: Vec<Key> = writes.iter().map(|(key, _)| key.clone()).collect();
-        let options = LockOptions {
-            must_not_exist,
-            ..self.txn.permanent_locks()
-        };
+        let mut options = self.txn.permanent_locks();
+        options.must_not_exist = must_not_exist;
         self.lock(&keys, options).await?;
         // The lock has shown that the key has no stored value, or the transaction has deleted it.
-        store(
-            &mut self.txn.buffer(),
-            writes,
-            is_insert.then_some(Overlay::Deleted),
-        )
+        let below = is_insert.then_some(Overlay::Deleted);
+        store(&mut self.txn.buffer(), writes, below)
     }
 
     async fn write_pipelined(
         &self,
-        pipeline: &Pipeline,
+        pipeline: &Arc<Pipeline>,
         writes: &[KeyWrite],
         is_insert: bool,
     ) -> Result<()> {
+        pipeline.flush_if_needed(self.io, &self.options).await?;
         loop {
             let generation = pipeline.generation();
             let flushed = match writes {

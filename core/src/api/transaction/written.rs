@@ -180,7 +180,8 @@ impl Transaction {
     }
 
     /// Returns the number of keys that the transaction writes or locks, including those that it has
-    /// [flushed](Self::flush). A key counts once in each flush (client-go: `Len`).
+    /// [flushed](Self::flush). A key counts once in each flush, and the locks of a statement
+    /// count once it is finished (client-go: `Len`).
     pub fn key_count(&self) -> u64 {
         self.totals().keys
     }

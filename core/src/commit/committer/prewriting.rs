@@ -14,8 +14,7 @@ use crate::commit::phase::CommitEvent;
 use crate::commit::prewrite::{LockConflicts, PrewriteParams};
 use crate::commit::{point, prewrite};
 use crate::dispatch::{
-    Batch, BatchOutcome, BatchWork, CommitGuard, FanOutMetrics, FanOutPolicy, RequestKind,
-    SendOptions, fan_out,
+    Batch, BatchOutcome, BatchWork, CommitGuard, FanOutPolicy, RequestKind, SendOptions, fan_out,
 };
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
@@ -32,13 +31,8 @@ impl Committer {
     ) -> (CommitEvent, CommitMode) {
         let mut call = call.step(budget::PREWRITE_MS).in_stage(TxnStage::Prewrite);
         let is_primary_first = self.waiter(&call, modes).locks_primary_first();
-        let policy = FanOutPolicy {
-            batch_limit: call.config().txn.commit_batch_bytes,
-            concurrency: call.config().txn.commit_concurrency,
-            first: is_primary_first.then(|| self.input.mutations.primary()),
-            continue_on_error: false,
-            metrics: FanOutMetrics::All,
-        };
+        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+        policy.first = is_primary_first.then(|| self.input.mutations.primary());
         let mut is_resend = false;
         let progress = loop {
             let work = Prewrite {

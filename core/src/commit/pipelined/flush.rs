@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::commit::mutation::Mutations;
 use crate::commit::prewrite::{LockConflicts, judge};
 use crate::dispatch::{
-    Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, RequestKind, SendOptions, fan_out,
+    Batch, BatchOutcome, BatchWork, FanOutPolicy, RequestKind, SendOptions, fan_out,
 };
 use crate::driver::Io;
 use crate::plant;
@@ -52,14 +52,9 @@ impl Flush<'_> {
         beats: &Call<'_>,
         due: Instant,
     ) -> Result<()> {
-        let policy = FanOutPolicy {
-            batch_limit: self.config.commit_batch_bytes,
-            concurrency,
-            // Readers can bypass the other locks only once the primary is locked.
-            first: self.is_first.then(|| self.mutations.primary()),
-            continue_on_error: false,
-            metrics: FanOutMetrics::All,
-        };
+        let mut policy = FanOutPolicy::new(self.config.commit_batch_bytes, concurrency);
+        // Readers can bypass the other locks only once the primary is locked.
+        policy.first = self.is_first.then(|| self.mutations.primary());
         let all = (0..self.mutations.len()).collect();
         let mut flushing = pin!(fan_out(self.cluster, call, self, all, policy));
         if self.is_first {

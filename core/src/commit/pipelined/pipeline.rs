@@ -20,8 +20,7 @@ use crate::commit::Mutations;
 use crate::commit::flushed::{FlushedLocks, REQUEST_SOURCE};
 use crate::commit::prewrite::check_age;
 use crate::dispatch::{
-    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, presplit,
-    send_to, to_bytes,
+    FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
 };
 use crate::driver::Io;
 use crate::routing::CachedRegion;
@@ -388,13 +387,7 @@ impl Pipeline {
         keys: &[Key],
     ) -> Result<Vec<(Key, Bytes)>> {
         let mut call = Call::new(io, call_options, budget::READ_MS);
-        let policy = FanOutPolicy {
-            batch_limit: BATCH_SIZE,
-            concurrency: call_options.config.txn.commit_concurrency,
-            first: None,
-            continue_on_error: false,
-            metrics: FanOutMetrics::All,
-        };
+        let policy = FanOutPolicy::new(BATCH_SIZE, call_options.config.txn.commit_concurrency);
         let found = Mutex::new(Vec::new());
         let work = KeyWork {
             items: keys,

@@ -111,8 +111,8 @@ impl Collector {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<QueuePermit> {
-        let scope = self.handle.begin_step("set_gc_barrier")?;
-        let mut call = scope.call(budget::TSO_MS);
+        let io = self.handle.begin_step("set_gc_barrier")?;
+        let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
         let turn = self.barriers.key_queues.enter(name.into());
         call.wait(Why::Response, turn.wait()).await?;
         let pd = &self.handle.cluster.pd;
@@ -169,8 +169,8 @@ impl Collector {
     }
 
     async fn store_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<()> {
-        let scope = self.handle.begin_step("set_gc_barrier")?;
-        let mut call = scope.call(budget::TSO_MS);
+        let io = self.handle.begin_step("set_gc_barrier")?;
+        let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
         let pd = &self.handle.cluster.pd;
         pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
             .await

@@ -25,7 +25,7 @@ use super::snapshot::ReadServices;
 use super::timestamps::new_timestamp;
 use crate::backoff::budget;
 use crate::base::{Error, Key, KeyMode, KeyRange, Keyspace, Result, Timestamp, boxed};
-use crate::call::counted;
+use crate::call::{Call, counted};
 use crate::dispatch::{
     ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part,
 };
@@ -75,8 +75,9 @@ impl Collector {
     }
 
     pub(crate) async fn current_timestamp(&self) -> Result<Timestamp> {
-        let scope = self.handle.begin_step("timestamp")?;
-        new_timestamp(&self.handle.cluster.oracle, &mut scope.call(budget::TSO_MS)).await
+        let io = self.handle.begin_step("timestamp")?;
+        let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
+        new_timestamp(&self.handle.cluster.oracle, &mut call).await
     }
 
     /// Resolves the locks of all transactions that began before a safe point, and lets TiKV
@@ -171,7 +172,7 @@ impl Collector {
                 let resolver = self.services.resolver.clone();
                 let mut scanner = LockScanner::new(self.handle.clone(), resolver, part);
                 // The round's concurrency bounds its requests.
-                (scanner.started_before, scanner.looks_ahead) = (started_before, false);
+                (scanner.started_before, scanner.regions_max) = (started_before, 1);
                 boxed(async move {
                     resolved.fetch_add(scanner.resolve_all(true).await?, Ordering::Relaxed);
                     Ok(())
@@ -218,8 +219,8 @@ impl Collector {
 
     /// Advances the transaction safe point toward `target`, as far as barriers allow.
     pub(crate) async fn advance(&self, target: Timestamp) -> Result<Advanced> {
-        let scope = self.handle.begin_step("advance_txn_safe_point")?;
-        let mut call = scope.call(budget::TSO_MS);
+        let io = self.handle.begin_step("advance_txn_safe_point")?;
+        let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
         // Closing the client waits for this.
         let running = Arc::new(self.handle.cluster.background.enter());
         let pd = &self.handle.cluster.pd;

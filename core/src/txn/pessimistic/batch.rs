@@ -108,10 +108,8 @@ impl BatchWork for Locking<'_> {
         let last = &batch.state.for_update_ts;
         last.store(for_update_ts.as_u64(), Ordering::Relaxed);
         // Counted from the start timestamp, so it grows with each request.
-        let age = locks
-            .cluster()
-            .oracle
-            .txn_age(locks.start_ts, locks.began, now);
+        let oracle = &locks.cluster().oracle;
+        let age = oracle.txn_age(locks.start_ts, locks.began, now);
         let ttl = age + call.call_options.config.txn.lock_ttl;
         let op = match options.shared {
             true => kvrpcpb::Op::SharedPessimisticLock,

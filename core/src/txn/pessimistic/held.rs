@@ -54,13 +54,9 @@ impl TxnLocks {
                 Ok(())
             },
         };
-        let policy = FanOutPolicy {
-            batch_limit: usize::MAX,
-            concurrency: call.config().txn.commit_concurrency,
-            first: None,
-            continue_on_error: true,
-            metrics: FanOutMetrics::Off,
-        };
+        let mut policy = FanOutPolicy::new(usize::MAX, call.config().txn.commit_concurrency);
+        policy.continue_on_error = true;
+        policy.metrics = FanOutMetrics::Off;
         let all = (0..keys.len()).collect();
         let _ = fan_out(self.cluster(), call, &work, all, policy).await;
     }

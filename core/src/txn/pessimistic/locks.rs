@@ -18,8 +18,8 @@ use crate::base::{
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::dispatch::{
-    FanOutMetrics, FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, concurrency,
-    fan_out, key_of, to_bytes,
+    FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, concurrency, fan_out, key_of,
+    to_bytes,
 };
 use crate::driver::Io;
 use crate::task::{KeyQueues, until};
@@ -209,13 +209,8 @@ impl TxnLocks {
             None => boxed(self.above_all_locks(io, call_options)).await,
         };
         let mut call = Call::new(io, call_options, budget::CLEANUP_MS).in_background();
-        let policy = FanOutPolicy {
-            batch_limit: call.config().txn.commit_batch_bytes,
-            concurrency: call.config().txn.commit_concurrency,
-            first: None,
-            continue_on_error: true,
-            metrics: FanOutMetrics::All,
-        };
+        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+        policy.continue_on_error = true;
         let is_repeated = AtomicBool::new(false);
         let work = KeyWork {
             items: &keys,

@@ -8,12 +8,11 @@
 use std::pin::pin;
 
 use super::batch::{LockCall, Locking};
-use super::response::LockedValue;
 use super::turn::Turn;
 use crate::backoff::budget;
 use crate::base::{ConflictReason, Error, Key, Result, Timestamp, WriteConflict, boxed};
 use crate::call::{Call, CallOptions, TxnStage};
-use crate::dispatch::{Failed, FanOutMetrics, FanOutPolicy, fan_out, key_of, presplit};
+use crate::dispatch::{Failed, FanOutPolicy, fan_out, key_of, presplit};
 use crate::driver::Io;
 use crate::plant;
 use crate::replica::Isolation;
@@ -57,26 +56,22 @@ impl LockCall {
         let read_at = self.wanted.options.read_at();
         let unchecked = read_at.filter(|at| self.is_below_late_rollback(*at));
         self.progress.lock().read_at = read_at.xor(unchecked);
+        self.progress.lock().found = vec![None; keys.len()];
         let reached = self.reach_for_update_ts(&mut call).await;
         reached.map_err(Failed::unsent)?;
-        let policy = FanOutPolicy {
-            batch_limit: call.config().txn.commit_batch_bytes,
-            concurrency: call.config().txn.commit_concurrency,
-            // The other locks name the primary, so it has to be locked, and kept alive while they
-            // wait.
-            first: self.wanted.is_first.then_some(0),
-            // All requests must end before the locks are removed.
-            continue_on_error: true,
-            metrics: FanOutMetrics::All,
-        };
+        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+        // The other locks name the primary, so it has to be locked, and kept alive while they
+        // wait.
+        policy.first = self.wanted.is_first.then_some(0);
+        // All requests must end before the locks are removed.
+        policy.continue_on_error = true;
         let (work, all) = (Locking { call: self, io }, (0..keys.len()).collect());
         fan_out(cluster, &mut call, &work, all, policy).await?;
-        self.finish(&mut call, unchecked)
-            .await
-            .map_err(|error| Failed {
-                error,
-                may_be_applied: true,
-            })
+        let finished = self.finish(&mut call, unchecked).await;
+        finished.map_err(|error| Failed {
+            error,
+            may_be_applied: true,
+        })
     }
 
     fn is_below_late_rollback(&self, at: Timestamp) -> bool {
@@ -120,18 +115,15 @@ impl LockCall {
 
     /// Looks for a commit of the keys after `read_at`, as a lock request at that timestamp would.
     async fn find_conflict(&self, call: &Call<'_>, read_at: Timestamp) -> Result<()> {
-        let (keys, check) = (&self.wanted.keys, Isolation::ReadCommittedCheck);
-        let mut conflict = match self
-            .read(call, keys, read_at, check, ValueRequest::Value)
-            .await
-        {
+        let read = self.read(call, &self.wanted.keys, read_at, ValueRequest::Value);
+        let mut conflict = match read.await {
             Err(Error::WriteConflict(conflict)) => conflict,
             other => return other.map(drop),
         };
         let commit_ts = conflict.conflict_commit_ts;
         if self.wanted.options.read_ts.is_none() || commit_ts.is_zero() {
-            (conflict.start_ts, conflict.reason) =
-                (self.locks.start_ts, ConflictReason::PessimisticRetry);
+            conflict.start_ts = self.locks.start_ts;
+            conflict.reason = ConflictReason::PessimisticRetry;
             return Err(Error::WriteConflict(conflict));
         }
         for found in self.progress.lock().found.iter_mut().flatten() {
@@ -182,39 +174,31 @@ impl LockCall {
         call: &Call<'_>,
         wanted: ValueRequest,
     ) -> Result<Vec<(usize, ReadValue)>> {
-        let (indexes, absent): (Vec<usize>, Vec<Key>) = {
-            let found = &self.progress.lock().found;
-            let exists = |found: &LockedValue| found.exists;
-            let keys = self.wanted.keys.iter().cloned().enumerate();
-            keys.filter(|(index, _)| !found[*index].as_ref().is_some_and(exists))
-                .unzip()
-        };
-        if absent.is_empty() {
-            return Ok(Vec::new());
-        }
-        // Only keys that this transaction has locked matter, so the read does not wait for the
-        // locks of others.
-        let rows = self.read(
-            call,
-            &absent,
-            Timestamp::MAX,
-            Isolation::ReadCommitted,
-            wanted,
-        );
-        let rows = indexes.into_iter().zip(rows.await?);
-        Ok(rows
-            .filter_map(|(index, row)| Some((index, row?)))
-            .collect())
+        let exists =
+            |index: usize| matches!(&self.progress.lock().found[index], Some(it) if it.exists);
+        let keys = self.wanted.keys.iter().cloned().enumerate();
+        let (indexes, absent): (Vec<_>, Vec<_>) = keys.filter(|it| !exists(it.0)).unzip();
+        let rows = self.read(call, &absent, Timestamp::MAX, wanted).await?;
+        let present = |(index, row): (usize, Option<_>)| Some((index, row?));
+        Ok(indexes.into_iter().zip(rows).filter_map(present).collect())
     }
 
+    /// Reads keys without waiting for the locks of others, since only keys that this transaction
+    /// has locked matter. Fails with a write conflict if one is newer than `version`.
     async fn read(
         &self,
         call: &Call<'_>,
         keys: &[Key],
         version: Timestamp,
-        isolation: Isolation,
         wanted: ValueRequest,
     ) -> Result<Vec<Option<ReadValue>>> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let isolation = match version {
+            Timestamp::MAX => Isolation::ReadCommitted,
+            _ => Isolation::ReadCommittedCheck,
+        };
         let mut call_options = CallOptions::clone(&self.call_options);
         call_options.set_reads(|reads| reads.isolation = isolation);
         let mut call = Call::new(call.io(), &call_options, budget::PESSIMISTIC_LOCK_MS)

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::batch::LockCall;
-use super::call::{LockProgress, Wanted};
 use super::locks::TxnLocks;
 use super::plan::{LockOptions, LockedKey, Plan};
 use super::turn::Turn;
 use super::wait::LockWait;
 use crate::backoff::budget;
-use crate::base::{Error, Feature, Instant, Key, Mutex, Result, boxed};
+use crate::base::{Error, Feature, Instant, Key, Mutex, OnDrop, Result, boxed};
 use crate::call::{Call, CallOptions, LateRequests};
 use crate::dispatch::SentItems;
 use crate::driver::Io;
@@ -61,14 +60,12 @@ impl TxnLocks {
         let locked = match plan.to_lock.len() {
             0 => return Ok(plan.known),
             keys if is_derived => {
-                io.note(TxnMeasure::FairLocks {
-                    kind: "derived",
-                    keys,
-                });
+                let kind = "derived";
+                io.note(TxnMeasure::FairLocks { kind, keys });
                 Ok(BTreeMap::new())
             }
             _ => {
-                self.lock_in_task(call, call_options, &plan, options, began, turn)
+                self.run(call, call_options, &plan, options, began, turn)
                     .await
             }
         };
@@ -88,7 +85,7 @@ impl TxnLocks {
     }
 
     /// Admits the call, runs it in a task of its own, and waits for the result.
-    async fn lock_in_task(
+    async fn run(
         self: &Arc<Self>,
         mut call: Call<'_>,
         call_options: &Arc<CallOptions>,
@@ -98,41 +95,25 @@ impl TxnLocks {
         turn: Turn,
     ) -> Result<BTreeMap<Key, LockedKey>> {
         let (io, config, cluster) = (call.io(), call.config(), self.cluster());
-        let keys: Vec<Key> = plan.to_lock.iter().cloned().collect();
-        let (count, has_locks) = (keys.len(), self.table().has_locks());
+        let (count, has_locks) = (plan.to_lock.len(), self.table().has_locks());
         if !has_locks {
             cluster.background.admit_transaction()?;
         }
         let running = cluster.background.begin().ok_or(Error::Closed)?;
-        let queued = cluster
-            .background
-            .queue(keys.iter().map(|key| key.len()).sum());
+        let bytes = plan.to_lock.iter().map(|key| key.len()).sum();
+        let queued = cluster.background.queue(bytes);
         // Before a primary is chosen: the caller may be cancelled meanwhile.
         if let Some(read_at) = options.read_at() {
             self.services.check_reached(&mut call, read_at).await?;
             self.table().raise(read_at);
         }
-        let (primary, is_first) = self.table().begin_requests(&keys, &options)?;
-        // Not for shared locks: after a wait, TiKV would lock the key exclusively.
-        let is_forced =
-            count == 1 && options.for_update_ts.is_none() && !options.shared && !config.next_gen;
-        let known = plan.known.keys().cloned().collect();
-        let found = vec![None; count];
+        let mut wanted = self.table().begin_requests(plan, options)?;
+        wanted.is_forced &= !config.next_gen;
         let call = Arc::new(LockCall {
             locks: self.clone(),
             call_options: call_options.clone(),
-            wanted: Wanted {
-                keys,
-                known,
-                options,
-                primary,
-                is_first,
-                is_forced,
-            },
-            progress: Mutex::new(LockProgress {
-                found,
-                ..LockProgress::default()
-            }),
+            wanted,
+            progress: Mutex::default(),
             wait: LockWait::new(began, options.timeout, call.deadline()),
             deadline: call.deadline(),
             is_only_lock: !has_locks && count == 1,
@@ -148,26 +129,24 @@ impl TxnLocks {
             }
         };
         note("new", count);
-        let caller = CancelOnDrop(call.clone());
+        let caller = call.clone();
+        // Cancels the call when its caller stops waiting.
+        let _cancel = OnDrop(|| {
+            caller.cancel();
+            caller.abandoned.set();
+        });
         let locked = detached(io, "lock_keys", move |io| async move {
             let (_running, _queued) = (running, queued);
             call.run(&io, turn).await
         });
         locked.await??;
-        let results = caller.0.progress.lock().results(&caller.0.wanted);
+        let results = caller.progress.lock().results(&caller.wanted);
         let conflicts = results.values().filter(|key| key.conflict_ts.is_some());
         note("locked_with_conflict", conflicts.count());
-        note("non_force_lock", if is_forced { 0 } else { count });
+        note(
+            "non_force_lock",
+            count - usize::from(caller.wanted.is_forced),
+        );
         Ok(results)
-    }
-}
-
-/// Cancels a call when its caller stops waiting.
-struct CancelOnDrop(Arc<LockCall>);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.cancel();
-        self.0.abandoned.set();
     }
 }

@@ -26,12 +26,12 @@ use futures_util::stream;
 use tikv_proto::kvrpcpb::{self, ResolveLockResponse};
 
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Key, Mutex, Result, Timestamp, Why, boxed};
+use crate::base::{BackoffKind, Key, Mutex, OnDrop, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
-    FanOutMetrics, FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, concurrency,
-    fan_out, key_of, send_to, to_bytes,
+    FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, concurrency, fan_out, key_of,
+    send_to, to_bytes,
 };
 use crate::driver::Io;
 use crate::routing::CachedRegion;
@@ -106,21 +106,6 @@ enum CleanupTarget {
     Key(Key),
     /// All locks in a region; `None` for regions that are not cached.
     Region(Option<u64>),
-}
-
-/// The cleanups that one background task has claimed.
-struct Claimed {
-    resolver: Arc<LockResolver>,
-    items: BTreeSet<(Timestamp, CleanupTarget)>,
-}
-
-impl Drop for Claimed {
-    fn drop(&mut self) {
-        let mut in_flight = self.resolver.in_flight.lock();
-        for item in &self.items {
-            in_flight.remove(item);
-        }
-    }
 }
 
 /// The results of status checks.
@@ -374,7 +359,7 @@ impl LockResolver {
 
     /// Filters out the cleanups that are in flight: many readers may meet the same locks. The rest
     /// count as in flight until the result is dropped.
-    fn claim(self: &Arc<Self>, cleanups: &mut Cleanups) -> Claimed {
+    fn claim(self: &Arc<Self>, cleanups: &mut Cleanups) -> impl Send + use<> {
         let mut in_flight = self.in_flight.lock();
         let mut items = BTreeSet::new();
         let region_of = |key: &Key| {
@@ -401,10 +386,13 @@ impl LockResolver {
         let pessimistic = &mut cleanups.pessimistic;
         pessimistic.retain(|lock| claim(lock.txn, region_of(&lock.key)));
         drop(in_flight);
-        Claimed {
-            resolver: self.clone(),
-            items,
-        }
+        let resolver = self.clone();
+        OnDrop(move || {
+            let mut in_flight = resolver.in_flight.lock();
+            for item in &items {
+                in_flight.remove(item);
+            }
+        })
     }
 
     async fn judge_one(
@@ -477,13 +465,7 @@ impl LockResolver {
             request,
             on_response,
         };
-        let policy = FanOutPolicy {
-            batch_limit: BATCH_BYTES,
-            concurrency: CLEANUP_CONCURRENCY,
-            first: None,
-            continue_on_error: false,
-            metrics: FanOutMetrics::All,
-        };
+        let policy = FanOutPolicy::new(BATCH_BYTES, CLEANUP_CONCURRENCY);
         let items = (0..keys.len()).collect();
         Ok(fan_out(&self.cluster, call, &work, items, policy).await?)
     }

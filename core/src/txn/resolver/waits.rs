@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::{Mutex, Timestamp};
+use crate::base::{Mutex, OnDrop, Timestamp};
 use crate::txn::lock::TxnLock;
 
 /// The calls that have met locks and have not ended.
@@ -18,12 +18,6 @@ struct ResolvingTable {
     waits: BTreeMap<u64, (Timestamp, Vec<TxnLock>)>,
 }
 
-/// Keeps a call listed until this is dropped.
-struct Listed {
-    waits: Arc<ResolvingCalls>,
-    number: u64,
-}
-
 impl ResolvingCalls {
     /// Lists a call until the result is dropped.
     pub(super) fn enter(
@@ -35,10 +29,8 @@ impl ResolvingCalls {
         let number = table.next;
         table.next += 1;
         table.waits.insert(number, (waiting, locks));
-        Listed {
-            waits: self.clone(),
-            number,
-        }
+        let calls = self.clone();
+        OnDrop(move || drop(calls.0.lock().waits.remove(&number)))
     }
 
     /// Each lock, with the timestamp of its waiter.
@@ -49,11 +41,5 @@ impl ResolvingCalls {
             all.extend(locks.iter().map(|lock| (*waiting, lock.clone())));
         }
         all
-    }
-}
-
-impl Drop for Listed {
-    fn drop(&mut self) {
-        self.waits.0.lock().waits.remove(&self.number);
     }
 }

@@ -300,8 +300,8 @@ impl Sender {
             let Some(at) = pages.lookup_key() else {
                 return Err(Error::invalid_argument("no range is left to read"));
             };
-            let scope = self.handle.begin_step(self.label)?;
-            let mut call = scope.call(budget::READ_MS);
+            let io = self.handle.begin_step(self.label)?;
+            let mut call = Call::new(&io, &self.handle.call_options, budget::READ_MS);
             let request = |region: &CachedRegion| {
                 with_ranges(self.command.clone(), &pages.within(region.range()))
             };
@@ -322,8 +322,8 @@ impl Sender {
             return Ok(Vec::new());
         };
         let ranges = in_order(ranges.clone())?;
-        let scope = self.handle.begin_step(self.label)?;
-        let mut call = scope.call(budget::LOCATE_MS);
+        let io = self.handle.begin_step(self.label)?;
+        let mut call = Call::new(&io, &self.handle.call_options, budget::LOCATE_MS);
         self.check_store(&call).await?;
         let cluster = &self.handle.cluster;
         let regions = cluster.regions.cover(&mut call, &ranges).await?;
@@ -336,8 +336,8 @@ impl Sender {
         let max = ranges_max(&self.command);
         let mut replies = Vec::new();
         while let Some(start) = part.next_key() {
-            let scope = self.handle.begin_step(self.label)?;
-            let mut call = scope.call(budget::READ_MS);
+            let io = self.handle.begin_step(self.label)?;
+            let mut call = Call::new(&io, &self.handle.call_options, budget::READ_MS);
             let request = |region: &CachedRegion| {
                 let mut ranges = part.ranges_in(region, max);
                 let mut command = with_ranges(self.command.clone(), &ranges);

@@ -45,10 +45,8 @@ impl ReadServices {
                 version: Timestamp::MAX.as_u64(),
                 ..Default::default()
             };
-            let reply = match send(cluster, call, &region, request, &options)
-                .await
-                .outcome?
-            {
+            let sent = send(cluster, call, &region, request, &options).await;
+            let reply = match sent.outcome? {
                 SendOutcome::Response(reply) => reply,
                 SendOutcome::Relocate(relocate) => {
                     relocate.back_off(call).await?;

@@ -33,8 +33,8 @@ use crate::base::{Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
-    Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, Page, RequestKind, ScanCursor,
-    SendOptions, fan_out, index_of, response_to, send_to,
+    Batch, BatchOutcome, BatchWork, FanOutPolicy, Page, RequestKind, ScanCursor, SendOptions,
+    fan_out, index_of, response_to, send_to,
 };
 use crate::plant;
 use crate::replica::Isolation;
@@ -316,13 +316,7 @@ impl SnapshotReader {
             wanted,
             found: Mutex::new(found),
         };
-        let policy = FanOutPolicy {
-            batch_limit: BATCH_GET_SIZE,
-            concurrency: BATCH_GET_CONCURRENCY,
-            first: None,
-            continue_on_error: false,
-            metrics: FanOutMetrics::All,
-        };
+        let policy = FanOutPolicy::new(BATCH_GET_SIZE, BATCH_GET_CONCURRENCY);
         fan_out(&self.shared.cluster, call, &work, missing.clone(), policy).await?;
         self.check_safe_point(call, call.now()).await?;
         let found = work.found.into_inner();

@@ -9,8 +9,9 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 
+use super::own_writes::Fetched;
 use super::plan::Requests;
-use super::source::{Fetched, Part, ScanSource};
+use super::source::{Part, ScanSource};
 use crate::api::runtime::Runtime;
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Result, boxed};
@@ -39,54 +40,34 @@ pub(super) struct Fetch {
     result: BoxFuture<'static, Result<Fetched>>,
 }
 
-/// The end of a [`Fetch`].
-pub(super) enum FetchEnd {
-    Page(Fetched),
-    /// The scan fetches the page again.
-    Retry {
-        has_failed: bool,
-    },
-    /// The caller receives the error.
-    Failed(Error),
-}
-
 impl Fetcher {
-    /// Creates the request for the page at `cursor`, with `wanted` rows at most. It works on a copy
-    /// of the cursor, so an error leaves the scan where it was.
+    /// Creates the request for the page at `cursor`. It works on a copy of the cursor, so an error
+    /// leaves the scan where it was.
     pub(super) fn start(
         &mut self,
         cursor: &ScanCursor,
         requests: Requests,
-        wanted: usize,
         deadline: Option<Instant>,
         is_prefetch: bool,
     ) {
-        let is_next = self
-            .parts
-            .front()
-            .is_some_and(|it| !it.keys.is_past(cursor));
-        let part = is_next
-            .then(|| self.parts.pop_front().map(Box::new))
-            .flatten();
+        let is_next = |part: &Part| !part.keys.is_past(cursor);
+        let count = usize::from(self.parts.front().is_some_and(is_next));
+        let part = self.parts.drain(..count).next().map(Box::new);
         let (driver, call_options) = (self.driver.clone(), self.call_options.clone());
         let (source, cursor) = (self.source.clone(), cursor.clone());
-        let is_raw = matches!(source, ScanSource::Raw { .. });
-        let result = boxed(counted!(
-            driver,
-            if is_raw { "raw_scan" } else { "scan" },
-            |io| {
-                call_options.apply_to(io);
-                io.set_variant(cursor.reverse);
-                let mut call =
-                    Call::new(io, &call_options, budget::READ_MS).with_deadline(deadline);
-                let fetched = source.page(&mut call, cursor, part, requests, wanted).await;
-                // No call receives the error of a prefetch.
-                if is_prefetch && fetched.is_err() {
-                    io.mark_step();
-                }
-                fetched
+        let is_raw = matches!(source, ScanSource::Raw(..));
+        let label = if is_raw { "raw_scan" } else { "scan" };
+        let result = boxed(counted!(driver, label, |io| {
+            call_options.apply_to(io);
+            io.set_variant(cursor.reverse);
+            let mut call = Call::new(io, &call_options, budget::READ_MS).with_deadline(deadline);
+            let fetched = source.page(&mut call, cursor, part, requests).await;
+            // No call receives the error of a prefetch.
+            if is_prefetch && fetched.is_err() {
+                io.mark_step();
             }
-        ));
+            fetched
+        }));
         self.fetch = Some(Fetch {
             is_prefetch,
             is_abandoned: false,
@@ -94,11 +75,15 @@ impl Fetcher {
         });
     }
 
-    /// Polls the page request. A failed prefetch is retried: its error may be outdated, and its
-    /// deadline is earlier than the caller's.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, is_new: bool) -> Poll<FetchEnd> {
+    /// Polls the page request. `None`: the page has to be fetched again. So it is after a failed
+    /// prefetch: its error may be outdated, and its deadline is earlier than the caller's.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        is_new: bool,
+    ) -> Poll<Result<Option<Fetched>>> {
         let Some(mut fetch) = self.fetch.take() else {
-            return Poll::Ready(FetchEnd::Retry { has_failed: false });
+            return Poll::Ready(Ok(None));
         };
         let Poll::Ready(fetched) = fetch.result.as_mut().poll(cx) else {
             if is_new && fetch.is_prefetch {
@@ -109,65 +94,44 @@ impl Fetcher {
             self.fetch = Some(fetch);
             return Poll::Pending;
         };
-        Poll::Ready(match fetched {
-            Ok(fetched) => {
-                self.prefetch_error = None;
-                FetchEnd::Page(fetched)
-            }
-            Err(Error::DeadlineExceeded(_)) if fetch.is_abandoned => {
-                FetchEnd::Retry { has_failed: false }
-            }
-            Err(error) if fetch.is_prefetch => {
+        let earlier = self.prefetch_error.take();
+        Poll::Ready(match (fetched, earlier) {
+            (Ok(fetched), _) => Ok(Some(fetched)),
+            (Err(Error::DeadlineExceeded(_)), _) if fetch.is_abandoned => Ok(None),
+            (Err(error), _) if fetch.is_prefetch => {
                 self.prefetch_error = Some(Box::new(error));
-                FetchEnd::Retry { has_failed: true }
+                Ok(None)
             }
-            Err(error) => {
-                // If the prefetch left no time for another attempt, its error is the cause.
-                let has_no_cause =
-                    matches!(&error, Error::DeadlineExceeded(it) if it.last.is_none());
-                let earlier = self.prefetch_error.take().filter(|_| has_no_cause);
-                FetchEnd::Failed(earlier.map_or(error, |it| *it))
-            }
+            // The prefetch has left no time for another attempt, so its error is the cause.
+            (Err(Error::DeadlineExceeded(it)), Some(earlier)) if it.last.is_none() => Err(*earlier),
+            (Err(error), _) => Err(error),
         })
     }
 
-    /// Drops the parts that `cursor` has passed, and starts as many more as are requested.
-    pub(super) fn look_ahead(
-        &mut self,
-        cursor: &ScanCursor,
-        requests: Requests,
-        deadline: Option<Instant>,
-    ) {
+    /// Drops the parts that the scan has passed, and starts as many more as are requested.
+    pub(super) fn look_ahead(&mut self, at: &ScanCursor, of: Requests, deadline: Option<Instant>) {
         // Regions have merged, or the scan has skipped deleted rows.
-        self.parts.retain(|part| !cursor.is_past(&part.keys));
-        let Some(cluster) = self.source.cluster().filter(|_| requests.parts > 0) else {
+        self.parts.retain(|part| !at.is_past(&part.keys));
+        let Some(cluster) = self.source.cluster().filter(|_| of.parts > 0) else {
             return;
         };
-        let mut next = cursor.clone();
+        let (mut next, limit) = (at.clone(), of.part_rows);
         if let Some(last) = self.parts.back() {
             next.advance(&last.keys.rest, None, false);
         }
-        let (limit, once) = (
-            requests.part_rows,
-            Arc::new(self.call_options.for_one_attempt()),
-        );
-        while self.parts.len() < requests.parts as usize
-            && self.parts.iter().map(|part| part.limit).sum::<u32>() + limit <= requests.budget
+        let once = Arc::new(self.call_options.for_one_attempt());
+        while self.parts.len() < of.parts as usize
+            && self.parts.iter().map(|part| part.limit).sum::<u32>() + limit <= of.budget
             && let Some(rest) = next.cached_part(cluster, self.driver.now())
         {
             next.advance(&rest, None, false);
-            let keys = ScanCursor {
-                rest,
-                ..cursor.clone()
-            };
+            let keys = ScanCursor { rest, ..at.clone() };
             let (driver, source) = (self.driver.clone(), self.source.clone());
-            let (call_options, mut cursor) = (once.clone(), keys.clone());
+            let (options, mut cursor) = (once.clone(), keys.clone());
             let result = boxed(Runtime::new(driver.clone()).spawn_scoped(async move {
                 let io = Io::unmeasured(&driver, "scan");
-                let mut call =
-                    Call::new(&io, &call_options, budget::READ_MS).with_deadline(deadline);
-                let page = source.stored_page(&mut call, &mut cursor, limit).await?;
-                Ok((page, cursor))
+                let mut call = Call::new(&io, &options, budget::READ_MS).with_deadline(deadline);
+                Ok((source.read(&mut call, &mut cursor, limit).await?, cursor))
             }));
             self.parts.push_back(Part {
                 keys,

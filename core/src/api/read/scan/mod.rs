@@ -20,15 +20,16 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use futures_util::FutureExt;
 
-use self::fetcher::{FetchEnd, Fetcher};
-pub(crate) use self::own_writes::ScanPosition;
+use self::fetcher::Fetcher;
+pub(crate) use self::own_writes::{ScanPosition, TxnSource};
 use self::plan::ScanPlan;
 use self::rows::Rows;
-pub(crate) use self::source::{ScanSource, TxnSource};
+pub(crate) use self::source::ScanSource;
 use self::timer::ScanTimer;
 use crate::base::{Counted, Instant, KeyRange, KvPair, Result};
 use crate::call::CallOptions;
@@ -176,8 +177,8 @@ impl Scan {
     }
 
     /// Returns approximately every `step`-th row, for statistics. TiKV restarts the count for each
-    /// page, and returns locked rows regardless of the step. Only for scans of snapshots
-    /// (client-go: `SetSampleStep`).
+    /// page, and returns locked rows regardless of the step. Other scans than those of snapshots
+    /// fail as invalid (client-go: `SetSampleStep`).
     pub fn sample(mut self, step: u32) -> Self {
         self.cursor.sample_step = step;
         self
@@ -265,13 +266,8 @@ impl Scan {
 
     /// The next page, if it was requested ahead and has arrived.
     pub(crate) fn arrived_page(&mut self) -> Option<Result<Page>> {
-        let cx = &mut Context::from_waker(Waker::noop());
-        match (!self.fetcher.parts.is_empty())
-            .then(|| ScanCall(self).0.poll_take(cx, Rows::take_page))?
-        {
-            Poll::Ready(page) => page.transpose(),
-            Poll::Pending => None,
-        }
+        self.fetcher.parts.front()?;
+        self.next_page().now_or_never()?.transpose()
     }
 
     /// Collects all rows. This is one call: a timeout covers all pages.
@@ -356,12 +352,8 @@ impl Scan {
         let taken = take(&mut self.rows);
         // A finished scan stays finished.
         self.rows.rewind.take_if(|_| taken.is_none());
-        let may_fetch = !self.cursor.done && self.fetcher.prefetch_error.is_none();
-        if may_fetch
-            && self
-                .plan
-                .wants_prefetch(self.rows.buffered, self.rows.missing())
-        {
+        let wants_more = self.plan.wants_prefetch(self.rows.buffered, self.rows.left);
+        if wants_more && !self.cursor.done && self.fetcher.prefetch_error.is_none() {
             // A prefetch returns no error, so the rows just taken are not lost.
             let _ = self.poll_fetch(cx, true);
         }
@@ -372,10 +364,8 @@ impl Scan {
     /// into the fetched rows.
     fn undone_range(&self) -> Option<KeyRange> {
         let ((mark, position), txn) = self.rows.rewind.as_deref().zip(self.fetcher.source.txn())?;
-        txn.buffer
-            .lock()
-            .is_undone(*mark)
-            .then(|| position.rest(self.cursor.reverse))
+        let is_undone = txn.buffer.lock().is_undone(*mark);
+        is_undone.then(|| position.rest(self.cursor.reverse))
     }
 
     fn rewind_if_undone(&mut self) {
@@ -402,48 +392,35 @@ impl Scan {
         let (fetcher, missing) = (&mut self.fetcher, self.rows.missing());
         let is_new = fetcher.fetch.is_none();
         if is_new {
-            let (options, now) = (&fetcher.call_options, fetcher.driver.now());
             let txn = fetcher.source.txn();
-            if let Some((after, mark)) = txn.and_then(|it| it.skip_emptied(options, &self.cursor)) {
+            if let Some((after, mark)) = txn.and_then(|txn| txn.skip_emptied(&self.cursor)) {
                 self.advance(after, Some(mark));
                 return Poll::Ready(Ok(()));
             }
+            let (options, now) = (&fetcher.call_options, fetcher.driver.now());
             let (requests, deadline) = (self.plan.next(missing), self.timer.deadline(options, now));
             // Later calls may take the parts, so each has a whole timeout.
-            let of_parts = if self.plan.is_one_call {
-                deadline
-            } else {
-                options.deadline(now)
-            };
-            fetcher.look_ahead(&self.cursor, requests, of_parts);
-            fetcher.start(&self.cursor, requests, missing, deadline, is_prefetch);
+            let of_parts = options.deadline(now).filter(|_| !self.plan.is_one_call);
+            fetcher.look_ahead(&self.cursor, requests, of_parts.or(deadline));
+            fetcher.start(&self.cursor, requests, deadline, is_prefetch);
         }
-        let result = match ready!(fetcher.poll(cx, is_new)) {
-            FetchEnd::Page(fetched) => {
-                self.advance(fetched.cursor, fetched.mark);
-                let txn = self.fetcher.source.txn();
-                let deletions =
-                    |writes| txn.map_or(0, |it| it.deletions_ahead(&self.cursor, writes));
-                self.plan.on_page(fetched.facts, missing, deletions);
-                self.rows.push(fetched.page);
-                Ok(())
-            }
-            FetchEnd::Retry { has_failed } => {
-                if has_failed {
-                    self.plan.page_size.on_error();
-                }
-                return Poll::Ready(Ok(()));
-            }
-            FetchEnd::Failed(error) => {
-                self.plan.page_size.on_error();
-                self.timer.began = None;
-                Err(error)
-            }
-        };
-        if let Some(txn) = self.fetcher.source.txn() {
-            txn.errors.note(&result, true);
+        let fetched = ready!(fetcher.poll(cx, is_new));
+        if let Some(txn) = fetcher
+            .source
+            .txn()
+            .filter(|_| !matches!(fetched, Ok(None)))
+        {
+            txn.errors.note(&fetched, true);
         }
-        Poll::Ready(result)
+        if fetched.is_err() || fetcher.prefetch_error.is_some() {
+            self.plan.page_size.on_error();
+        }
+        if let Some(fetched) = fetched.inspect_err(|_| self.timer.began = None)? {
+            self.advance(fetched.cursor, fetched.mark);
+            self.plan.on_page(fetched.facts, missing);
+            self.rows.push(fetched.page);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -455,10 +432,8 @@ impl Stream for Scan {
         if scan.has_failed {
             return Poll::Ready(None);
         }
-        if scan
-            .timer
-            .on_poll(&scan.fetcher.call_options, || scan.fetcher.driver.now())
-        {
+        let now = || scan.fetcher.driver.now();
+        if scan.timer.on_poll(&scan.fetcher.call_options, now) {
             scan.begin_call();
         }
         let row = ready!(scan.poll_take(cx, Rows::take_row)).transpose();

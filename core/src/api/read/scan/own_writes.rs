@@ -1,9 +1,129 @@
-//! Merges a transaction's writes into the pages of its scan.
+//! Merges a transaction's writes into the pages of its scan, and steps over its deletions.
 
-use crate::base::{Key, KeyRange};
+use std::sync::Arc;
+
+use super::page_size::{saturate, writes_ahead};
+use super::plan::{PageFacts, Requests};
+use crate::api::call_errors::CallErrors;
+use crate::base::{Key, KeyRange, Mutex, Result};
+use crate::call::Call;
 use crate::dispatch::{Page, ScanCursor};
-use crate::txn::buffer::merge::merge_writes;
+use crate::txn::buffer::merge::{Overlay, merge_writes};
 use crate::txn::buffer::{Direction, Entry, Iter, KeyFlags, MemBuffer, UndoMark};
+use crate::txn::pessimistic::TxnLocks;
+use crate::txn::snapshot::{LockedRows, SnapshotReader};
+
+/// Fewer deleted rows than this are read like any others.
+const SKIPPED_ROWS_MIN: usize = 32;
+
+/// A snapshot, merged with the writes of a transaction.
+pub(crate) struct TxnSource {
+    pub(crate) reads: Arc<SnapshotReader>,
+    pub(crate) buffer: Arc<Mutex<MemBuffer>>,
+    pub(crate) locks: Option<Arc<TxnLocks>>,
+    pub(crate) errors: Arc<CallErrors>,
+    pub(crate) locked_rows: LockedRows,
+    /// Whether the scan finds exactly the rows of its version.
+    pub(crate) is_exact: bool,
+}
+
+/// A page, while it is read and after that.
+pub(super) struct Fetched {
+    pub(super) page: Page,
+    /// The position after the page.
+    pub(super) cursor: ScanCursor,
+    pub(super) facts: PageFacts,
+    /// The writes of the transaction that the page depends on.
+    pub(super) mark: Option<UndoMark>,
+}
+
+impl TxnSource {
+    /// Whether later scans of the transaction may use the same version, and find the same rows.
+    fn is_shared(&self) -> bool {
+        self.is_exact && self.locked_rows == LockedRows::Wait
+    }
+
+    /// Merges the writes into the stored rows from `before` on. Returns the keys of the rows that
+    /// lack their values.
+    pub(super) fn merge(&self, before: &ScanCursor, to: &mut Fetched, of: Requests) -> Vec<Key> {
+        let (mut buffer, page, facts) = (self.buffer.lock(), &mut to.page, &mut to.facts);
+        if buffer.has_deletions()
+            && let Some(last) = page.last_key()
+        {
+            facts.ends_in_deletion = buffer.lookup(&last) == Ok(Overlay::Deleted);
+        }
+        let merged = overlay(&buffer, before, &mut to.cursor, page, of.wanted);
+        // An undo since rows were skipped must still be noticed.
+        if to.mark.is_some_and(|mark| buffer.is_undone(mark)) {
+            return Vec::new();
+        }
+        to.mark = merged;
+        if self.is_shared() && buffer.has_deletions() {
+            let gap = first_gap(before, &to.cursor, page);
+            let has_writes = buffer.iter(gap.clone()).next().is_some();
+            buffer.add_emptied(self.reads.version(), &gap, has_writes);
+        }
+        if page.is_empty() && facts.stored > 0 {
+            let ahead = in_order(buffer.iter(to.cursor.rest.clone()), before.reverse);
+            let ahead = ahead.take(writes_ahead(facts.stored));
+            facts.deletions_ahead = Some(ahead.filter(Entry::is_delete).count());
+        }
+        let rows = if of.keys_first { page.len() } else { 0 };
+        let is_stored = |key: &Key| buffer.lookup(key) == Ok(Overlay::Unknown);
+        let keys = (0..rows).filter_map(|index| page.key(index));
+        keys.filter(is_stored).collect()
+    }
+
+    /// Steps over the rows at the cursor that the transaction has locked and deleted, also in a
+    /// version that it has not scanned yet. They stay in TiKV until the commit, and other
+    /// transactions may have added rows between them. So a sampled scan requests the first row and
+    /// the one after as many as are deleted. Returns whether that has shown that there are no more.
+    pub(super) async fn skip_locked(&self, call: &mut Call<'_>, to: &mut Fetched) -> Result<bool> {
+        let (reads, mut after) = (&self.reads, to.cursor.clone());
+        let part = after.cached_part(reads.cluster(), call.now());
+        let mark = any_write(&self.buffer.lock());
+        let deleted = part.and_then(|it| locked_deletions(&self.buffer.lock(), it, after.reverse));
+        // The version must have the rows that the locks have found.
+        let has_rows = |locks: &TxnLocks| locks.for_update_ts() <= reads.version();
+        let has_rows = self.is_exact && self.locks.as_deref().is_some_and(has_rows);
+        let Some((first, last, count)) = deleted.filter(|_| has_rows) else {
+            return Ok(false);
+        };
+        after.sample_step = saturate(count);
+        let page = reads.scan_page(call, &mut after, 2, self.locked_rows);
+        let page = page.await?;
+        let is_passed = after.covered_since(&to.cursor).contains(&last);
+        let is_complete = is_passed && page.key(0) == Some(first) && page.key(1) != Some(last);
+        if is_complete {
+            after.sample_step = 0;
+            (to.page, to.cursor, to.mark) = (page, after, Some(mark));
+        }
+        Ok(is_complete)
+    }
+
+    /// The cursor after the keys that earlier scans of the transaction have found deleted, if it is
+    /// at such keys. Also returns the writes that this depends on.
+    pub(super) fn skip_emptied(&self, cursor: &ScanCursor) -> Option<(ScanCursor, UndoMark)> {
+        let buffer = self.is_shared().then(|| self.buffer.lock())?;
+        let is_next = |part: &KeyRange| match cursor.reverse {
+            true => part.end() == cursor.rest.end(),
+            false => part.start() == cursor.rest.start(),
+        };
+        let emptied = buffer.emptied(self.reads.version()).iter();
+        let mut parts = emptied.map(|range| cursor.part(range));
+        let part = parts.find(|part| !part.is_empty() && is_next(part))?;
+        let mut after = cursor.clone();
+        after.advance(&part, None, false);
+        // No region has ended.
+        after.listing = cursor.listing;
+        Some((after, any_write(&buffer)))
+    }
+}
+
+/// A mark that each undo affects. An exact one would visit all the deletions.
+fn any_write(buffer: &MemBuffer) -> UndoMark {
+    buffer.undo_mark(&KeyRange::empty()).with_later_writes()
+}
 
 /// The progress of a scan: its range and the last returned key.
 #[derive(Debug)]
@@ -28,9 +148,8 @@ impl ScanPosition {
     }
 }
 
-/// Merges the transaction's buffered writes into a page. Returns a mark of the buffer if there
-/// were any.
-pub(super) fn overlay(
+/// Merges the buffered writes into a page. Returns a mark of the buffer if there were any.
+fn overlay(
     buffer: &MemBuffer,
     before: &ScanCursor,
     after: &mut ScanCursor,
@@ -38,21 +157,13 @@ pub(super) fn overlay(
     wanted: usize,
 ) -> Option<UndoMark> {
     let covered = after.covered_since(before);
-    let written =
-        in_order(buffer.iter(covered.clone()), before.reverse).filter_map(Entry::to_write);
     let has_writes = buffer.iter(covered.clone()).next().is_some();
     if has_writes {
-        let direction = if before.reverse {
-            Direction::Reverse
-        } else {
-            Direction::Forward
-        };
+        let written = in_order(buffer.iter(covered.clone()), before.reverse);
+        let direction = [Direction::Forward, Direction::Reverse][usize::from(before.reverse)];
         let stored = std::mem::replace(page, Page::owned(Vec::new()));
-        *page = Page::owned(
-            merge_writes(written, stored, direction)
-                .take(wanted)
-                .collect(),
-        );
+        let merged = merge_writes(written.filter_map(Entry::to_write), stored, direction);
+        *page = Page::owned(merged.take(wanted).collect());
     }
     if page.len() >= wanted {
         // Rows may have been left out.
@@ -64,7 +175,7 @@ pub(super) fn overlay(
 }
 
 /// The keys that a merged page covered before its first row.
-pub(super) fn first_gap(before: &ScanCursor, after: &ScanCursor, page: &Page) -> KeyRange {
+fn first_gap(before: &ScanCursor, after: &ScanCursor, page: &Page) -> KeyRange {
     match (page.key(0), before.reverse) {
         (None, _) => after.covered_since(before),
         (Some(first), false) => KeyRange::new(before.rest.start(), Some(first)),
@@ -72,53 +183,21 @@ pub(super) fn first_gap(before: &ScanCursor, after: &ScanCursor, page: &Page) ->
     }
 }
 
-/// The cursor after the range of `emptied` that it is in, if there is one.
-pub(super) fn skip_emptied(emptied: &[KeyRange], cursor: &ScanCursor) -> Option<ScanCursor> {
-    let is_next = |part: &KeyRange| match cursor.reverse {
-        true => part.end() == cursor.rest.end(),
-        false => part.start() == cursor.rest.start(),
-    };
-    let mut parts = emptied.iter().map(|range| cursor.part(range));
-    let (part, mut after) = (
-        parts.find(|part| !part.is_empty() && is_next(part))?,
-        cursor.clone(),
-    );
-    after.advance(&part, None, false);
-    // No region has ended.
-    after.listing = cursor.listing;
-    Some(after)
+/// The entries in the order of the scan.
+fn in_order(mut entries: Iter<'_>, reverse: bool) -> impl Iterator<Item = Entry<'_>> {
+    let next = [Iter::next, Iter::next_back][usize::from(reverse)];
+    std::iter::from_fn(move || next(&mut entries))
 }
 
-/// The entries of a range, in the order of the scan.
-fn in_order<'a>(mut entries: Iter<'a>, reverse: bool) -> impl Iterator<Item = Entry<'a>> {
-    std::iter::from_fn(move || {
-        if reverse {
-            entries.next_back()
-        } else {
-            entries.next()
-        }
-    })
-}
-
-/// The number of deletions among the next `writes` writes after the cursor.
-pub(super) fn deletions_ahead(buffer: &MemBuffer, cursor: &ScanCursor, writes: usize) -> usize {
-    let ahead = in_order(buffer.iter(cursor.rest.clone()), cursor.reverse);
-    ahead.take(writes).filter(Entry::is_delete).count()
-}
-
-/// The stored rows at the start of `part` that the transaction has locked and deleted: the first
-/// key, the last, and their number.
-pub(super) fn locked_deletions(
-    buffer: &MemBuffer,
-    part: KeyRange,
-    reverse: bool,
-) -> Option<(Key, Key, usize)> {
-    let ahead = in_order(buffer.iter_with_flags(part), reverse);
+/// The stored rows at the start of `part` that the transaction has locked and deleted, if there are
+/// many: the first key, the last, and their number.
+fn locked_deletions(of: &MemBuffer, part: KeyRange, reverse: bool) -> Option<(Key, Key, usize)> {
+    let ahead = in_order(of.iter_with_flags(part), reverse);
     let deleted = ahead.take_while(|it| it.is_delete() && it.flags().is_locked());
     let mut stored = deleted.filter(|it| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS));
     let first = stored.next()?;
     let (last, count) = stored.fold((first, 1), |(_, count), entry| (entry, count + 1));
-    Some((first.to_key(), last.to_key(), count))
+    (count >= SKIPPED_ROWS_MIN).then(|| (first.to_key(), last.to_key(), count))
 }
 
 #[cfg(test)]

@@ -140,7 +140,6 @@ impl PageSize {
 
     /// Records the rows of a response.
     pub(super) fn on_page(&mut self, rows: usize, bytes: usize) {
-        self.deletions = None;
         self.seen = self.seen.saturating_add(rows);
         if let Some(mean) = bytes.checked_div(rows) {
             // A few small rows among large ones must not make the next page large.
@@ -154,21 +153,21 @@ impl PageSize {
         }
     }
 
-    pub(super) fn on_hidden(&mut self, rows: usize) {
-        self.hidden = self.hidden.saturating_add(rows);
-    }
-
-    /// Records that all `rows` of a page were hidden. `deletions(n)` counts the deletions in the
-    /// next `n` writes.
-    pub(super) fn on_all_hidden(&mut self, rows: usize, deletions: impl FnOnce(usize) -> usize) {
-        let most = (DEFAULT_ROWS << DOUBLINGS_MAX) as usize;
-        self.deletions = Some(deletions(rows.saturating_mul(SKIPPED_PER_ROW).min(most)));
+    /// Records the hidden rows of a page, and the deletions that follow if it had no others.
+    pub(super) fn on_hidden(&mut self, rows: usize, deletions: Option<usize>) {
+        (self.hidden, self.deletions) = (self.hidden.saturating_add(rows), deletions);
     }
 
     /// Resets the size: the rows may have become too large for one response.
     pub(super) fn on_error(&mut self) {
         (self.doublings, self.seen, self.deletions) = (0, 0, None);
     }
+}
+
+/// The number of writes in which to count the deletions that follow a page of so many deleted rows.
+pub(super) fn writes_ahead(rows: usize) -> usize {
+    let most = (DEFAULT_ROWS << DOUBLINGS_MAX) as usize;
+    rows.saturating_mul(SKIPPED_PER_ROW).min(most)
 }
 
 pub(super) fn saturate(rows: usize) -> u32 {
@@ -248,7 +247,7 @@ mod tests {
             let mut size = PageSize::new(PageSizing::Auto, 10);
             for limit in [1, 2, 4, 8, 10, 10] {
                 assert_eq!(size.limit(1, is_collected, false), limit);
-                size.on_hidden(limit as usize);
+                size.on_hidden(limit as usize, None);
             }
         }
     }

@@ -48,7 +48,7 @@ impl RegionSizes {
     }
 }
 
-/// The policy of one scan. `left` is always the number of rows that are wanted and not fetched.
+/// The policy of one scan. `left` is the number of rows that are wanted and not fetched.
 pub(super) struct ScanPlan {
     pub(super) page_size: PageSize,
     pub(super) keys_only: bool,
@@ -69,6 +69,8 @@ pub(super) struct ScanPlan {
 /// The next requests of a scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Requests {
+    /// The number of rows that are wanted and not fetched.
+    pub(super) wanted: usize,
     /// The row limit of the request at the scan's position.
     pub(super) limit: u32,
     /// Whether it reads keys, and a second request the values of those that are not deleted.
@@ -95,6 +97,8 @@ pub(super) struct PageFacts {
     pub(super) ends_region: bool,
     /// Whether the transaction has deleted the last stored row.
     pub(super) ends_in_deletion: bool,
+    /// The deletions that the transaction has next, if it has deleted all rows of the page.
+    pub(super) deletions_ahead: Option<usize>,
 }
 
 impl ScanPlan {
@@ -113,30 +117,19 @@ impl ScanPlan {
     }
 
     pub(super) fn next(&self, left: usize) -> Requests {
-        let is_expected = (1..DEFAULT_ROWS as usize).contains(&self.expected);
-        let wanted = if is_expected {
-            left.min(self.expected)
-        } else {
-            left
-        };
-        let limit = self
-            .page_size
-            .limit(wanted, self.is_one_call, self.keys_only);
-        let budget = self.budget(left);
-        let parts = self
-            .regions
-            .parts(budget)
-            .min(self.slots.unwrap_or(u32::MAX));
+        let (size, regions, budget) = (&self.page_size, &self.regions, self.budget(left));
+        let expected = Some(self.expected).filter(|rows| (1..DEFAULT_ROWS as usize).contains(rows));
+        let rows = left.min(expected.unwrap_or(left));
+        let limit = size.limit(rows, self.is_one_call, self.keys_only);
+        let parts = regions.parts(budget).min(self.slots.unwrap_or(u32::MAX));
+        let is_due = parts > 1 && regions.current == 0;
         Requests {
+            wanted: left,
             limit,
-            keys_first: !self.keys_only && self.page_size.wastes_values(limit, left),
+            keys_first: !self.keys_only && size.wastes_values(limit, left),
             skips_deletions: self.last.ends_in_deletion,
-            parts: if parts > 1 && self.regions.current == 0 {
-                parts
-            } else {
-                0
-            },
-            part_rows: self.regions.part_rows(budget).min(saturate(left)),
+            parts: if is_due { parts } else { 0 },
+            part_rows: regions.part_rows(budget).min(saturate(left)),
             budget,
         }
     }
@@ -163,31 +156,21 @@ impl ScanPlan {
         self.is_repeatable || self.is_one_call || self.pages_ahead.is_some()
     }
 
-    /// Whether to fetch the next page while so many rows are `buffered`. `into_vec` and `count`
-    /// gain nothing from that.
+    /// Whether to fetch the next page while so many of the `left` rows are `buffered`. `into_vec`
+    /// and `count` gain nothing from that.
     pub(super) fn wants_prefetch(&self, buffered: usize, left: usize) -> bool {
-        let rows =
-            |pages: usize| pages.saturating_mul(self.page_size.rows(self.keys_only) as usize);
-        self.pages_ahead
-            .is_some_and(|pages| buffered < rows(pages) && left > 0 && !self.is_one_call)
+        let rows = || self.page_size.rows(self.keys_only) as usize;
+        let has_room = |pages: usize| buffered < pages.saturating_mul(rows()).min(left);
+        self.pages_ahead.is_some_and(has_room) && !self.is_one_call
     }
 
-    /// Records a page. `deletions(n)` counts the deletions in the transaction's next `n` writes.
-    pub(super) fn on_page(
-        &mut self,
-        page: PageFacts,
-        left: usize,
-        deletions: impl FnOnce(usize) -> usize,
-    ) {
+    pub(super) fn on_page(&mut self, page: PageFacts, left: usize) {
         (self.last, self.expected) = (page, self.expected.saturating_sub(page.visible));
+        let hidden = page.stored.saturating_sub(page.visible);
         self.page_size.on_page(page.stored, page.bytes);
-        self.page_size
-            .on_hidden(page.stored.saturating_sub(page.visible));
-        if page.visible == 0 && page.stored > 0 {
-            self.page_size.on_all_hidden(page.stored, deletions);
-        }
-        self.regions
-            .on_page(page.stored, page.ends_region, self.budget(left));
+        self.page_size.on_hidden(hidden, page.deletions_ahead);
+        let budget = self.budget(left);
+        self.regions.on_page(page.stored, page.ends_region, budget);
     }
 }
 
@@ -228,7 +211,7 @@ mod tests {
                 ends_region: true,
                 ..PageFacts::default()
             };
-            plan.on_page(page, left, |_| 0);
+            plan.on_page(page, left);
             left -= stored;
         }
         plan.next(left)
@@ -261,9 +244,10 @@ mod tests {
             plan.page_size.set_limit(limit);
             let hidden = PageFacts {
                 stored: 10,
+                deletions_ahead: Some(deletions),
                 ..PageFacts::default()
             };
-            plan.on_page(hidden, limit, |_| deletions);
+            plan.on_page(hidden, limit);
             assert_eq!(
                 plan.next(limit).keys_first,
                 keys_first,

@@ -32,9 +32,8 @@ impl ScanTimer {
     }
 
     pub(super) fn on_drop(&mut self, now: impl FnOnce() -> Instant) {
-        self.dropped_wait += self
-            .began
-            .map_or(Duration::ZERO, |began| now().since(began));
+        let waited = self.began.map(|began| now().since(began));
+        self.dropped_wait += waited.unwrap_or_default();
     }
 
     /// Whether a poll of the stream counts as a new call. A stream cannot see that its consumer has

@@ -143,29 +143,33 @@ impl LockTable {
         Ok(plan)
     }
 
-    /// Begins the requests for `keys`, which are sorted and not empty. If there is no primary, the
-    /// first becomes it.
+    /// Begins the requests of a plan. If there is no primary, the first key becomes it.
     ///
     /// # Errors
     ///
     /// The transaction has ended, so nobody would remove the locks; or no key can be the primary.
-    pub(super) fn begin_requests(
-        &mut self,
-        keys: &[Key],
-        options: &LockOptions,
-    ) -> Result<(Key, bool)> {
-        let problem = match &self.primary {
-            _ if self.has_ended => return Err(Error::TransactionEnded),
-            Some(primary) => return Ok((primary.clone(), false)),
-            None if options.shared => {
-                "the first lock of a transaction can't be shared: write a key or lock one exclusively first"
-            }
-            None if options.only_if_exists && keys.len() > 1 => {
-                "`only_if_exists` takes one key, as long as the transaction has locked none"
-            }
-            None => return Ok((self.primary.insert(keys[0].clone()).clone(), true)),
-        };
-        Err(Error::invalid_argument(problem))
+    pub(super) fn begin_requests(&mut self, plan: &Plan, options: LockOptions) -> Result<Wanted> {
+        let (keys, is_first) = (Vec::from_iter(plan.to_lock.clone()), self.primary.is_none());
+        if self.has_ended {
+            return Err(Error::TransactionEnded);
+        } else if is_first && options.shared {
+            return Err(Error::invalid_argument(
+                "the first lock of a transaction can't be shared: write a key or lock one exclusively first",
+            ));
+        } else if is_first && options.only_if_exists && keys.len() > 1 {
+            return Err(Error::invalid_argument(
+                "`only_if_exists` takes one key, as long as the transaction has locked none",
+            ));
+        }
+        Ok(Wanted {
+            primary: self.primary.get_or_insert_with(|| keys[0].clone()).clone(),
+            known: plan.known.keys().cloned().collect(),
+            // Not for shared locks: after a wait, TiKV would lock the key exclusively.
+            is_forced: keys.len() == 1 && options.for_update_ts.is_none() && !options.shared,
+            keys,
+            options,
+            is_first,
+        })
     }
 
     /// Notes a forced request that got no response.
@@ -200,38 +204,30 @@ impl LockTable {
     }
 
     /// Records a call whose requests have all succeeded.
-    pub(super) fn on_locked(
-        &mut self,
-        buffer: &mut MemBuffer,
-        call: &Wanted,
-        ended: &LockProgress,
-    ) {
+    pub(super) fn on_locked(&mut self, buffer: &mut MemBuffer, call: &Wanted, end: &LockProgress) {
         let options = &call.options;
-        let found = call.keys.iter().zip(ended.found.iter().flatten());
+        let found = call.keys.iter().zip(end.found.iter().flatten());
         let locked = found.clone().filter(|(_, it)| options.locks(it.exists));
         if call.is_first && locked.clone().next().is_none() {
             self.unset_primary();
         }
         if let Some(statement) = &mut self.statement {
-            if options.only_if_exists {
-                call.keys
-                    .iter()
-                    .for_each(|key| statement.note_rewritten(key));
-            }
+            let rewritten = call.keys.iter().filter(|_| options.only_if_exists);
+            rewritten.for_each(|key| statement.note_rewritten(key));
             if options.read_ts.is_some() && !options.is_permanent {
                 for (key, found) in locked {
-                    let held = Held::new(found.clone(), call.primary.clone(), ended.sent_at);
+                    let held = Held::new(found.clone(), call.primary.clone(), end.sent_at);
                     statement.add(key.clone(), held);
                 }
                 return;
             }
             // The caller may have been cancelled, and request the same keys again. Or it does not
             // know of conflicts, and a statement requests them later.
-            let met = found.map(|(_, it)| it.conflict_ts).chain([ended.newest]);
+            let met = found.map(|(_, it)| it.conflict_ts).chain([end.newest]);
             // A call that began before the statement has not reported commits up to its timestamp,
             // which another such call may have raised above the statement's reads.
-            let is_earlier = options.read_ts.is_none() && statement.read_ts < ended.sent_ts;
-            let met = met.chain(is_earlier.then_some(ended.sent_ts));
+            let is_earlier = options.read_ts.is_none() && statement.read_ts < end.sent_ts;
+            let met = met.chain(is_earlier.then_some(end.sent_ts));
             statement.conflict_ts = met.fold(statement.conflict_ts, Timestamp::max);
         }
         for (key, found) in locked.clone() {
@@ -254,12 +250,8 @@ impl LockTable {
         }
         presume_nothing(buffer, &call.keys);
         // A request may have rewritten a lock of the previous attempt, so that is removed too.
-        let mut keys = call.keys.clone();
-        keys.retain(|key| {
-            self.statement
-                .as_mut()
-                .is_some_and(|it| it.remove_previous(key))
-        });
+        let (mut keys, statement) = (call.keys.clone(), &mut self.statement);
+        keys.retain(|key| statement.as_mut().is_some_and(|it| it.remove_previous(key)));
         // If TiKV has refused the only key, it is not locked.
         if call.keys.len() > 1 || may_be_applied {
             keys.extend(sent);
@@ -268,7 +260,7 @@ impl LockTable {
         }
         let up_to = Some(self.for_update_ts).filter(|_| !call.is_forced);
         if call.is_first && call.keys.len() > 1 && !keys.is_empty() {
-            self.on_abandoned_primary();
+            self.on_late_rollback(self.for_update_ts);
         }
         Release { keys, up_to }
     }
@@ -287,15 +279,10 @@ impl LockTable {
         Release { keys, up_to: None }
     }
 
-    /// Notes a rollback up to this timestamp that may still arrive.
+    /// Notes a rollback up to this timestamp that may still arrive. Other clients send one too, for
+    /// all of this transaction's locks in a region, if they find one with an abandoned primary.
     pub(super) fn on_late_rollback(&mut self, up_to: Timestamp) {
         self.late_rollback_ts = self.late_rollback_ts.max(up_to);
-    }
-
-    /// Notes that locks may remain that name an abandoned primary. A client that finds one removes
-    /// all of this transaction's locks in the region, up to that lock's `for_update_ts`.
-    fn on_abandoned_primary(&mut self) {
-        self.on_late_rollback(self.for_update_ts);
     }
 
     /// Gives the locks to the commit, which ends them whatever its outcome is.
@@ -316,9 +303,8 @@ impl LockTable {
     }
 
     pub(super) fn release_all(&mut self, buffer: &MemBuffer) -> Release {
-        let locked = buffer
-            .iter_with_flags(..)
-            .filter(|it| it.flags().is_locked());
+        let entries = buffer.iter_with_flags(..);
+        let locked = entries.filter(|entry| entry.flags().is_locked());
         let of_statement = self.statement_keys().cloned();
         let mut keys: Vec<Key> = locked.map(|it| it.to_key()).chain(of_statement).collect();
         keys.sort();

@@ -1,7 +1,5 @@
-//! The events of fair locking: what a [`Statement`] means for the primary, its heartbeats and the
+//! The events of fair locking: what a statement means for the primary, its heartbeats and the
 //! locks that are no longer needed.
-//!
-//! [`Statement`]: super::Statement
 
 use std::time::Duration;
 
@@ -17,7 +15,7 @@ impl LockTable {
     }
 
     /// The running attempt's lock of a key. One that is about to be released has to be taken again.
-    pub(in crate::txn::pessimistic) fn of_attempt(&self, key: &Key) -> Option<&Held> {
+    pub(crate) fn of_attempt(&self, key: &Key) -> Option<&Held> {
         let running = self.statement.as_ref().filter(|it| !it.is_cancelling());
         running?.current(key)
     }
@@ -27,28 +25,27 @@ impl LockTable {
     /// # Errors
     ///
     /// Another one is running.
-    pub(in crate::txn::pessimistic) fn begin_statement(&mut self) -> Result<()> {
+    pub(crate) fn begin_statement(&mut self) -> Result<()> {
         if self.statement.as_ref().is_some_and(|it| !it.is_dropped()) {
             return Err(Error::invalid_argument(
                 "the transaction has a statement with fair locking already: finish or drop it first",
             ));
         }
         // The locks of one that was dropped are released before this one can lock anything.
-        self.statement
-            .get_or_insert_default()
-            .begin(self.for_update_ts);
+        let statement = self.statement.get_or_insert_default();
+        statement.begin(self.for_update_ts);
         Ok(())
     }
 
     /// Notes that the statement was dropped. Returns whether [`Ending::Cancel`] has to follow: the
     /// call that ends the transaction removes its locks.
-    pub(in crate::txn::pessimistic) fn drop_statement(&mut self) -> bool {
+    pub(crate) fn drop_statement(&mut self) -> bool {
         let Some(statement) = self.statement.as_mut().filter(|_| !self.has_ended) else {
             return false;
         };
         statement.on_drop();
         if statement.keys().next().is_some() {
-            self.on_abandoned_primary();
+            self.on_late_rollback(self.for_update_ts);
         }
         true
     }
@@ -58,10 +55,7 @@ impl LockTable {
     /// # Errors
     ///
     /// It is still running and has locked keys, so it may not have succeeded.
-    pub(in crate::txn::pessimistic) fn cancel_for_commit(
-        &mut self,
-        buffer: &mut MemBuffer,
-    ) -> Result<Release> {
+    pub(crate) fn cancel_for_commit(&mut self, buffer: &mut MemBuffer) -> Result<Release> {
         // The task that cancels a dropped statement does not run once the driver is closed.
         match &self.statement {
             Some(running) if !running.is_cancelling() && running.has_locks() => {
@@ -74,16 +68,9 @@ impl LockTable {
     }
 
     /// Ends the running attempt.
-    pub(in crate::txn::pessimistic) fn end_attempt(
-        &mut self,
-        buffer: &mut MemBuffer,
-        ending: Ending,
-    ) -> Release {
-        let Settled { kept, released } = self
-            .statement
-            .as_mut()
-            .map(|it| it.end(ending))
-            .unwrap_or_default();
+    pub(crate) fn end_attempt(&mut self, buffer: &mut MemBuffer, ending: Ending) -> Release {
+        let settled = self.statement.as_mut().map(|it| it.end(ending));
+        let Settled { kept, released } = settled.unwrap_or_default();
         // The next attempt may begin with another key. Until it does, the old primary is kept
         // alive: the locks that can be taken over name it.
         let was_locked = |key: &Key| self.statement.as_ref().is_some_and(|it| it.was_locked(key));
@@ -108,11 +95,7 @@ impl LockTable {
     /// # Errors
     ///
     /// The call is about older reads than those of its attempt.
-    pub(in crate::txn::pessimistic) fn for_statement(
-        &self,
-        plan: &Plan,
-        options: LockOptions,
-    ) -> Result<LockOptions> {
+    pub(crate) fn for_statement(&self, plan: &Plan, options: LockOptions) -> Result<LockOptions> {
         let Some(statement) = &self.statement else {
             return Ok(options);
         };
@@ -134,7 +117,7 @@ impl LockTable {
 
     /// Completes a call for one more key with the lock of the attempt before. `None`: it needs a
     /// request.
-    pub(in crate::txn::pessimistic) fn take_over(
+    pub(crate) fn take_over(
         &mut self,
         buffer: &MemBuffer,
         plan: &Plan,

@@ -48,17 +48,9 @@ impl Locks {
         };
         let plan = self.table.plan(&mut self.buffer, keys, &options).unwrap();
         let options = self.table.for_statement(&plan, options).unwrap();
-        let keys = Some(Vec::from_iter(plan.to_lock)).filter(|keys| !keys.is_empty())?;
-        let (primary, is_first) = self.table.begin_requests(&keys, &options).unwrap();
-        let (known, is_forced) = (plan.known.into_keys().collect(), keys.len() == 1);
-        let call = Wanted {
-            keys: keys.clone(),
-            known,
-            options,
-            primary,
-            is_first,
-            is_forced,
-        };
+        plan.to_lock.first()?;
+        let call = self.table.begin_requests(&plan, options).unwrap();
+        let keys = call.keys.clone();
         if fails {
             return Some(self.table.on_failed(&mut self.buffer, &call, keys, false));
         }
