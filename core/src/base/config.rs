@@ -420,11 +420,6 @@ impl Default for RegionConfig {
 /// The rule for the number of rows that a scan requests at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Deserialize),
-    serde(rename_all = "snake_case")
-)]
 pub enum PageSizing {
     /// `ByBytes` if [`page_size`](RequestConfig::page_size) is 256, and `Doubling` otherwise.
     #[default]
@@ -437,6 +432,18 @@ pub enum PageSizing {
     Doubling,
     /// Always `page_size` rows.
     Fixed,
+}
+
+#[cfg(feature = "serde")]
+impl<'de> serde::Deserialize<'de> for PageSizing {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        const NAMES: &[&str] = &["auto", "by_bytes", "doubling", "fixed"];
+        let text = String::deserialize(deserializer)?;
+        let is_named = |name: &&str| name.eq_ignore_ascii_case(text.trim());
+        let index = NAMES.iter().position(is_named);
+        let index = index.ok_or_else(|| serde::de::Error::unknown_variant(&text, NAMES))?;
+        Ok([Self::Auto, Self::ByBytes, Self::Doubling, Self::Fixed][index])
+    }
 }
 
 impl Default for RequestConfig {

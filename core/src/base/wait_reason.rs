@@ -123,6 +123,8 @@ pub enum Why {
     EarlierLockCall,
     /// The interval between reloads of all regions from PD.
     RegionRefresh,
+    /// Waiting while other reads use `requests.max_queued_bytes`.
+    QueuedReads,
 }
 
 impl fmt::Display for Why {
@@ -146,6 +148,7 @@ impl fmt::Display for Why {
             Why::MemberRefresh => "PD's leader",
             Why::StoreProbe => "store probe",
             Why::RegionRefresh => "region refresh",
+            Why::QueuedReads => "other reads (Config::requests.max_queued_bytes)",
             Why::StoreList => "store list",
             Why::RangeTask => "the tasks over a range",
             Why::Response => "a response",

@@ -7,6 +7,9 @@ use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey, RegionListing};
 use crate::plant;
 
+/// The most regions that a scan reads at once.
+pub(crate) const PARTS_MAX: u32 = 16;
+
 /// The position of a scan.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ScanCursor {

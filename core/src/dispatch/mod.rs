@@ -32,7 +32,7 @@ mod to_region;
 
 pub(crate) use batch::cut;
 pub(crate) use concurrency::concurrency;
-pub(crate) use cursor::ScanCursor;
+pub(crate) use cursor::{PARTS_MAX, ScanCursor};
 pub(crate) use fan_out::{
     Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, KeyRequest, KeyWork, fan_out,
     index_of, key_of, to_bytes,

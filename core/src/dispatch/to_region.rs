@@ -260,8 +260,8 @@ fn deadline_exceeded() -> errorpb::Error {
 /// Waits while other reads use `requests.max_queued_bytes`, for as long as a request may take.
 async fn wait_for_bytes(call: &Call<'_>, permit: &BytePermit<'_>, max: usize) -> Result<()> {
     let end = call.now() + call.config().requests.timeout;
-    let admitted = until(call.io(), Some(end), Why::Response, permit.wait());
-    let admitted = call.wait(Why::Response, admitted).await?;
+    let admitted = until(call.io(), Some(end), Why::QueuedReads, permit.wait());
+    let admitted = call.wait(Why::QueuedReads, admitted).await?;
     admitted.map_err(|_| limit::too_many_bytes(max))
 }
 
@@ -302,11 +302,9 @@ impl<'a> Attempts<'a> {
         call: &mut Call<'_>,
         command: &Command,
     ) -> Result<SendOutcome<Response>> {
-        let is_limited = match command {
-            // A scan that is not polled keeps its request.
-            Command::Scan(_) | Command::RawScan(_) | Command::ScanLock(_) => false,
-            _ => self.options.kind.is_read() || matches!(command, Command::BufferBatchGet(_)),
-        };
+        let is_read = self.options.kind.is_read() || matches!(command, Command::BufferBatchGet(_));
+        // A scan that is not polled keeps its requests.
+        let is_limited = is_read && !matches!(call.io().label, "scan" | "raw_scan");
         let reads = &self.cluster.background.reads;
         let permit = is_limited.then(|| reads.enter(RequestEncoder::new(None, command).len));
         if let Some(permit) = permit.as_ref().filter(|it| it.number.is_some()) {

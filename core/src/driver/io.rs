@@ -42,7 +42,7 @@ use crate::wire::command::Decoding;
 /// Cancels the action that it waits for. A request that was sent may still be executed.
 pub struct Io<'d> {
     driver: DriverRef<'d>,
-    label: &'static str,
+    pub(crate) label: &'static str,
     began: Instant,
     reported_slow: AtomicBool,
     /// Whether it is a whole call of the application, whose time is measured.

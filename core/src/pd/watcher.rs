@@ -15,7 +15,7 @@ use super::watch::WatchPosition;
 use super::{PdClient, is_final};
 use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Feature, Instant, Result, TransportError, Why};
-use crate::call::{Call, CallOptions};
+use crate::call::{Call, CallOptions, counted};
 use crate::driver::{Driver, Endpoint, Io, Rpc};
 use crate::wire::support::unsupported_by_pd;
 use crate::wire::{Command, EtcdRangeRequest, Response};
@@ -59,7 +59,11 @@ impl<P: WatchPosition> Watcher<P> {
         loop {
             let changes = match self.receive().await {
                 Ok(changes) => changes,
-                Err(error) => self.retry(error).await?,
+                Err(error) => match self.retry(error).await {
+                    // A wait for changes is no call, but its failure counts as one.
+                    Err(error) => return counted!(self.driver, LABEL, |_| Err(error)).await,
+                    changes => changes?,
+                },
             };
             if !changes.is_empty() {
                 return Ok(changes);

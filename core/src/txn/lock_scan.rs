@@ -16,7 +16,7 @@ use crate::backoff::budget;
 use crate::base::{BackoffKind, Key, KeyRange, Result, Timestamp, boxed};
 use crate::call::{Call, counted};
 use crate::cluster::{Cluster, LookupKey};
-use crate::dispatch::{ClientHandle, RequestKind, ScanCursor, SendOptions, send_to};
+use crate::dispatch::{ClientHandle, PARTS_MAX, RequestKind, ScanCursor, SendOptions, send_to};
 use crate::routing::CachedRegion;
 use crate::telemetry::metrics::TxnMeasure;
 
@@ -46,7 +46,7 @@ impl LockScanner {
         let slots = handle.call_options.config.stores.max_in_flight;
         LockScanner {
             // Further requests would take the slots of other calls, which then fail.
-            regions_max: slots.map_or(16, |_| 1),
+            regions_max: slots.map_or(PARTS_MAX as usize, |_| 1),
             empty: 0,
             handle,
             resolver,

@@ -45,7 +45,7 @@ macro_rules! read_options {
             with_stores set_stores stores
             (ids: impl IntoIterator<Item = u64>) reads => reads.stores = ids.into_iter().collect();
 
-            /// stale reads turned on or off. Default off (client-go: `SetIsStalenessReadOnly`).
+            /// the stale-read option. Default off (client-go: `SetIsStalenessReadOnly`).
             ///
             /// Any replica that already has the data at the read's timestamp serves a stale read,
             /// without contacting the leader. If the first replica does not have it yet, the read
@@ -83,8 +83,8 @@ macro_rules! read_options {
             with_task_id set_task_id task_id
             (task: u64) reads => reads.task_id = task;
 
-            /// the filling of TiKV's block cache turned on or off. Turn it off for large scans, so
-            /// that they do not evict other data. Default on (client-go: `SetNotFillCache`).
+            /// the option to fill TiKV's block cache. Turn it off for large scans, so that
+            /// they do not evict other data. Default on (client-go: `SetNotFillCache`).
             with_fill_cache set_fill_cache fill_cache
             (on: bool) reads => reads.skips_cache = !on;
         }

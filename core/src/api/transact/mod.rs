@@ -309,10 +309,10 @@ impl TransactionClient {
     ) -> Result<Result<(T, Committed), E>> {
         loop {
             let began = io.now();
-            let txn = &self.begin_with(options.clone()).await?.managed();
+            let txn = &self.begin_with(options.clone()).await?;
             // The transaction ends with its attempt, even if the closure has kept a clone.
             let _end = OnDrop(|| txn.abandon());
-            let cause = match self.run_body(io, body(txn.clone())).await? {
+            let cause = match self.run_body(io, body(txn.clone().managed())).await? {
                 Ok(output) => {
                     if let Some(turn) = queue.before_commit(txn.mode(), |key| txn.touches(key)) {
                         txn.abandon();
@@ -320,7 +320,7 @@ impl TransactionClient {
                         queue.after_wait();
                         continue;
                     }
-                    match txn.end(Purpose::Commit, false, None).await {
+                    match txn.end(Purpose::Commit, None).await {
                         Err(error) if error.is_retryable() => error,
                         committed => return committed.map(|it| Ok((output, it))),
                     }
@@ -424,7 +424,7 @@ async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
     }
     let is_outage = txn.errors().has_failed_temporarily();
     let until = is_outage.then(|| now + CHECK_IN_OUTAGE_MAX);
-    match txn.end(Purpose::CheckLocks, false, until).await {
+    match txn.end(Purpose::CheckLocks, until).await {
         Ok(_) => Ok(None),
         Err(error) if error.is_retryable() => Ok(Some(error)),
         // The closure has probably returned the first error of the same outage. Keep that one.

@@ -88,9 +88,10 @@ impl Candidates {
     }
 
     /// Takes the keys of further regions that have arrived already, up to `keys_max` in total.
-    pub(super) fn add_arrived(&mut self, keys_max: usize) -> Result<()> {
+    pub(super) fn add_arrived(&mut self, call: &TxnCall<'_>, keys_max: usize) -> Result<()> {
+        let until = call.options.deadline(call.io.began());
         while self.keys.len() < keys_max
-            && let Some(page) = self.scan.as_mut().and_then(Scan::arrived_page)
+            && let Some(page) = self.scan.as_mut().and_then(|it| it.arrived_page(until))
         {
             self.add(Some(page?));
         }

@@ -63,14 +63,13 @@ impl Transaction {
     /// a flush or a local latch, the transaction is rolled back. It stops after `txn.lock_ttl`
     /// without progress, or sooner if `txn.max_stalled_tasks` is reached.
     pub async fn commit(self) -> Result<Committed> {
-        self.end(Purpose::Commit, self.managed, None).await
+        self.end(Purpose::Commit, None).await
     }
 
-    /// Ends the transaction, unless it has ended or the call `is_refused` as one of the closure of
-    /// `transact`.
-    fn begin_end(&self, io: &Io<'_>, is_refused: bool) -> Result<()> {
+    /// Marks the transaction as ended. Fails if it has ended, or `transact` manages this handle.
+    fn mark_ended(&self, io: &Io<'_>) -> Result<()> {
         self.inner.call_options.lock().mark_internal(io);
-        if is_refused && !self.has_ended() {
+        if self.managed && !self.has_ended() {
             return Err(Error::invalid_argument(
                 "`transact` commits or rolls back this transaction when its closure returns",
             ));
@@ -91,7 +90,6 @@ impl Transaction {
     pub(crate) fn end(
         &self,
         purpose: Purpose,
-        is_refused: bool,
         until: Option<Instant>,
     ) -> BoxFuture<'_, Result<Committed>> {
         let label = match purpose {
@@ -99,7 +97,7 @@ impl Transaction {
             Purpose::CheckLocks => "rollback",
         };
         boxed(counted!(self.inner.driver, label, |io| {
-            self.begin_end(io, is_refused)?;
+            self.mark_ended(io)?;
             // For a commit that is dropped before it takes over the locks.
             let roll_back = OnDrop(|| self.inner.roll_back_later());
             let input = self.commit_input(io, purpose, until).await;
@@ -163,6 +161,8 @@ impl Transaction {
         let deadline = call_options.deadline(io.began());
         let turn = match locks {
             Some(locks) => {
+                // Stops the lock calls that wait: the commit could not use their results.
+                self.lock().close();
                 let turn = locks.enter(io, deadline).await?;
                 locks.end_statement(io, &call_options).await?;
                 Some(turn)
@@ -274,7 +274,7 @@ impl Transaction {
     /// The rollback continues in the background while it makes progress.
     pub async fn rollback(self) -> Result<()> {
         let rollback = counted!(self.inner.driver, "rollback", |io| {
-            self.begin_end(io, self.managed)?;
+            self.mark_ended(io)?;
             self.inner.roll_back(io).await;
             Ok(())
         });

@@ -98,7 +98,7 @@ impl Transaction {
         LockKeys {
             txn: self.clone(),
             options: LockOptions {
-                // By the caller's keys, of which some may need no request.
+                // Only a call on one key belongs to a statement. Keys that are locked count too.
                 is_permanent: keys.iter().any(|key| *key != keys[0]),
                 reports_conflicts: true,
                 ..self.permanent_locks()

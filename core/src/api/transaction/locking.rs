@@ -19,7 +19,7 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 use crate::txn::snapshot::ValueRequest;
 
 /// The result of a lock call for each key.
-pub(super) type Locked = BTreeMap<Key, LockedKey>;
+pub(super) type LockResults = BTreeMap<Key, LockedKey>;
 
 /// The value of each key, if it has one.
 type Values = Vec<Option<Bytes>>;
@@ -73,7 +73,7 @@ impl Transaction {
 
 impl TxnCall<'_> {
     /// Locks keys in TiKV. Returns no values for those that were locked before.
-    pub(super) async fn lock(&self, keys: &[Key], options: LockOptions) -> Result<Locked> {
+    pub(super) async fn lock(&self, keys: &[Key], options: LockOptions) -> Result<LockResults> {
         let txn = self.txn;
         let refusal = || Error::invalid_argument("the transaction is not pessimistic");
         let locks = txn.inner.written.locks().ok_or_else(refusal)?;
@@ -82,7 +82,8 @@ impl TxnCall<'_> {
         if fails_early && txn.locks_expired() {
             return Err(lost_locks());
         }
-        locks.lock(self.io, &self.options, keys, options).await
+        let locked = locks.lock(self.io, &self.options, keys, options).await;
+        txn.check_open().and(locked)
     }
 
     /// Locks keys, and returns the transaction's own write or the newest value for each.
@@ -99,7 +100,12 @@ impl TxnCall<'_> {
         self.visible(keys, own, locked).await
     }
 
-    async fn visible(&self, keys: &[Key], own: Vec<Overlay>, locked: Locked) -> Result<Values> {
+    async fn visible(
+        &self,
+        keys: &[Key],
+        own: Vec<Overlay>,
+        locked: LockResults,
+    ) -> Result<Values> {
         plant!(ReadBeforeLock => boxed(self.txn.batch_get(keys.to_vec())).await);
         let visible = |(key, own)| match own {
             Overlay::Value(value) => Some(value),
@@ -111,7 +117,11 @@ impl TxnCall<'_> {
 
     /// Reads the values of those `keys` that were locked before. They are not locked again, which
     /// would hide from the commit that a lock was lost.
-    pub(super) async fn read_locked(&self, locked: &mut Locked, mut keys: Vec<Key>) -> Result<()> {
+    pub(super) async fn read_locked(
+        &self,
+        locked: &mut LockResults,
+        mut keys: Vec<Key>,
+    ) -> Result<()> {
         keys.retain(|key| locked.get(key).is_some_and(|it| it.already_locked));
         if keys.is_empty() {
             return Ok(());
@@ -120,8 +130,8 @@ impl TxnCall<'_> {
         keys.dedup();
         let reads = self.txn.inner.shared.reads(self.txn.for_update_timestamp());
         let mut call = self.step(budget::READ_MS);
-        let found = boxed(reads.batch_get(&mut call, &keys, ValueRequest::Value)).await?;
-        for (key, found) in keys.iter().zip(found) {
+        let found = boxed(reads.batch_get(&mut call, &keys, ValueRequest::Value)).await;
+        for (key, found) in keys.iter().zip(self.txn.check_open().and(found)?) {
             if let Some(locked) = locked.get_mut(key) {
                 locked.value = found.map(|found| found.value);
             }

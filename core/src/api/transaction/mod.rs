@@ -109,19 +109,20 @@ use crate::txn::snapshot::{ReadValue, ValueRequest};
 /// If the driver ends with it, they stay until they expire; await [`rollback`](Self::rollback) in
 /// that case.
 ///
-/// Whatever outlives a transaction or a call gives the right result or fails with
-/// [`Error::TransactionEnded`], whatever the timing:
+/// After the end, each clone, scan and snapshot returns the correct result or fails with
+/// [`Error::TransactionEnded`], regardless of timing:
 ///
-/// - Each call that writes, locks or ends fails, also for rows that a scan has locked ahead.
+/// - Writes, lock calls, `commit` and `rollback` fail. So does a scan for update, even for rows
+///   that it has locked ahead.
 /// - Plain reads and [`Scan`]s still see the data at their timestamp and the transaction's writes,
-///   also after a rollback. In a pipelined transaction they fail.
+///   also after a rollback. Those of a pipelined transaction fail.
 /// - A [`Snapshot`] sees each commit whole or not at all.
-/// - The deadline of `transact` applies only until that call ends.
+/// - The deadline of `transact` applies only to calls that begin before it ends.
 ///
 /// # Calls on several keys
 ///
 /// A call that is refused, for a limit, an option or another transaction's lock, writes and locks
-/// none of its keys.
+/// none of its keys. A scan for update locks in steps, and keeps the locks of earlier steps.
 #[must_use = "a transaction that is not committed writes nothing"]
 #[derive(Clone)]
 pub struct Transaction {

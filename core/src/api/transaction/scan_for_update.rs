@@ -133,7 +133,7 @@ impl ScanForUpdate {
     ///
     /// # Errors
     ///
-    /// As [`try_next`](Self::try_next).
+    /// As [`try_next`](Self::try_next). The rows of earlier round trips stay locked.
     ///
     /// # Dropping the future
     ///

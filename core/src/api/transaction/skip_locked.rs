@@ -64,7 +64,7 @@ impl Skipping {
         wanted: usize,
     ) -> Result<Vec<KvPair>> {
         if self.is_contended {
-            candidates.add_arrived(LISTED_KEYS)?;
+            candidates.add_arrived(call, LISTED_KEYS)?;
         }
         // It must be certain that the primary exists before other locks name it.
         let count = if locks.primary().is_some() { wanted } else { 1 };

@@ -91,6 +91,8 @@ impl MemBuffer {
         }
         if stage.0 < depth {
             return Err(not_innermost("clean up", stage, depth));
+        } else if self.is_closed {
+            return Err(Error::TransactionEnded);
         }
         if let Some(start) = self.stages.pop() {
             self.undo_to(start);

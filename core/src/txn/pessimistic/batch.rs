@@ -298,7 +298,8 @@ impl Locking<'_> {
         if locks.cluster().background.is_closed() {
             return Err(Error::Closed);
         }
-        if self.call.is_cancelled.load(Ordering::Acquire) || locks.table().has_ended() {
+        let has_ended = locks.with(|table, own| table.has_ended() || own.check_open().is_err());
+        if self.call.is_cancelled.load(Ordering::Acquire) || has_ended {
             return Err(cause);
         }
         match backoff {

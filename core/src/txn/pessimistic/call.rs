@@ -57,7 +57,7 @@ impl LockProgress {
             let found = found?;
             let locked = LockedKey {
                 conflict_ts: found.conflict().filter(|_| is_in_statement(call)),
-                value: found.value.filter(|_| call.options.return_values),
+                value: found.value,
                 exists: found.exists,
                 already_locked: false,
             };

@@ -43,7 +43,10 @@ impl TxnLocks {
         let mut ending = Ending::Finish;
         if is_retried {
             let mut call = Call::new(io, call_options, budget::TSO_MS);
+            let locked_at = self.for_update_ts();
             ending = Ending::Retry(self.renew_for_update_ts(&mut call).await?);
+            // The next attempt may abandon the primary that the present locks name.
+            self.table().on_late_rollback(locked_at);
             call_options.update_stats(|report| report.locking.retries += 1);
         }
         let release = self.with(|table, buffer| table.end_attempt(buffer, ending));

@@ -55,7 +55,7 @@ impl LockOptions {
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockedKey {
-    /// The newest value, if values were requested.
+    /// The newest value, if values were requested. A key with a conflict may have it anyway.
     pub value: Option<Bytes>,
     /// Whether the key has a value. (client-go: `CheckExistence`)
     pub exists: bool,

@@ -113,23 +113,24 @@ impl LockCall {
         Ok(())
     }
 
-    /// Looks for a commit of the keys after `read_at`, as a lock request at that timestamp would.
-    async fn find_conflict(&self, call: &Call<'_>, read_at: Timestamp) -> Result<()> {
-        let read = self.read(call, &self.wanted.keys, read_at, ValueRequest::Value);
-        let mut conflict = match read.await {
-            Err(Error::WriteConflict(conflict)) => conflict,
-            other => return other.map(drop),
-        };
-        let commit_ts = conflict.conflict_commit_ts;
-        if self.wanted.options.read_ts.is_none() || commit_ts.is_zero() {
-            conflict.start_ts = self.locks.start_ts;
-            conflict.reason = ConflictReason::PessimisticRetry;
-            return Err(Error::WriteConflict(conflict));
+    /// Finds the newest commit of the keys after `at`, as lock requests at that timestamp would.
+    async fn find_conflict(&self, call: &Call<'_>, mut at: Timestamp) -> Result<()> {
+        loop {
+            let read = self.read(call, &self.wanted.keys, at, ValueRequest::Value);
+            let mut conflict = match read.await {
+                Err(Error::WriteConflict(conflict)) => conflict,
+                other => return other.map(drop),
+            };
+            if self.wanted.options.read_ts.is_none() || conflict.conflict_commit_ts <= at {
+                conflict.start_ts = self.locks.start_ts;
+                conflict.reason = ConflictReason::PessimisticRetry;
+                return Err(Error::WriteConflict(conflict));
+            }
+            at = conflict.conflict_commit_ts;
+            for found in self.progress.lock().found.iter_mut().flatten() {
+                found.conflict_ts = found.conflict_ts.max(at);
+            }
         }
-        for found in self.progress.lock().found.iter_mut().flatten() {
-            found.conflict_ts = found.conflict_ts.max(commit_ts);
-        }
-        Ok(())
     }
 
     /// Checks the keys that were skipped as absent. If a delayed request has locked one, TiKV reads

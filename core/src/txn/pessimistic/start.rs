@@ -31,6 +31,8 @@ impl TxnLocks {
         keys: &[Key],
         mut options: LockOptions,
     ) -> Result<BTreeMap<Key, LockedKey>> {
+        // A statement that begins while the call waits for its turn must not release its lock.
+        options.is_permanent |= !self.table().has_statement();
         let plan = self.with(|table, buffer| table.plan(buffer, keys, &options))?;
         if plan.to_lock.is_empty() {
             return Ok(plan.known);
@@ -46,6 +48,7 @@ impl TxnLocks {
         // Earlier calls may have locked some of the keys meanwhile.
         let (lock_ttl, mut is_derived) = (call_options.config.txn.lock_ttl, false);
         let mut plan = self.with(|table, buffer| {
+            buffer.check_open()?;
             let mut plan = table.plan(buffer, keys, &options)?;
             // A statement that has begun since must not release locks beside other calls.
             if turn.is_shared() || plan.to_lock.is_empty() {

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
@@ -36,7 +37,7 @@ pub(super) struct Fetch {
     is_prefetch: bool,
     /// Whether it has the deadline of an earlier call, which was dropped, and is retried if that
     /// deadline passes.
-    pub(super) is_abandoned: bool,
+    pub(super) is_abandoned: Arc<AtomicBool>,
     result: BoxFuture<'static, Result<Fetched>>,
 }
 
@@ -57,20 +58,23 @@ impl Fetcher {
         let (source, cursor) = (self.source.clone(), cursor.clone());
         let is_raw = matches!(source, ScanSource::Raw(..));
         let label = if is_raw { "raw_scan" } else { "scan" };
+        let is_abandoned = Arc::<AtomicBool>::default();
+        let is_retried = is_abandoned.clone();
         let result = boxed(counted!(driver, label, |io| {
             call_options.apply_to(io);
             io.set_variant(cursor.reverse);
             let mut call = Call::new(io, &call_options, budget::READ_MS).with_deadline(deadline);
             let fetched = source.page(&mut call, cursor, part, requests).await;
-            // No call receives the error of a prefetch.
-            if is_prefetch && fetched.is_err() {
+            // No call receives these errors.
+            let is_late = matches!(fetched, Err(Error::DeadlineExceeded(_)));
+            if is_prefetch && fetched.is_err() || is_late && is_retried.load(Ordering::Relaxed) {
                 io.mark_step();
             }
             fetched
         }));
         self.fetch = Some(Fetch {
             is_prefetch,
-            is_abandoned: false,
+            is_abandoned,
             result,
         });
     }
@@ -95,9 +99,10 @@ impl Fetcher {
             return Poll::Pending;
         };
         let earlier = self.prefetch_error.take();
+        let is_abandoned = fetch.is_abandoned.load(Ordering::Relaxed);
         Poll::Ready(match (fetched, earlier) {
             (Ok(fetched), _) => Ok(Some(fetched)),
-            (Err(Error::DeadlineExceeded(_)), _) if fetch.is_abandoned => Ok(None),
+            (Err(Error::DeadlineExceeded(_)), _) if is_abandoned => Ok(None),
             (Err(error), _) if fetch.is_prefetch => {
                 self.prefetch_error = Some(Box::new(error));
                 Ok(None)

@@ -20,6 +20,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -28,7 +29,7 @@ use futures_util::FutureExt;
 use self::fetcher::Fetcher;
 pub(crate) use self::own_writes::{ScanPosition, TxnSource};
 use self::plan::ScanPlan;
-use self::rows::Rows;
+use self::rows::ScanRows;
 pub(crate) use self::source::ScanSource;
 use self::timer::ScanTimer;
 use crate::base::{Counted, Instant, KeyRange, KvPair, Result};
@@ -72,7 +73,7 @@ pub struct Scan {
     cursor: ScanCursor,
     plan: ScanPlan,
     timer: ScanTimer,
-    rows: Rows,
+    rows: ScanRows,
     fetcher: Fetcher,
     /// Whether the stream has returned an error that would only be repeated.
     has_failed: bool,
@@ -102,7 +103,7 @@ impl Scan {
             cursor: ScanCursor::new(range, false, false),
             plan: ScanPlan::new(&call_options.config, source.is_repeatable(&call_options)),
             timer: ScanTimer::default(),
-            rows: Rows::default(),
+            rows: ScanRows::default(),
             fetcher: Fetcher {
                 driver,
                 source,
@@ -149,8 +150,7 @@ impl Scan {
     /// [`PageSizing`](crate::config::PageSizing).
     ///
     /// TiKV does not limit the bytes of a page. Set a small number if rows of hundreds of KiB
-    /// follow many small ones. Regions with rows are then read one at a time, unless
-    /// [`prefetch`](Self::prefetch) is set.
+    /// follow many small ones. That also limits [reading ahead](Self::prefetch).
     pub fn page_size(mut self, rows: u32) -> Self {
         self.plan.page_size.set(rows);
         self
@@ -163,8 +163,8 @@ impl Scan {
     /// is 256 or less. That is the default in [`into_vec`](Self::into_vec), [`count`](Self::count)
     /// and scans of a fixed snapshot, unless [`page_size`](Self::page_size) or
     /// `stores.max_in_flight` is set. In other scans (raw, read-committed, or at `Timestamp::MAX`),
-    /// rows that are read ahead miss later writes. Empty regions are passed together by any
-    /// scan, unless `pages` is 0, or is unset while `max_in_flight` is set.
+    /// rows that are read ahead miss later writes. After empty regions any scan reads ahead,
+    /// unless `pages` is 0, or unset while `max_in_flight` is set.
     ///
     /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is
     /// at most one page ahead. A page whose prefetch fails is fetched again when its rows are
@@ -223,7 +223,7 @@ impl Scan {
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
         self.begin_call();
         let call = ScanCall(self);
-        poll_fn(|cx| call.0.poll_take(cx, Rows::take_row)).await
+        poll_fn(|cx| call.0.poll_take(cx, ScanRows::take_row)).await
     }
 
     /// Starts a new timeout, even if the last call was dropped.
@@ -231,7 +231,7 @@ impl Scan {
     fn begin_call(&mut self) {
         let is_retried = self.timer.on_call(self.fetcher.call_options.timeout);
         if let Some((fetch, is_retried)) = self.fetcher.fetch.as_mut().zip(is_retried) {
-            fetch.is_abandoned = is_retried;
+            fetch.is_abandoned.store(is_retried, Ordering::Relaxed);
         }
     }
 
@@ -255,7 +255,7 @@ impl Scan {
             self.begin_call();
         }
         let call = ScanCall(self);
-        poll_fn(|cx| call.0.poll_take(cx, Rows::take_page)).await
+        poll_fn(|cx| call.0.poll_take(cx, ScanRows::take_page)).await
     }
 
     /// As [`next_page`](Self::next_page), as part of a call that has this deadline.
@@ -265,15 +265,15 @@ impl Scan {
     }
 
     /// The next page, if it was requested ahead and has arrived.
-    pub(crate) fn arrived_page(&mut self) -> Option<Result<Page>> {
+    pub(crate) fn arrived_page(&mut self, until: Option<Instant>) -> Option<Result<Page>> {
         self.fetcher.parts.front()?;
-        self.next_page().now_or_never()?.transpose()
+        self.next_page_until(until).now_or_never()?.transpose()
     }
 
     /// Collects all rows. This is one call: a timeout covers all pages.
     ///
     /// A [`limit`](Self::limit) of up to four default pages takes one request for each region,
-    /// unless the transaction has deleted some of the rows.
+    /// unless the transaction has deleted some of the rows, or they follow empty regions.
     ///
     /// # Errors
     ///
@@ -327,7 +327,7 @@ impl Scan {
     fn poll_take<T>(
         &mut self,
         cx: &mut Context<'_>,
-        take: impl FnOnce(&mut Rows) -> Option<T>,
+        take: impl FnOnce(&mut ScanRows) -> Option<T>,
     ) -> Poll<Result<Option<T>>> {
         if self.rows.left == 0 {
             return Poll::Ready(Ok(None));
@@ -339,15 +339,14 @@ impl Scan {
             if self.rows.buffered > 0 || self.cursor.done {
                 break;
             }
-            if self.timer.began.is_none() {
-                self.timer.began = Some(self.fetcher.driver.now());
+            if self.timer.on_wait(|| self.fetcher.driver.now()) {
                 self.fetcher.parts.retain(|_| self.plan.keeps_parts());
             }
             self.pending = self.fetcher.call_options.enter();
             ready!(self.poll_fetch(cx, false))?;
         }
         if !self.plan.is_one_call {
-            self.timer.began = None;
+            self.timer.on_result();
         }
         let taken = take(&mut self.rows);
         // A finished scan stays finished.
@@ -405,17 +404,15 @@ impl Scan {
             fetcher.start(&self.cursor, requests, deadline, is_prefetch);
         }
         let fetched = ready!(fetcher.poll(cx, is_new));
-        if let Some(txn) = fetcher
-            .source
-            .txn()
-            .filter(|_| !matches!(fetched, Ok(None)))
+        if let Some(txn) = fetcher.source.txn()
+            && !matches!(fetched, Ok(None))
         {
             txn.errors.note(&fetched, true);
         }
         if fetched.is_err() || fetcher.prefetch_error.is_some() {
             self.plan.page_size.on_error();
         }
-        if let Some(fetched) = fetched.inspect_err(|_| self.timer.began = None)? {
+        if let Some(fetched) = fetched.inspect_err(|_| self.timer.on_result())? {
             self.advance(fetched.cursor, fetched.mark);
             self.plan.on_page(fetched.facts, missing);
             self.rows.push(fetched.page);
@@ -436,7 +433,7 @@ impl Stream for Scan {
         if scan.timer.on_poll(&scan.fetcher.call_options, now) {
             scan.begin_call();
         }
-        let row = ready!(scan.poll_take(cx, Rows::take_row)).transpose();
+        let row = ready!(scan.poll_take(cx, ScanRows::take_row)).transpose();
         (scan.timer.is_resumed, scan.pending) = (false, None);
         scan.has_failed = matches!(&row, Some(Err(error)) if !error.is_temporary());
         Poll::Ready(row)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::page_size::{saturate, writes_ahead};
 use super::plan::{PageFacts, Requests};
 use crate::api::call_errors::CallErrors;
-use crate::base::{Key, KeyRange, Mutex, Result};
+use crate::base::{Instant, Key, KeyRange, Mutex, Result};
 use crate::call::Call;
 use crate::dispatch::{Page, ScanCursor};
 use crate::txn::buffer::merge::{Overlay, merge_writes};
@@ -14,7 +14,7 @@ use crate::txn::pessimistic::TxnLocks;
 use crate::txn::snapshot::{LockedRows, SnapshotReader};
 
 /// Fewer deleted rows than this are read like any others.
-const SKIPPED_ROWS_MIN: usize = 32;
+const SKIPPED_ROWS_MIN: usize = 8;
 
 /// A snapshot, merged with the writes of a transaction.
 pub(crate) struct TxnSource {
@@ -29,6 +29,7 @@ pub(crate) struct TxnSource {
 
 /// A page, while it is read and after that.
 pub(super) struct Fetched {
+    pub(super) requests: Requests,
     pub(super) page: Page,
     /// The position after the page.
     pub(super) cursor: ScanCursor,
@@ -39,52 +40,57 @@ pub(super) struct Fetched {
 
 impl TxnSource {
     /// Whether later scans of the transaction may use the same version, and find the same rows.
-    fn is_shared(&self) -> bool {
+    fn is_reusable(&self) -> bool {
         self.is_exact && self.locked_rows == LockedRows::Wait
     }
 
     /// Merges the writes into the stored rows from `before` on. Returns the keys of the rows that
     /// lack their values.
-    pub(super) fn merge(&self, before: &ScanCursor, to: &mut Fetched, of: Requests) -> Vec<Key> {
+    pub(super) fn merge(&self, before: &ScanCursor, to: &mut Fetched, now: Instant) -> Vec<Key> {
         let (mut buffer, page, facts) = (self.buffer.lock(), &mut to.page, &mut to.facts);
         if buffer.has_deletions()
             && let Some(last) = page.last_key()
         {
             facts.ends_in_deletion = buffer.lookup(&last) == Ok(Overlay::Deleted);
         }
-        let merged = overlay(&buffer, before, &mut to.cursor, page, of.wanted);
+        let merged = overlay(&buffer, before, &mut to.cursor, page, to.requests.wanted);
         // An undo since rows were skipped must still be noticed.
         if to.mark.is_some_and(|mark| buffer.is_undone(mark)) {
             return Vec::new();
         }
         to.mark = merged;
-        if self.is_shared() && buffer.has_deletions() {
+        if self.is_reusable() && buffer.has_deletions() {
             let gap = first_gap(before, &to.cursor, page);
             let has_writes = buffer.iter(gap.clone()).next().is_some();
             buffer.add_emptied(self.reads.version(), &gap, has_writes);
         }
         if page.is_empty() && facts.stored > 0 {
-            let ahead = in_order(buffer.iter(to.cursor.rest.clone()), before.reverse);
+            let region = to.cursor.cached_part(self.reads.cluster(), now);
+            let next = region.unwrap_or_else(|| to.cursor.rest.clone());
+            let ahead = in_order(buffer.iter(next), before.reverse);
             let ahead = ahead.take(writes_ahead(facts.stored));
             facts.deletions_ahead = Some(ahead.filter(Entry::is_delete).count());
         }
-        let rows = if of.keys_first { page.len() } else { 0 };
+        let rows = page.len() * usize::from(to.requests.keys_first);
         let is_stored = |key: &Key| buffer.lookup(key) == Ok(Overlay::Unknown);
         let keys = (0..rows).filter_map(|index| page.key(index));
         keys.filter(is_stored).collect()
     }
 
-    /// Steps over the rows at the cursor that the transaction has locked and deleted, also in a
+    /// Lets a scan for update step over the rows that the transaction has locked and deleted, in a
     /// version that it has not scanned yet. They stay in TiKV until the commit, and other
-    /// transactions may have added rows between them. So a sampled scan requests the first row and
-    /// the one after as many as are deleted. Returns whether that has shown that there are no more.
-    pub(super) async fn skip_locked(&self, call: &mut Call<'_>, to: &mut Fetched) -> Result<bool> {
+    /// transactions may have added rows between them. A scan whose `sample_step` is the number of
+    /// deletions checks for such rows. Returns whether there are none, and the cursor has advanced.
+    pub(super) async fn skip_deleted(&self, call: &mut Call<'_>, to: &mut Fetched) -> Result<bool> {
         let (reads, mut after) = (&self.reads, to.cursor.clone());
         let part = after.cached_part(reads.cluster(), call.now());
         let mark = any_write(&self.buffer.lock());
         let deleted = part.and_then(|it| locked_deletions(&self.buffer.lock(), it, after.reverse));
-        // The version must have the rows that the locks have found.
-        let has_rows = |locks: &TxnLocks| locks.for_update_ts() <= reads.version();
+        // The rows are certain only while they are locked. If a lock was lost unnoticed and its row
+        // deleted, this passes one row too many; the commit then fails.
+        let has_rows = |locks: &TxnLocks| {
+            locks.for_update_ts() <= reads.version() && !locks.have_expired(call.now())
+        };
         let has_rows = self.is_exact && self.locks.as_deref().is_some_and(has_rows);
         let Some((first, last, count)) = deleted.filter(|_| has_rows) else {
             return Ok(false);
@@ -94,6 +100,7 @@ impl TxnSource {
         let page = page.await?;
         let is_passed = after.covered_since(&to.cursor).contains(&last);
         let is_complete = is_passed && page.key(0) == Some(first) && page.key(1) != Some(last);
+        to.facts.has_skipped = Some(is_complete);
         if is_complete {
             after.sample_step = 0;
             (to.page, to.cursor, to.mark) = (page, after, Some(mark));
@@ -104,7 +111,7 @@ impl TxnSource {
     /// The cursor after the keys that earlier scans of the transaction have found deleted, if it is
     /// at such keys. Also returns the writes that this depends on.
     pub(super) fn skip_emptied(&self, cursor: &ScanCursor) -> Option<(ScanCursor, UndoMark)> {
-        let buffer = self.is_shared().then(|| self.buffer.lock())?;
+        let buffer = self.is_reusable().then(|| self.buffer.lock())?;
         let is_next = |part: &KeyRange| match cursor.reverse {
             true => part.end() == cursor.rest.end(),
             false => part.start() == cursor.rest.start(),
@@ -191,8 +198,8 @@ fn in_order(mut entries: Iter<'_>, reverse: bool) -> impl Iterator<Item = Entry<
 
 /// The stored rows at the start of `part` that the transaction has locked and deleted, if there are
 /// many: the first key, the last, and their number.
-fn locked_deletions(of: &MemBuffer, part: KeyRange, reverse: bool) -> Option<(Key, Key, usize)> {
-    let ahead = in_order(of.iter_with_flags(part), reverse);
+fn locked_deletions(own: &MemBuffer, part: KeyRange, reverse: bool) -> Option<(Key, Key, usize)> {
+    let ahead = in_order(own.iter_with_flags(part), reverse);
     let deleted = ahead.take_while(|it| it.is_delete() && it.flags().is_locked());
     let mut stored = deleted.filter(|it| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS));
     let first = stored.next()?;

@@ -40,6 +40,8 @@ pub(super) struct PageSize {
     limit: usize,
     /// The number of rows that were read since the last error.
     seen: usize,
+    /// The sum of the row limits so far.
+    pub(super) requested: usize,
     /// The expected bytes of a row.
     row_bytes: usize,
 }
@@ -62,6 +64,7 @@ impl PageSize {
             deletions: None,
             limit: usize::MAX,
             seen: 0,
+            requested: 0,
             row_bytes: 1,
         }
     }
@@ -111,11 +114,8 @@ impl PageSize {
     /// Whether a request for `limit` rows with their values would be out of proportion to a small
     /// limit of the scan, because the transaction has deleted rows.
     pub(super) fn wastes_values(&self, limit: u32, left: usize) -> bool {
-        let values = self
-            .seen
-            .saturating_add(limit as usize)
-            .saturating_add(left);
-        self.has_small_limit() && self.hidden > 0 && values > DEFAULT_ROWS as usize
+        let is_large = || self.requested + limit as usize + left > 4 * self.limit.max(64);
+        self.has_small_limit() && self.hidden > 0 && is_large()
     }
 
     /// The limit of the next request, if `left` more rows are wanted.

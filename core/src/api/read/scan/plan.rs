@@ -2,9 +2,8 @@
 
 use super::page_size::{DEFAULT_ROWS, PageSize, saturate};
 use crate::base::ProtocolConfig;
+use crate::dispatch::PARTS_MAX;
 
-/// The most parts that are in flight or held.
-const PARTS_MAX: u32 = 16;
 /// A part may request this many rows even after empty regions.
 const PART_ROWS_MIN: u32 = 8;
 
@@ -64,6 +63,8 @@ pub(super) struct ScanPlan {
     slots: Option<u32>,
     regions: RegionSizes,
     last: PageFacts,
+    /// Whether other rows lie between the deletions, so that skipping them has failed.
+    has_mixed_rows: bool,
 }
 
 /// The next requests of a scan.
@@ -88,6 +89,8 @@ pub(super) struct Requests {
 /// The facts about a fetched page that decide the next requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PageFacts {
+    /// The row limit of the request.
+    pub(super) requested: u32,
     /// The number of rows from TiKV.
     pub(super) stored: usize,
     /// Their size.
@@ -95,6 +98,8 @@ pub(super) struct PageFacts {
     /// The number of rows after the transaction's writes were merged in.
     pub(super) visible: usize,
     pub(super) ends_region: bool,
+    /// Whether TiKV has stepped over the deleted rows, if that was tried.
+    pub(super) has_skipped: Option<bool>,
     /// Whether the transaction has deleted the last stored row.
     pub(super) ends_in_deletion: bool,
     /// The deletions that the transaction has next, if it has deleted all rows of the page.
@@ -113,6 +118,7 @@ impl ScanPlan {
             slots: config.stores.max_in_flight.map(|slots| slots.get() / 4),
             regions: RegionSizes::default(),
             last: PageFacts::default(),
+            has_mixed_rows: false,
         }
     }
 
@@ -127,24 +133,27 @@ impl ScanPlan {
             wanted: left,
             limit,
             keys_first: !self.keys_only && size.wastes_values(limit, left),
-            skips_deletions: self.last.ends_in_deletion,
+            skips_deletions: self.last.ends_in_deletion && !self.has_mixed_rows,
             parts: if is_due { parts } else { 0 },
             part_rows: regions.part_rows(budget).min(saturate(left)),
             budget,
         }
     }
 
-    /// The rows that the requests for the next regions may ask for together: at most a page.
+    /// The rows that the requests for the next regions may ask for together: about a page.
     fn budget(&self, left: usize) -> u32 {
         let size = &self.page_size;
         let rows = size.rows(self.keys_only).min(size.most_rows());
+        let is_empty = self.last.ends_region && self.last.stored == 0;
         match (self.pages_ahead, self.slots) {
             // By default, parts do not take the slots of other calls, which would then fail.
             (Some(0), _) | (None, Some(_)) => 0,
             // Any scan passes empty regions together, since its call has nothing to return yet.
-            _ if self.last.ends_region && self.last.stored == 0 => rows,
+            _ if is_empty && size.is_fixed() => rows.max(PARTS_MAX),
+            _ if is_empty => rows,
             // Its last rows may be in the next region, so further requests would be wasted.
-            _ if size.has_small_limit() => 0,
+            // Or they would return deleted rows that the scan can step over.
+            _ if size.has_small_limit() || self.last.has_skipped == Some(true) => 0,
             (None, _) if size.is_fixed() || !self.keeps_parts() => 0,
             _ => rows.min(saturate(left)),
         }
@@ -166,6 +175,8 @@ impl ScanPlan {
 
     pub(super) fn on_page(&mut self, page: PageFacts, left: usize) {
         (self.last, self.expected) = (page, self.expected.saturating_sub(page.visible));
+        self.has_mixed_rows |= page.has_skipped == Some(false);
+        self.page_size.requested += page.requested as usize;
         let hidden = page.stored.saturating_sub(page.visible);
         self.page_size.on_page(page.stored, page.bytes);
         self.page_size.on_hidden(hidden, page.deletions_ahead);
@@ -223,7 +234,7 @@ mod tests {
         let changes: [(fn(&mut ScanPlan), _); 6] = [
             (|_| (), [16, 16]),
             (|plan| plan.page_size.set_limit(100), [16, 0]),
-            (|plan| plan.page_size.set(4), [4, 0]),
+            (|plan| plan.page_size.set(4), [16, 0]),
             (|plan| plan.is_repeatable = false, [16, 0]),
             (|plan| plan.pages_ahead = Some(0), [0, 0]),
             (|plan| plan.slots = Some(4), [0, 0]),

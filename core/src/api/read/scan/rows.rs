@@ -8,7 +8,7 @@ use crate::dispatch::{Page, ScanCursor};
 use crate::txn::buffer::UndoMark;
 
 #[derive(Default)]
-pub(super) struct Rows {
+pub(super) struct ScanRows {
     /// No page is empty.
     pages: VecDeque<Page>,
     /// The number of rows in `pages`.
@@ -20,7 +20,7 @@ pub(super) struct Rows {
     pub(super) rewind: Option<Box<(UndoMark, ScanPosition)>>,
 }
 
-impl Rows {
+impl ScanRows {
     /// The number of rows that are wanted and not fetched.
     pub(super) fn missing(&self) -> usize {
         self.left.saturating_sub(self.buffered)
@@ -83,9 +83,9 @@ impl Rows {
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Rows {
+        *self = ScanRows {
             left: self.left,
-            ..Rows::default()
+            ..ScanRows::default()
         };
     }
 }

@@ -11,7 +11,7 @@ const UNPOLLED: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct ScanTimer {
     /// The time since which the current call waits.
-    pub(super) began: Option<Instant>,
+    began: Option<Instant>,
     /// The time that dropped calls have waited for the next row.
     dropped_wait: Duration,
     /// The deadline of the call that the current one is part of.
@@ -29,6 +29,17 @@ impl ScanTimer {
             return None;
         }
         Some(timeout.is_some_and(|limit| self.dropped_wait < limit))
+    }
+
+    /// Notes that the call has to wait. Returns whether that is its first wait.
+    pub(super) fn on_wait(&mut self, now: impl FnOnce() -> Instant) -> bool {
+        let is_first = self.began.is_none();
+        self.began.get_or_insert_with(now);
+        is_first
+    }
+
+    pub(super) fn on_result(&mut self) {
+        self.began = None;
     }
 
     pub(super) fn on_drop(&mut self, now: impl FnOnce() -> Instant) {

@@ -26,7 +26,7 @@ pub(super) struct LockTable {
     primary: Option<Key>,
     /// The heartbeats of the primary, or of the previous attempt's primary until a new attempt has
     /// one.
-    alive: Option<(Key, Heartbeats)>,
+    heartbeats: Option<(Key, Heartbeats)>,
     /// An upper bound of the `for_update_ts` of all locks.
     for_update_ts: Timestamp,
     /// The highest `for_update_ts` of the rollbacks that may still arrive. Later locks need a
@@ -99,7 +99,7 @@ impl LockTable {
     /// The heartbeats of the primary. Those of an earlier attempt's primary do not count: the
     /// statement locks its keys again.
     pub(super) fn heartbeats(&self) -> Option<&Heartbeats> {
-        let (key, heartbeats) = self.alive.as_ref()?;
+        let (key, heartbeats) = self.heartbeats.as_ref()?;
         (self.primary() == Some(key)).then_some(heartbeats)
     }
 
@@ -109,7 +109,7 @@ impl LockTable {
         of_attempt.or_else(|| buffer.flags(key)).unwrap_or_default()
     }
 
-    /// Locks are taken with this `for_update_ts` from now on, unless theirs is larger already.
+    /// Raises the `for_update_ts` of later locks to at least `to`.
     pub(super) fn raise(&mut self, to: Timestamp) {
         self.for_update_ts = self.for_update_ts.max(to);
     }
@@ -128,7 +128,7 @@ impl LockTable {
         let mut plan = plan(keys, |key| self.flags(buffer, key), options)?;
         let is_refuted = |key: &&Key| plan.known[*key].exists && buffer.presumes_not_exists(key);
         if let Some(key) = plan.known.keys().rfind(is_refuted).cloned() {
-            presume_nothing(buffer, keys);
+            clear_presumption(buffer, keys);
             return Err(Error::KeyExists { key });
         }
         let met = self.statement.as_ref().map(|it| it.conflict_ts);
@@ -200,7 +200,7 @@ impl LockTable {
 
     /// Notes that the primary is locked, and kept alive until the transaction ends.
     pub(super) fn on_primary_locked(&mut self, key: Key, heartbeats: Heartbeats) {
-        self.alive = Some((key, heartbeats));
+        self.heartbeats = Some((key, heartbeats));
     }
 
     /// Records a call whose requests have all succeeded.
@@ -248,7 +248,7 @@ impl LockTable {
         if call.is_first {
             self.unset_primary();
         }
-        presume_nothing(buffer, &call.keys);
+        clear_presumption(buffer, &call.keys);
         // A request may have rewritten a lock of the previous attempt, so that is removed too.
         let (mut keys, statement) = (call.keys.clone(), &mut self.statement);
         keys.retain(|key| statement.as_mut().is_some_and(|it| it.remove_previous(key)));
@@ -291,7 +291,7 @@ impl LockTable {
         HandedOver {
             for_update_ts: self.for_update_ts,
             locked_at: std::mem::take(&mut self.forced),
-            heartbeats: self.alive.take().map(|(_, heartbeats)| heartbeats),
+            heartbeats: self.heartbeats.take().map(|(_, heartbeats)| heartbeats),
             late_rollback_permit: None,
         }
     }
@@ -308,7 +308,7 @@ impl LockTable {
         let of_statement = self.statement_keys().cloned();
         let mut keys: Vec<Key> = locked.map(|it| it.to_key()).chain(of_statement).collect();
         keys.sort();
-        (self.primary, self.alive, self.statement) = (None, None, None);
+        (self.primary, self.heartbeats, self.statement) = (None, None, None);
         let up_to = Some(self.for_update_ts);
         Release { keys, up_to }
     }
@@ -317,7 +317,7 @@ impl LockTable {
     fn unset_primary(&mut self) {
         let primary = self.primary.take();
         // If it was not locked yet, they keep the primary of the statement's last attempt alive.
-        self.alive
+        self.heartbeats
             .take_if(|(key, _)| Some(&*key) == primary.as_ref());
     }
 }
@@ -337,7 +337,7 @@ fn set_locked(buffer: &mut MemBuffer, key: &Key, exists: bool, shared: bool) {
 /// Clears the flag of keys that were presumed absent, and could not be locked. With it, a later
 /// write would be an insertion. A value that was inserted already keeps it, and is checked by the
 /// commit.
-fn presume_nothing(buffer: &mut MemBuffer, keys: &[Key]) {
+fn clear_presumption(buffer: &mut MemBuffer, keys: &[Key]) {
     for key in keys {
         if buffer.presumes_not_exists(key) && matches!(buffer.get(key), Ok(None)) {
             buffer.set_flags(key, &[FlagOp::DelPresumeKeyNotExists]);

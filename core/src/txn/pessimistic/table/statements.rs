@@ -10,6 +10,11 @@ use crate::txn::pessimistic::plan::{LockOptions, LockedKey, Plan};
 use crate::txn::pessimistic::statement::{Ending, Held, Settled};
 
 impl LockTable {
+    /// Whether a statement has begun, and is not dropped.
+    pub(crate) fn has_statement(&self) -> bool {
+        self.statement.as_ref().is_some_and(|it| !it.is_dropped())
+    }
+
     pub(super) fn statement_keys(&self) -> impl Iterator<Item = &Key> {
         self.statement.iter().flat_map(|statement| statement.keys())
     }
@@ -26,7 +31,7 @@ impl LockTable {
     ///
     /// Another one is running.
     pub(crate) fn begin_statement(&mut self) -> Result<()> {
-        if self.statement.as_ref().is_some_and(|it| !it.is_dropped()) {
+        if self.has_statement() {
             return Err(Error::invalid_argument(
                 "the transaction has a statement with fair locking already: finish or drop it first",
             ));
@@ -76,7 +81,7 @@ impl LockTable {
         let was_locked = |key: &Key| self.statement.as_ref().is_some_and(|it| it.was_locked(key));
         self.primary
             .take_if(|key| released.contains(key) || was_locked(key));
-        self.alive.take_if(|(key, _)| released.contains(key));
+        self.heartbeats.take_if(|(key, _)| released.contains(key));
         self.statement
             .take_if(|it| it.is_dropped() && !it.is_cancelling());
         for (key, exists) in kept {
@@ -129,7 +134,7 @@ impl LockTable {
         let key = plan.to_lock.first().filter(|_| plan.to_lock.len() == 1)?;
         // The first key that an attempt locks becomes the primary.
         let primary = self.primary.as_ref().unwrap_or(key);
-        let (alive, heartbeats) = self.alive.as_ref()?;
+        let (alive, heartbeats) = self.heartbeats.as_ref()?;
         if alive != primary || heartbeats.are_lost() || buffer.presumes_not_exists(key) {
             return None;
         }
