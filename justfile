@@ -21,7 +21,7 @@ slow:
 search name="all":
     cargo run --release -p tikv-tests --features mutations --bin sim -- --search {{ name }}
 
-# Checks that the API does not break against a commit, by default the first release
+# Checks that the API does not break against a commit, by default the latest release
 semver *commit:
     .ci/semver {{ commit }}
 

@@ -1,40 +1,377 @@
-//! The names that the crates re-export from each other. `.ci/semver` checks an item only in the crate that defines it.
+//! The paths of all public items and re-exports, as of commit `56714ef7`. They include those of
+//! `764d7d0`. `.ci/semver` checks an item only in the crate that defines it.
+//!
+//! Each path has its own scope, since names repeat.
 #![expect(unused_imports, reason = "the test is that this file compiles")]
+#![allow(deprecated, reason = "a deprecated name must stay, too")]
 
 mod of_tikv {
-    use tikv::config::{
-        CircuitBreaker, OracleConfig, PdConfig, RegionConfig, RequestConfig, StoreConfig, TxnConfig,
-    };
-    use tikv::gc::{Barrier, Gc, GcReport, GcRun, GcWorker};
-    use tikv::regions::{
-        Engine, Liveness, Peer, Progress, RangeTask, Region, RegionEpoch, Regions, Split, Store,
-    };
-    use tikv::request::{
-        Command, PdRequest, Replies, Reply, Request, Response, TikvRequest, proto,
-    };
-    use tikv::{
-        AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, Committed,
-        DiskFullPolicy, Endpoints, Error, ErrorKind, FairLocking, Isolation, JoinHandle, Key,
-        KeyMode, KeyRange, Keyspace, KeyspaceInfo, KvPair, Lock, LockKeys, LockScan, LockedKey,
-        LockedKeys, Locks, Mode, Oracle, Page, PageIter, Pd, Priority, RawClient, ReplicaRead,
-        RequestSource, ResolveLocks, ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime,
-        Savepoint, Scan, ScanForUpdate, Snapshot, Swap, Timestamp, TraceContext, Transaction,
-        TransactionClient, TransactionOptions, Ttl, TxnStatus, Value, buffer, codec, error,
-        interceptor, redact_keys,
-    };
+    mod root {
+        use tikv::{
+            AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, Committed,
+            Config, Connector, DiskFullPolicy, Endpoints, Error, ErrorKind, FairLocking,
+            HttpRequest, HttpResponse, Isolation, JoinHandle, Key, KeyMode, KeyRange, Keyspace,
+            KeyspaceCodec, KeyspaceInfo, KvPair, Lock, LockKeys, LockScan, LockedKey, LockedKeys,
+            Locks, MetadataChange, MetricsConfig, MinResolved, Mode, Oracle, Page, PageIter, Pd,
+            Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks, ResolvedLocks,
+            ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
+            ScanForUpdate, Snapshot, Swap, Timestamp, Tls, TraceContext, TraceFlags, Transaction,
+            TransactionClient, TransactionOptions, Ttl, TxnStatus, Value, Watch, connect,
+            connect_raw, redact_keys, transact_fn,
+        };
+    }
 
-    // `Driver` and `Stats` each stand for a whole module that is re-exported with `*`.
-    use tikv::driver::{Driver, ProtocolConfig};
-    use tikv::stats::Stats;
+    mod blocking {
+        use tikv::blocking::{Wait, block_on, connect, connect_raw, rows};
+    }
+
+    mod buffer {
+        use tikv::buffer::{
+            Assertion, BufferSnapshot, Buffered, Checkpoint, Cursor, Direction, Entry, FlagOp,
+            Handle, History, Iter, IterAt, KEY_SIZE_MAX, KeyFlags, MemBuffer, StageEntries,
+            StageHandle, VALUE_SIZE_MAX, Write,
+        };
+    }
+
+    mod buffer_merge {
+        use tikv::buffer::merge::{Overlay, merge, merge_writes, overlay, overlay_batch};
+    }
+
+    mod codec {
+        use tikv::codec::{
+            DecodeError, decode, decode_comparable_uvarint, decode_comparable_varint, decode_int,
+            decode_int_desc, decode_prefix, decode_uint, decode_uint_desc, decode_uvarint,
+            decode_varint, encode, encode_comparable_uvarint, encode_comparable_varint, encode_int,
+            encode_int_desc, encode_uint, encode_uint_desc, encode_uvarint, encode_varint,
+            encoded_len,
+        };
+    }
+
+    mod config {
+        use tikv::config::{
+            CircuitBreaker, Compression, Config, GrpcConfig, MetricsConfig, OracleConfig, PdConfig,
+            RegionConfig, RequestConfig, StoreConfig, TxnConfig, deserialize_duration,
+            deserialize_size,
+        };
+    }
+
+    mod connector {
+        use tikv::connector::{Connector, Headers, Target};
+    }
+
+    mod driver {
+        use tikv::driver::{
+            Action, AdminMeasure, AttemptContext, BackoffKind, CallResult, ClusterState, Driver,
+            EndedCall, EndedRequest, Endpoint, Event, HttpCall, Instant, Io, Measure, Payload,
+            ProtocolConfig, ReadFrom, Received, Reply, RequestContext, Responder, ResponseStream,
+            RoutingMeasure, Rpc, SlowCallWatch, Span, StoreReading, Task, Ticket, TokioDriver,
+            TraceCategories, TraceEvent, TransportError, TsoGroup, TsoRequest, TxnMeasure,
+            WaitReason, Why,
+        };
+    }
+
+    mod error {
+        use tikv::error::{
+            AssertionFailed, BackoffKind, ConflictReason, DeadlineExceeded, Deadlock, Error,
+            ErrorKind, Feature, Locked, RegionRefusal, RequestFailure, Result, TransportError,
+            Unavailable, Undetermined, Unsupported, WaitFor, Why, WriteConflict,
+        };
+    }
+
+    mod gc {
+        use tikv::gc::{Barrier, BarrierInfo, Gc, GcReport, GcRun, GcStatus, GcWorker};
+    }
+
+    mod interceptor {
+        use tikv::interceptor::{InterceptedRequest, Interceptor, RequestInfo, ResponseInfo};
+    }
+
+    mod regions {
+        use tikv::regions::{
+            Engine, Liveness, Peer, Progress, RangeTask, Region, RegionEpoch, Regions, Split,
+            Store, StoreState,
+        };
+    }
+
+    mod request {
+        use tikv::request::{
+            Command, PdRequest, Replies, Reply, Request, Response, TikvRequest, proto,
+        };
+    }
+
+    mod request_proto {
+        use tikv::request::proto::{
+            apipb, coprocessor, deadlock, debugpb, disaggregated, encryptionpb, eraftpb, errorpb,
+            keyspacepb, kvrpcpb, meta_storagepb, metapb, mpp, pdpb, raft_serverpb,
+            replication_modepb, resource_manager, routerpb, tikvpb, tracepb, tsopb,
+        };
+    }
+
+    mod stats {
+        use tikv::stats::{
+            CommitStats, FailedAttempt, IoStats, LockStats, ReadPoolStats, ReadStats,
+            ReplicaFailures, RequestUnits, ScanStats, ServerStats, ServerTime, SlowestRequest,
+            Spread, StageStats, Stats, StatsReport, Tally, Traffic, UnitCounters, UnitWeights,
+            WriteStats, ZoneTraffic,
+        };
+    }
 }
 
 mod of_tikv_core {
-    use tikv_core::wire::proto;
+    mod root {
+        use tikv_core::{
+            AssertionLevel, Barrier, BarrierInfo, Burstable, Checksum, CircuitBreaker, Closed,
+            ColumnFamily, CommitMode, Committed, DiskFullPolicy, Endpoints, Engine, Error,
+            ErrorKind, FairLocking, Gc, GcReport, GcRun, GcStatus, GcWorker, HttpRequest,
+            HttpResponse, Isolation, JoinHandle, Key, KeyMode, KeyRange, Keyspace, KeyspaceCodec,
+            KeyspaceInfo, KvPair, Liveness, Lock, LockKeys, LockScan, LockedKey, LockedKeys, Locks,
+            MetadataChange, MinResolved, Mode, Oracle, Page, PageIter, Pd, Peer, Priority,
+            Progress, ProtocolConfig, RangeTask, RawClient, Region, RegionEpoch, Regions,
+            ReplicaRead, Replies, Reply, Request, RequestSource, ResolveLocks, ResolvedLocks,
+            ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
+            ScanForUpdate, Snapshot, Split, Store, StoreState, Swap, Timestamp, TraceContext,
+            TraceFlags, Transaction, TransactionClient, TransactionOptions, Ttl, TxnStatus, Value,
+            Watch, redact_keys, transact_fn,
+        };
+    }
+
+    mod batch_commands_frame {
+        use tikv_core::batch_commands::frame::{
+            Answer, EncodedResponse, FrameError, HealthFeedback, Item, RequestFrame, SplitFrame,
+            SplitRequest, build_response, encode_part, split_request, split_response,
+        };
+    }
+
+    mod batch_commands_mux {
+        use tikv_core::batch_commands::mux::{
+            Cancelled, ConnectionReading, ConnectionStatus, Done, Entry, Link, Mux, MuxConfig,
+            MuxStats, PRIORITY_HIGH, Pending, Rejected, Silence, Ticket,
+        };
+    }
+
+    mod codec {
+        use tikv_core::codec::{
+            DecodeError, decode, decode_comparable_uvarint, decode_comparable_varint, decode_int,
+            decode_int_desc, decode_prefix, decode_uint, decode_uint_desc, decode_uvarint,
+            decode_varint, encode, encode_comparable_uvarint, encode_comparable_varint, encode_int,
+            encode_int_desc, encode_uint, encode_uint_desc, encode_uvarint, encode_varint,
+            encoded_len,
+        };
+    }
+
+    mod config {
+        use tikv_core::config::{
+            CircuitBreaker, OracleConfig, PdConfig, Priority, ProtocolConfig, RegionConfig,
+            RequestConfig, StoreConfig, TxnConfig, deserialize_duration, deserialize_size,
+        };
+    }
+
+    mod driver {
+        use tikv_core::driver::{
+            Action, AdminMeasure, AttemptContext, BackoffKind, CallResult, ClusterState, Driver,
+            EndedCall, EndedRequest, Endpoint, Event, HttpCall, Instant, Io, Measure, Payload,
+            ReadFrom, Received, Reply, RequestContext, Responder, ResponseStream, RoutingMeasure,
+            Rpc, SlowCallWatch, Span, StoreReading, Task, Ticket, TraceCategories, TraceEvent,
+            TransportError, TsoGroup, TsoRequest, TxnMeasure, WaitReason, Why,
+        };
+    }
+
+    mod error {
+        use tikv_core::error::{
+            AssertionFailed, BackoffKind, ConflictReason, DeadlineExceeded, Deadlock, Error,
+            ErrorKind, Feature, Locked, RegionRefusal, RequestFailure, Result, TransportError,
+            Unavailable, Undetermined, Unsupported, WaitFor, Why, WriteConflict,
+        };
+    }
+
+    mod interceptor {
+        use tikv_core::interceptor::{InterceptedRequest, Interceptor, RequestInfo, ResponseInfo};
+    }
+
+    mod stats {
+        use tikv_core::stats::{
+            CommitStats, FailedAttempt, LockStats, ReadPoolStats, ReadStats, ReplicaFailures,
+            RequestUnits, ScanStats, ServerStats, ServerTime, SlowestRequest, Spread, StageStats,
+            Stats, StatsReport, Tally, Traffic, UnitCounters, UnitWeights, WriteStats, ZoneTraffic,
+        };
+    }
+
+    mod tso {
+        use tikv_core::tso::{
+            TsoBatch, TsoBatcher, TsoConfig, TsoDone, TsoError, TsoGrant, TsoRejected, TsoTicket,
+        };
+    }
+
+    mod txn_buffer {
+        use tikv_core::txn::buffer::{
+            Assertion, BufferSnapshot, Buffered, Checkpoint, Cursor, Direction, Entry, FlagOp,
+            Handle, History, Iter, IterAt, KEY_SIZE_MAX, KeyFlags, MemBuffer, StageEntries,
+            StageHandle, VALUE_SIZE_MAX, Write,
+        };
+    }
+
+    mod txn_buffer_merge {
+        use tikv_core::txn::buffer::merge::{Overlay, merge, merge_writes, overlay, overlay_batch};
+    }
+
+    mod wire {
+        use tikv_core::wire::{
+            Command, EtcdRangeRequest, EtcdRangeResponse, FromRegionError, HealthCheckRequest,
+            HealthCheckResponse, HttpRequest, HttpResponse, PdRequest, RegionResponse, Response,
+            ServingStatus, TikvRequest, encode_request, proto,
+        };
+    }
+
+    mod wire_proto {
+        use tikv_core::wire::proto::{
+            apipb, coprocessor, deadlock, debugpb, disaggregated, encryptionpb, eraftpb, errorpb,
+            keyspacepb, kvrpcpb, meta_storagepb, metapb, mpp, pdpb, raft_serverpb,
+            replication_modepb, resource_manager, routerpb, tikvpb, tracepb, tsopb,
+        };
+    }
+
+    mod wire_batch_commands_frame {
+        use tikv_core::wire::batch_commands::frame::{
+            Answer, EncodedResponse, FrameError, HealthFeedback, Item, RequestFrame, SplitFrame,
+            SplitRequest, build_response, encode_part, split_request, split_response,
+        };
+    }
+
+    mod wire_batch_commands_mux {
+        use tikv_core::wire::batch_commands::mux::{
+            Cancelled, ConnectionReading, ConnectionStatus, Done, Entry, Link, Mux, MuxConfig,
+            MuxStats, PRIORITY_HIGH, Pending, Rejected, Silence, Ticket,
+        };
+    }
+
+    mod wire_tso {
+        use tikv_core::wire::tso::{
+            TsoBatch, TsoBatcher, TsoConfig, TsoDone, TsoError, TsoGrant, TsoRejected, TsoTicket,
+        };
+    }
 }
 
 mod of_tikv_mock {
-    use tikv_mock::{
-        Error, Key, KeyRange, ProtocolConfig, RawClient, Result, Runtime, Timestamp, Transaction,
-        TransactionClient, Value,
-    };
+    mod root {
+        use tikv_mock::{
+            Cluster, ClusterBuilder, Error, Failure, Fault, Faults, Key, KeyRange, Outage,
+            ParseVersionError, ProtocolConfig, RawClient, RequestInfo, Result, Runtime,
+            ServerVersion, Sim, Simulation, Timestamp, Transaction, TransactionClient, Value,
+            simulate, simulate_with_error,
+        };
+    }
+
+    mod check {
+        use tikv_mock::check::{CheckResult, Violation};
+    }
+
+    mod cluster {
+        use tikv_mock::cluster::{
+            ClusterState, Config, InjectedError, InvalidMaxTsAction, PeerChange,
+        };
+    }
+
+    mod cluster_commands_coprocessor_plugin {
+        use tikv_mock::cluster::commands::coprocessor_plugin::{
+            CoprocessorPlugin, PluginHandle, PluginRequest,
+        };
+    }
+
+    mod cluster_error {
+        use tikv_mock::cluster::error::{GrpcCode, GrpcError};
+    }
+
+    mod cluster_key {
+        use tikv_mock::cluster::key::{decode, encode, encode_bound};
+    }
+
+    mod cluster_region {
+        use tikv_mock::cluster::region::{
+            Buckets, PeerId, PeerState, Region, RegionId, RegionMap, StoreId,
+        };
+    }
+
+    mod cluster_request_hook {
+        use tikv_mock::cluster::request_hook::{Failure, RequestInfo};
+    }
+
+    mod cluster_store {
+        use tikv_mock::cluster::store::{CrashKind, CrashPoint, DiskUsage, Store, StoreLoad};
+    }
+
+    mod cluster_types {
+        use tikv_mock::cluster::types::{DiskUsage, PeerId, RegionError, RegionId, StoreId};
+    }
+
+    mod network {
+        use tikv_mock::network::{Connection, Link, Listener, Network, Stream};
+    }
+
+    mod server {
+        use tikv_mock::server::{GrpcCluster, GrpcClusterBuilder, ServerFaultStatus};
+    }
+
+    mod server_admin {
+        use tikv_mock::server::admin::{
+            AdminCommand, AdminError, AdminResponse, ClusterStatus, JsonKey, KeyspaceStatus,
+            MemberStatus, PdStatus, RegionError, RegionStatus, StoreStatus,
+        };
+    }
+
+    mod sim {
+        use tikv_mock::sim::{
+            Checker, ClientId, Digest, EnabledFaults, Failure, FailureKind, Fault, FaultEvent,
+            Faults, Intensity, Latency, Report, SeededRun, Sim, SimConfig, SimDriver, SimRng,
+            Simulation, SpawnedTask, Stats,
+        };
+    }
+
+    mod workload {
+        use tikv_mock::workload::{BoxedWork, RecordedClient, RecordedTransaction};
+    }
+}
+
+mod of_tikv_client {
+    mod root {
+        use tikv_client::{
+            Backoff, BoundRange, CheckLevel, ColumnFamily, Config, Error, IntoOwnedRange, Key,
+            KvPair, ProtoKeyError, ProtoLockInfo, ProtoRegionError, RawClient, Result,
+            RetryOptions, Snapshot, SyncSnapshot, SyncTransaction, SyncTransactionClient,
+            Timestamp, TimestampExt, Transaction, TransactionClient, TransactionOptions, Value,
+        };
+    }
+
+    mod backoff {
+        use tikv_client::backoff::{
+            Backoff, DEFAULT_REGION_BACKOFF, DEFAULT_STORE_BACKOFF, OPTIMISTIC_BACKOFF,
+            PESSIMISTIC_BACKOFF,
+        };
+    }
+
+    mod proto {
+        use tikv_client::proto::{
+            AlreadyExist, CommitTsExpired, Deadlock, KeyNotInRegion, ProtoKeyError, ProtoLockInfo,
+            ProtoRegionError, Region, RegionVerId, TxnNotFound, WriteConflict,
+        };
+    }
+
+    mod raw {
+        use tikv_client::raw::{Client, ColumnFamily};
+    }
+
+    mod request {
+        use tikv_client::request::RetryOptions;
+    }
+
+    mod request_plan {
+        use tikv_client::request::plan::CleanupLocksResult;
+    }
+
+    mod transaction {
+        use tikv_client::transaction::{
+            CheckLevel, Client, HeartbeatOption, Mutation, ProtoLockInfo, ResolveLocksOptions,
+            Snapshot, SyncSnapshot, SyncTransaction, SyncTransactionClient, Transaction,
+            TransactionOptions,
+        };
+    }
 }
