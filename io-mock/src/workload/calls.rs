@@ -1,11 +1,20 @@
-//! Makes calls of the client for the workloads: records which methods a run has called, and checks
-//! that each call ends within its timeout.
+//! Makes calls of the client for the workloads: records which methods a run has called and which
+//! options it has set, and checks the duration, the error and the metrics of each call.
 //!
 //! The macros take the recorded name from the call itself, so the two can't differ.
 
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::sim::{ClientId, Sim, SimDriver};
+use tikv_core::{Error, Result};
+
+use super::errors::{Called, Given};
+use super::refusals::{self, Servers};
+use crate::check::Violation;
+use crate::cluster::version::Feature;
+use crate::sim::{ClientId, CoveragePoint, Sim, SimDriver};
 
 /// Awaits `receiver.method(..)`, which returns a `Result`, for a [`Caller`]. Options of a builder
 /// may follow.
@@ -33,20 +42,35 @@ macro_rules! start {
     }};
 }
 
-pub(super) use {call, start};
+/// Records and evaluates `receiver.option(..)`. More options of the same type may follow.
+macro_rules! set {
+    ($sim:expr, $receiver:ident $(.$option:ident($($argument:tt)*))+) => {{
+        $( $sim.note_call((std::any::type_name_of_val(&$receiver), stringify!($option))); )+
+        $receiver $(.$option($($argument)*))+
+    }};
+}
+
+pub(super) use {call, set, start};
+
+/// The type and the name of a method.
+pub(super) type Method = (&'static str, &'static str);
 
 /// The caller of a client's methods, with the timeout that it has set on the client.
 #[derive(Clone)]
 pub(super) struct Caller {
     sim: Sim,
     timeout: Option<(ClientId, Duration)>,
+    /// The failed calls in the metrics of the client, if it has any.
+    failures: Option<Arc<AtomicU64>>,
+    given: Given,
 }
 
 impl Caller {
     pub(super) fn new(sim: &Sim, driver: &SimDriver, timeout: Option<Duration>) -> Self {
         Caller {
-            sim: sim.clone(),
             timeout: timeout.map(|timeout| (driver.client_id(), timeout)),
+            failures: driver.failures(),
+            ..Caller::without_timeout(sim)
         }
     }
 
@@ -54,6 +78,16 @@ impl Caller {
         Caller {
             sim: sim.clone(),
             timeout: None,
+            failures: None,
+            given: Given::Nothing,
+        }
+    }
+
+    /// Returns the caller of calls with an option that changes their documented errors.
+    pub(super) fn given(&self, given: impl Into<Given>) -> Self {
+        Caller {
+            given: given.into(),
+            ..self.clone()
         }
     }
 
@@ -62,23 +96,74 @@ impl Caller {
     }
 
     /// Use [`call!`]. Only a call that succeeds is recorded.
-    pub(super) fn call<T, E, C: IntoFuture<Output = Result<T, E>>>(
+    pub(super) fn call<T, C: IntoFuture<Output = Result<T>>>(
         &self,
-        method: (&'static str, &'static str),
+        method: Method,
         call: C,
-    ) -> impl Future<Output = Result<T, E>> {
+    ) -> impl Future<Output = Result<T>> {
         // Boxed, so that the futures of the workloads stay small.
-        let call = Box::pin(call.into_future());
+        let mut call = Box::pin(call.into_future());
         async move {
-            let began = self.sim.now();
-            let result = call.await;
+            let (began, called) = (self.sim.now(), Called::new(method, self.given));
+            let servers = refusals::may_be_refused(called).then(|| servers(&self.sim));
+            let mut counted = 0;
+            // A run has one thread, so what is counted during a poll belongs to this call.
+            let result = poll_fn(|cx| {
+                let before = self.failures();
+                let polled = call.as_mut().poll(cx);
+                counted += self.failures() - before;
+                polled
+            });
+            let result = result.await;
             if let Some((client, timeout)) = self.timeout {
                 self.sim.check_timeout(client, method.1, began, timeout);
             }
-            if result.is_ok() {
-                self.sim.note_call(method);
+            match &result {
+                Ok(_) => self.sim.note_call(method),
+                Err(error) => self.check_error(called, error, servers),
             }
+            self.check_count(called, result.as_ref().err(), counted);
             result
         }
+    }
+
+    fn failures(&self) -> u64 {
+        let failures = self.failures.as_ref();
+        failures.map_or(0, |failures| failures.load(Ordering::Relaxed))
+    }
+
+    fn check_error(&self, call: Called, error: &Error, servers: Option<Servers>) {
+        let rule = match error {
+            Error::Unsupported(lack) => {
+                if servers.is_some_and(|it| refusals::is_documented(call, lack.feature, it)) {
+                    return self.sim.hit(CoveragePoint::FeatureRefused);
+                }
+                "supported feature refused"
+            }
+            _ if call.may_fail_with(error) => return,
+            _ => "unexpected error",
+        };
+        let detail = format!("`{}::{}` failed: {error}", call.receiver, call.name);
+        self.sim.report(Violation::new(rule, detail));
+    }
+
+    fn check_count(&self, call: Called, error: Option<&Error>, counted: u64) {
+        if self.failures.is_some() && !call.counted_failures(error.is_some()).contains(&counted) {
+            let (receiver, name) = (call.receiver, call.name);
+            let result = error.map_or("success".to_owned(), Error::to_string);
+            let detail = format!("`{receiver}::{name}` counts as {counted} failures: {result}");
+            self.sim.report(Violation::new("call miscounted", detail));
+        }
+    }
+}
+
+/// The present versions of the servers.
+pub(super) fn servers(sim: &Sim) -> Servers {
+    Servers {
+        oldest_store: sim.oldest_store_version(),
+        is_pd_master: sim.with_cluster(|cluster, _| {
+            let mut members = 0..cluster.pd().members().len();
+            members.all(|member| cluster.pd().member_has(member, Feature::GcStates))
+        }),
     }
 }

@@ -24,8 +24,8 @@
 //! Each client is a task that makes one call after the other. As the seed draws, calls are dropped
 //! and clients crash.
 //!
-//! The seed also draws the versions of the servers, and rolling upgrades. A client may refuse a
-//! feature only while a store lacks it.
+//! The seed also draws the versions of the servers, and rolling upgrades. A client may refuse
+//! only a call that uses a feature, and only while a server lacks that.
 //!
 //! Seeds whose last digit is 2 run without faults and upgrades. No lock may then be left or expire.
 
@@ -38,6 +38,7 @@ pub mod bank;
 mod calls;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod combined;
+mod errors;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod gc;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -54,6 +55,7 @@ mod refusals;
 pub mod replica_reads;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod scans;
+mod tuning;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_register;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

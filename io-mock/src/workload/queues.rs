@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use tikv_core::{Error, Key, KeyRange, Result, Timestamp, Value, codec};
 
+use super::calls::{Caller, call};
 use super::recorded_client::{RecordedClient, RecordedTransaction};
 use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::queue::{QueueTxn, in_order};
@@ -153,7 +154,8 @@ async fn claim(client: &mut RecordedClient) -> Result<()> {
     let (sim, limit) = (client.sim().clone(), client.rng.range(1..=8) as usize);
     let txn = client.begin_pessimistic().await?;
     let scan = txn.inner().scan_for_update(everything()).skip_locked();
-    let rows = sim.maybe_cancel(scan.limit(limit).into_vec()).await;
+    let (scan, caller) = (scan.limit(limit), Caller::without_timeout(&sim));
+    let rows = sim.maybe_cancel(call!(caller, scan.into_vec())).await;
     if let Some(rows) = rows.transpose()?.filter(|_| sim.is_fault_free()) {
         let (locks, start_ts) = (sim.held_locks(), txn.inner().start_timestamp());
         let is_locked = |key: &Key| locks.contains(&(key.clone(), start_ts));

@@ -7,8 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_core::{Key, RawClient, Result, Value};
 
-use super::calls::{Caller, call};
-use super::refusals::checked;
+use super::calls::{Caller, call, set};
 use super::under_faults;
 use crate::check::{CheckResult, Violation};
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver, SimRng};
@@ -133,7 +132,7 @@ impl Client {
         loop {
             if let Some((driver, raw)) = &self.raw {
                 let raw = match self.timeout {
-                    Some(timeout) => raw.with_timeout(timeout),
+                    Some(timeout) => set!(self.sim, raw.with_timeout(timeout)),
                     None => raw.clone(),
                 };
                 return (driver.clone(), raw);
@@ -142,7 +141,7 @@ impl Client {
             match self.sim.raw_client_on(&driver).await {
                 Ok(raw) => {
                     let raw = match self.swaps {
-                        Some(_) => raw.with_atomic(),
+                        Some(_) => set!(self.sim, raw.with_atomic()),
                         None => raw,
                     };
                     self.raw = Some((driver, raw));
@@ -195,7 +194,7 @@ impl Client {
                 }
             }
         };
-        let Some(Ok(swap)) = self.sim.maybe_cancel(checked(&self.sim, call)).await else {
+        let Some(Ok(swap)) = self.sim.maybe_cancel(call).await else {
             return Ok(());
         };
         let now = self.sim.now();

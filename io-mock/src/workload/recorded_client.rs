@@ -6,12 +6,12 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use tikv_core::{
-    CommitMode, Error, Key, KeyRange, KvPair, Mode, Result, Snapshot, Timestamp, Transaction,
-    TransactionClient, TransactionOptions, Value,
+    CommitMode, Error, Key, KeyRange, KvPair, Mode, ProtocolConfig, Result, Snapshot, Timestamp,
+    Transaction, TransactionClient, TransactionOptions, Value,
 };
 
-use super::calls::{Caller, call, start};
-use super::refusals::checked;
+use super::calls::{Caller, call, set, start};
+use super::errors::Given;
 use crate::check::{CheckResult, Violation};
 use crate::cluster::key::encode;
 use crate::cluster::version::Feature;
@@ -28,6 +28,8 @@ pub struct RecordedClient {
     latest: Option<Snapshot>,
     /// The timeout of its calls.
     timeout: Option<Duration>,
+    /// Its options, if they are not those of the run. It then has metrics, too.
+    tuned: Option<Box<ProtocolConfig>>,
     /// The random stream of the client.
     pub rng: SimRng,
 }
@@ -71,6 +73,7 @@ impl RecordedClient {
             client: None,
             latest: None,
             timeout,
+            tuned: None,
             rng,
         }
     }
@@ -81,6 +84,11 @@ impl RecordedClient {
             timeout: None,
             ..RecordedClient::new(sim, number)
         }
+    }
+
+    /// Makes later connections with these options, and with metrics.
+    pub(super) fn tune(&mut self, config: ProtocolConfig) {
+        self.tuned = Some(Box::new(config));
     }
 
     /// The number of the client.
@@ -107,7 +115,11 @@ impl RecordedClient {
                 return (driver.clone(), client.clone());
             }
             let driver = self.sim.driver();
-            match self.sim.client_on(&driver).await {
+            let config = self.tuned.as_deref().cloned();
+            let config = config.inspect(|_| driver.count_failures());
+            let config = config.unwrap_or_else(|| self.sim.client_config());
+            let (shared, pd) = (self.sim.share(&driver), self.sim.pd_endpoints());
+            match TransactionClient::connect_on(shared, pd, config).await {
                 Ok(client) => {
                     self.latest = Some(client.snapshot_at(Timestamp::MAX));
                     self.client = Some((driver, client));
@@ -134,7 +146,8 @@ impl RecordedClient {
     ///
     /// PD returned no timestamp in time.
     pub async fn begin(&mut self) -> Result<RecordedTransaction> {
-        self.begin_with(TransactionOptions::optimistic()).await
+        let options = TransactionOptions::optimistic();
+        self.begin_with(Mode::Optimistic, options).await
     }
 
     /// Starts an optimistic or a pessimistic transaction, chosen at random.
@@ -157,8 +170,9 @@ impl RecordedClient {
     pub async fn begin_pessimistic(&mut self) -> Result<RecordedTransaction> {
         // TiKV finds no deadlock with an optimistic transaction: one of them has to give up.
         let wait = Duration::from_millis(self.rng.log_uniform(LOCK_TIMEOUT_MS));
-        let options = TransactionOptions::pessimistic().lock_timeout(wait);
-        self.begin_with(options).await
+        let options = TransactionOptions::pessimistic();
+        let options = set!(self.sim, options.lock_timeout(wait));
+        self.begin_with(Mode::Pessimistic, options).await
     }
 
     /// Starts a pipelined transaction, or an optimistic one while a store lacks them.
@@ -167,13 +181,18 @@ impl RecordedClient {
     ///
     /// PD returned no timestamp in time.
     pub async fn begin_pipelined(&mut self) -> Result<RecordedTransaction> {
-        match self.begin_with(TransactionOptions::pipelined()).await {
+        let options = TransactionOptions::pipelined();
+        match self.begin_with(Mode::Pipelined, options).await {
             Err(Error::Unsupported(_)) => self.begin().await,
             begun => begun,
         }
     }
 
-    async fn begin_with(&mut self, options: TransactionOptions) -> Result<RecordedTransaction> {
+    async fn begin_with(
+        &mut self,
+        mode: Mode,
+        options: TransactionOptions,
+    ) -> Result<RecordedTransaction> {
         let (driver, mut client) = self.connected().await;
         if let Some(timeout) = self.timeout {
             client = client.with_timeout(timeout);
@@ -183,8 +202,8 @@ impl RecordedClient {
             let options = options.async_commit(rng.bool());
             options.one_pc(rng.bool())
         });
-        let caller = Caller::new(&self.sim, &driver, self.timeout);
-        let inner = checked(&self.sim, call!(caller, client.begin_with(options))).await?;
+        let caller = Caller::new(&self.sim, &driver, self.timeout).given(mode);
+        let inner = call!(caller, client.begin_with(options)).await?;
         self.sim.history().lock().began(id, inner.start_timestamp());
         if inner.mode() == Mode::Pessimistic {
             self.sim.history().lock().mark_pessimistic(id);
@@ -321,8 +340,8 @@ impl RecordedClient {
         }
         let (client, caller) = (self.client().await, Caller::without_timeout(&self.sim));
         let txn = call!(caller, client.begin_pessimistic()).await?;
-        txn.lock_keys(keys).await?;
-        txn.rollback().await
+        call!(caller, txn.lock_keys(keys)).await?;
+        call!(caller, txn.rollback()).await
     }
 
     /// Sleeps for a short think time between operations.
@@ -430,7 +449,7 @@ impl RecordedTransaction {
     /// As [`Transaction::get`].
     pub async fn get(&self, key: &Key) -> Result<Option<Value>> {
         let txn = &self.inner;
-        let value = checked(&self.sim, call!(self.caller, txn.get(key.clone())))
+        let value = call!(self.caller, txn.get(key.clone()))
             .await?
             .map(Value::from);
         let rows = value
@@ -491,8 +510,9 @@ impl RecordedTransaction {
             history.lock_shared(self.id, key.clone());
         }
         let txn = &self.inner;
-        let locked = call!(self.caller, txn.lock_keys(keys).shared().return_values());
-        let locked = checked(&self.sim, locked).await?;
+        let (caller, call) = (self.caller.given(Given::SharedLocks), txn.lock_keys(keys));
+        let call = set!(self.sim, call.shared().return_values());
+        let locked = call!(caller, call.into_future()).await?;
         let row = |key: &Key| Some((key.clone(), locked.get(key)?.value.clone()?.into()));
         let rows = keys.iter().filter_map(row).collect();
         let ts = self.inner.for_update_timestamp();
@@ -688,7 +708,7 @@ impl RecordedTransaction {
             inner,
         } = self;
         sim.history().lock().commit_invoked(id, sim.now());
-        let commit = checked(&sim, call!(caller, inner.commit()));
+        let commit = call!(caller, inner.commit());
         let ended = if sim.should_inject(Fault::ClientCrash) {
             let micros = sim.draw(|rng| rng.log_uniform(CLOSED_IN_COMMIT_MICROS));
             let after = Duration::from_micros(micros);

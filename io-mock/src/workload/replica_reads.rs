@@ -14,8 +14,8 @@ use tikv_core::{
 };
 
 use super::calls::{Caller, call, start};
+use super::errors::Given;
 use super::recorded_client::{RecordedClient, read_latest};
-use super::refusals::checked;
 use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::{CheckResult, Violation, constant_total};
 use crate::history::{Query, TxnId};
@@ -235,6 +235,7 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
                     let snapshot = snapshot.with_isolation(Isolation::ReadCommittedCheck);
                     RecordedSnapshot {
                         snapshot,
+                        caller: &caller.given(Given::CheckedReads),
                         ..recorded
                     }
                     .batch_get(keys)
@@ -416,7 +417,7 @@ impl RecordedSnapshot<'_> {
     async fn read_committed(&self, keys: Vec<Key>) -> Result<()> {
         let snapshot = self.snapshot.with_isolation(Isolation::ReadCommitted);
         let found = call!(self.caller, snapshot.batch_get_with_commit_ts(keys.clone()));
-        let found = match checked(self.sim, found).await {
+        let found = match found.await {
             Err(Error::Unsupported(_)) => return Ok(()),
             found => found?,
         };

@@ -1,9 +1,12 @@
 //! The driver of a client in virtual time.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use tikv_core::driver::{Action, Driver, Endpoint, Event, Instant, Responder, Task, Ticket};
+use tikv_core::driver::{
+    Action, CallResult, Driver, Endpoint, Event, Instant, Measure, Responder, Task, Ticket,
+};
 
 use crate::request::watch;
 use crate::sim::client_id::ClientId;
@@ -29,6 +32,8 @@ struct Client {
     seed: u64,
     /// Executes the actions in place of the simulator, and has a clock of its own.
     real: Option<Arc<RealDriver>>,
+    /// The number of calls that metrics have counted as failed, once a workload has turned them on.
+    failures: OnceLock<Arc<AtomicU64>>,
 }
 
 impl Drop for Client {
@@ -66,12 +71,25 @@ impl SimDriver {
                 id,
                 seed,
                 real,
+                failures: OnceLock::new(),
             }),
         }
     }
 
     fn real(&self) -> Option<&dyn Driver> {
         self.client.real.as_ref().map(|real| &*real.driver)
+    }
+
+    /// Turns metrics on, for clients that connect from now on.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn count_failures(&self) {
+        self.client.failures.get_or_init(Arc::default);
+    }
+
+    /// The number of calls that metrics have counted as failed; `None` if they are off.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn failures(&self) -> Option<Arc<AtomicU64>> {
+        self.client.failures.get().cloned()
     }
 
     /// The id of the client.
@@ -171,6 +189,18 @@ impl Driver for SimDriver {
 
     fn seed(&self) -> u64 {
         self.client.seed
+    }
+
+    fn measures(&self) -> bool {
+        self.client.failures.get().is_some()
+    }
+
+    fn measure(&self, measure: &Measure<'_>) {
+        if let (Measure::CallEnded(ended), Some(failures)) = (measure, self.client.failures.get())
+            && !matches!(ended.result, CallResult::Ok | CallResult::Dropped)
+        {
+            failures.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     fn report(&self, event: &Event) {

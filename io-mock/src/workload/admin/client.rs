@@ -6,7 +6,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_core::{Error, KeyMode, ProtocolConfig, RawClient, Regions, Result, TransactionClient};
+use tikv_core::{
+    Error, ErrorKind, KeyMode, ProtocolConfig, RawClient, Regions, Result, TransactionClient,
+};
 
 use super::Task;
 use super::data::{Data, Layout};
@@ -183,6 +185,28 @@ impl Admin {
         self.require(found == expected, || {
             format!("{what} gave {found:?}, not {expected:?}")
         });
+    }
+
+    /// Reports the result of a call that the cluster can't serve, unless that or a fault has made
+    /// it fail.
+    pub(super) fn expect_aborted<T: Debug>(&self, what: &str, result: Result<T>) {
+        let is_right = result
+            .as_ref()
+            .is_err_and(|error| matches!(error, Error::Aborted { .. }) || self.may_be_fault(error));
+        self.require(is_right, || format!("{what} gave {result:?}"));
+    }
+
+    /// Whether a fault or a limit of this client can have caused an error.
+    pub(super) fn may_be_fault(&self, error: &Error) -> bool {
+        match error {
+            Error::DeadlineExceeded(_) if self.timeout.is_some() => true,
+            Error::TooManyRequests { .. } => self.unfinished_commits > 0,
+            _ if self.sim.is_fault_free() => false,
+            _ => {
+                let kinds = [ErrorKind::Server, ErrorKind::Undetermined];
+                error.is_temporary() || kinds.contains(&error.kind())
+            }
+        }
     }
 
     /// Reports a wrong result unless a condition holds.

@@ -50,7 +50,7 @@ pub(super) async fn destroy_without_keyspace(admin: &mut Admin) -> Result<()> {
         _ => call!(caller, gc.unsafe_destroy_range(range)).await,
     };
     check_deleted(admin, &[]);
-    admin.expect("a deletion without a keyspace", result.ok(), None);
+    admin.expect_aborted("a deletion without a keyspace", result);
     Ok(())
 }
 

@@ -7,7 +7,8 @@ use tikv_proto::pdpb::{AllocIdRequest, GlobalConfigItem, StoreGlobalConfigReques
 
 use super::client::Admin;
 use super::data::{Layout, OTHER, OWN, Table};
-use crate::workload::calls::{call, start};
+use crate::workload::calls::{call, servers, set, start};
+use crate::workload::errors::Given;
 
 const BARRIER_TTL_SECS: u64 = 60;
 /// Shorter than the interval of a barrier's renewals.
@@ -53,6 +54,10 @@ pub(super) async fn manage(admin: &mut Admin) -> Result<()> {
 async fn http(admin: &mut Admin) -> Result<()> {
     let (client, caller) = (admin.without_keyspace().await?, admin.caller());
     let (pd, mut request) = (client.pd(), HttpRequest::get("/pd/api/v1/cluster"));
+    request = set!(
+        admin.sim,
+        request.with_header("X-Caller-ID", "admin").with_body("")
+    );
     request.attempt_timeout = Duration::from_secs(3);
     let body = call!(caller, pd.http(request))
         .await?
@@ -114,7 +119,11 @@ async fn watches(admin: &mut Admin) -> Result<()> {
         has_own,
         admin.data.layout == Layout::Keyspaces,
     );
-    // The simulated PD lacks this watch, as `master` does.
+    // Only `master` is simulated as it is: PD 8.5 has this watch.
+    if !servers(&admin.sim).is_pd_master {
+        return Ok(());
+    }
+    let waiter = waiter.given(Given::SafePointWatch);
     let mut watch = call!(caller, pd.watch_gc_safe_points(None)).await?;
     match call!(waiter, watch.try_next()).await {
         Err(Error::Unsupported(_)) => {}

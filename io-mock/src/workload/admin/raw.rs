@@ -303,7 +303,7 @@ async fn read_ttl(admin: &Admin, raw: &RawClient, before: &Moment, key: &Key) ->
     let caller = admin.caller();
     let found = call!(caller, raw.ttl(key)).await;
     if admin.data.layout != Layout::Keyspaces {
-        admin.expect("`ttl` on stores without TTLs", found.ok(), None);
+        admin.expect_aborted("`ttl` on stores without TTLs", found);
         return Ok(());
     }
     let (found, expires) = (found?, before.rows.get(key).map(|(_, at)| *at));

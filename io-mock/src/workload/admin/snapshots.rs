@@ -7,7 +7,6 @@ use tikv_proto::kvrpcpb::GetRequest;
 use super::client::Admin;
 use super::data::Table;
 use crate::workload::calls::{call, start};
-use crate::workload::refusals::checked;
 
 type Rows = Vec<(Key, Bytes)>;
 
@@ -65,7 +64,8 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
         }
         Ok(())
     };
-    match checked(&data.sim, read).await {
+    match read.await {
+        // `call!` has checked that.
         Err(Error::Unsupported(_)) => Ok(()),
         result => result,
     }

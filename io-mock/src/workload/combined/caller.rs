@@ -5,13 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tikv_core::driver::Instant;
-use tikv_core::{Error, ErrorKind, Key, Mode, Result, Savepoint, Transaction, TransactionClient};
+use tikv_core::{Error, Key, Mode, Result, Savepoint, Transaction, TransactionClient};
 
 use super::mix::Mix;
 use super::model::{Mark, Model, Read, Seen, Version};
 use super::{Run, lock};
 use crate::check::Violation;
 use crate::sim::{ClientId, CoveragePoint, SimRng};
+use crate::workload::calls::{self, Method};
+use crate::workload::errors::Given;
 
 /// The reason why a step has not come to its end.
 #[derive(Debug)]
@@ -24,10 +26,7 @@ pub(super) enum Interrupted {
 
 pub(super) type StepResult<T = ()> = Result<T, Interrupted>;
 
-/// The type and the name of a method.
-pub(super) type Method = (&'static str, &'static str);
-
-/// The time limits of a call.
+/// The limits of a call: its time, and its errors.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Limits {
     pub(super) timeout: Option<Duration>,
@@ -38,6 +37,8 @@ pub(super) struct Limits {
     /// Of a scan: how long dropped calls have waited for the same row. From one timeout on, the
     /// call gets no new one.
     pub(super) dropped_wait: Duration,
+    /// The mode of its transaction, or another cause of errors.
+    pub(super) given: Given,
 }
 
 /// A client of the workload as its calls need it.
@@ -46,6 +47,8 @@ pub(super) struct Caller {
     pub(super) run: Arc<Run>,
     pub(super) id: ClientId,
     pub(super) client: TransactionClient,
+    /// Checks errors and metrics.
+    pub(super) calls: calls::Caller,
     pub(super) rng: Arc<Mutex<SimRng>>,
 }
 
@@ -94,32 +97,23 @@ impl Caller {
         let began = sim.now();
         let left = limits.until.map(|until| until.since(began));
         let timeout = limits.timeout.into_iter().chain(left).min();
-        let (name, result) = (method.1, call.await);
+        let calls = self.calls.given(limits.given);
+        let (name, result) = (method.1, calls.call(method, call).await);
         let took = sim.now() - began;
         if let Some(timeout) = timeout {
             sim.check_timeout(self.id, name, began, timeout);
         }
-        let Err(error) = &result else {
-            sim.note_call(method);
-            return result;
-        };
         let is_early = timeout
             .iter()
             .chain(&limits.commit_timeout)
             .all(|timeout| took.max(limits.dropped_wait) < *timeout);
-        let rule = match error {
-            Error::DeadlineExceeded(_) if is_early => "call timed out early",
-            Error::InvalidArgument { .. }
-            | Error::TransactionEnded
-            | Error::AssertionFailed(_)
-            | Error::Panicked { .. }
-            | Error::Protocol { .. } => "unexpected error",
-            _ if error.kind() == ErrorKind::TooLarge => "unexpected error",
-            _ => return result,
-        };
-        let detail =
-            format!("`{name}` with the timeout {timeout:?} failed after {took:?}: {error}");
-        self.run.sim.report(Violation::new(rule, detail));
+        if let Err(error @ Error::DeadlineExceeded(_)) = &result
+            && is_early
+        {
+            let detail =
+                format!("`{name}` with the timeout {timeout:?} failed after {took:?}: {error}");
+            sim.report(Violation::new("call timed out early", detail));
+        }
         result
     }
 }

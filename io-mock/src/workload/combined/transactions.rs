@@ -14,8 +14,7 @@ use super::{Run, lock};
 use crate::check::{CheckResult, Violation};
 use crate::sim::{CoveragePoint, SimRng};
 use crate::workload::RecordedClient;
-use crate::workload::calls::call;
-use crate::workload::refusals::checked;
+use crate::workload::calls::{self, call};
 
 /// After so many attempts the body of a `transact` does nothing, so that the call ends.
 const ATTEMPTS_MAX: usize = 5;
@@ -47,6 +46,7 @@ impl Worker {
             let client = client.with_request_source("combined");
             let id = driver.client_id();
             let caller = Caller {
+                calls: calls::Caller::new(&run.sim, &driver, None),
                 run,
                 id,
                 client,
@@ -138,12 +138,15 @@ impl Caller {
     async fn begin_and_end(&self, favourites: &[Key]) {
         let mode = self.draw(|rng, mix| mix.mode(rng));
         let options = self.draw(|rng, mix| draw_options(rng, mix, mode));
-        let (client, unlimited) = (&self.client, Limited(self, Limits::default()));
-        let begin = call!(unlimited, client.begin_with(options));
-        let Ok(inner) = checked(&self.run.sim, begin).await else {
+        let limits = Limits {
+            given: mode.into(),
+            ..Limits::default()
+        };
+        let (client, unlimited) = (&self.client, Limited(self, limits));
+        let Ok(inner) = call!(unlimited, client.begin_with(options)).await else {
             return;
         };
-        let mut txn = Txn::new(self, inner, Limits::default(), favourites);
+        let mut txn = Txn::new(self, inner, limits, favourites);
         let is_done = txn.steps(0, self.timeout()).await.is_ok();
         let (inner, model, limits) = (txn.inner, txn.model, txn.limits);
         let start_ts = inner.start_timestamp();
@@ -169,7 +172,7 @@ impl Caller {
         lock(model).outcome = Outcome::Unknown;
         sim.log(|| format!("transaction {start_ts}: commit"));
         let limited = Limited(self, limits);
-        let commit = checked(sim, call!(limited, txn.commit()));
+        let commit = call!(limited, txn.commit());
         let ended = self.maybe_drop(commit).await;
         sim.log(|| format!("transaction {start_ts}: commit ends: {ended:?}"));
         match ended {
@@ -190,13 +193,14 @@ impl Caller {
         // It covers all attempts.
         let timeout = self.timeout().map(|timeout| timeout * 4);
         let client = timeout.map_or(self.client.clone(), |it| self.client.with_timeout(it));
+        let commit_timeout = self.timeout();
+        let mode = self.draw(|rng, mix| mix.mode(rng));
         let limits = Limits {
-            dropped_wait: Duration::ZERO,
             timeout,
             until: timeout.map(|timeout| sim.now() + timeout),
-            commit_timeout: None,
+            given: mode.into(),
+            ..Limits::default()
         };
-        let commit_timeout = self.timeout();
         let attempts: Mutex<Vec<Arc<Mutex<Model>>>> = Mutex::default();
         let body = |inner: Transaction| {
             let mut txn = Txn::new(self, inner, limits, favourites);
@@ -216,7 +220,6 @@ impl Caller {
                 ended.map(|()| attempt)
             }
         };
-        let mode = self.draw(|rng, mix| mix.mode(rng));
         let options = self.draw(|rng, mix| draw_options(rng, mix, mode));
         let has_options = mode != Mode::Optimistic || self.one_in(2);
         let name = if has_options {
@@ -240,7 +243,7 @@ impl Caller {
             commit_timeout,
             ..limits
         };
-        let call = Box::pin(self.checked(method, limits, checked(sim, call)));
+        let call = Box::pin(self.checked(method, limits, call));
         // It takes much longer than a single call, so it would be dropped too often.
         let ended = match self.one_in(4) {
             true => self.maybe_drop(call).await,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tikv_proto::keyspacepb::KeyspaceState;
 
 use crate::check::{CheckResult, Violation};
-use crate::cluster::version::Feature;
 use crate::sim::Sim;
+use crate::workload::calls::servers;
 
 /// Creates keyspaces. They get no regions, which would only make the run slower.
 pub(super) fn create_many(sim: &Sim, count: u64) -> CheckResult {
@@ -26,6 +26,16 @@ pub(super) fn create_with_own_gc(sim: &Sim) -> Result<u32, Violation> {
         .map_err(failed)
 }
 
+/// Whether a keyspace with keyspace-level GC is in use.
+pub(super) fn has_own_gc(sim: &Sim) -> bool {
+    sim.with_cluster(|cluster, _| {
+        cluster.pd().keyspaces().any(|(_, keyspace)| {
+            keyspace.config.contains_key("gc_management_type")
+                && keyspace.state() != KeyspaceState::Archived
+        })
+    })
+}
+
 /// Archives that keyspace after some time. Until then no round of the client may run, if PD knows
 /// the setting: stores would apply the cluster's safe point to the keyspace.
 pub(super) async fn archive_after(
@@ -34,10 +44,7 @@ pub(super) async fn archive_after(
     time: Duration,
     has_other_collector: bool,
 ) -> CheckResult {
-    let is_known = sim.with_cluster(|cluster, _| {
-        let mut members = 0..cluster.pd().members().len();
-        members.all(|member| cluster.pd().member_has(member, Feature::GcStates))
-    });
+    let is_known = servers(&sim).is_pd_master;
     sim.sleep(time).await;
     sim.with_cluster(|cluster, now_ms| {
         let safe_point = cluster.pd().gc().txn_safe_point;

@@ -9,8 +9,8 @@ use tikv_core::{Error, Timestamp};
 use crate::check::{CheckResult, Violation};
 use crate::cluster::pd::GcState;
 use crate::sim::{CoveragePoint, Sim};
+use crate::workload::calls::{Caller, call};
 use crate::workload::recorded_client::RecordedClient;
-use crate::workload::refusals::checked;
 
 const HOLD: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(100);
 const PAUSE: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(200);
@@ -22,6 +22,7 @@ const ROUNDING_MS: u64 = 1_000;
 /// Sets one barrier after the other while faults happen.
 pub(super) async fn run(mut client: RecordedClient, ttl: Duration) -> CheckResult {
     let sim = client.sim().clone();
+    let caller = Caller::without_timeout(&sim);
     while sim.faults_active() {
         let gc = client.client().await.gc();
         let (state, began_ms) = state_of(&sim);
@@ -39,7 +40,7 @@ pub(super) async fn run(mut client: RecordedClient, ttl: Duration) -> CheckResul
         let at = Timestamp::from_u64(near + rng.below(5) - 2);
         // A late request to remove an earlier barrier would remove one with the same name.
         let name = format!("late {}", rng.next_u64());
-        match checked(&sim, gc.barrier(&name, at, ttl)).await {
+        match call!(caller, gc.barrier(&name, at, ttl)).await {
             Ok(_barrier) => {
                 // Renewals may fail, so only the first time to live is certain.
                 let until_ms = began_ms + ttl.as_millis() as u64 - ROUNDING_MS;

@@ -13,14 +13,16 @@ mod late_barriers;
 mod tidb;
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Barrier, Error, Key, KeyRange, Result, codec};
+use tikv_core::{Barrier, Error, Key, KeyRange, Progress, Result, codec};
 
-use super::calls::{Caller, call, start};
+use super::calls::{Caller, call, set, start};
+use super::errors::Given;
 use super::recorded_client::{RecordedClient, RecordedTransaction};
-use super::refusals::checked;
 use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::{CheckResult, Violation};
 use crate::sim::{CoveragePoint, Fault, Sim, SimConfig, SpawnedTask};
@@ -162,7 +164,10 @@ async fn worker(mut client: RecordedClient, keep: Duration) -> CheckResult {
             let gc = client.client().await.gc();
             match client.rng.below(4) {
                 // It may fail. The next round does what this one has left.
-                0 => drop(sim.maybe_cancel(gc.run(keep).into_future()).await),
+                0 => {
+                    let caller = caller_of_rounds(&sim);
+                    let _ = sim.maybe_cancel(call!(caller, gc.run(keep))).await;
+                }
                 _ => {
                     let _worker = start!(sim, gc.worker(keep));
                     sim.sleep(client.rng.duration(SHIFT)).await;
@@ -173,6 +178,13 @@ async fn worker(mut client: RecordedClient, keep: Duration) -> CheckResult {
         client.think().await;
     }
     Ok(())
+}
+
+fn caller_of_rounds(sim: &Sim) -> Caller {
+    Caller::without_timeout(sim).given(match keyspaces::has_own_gc(sim) {
+        true => Given::KeyspaceGc,
+        false => Given::Nothing,
+    })
 }
 
 /// Without barriers and faults, nothing is in the way of a round, and the newest versions stay.
@@ -204,9 +216,17 @@ async fn whole_round(client: &mut RecordedClient) -> CheckResult {
     txn.commit().await?;
     // A round up to the present safe point changes nothing.
     let at = call!(caller, gc.safe_point()).await?;
-    let again = call!(caller, gc.run_to(at).all_keyspaces()).await?;
-    if again.safe_point != at {
-        let detail = format!("{again:?} from a round up to {at}");
+    let is_done = Arc::new(AtomicBool::new(false));
+    let reported = is_done.clone();
+    let report = move |it: &Progress| reported.store(it.remaining.is_none(), Ordering::Relaxed);
+    let (round, parts) = (start!(sim, gc.run_to(at)), client.rng.range(1..=8) as usize);
+    let round = set!(
+        sim,
+        round.all_keyspaces().concurrency(parts).on_progress(report)
+    );
+    let again = call!(caller, round.into_future()).await?;
+    if again.safe_point != at || !is_done.load(Ordering::Relaxed) {
+        let detail = format!("{again:?} from a round up to {at}; progress at its end: {is_done:?}");
         return Err(Violation::new("a round missed its safe point", detail));
     }
     Ok(())
@@ -279,9 +299,10 @@ async fn is_moved(client: &mut RecordedClient) -> bool {
     };
     let polls = client.rng.range(1..=12);
     let client = client.client().await;
+    let (gc, caller) = (client.gc(), Caller::without_timeout(&sim));
     let moves = async {
-        let now = client.current_timestamp().await?;
-        client.gc().barrier(&name, now, BARRIER_TTL).await
+        let now = call!(caller, client.current_timestamp()).await?;
+        call!(caller, gc.barrier(&name, now, BARRIER_TTL)).await
     };
     matches!(sim.cancel_after(polls, moves).await, Some(Ok(_)))
 }
@@ -290,7 +311,8 @@ async fn barrier(client: &mut RecordedClient, txn: &RecordedTransaction) -> Resu
     let at = txn.inner().start_timestamp();
     let name = reused_name(client).unwrap_or(format!("client {} at {at}", client.number()));
     let gc = client.client().await.gc();
-    checked(client.sim(), gc.barrier(&name, at, BARRIER_TTL)).await
+    let caller = Caller::without_timeout(client.sim());
+    call!(caller, gc.barrier(&name, at, BARRIER_TTL)).await
 }
 
 /// Reads and writes for minutes in one transaction, in most cases with a barrier.

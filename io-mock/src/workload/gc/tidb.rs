@@ -13,6 +13,7 @@ use tikv_proto::{meta_storagepb, pdpb};
 use crate::check::{CheckResult, Violation};
 use crate::request;
 use crate::sim::{CoveragePoint, Sim};
+use crate::workload::calls::{Caller, call, set};
 use crate::workload::recorded_client::RecordedClient;
 
 const SAFE_POINT_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
@@ -67,10 +68,10 @@ async fn round(client: &mut RecordedClient, keep: Duration) -> Option<()> {
     let safe_point = update_gc_worker(&sim, now - ((keep.as_millis() as u64) << 18))?;
     sim.log(|| format!("TiDB begins a round up to {safe_point}"));
     let locks = client.client().await.locks();
-    let old = locks
-        .resolve(..)
-        .started_before(Timestamp::from_u64(safe_point));
-    old.roll_back_open().await.ok()?;
+    let (old, caller) = (locks.resolve(..), Caller::without_timeout(&sim));
+    let before = Timestamp::from_u64(safe_point);
+    let old = set!(sim, old.started_before(before).roll_back_open());
+    call!(caller, old.into_future()).await.ok()?;
     // A PD of `master` grants barriers below `gc_worker`, so one may be new since an upgrade.
     update_gc_worker(&sim, safe_point).filter(|lowest| *lowest == safe_point)?;
     let put = meta_storagepb::PutRequest {
