@@ -13,7 +13,7 @@ use tikv_core::{
     TransactionClient, Value, codec,
 };
 
-use super::calls::{Caller, call, start};
+use super::calls::{Caller, call, set, start};
 use super::errors::Given;
 use super::recorded_client::{RecordedClient, read_latest};
 use super::{resolve_all_locks, under_faults, write_first};
@@ -373,9 +373,8 @@ impl RecordedSnapshot<'_> {
         let reverse = rng.bool();
         let snapshot = &self.snapshot;
         let scan = start!(self.sim, snapshot.scan(range.clone()).limit(limit));
-        let scan = scan
-            .page_size(rng.log_uniform(1..=KEYS) as u32)
-            .prefetch(rng.index(3));
+        let scan = scan.page_size(rng.log_uniform(1..=KEYS) as u32);
+        let scan = set!(self.sim, scan.prefetch(rng.index(3)));
         let scan = if reverse { scan.reverse() } else { scan };
         let rows = match is_streamed {
             true => take_rows_and_pages(self.sim, self.caller, scan, rng).await?,

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tikv_core::{
-    Error, ErrorKind, KeyMode, ProtocolConfig, RawClient, Regions, Result, TransactionClient,
+    Committed, Error, ErrorKind, Key, KeyMode, ProtocolConfig, RawClient, Regions, Result,
+    Transaction, TransactionClient,
 };
 
 use super::Task;
 use super::data::{Data, Layout};
 use crate::check::Violation;
 use crate::sim::{Sim, SimDriver, SimRng};
-use crate::workload::calls::{Caller, call, start};
+use crate::workload::calls::{Caller, call, set, start};
+use crate::workload::tuning;
 
 /// Some clients have a timeout.
 const TIMEOUT_MS: RangeInclusive<u64> = 10..=10_000;
@@ -33,7 +35,9 @@ pub(super) struct Admin {
     pub(super) is_atomic: bool,
     /// The number of commits that may still send prewrites in the background.
     pub(super) unfinished_commits: u32,
-    config: ProtocolConfig,
+    /// Whether it has options other than the defaults.
+    pub(super) is_tuned: bool,
+    pub(super) config: ProtocolConfig,
     driver: SimDriver,
     transactions: Option<TransactionClient>,
     without_keyspace: Option<TransactionClient>,
@@ -47,7 +51,15 @@ impl Admin {
         let timeout = Duration::from_millis(rng.log_uniform(TIMEOUT_MS));
         let mut config = sim.client_config();
         config.stores.max_in_flight = NonZeroU32::new(rng.below(4) as u32);
+        let (driver, is_tuned) = (sim.driver(), tuning::is_tuned(sim.config().seed));
+        if is_tuned {
+            tuning::cluster(&mut config, &mut rng);
+            tuning::transactions(&mut config, &mut rng);
+            config.txn.lock_timeout = Duration::from_millis(rng.log_uniform(1..=2_000));
+            driver.count_failures();
+        }
         Admin {
+            is_tuned,
             sim: sim.clone(),
             data: data.clone(),
             number,
@@ -57,7 +69,7 @@ impl Admin {
             unfinished_commits: 0,
             rng,
             config,
-            driver: sim.driver(),
+            driver,
             transactions: None,
             without_keyspace: None,
             raw: None,
@@ -70,21 +82,23 @@ impl Admin {
 
     /// The caller of calls whose timeout applies to each page or region.
     pub(super) fn caller_of_steps(&self) -> Caller {
-        Caller::without_timeout(&self.sim)
+        Caller::new(&self.sim, &self.driver, None)
     }
 
     fn connector(&self) -> Caller {
         Caller::new(&self.sim, &self.driver, Some(self.config.connect_timeout))
     }
 
-    async fn connect(&self, config: ProtocolConfig) -> Result<TransactionClient> {
+    pub(super) async fn connect(&self, config: ProtocolConfig) -> Result<TransactionClient> {
         let (driver, pd) = (self.sim.share(&self.driver), self.sim.pd_endpoints());
         let caller = self.connector();
         call!(caller, TransactionClient::connect_on(driver, pd, config)).await
     }
 
     fn limited(&self, client: &TransactionClient) -> TransactionClient {
-        let limited = self.timeout.map(|timeout| client.with_timeout(timeout));
+        let limited = self
+            .timeout
+            .map(|time| set!(self.sim, client.with_timeout(time)));
         limited.unwrap_or_else(|| client.clone())
     }
 
@@ -123,6 +137,26 @@ impl Admin {
         }
         let limited = self.timeout.map(|timeout| raw.with_timeout(timeout));
         Ok(limited.unwrap_or(raw))
+    }
+
+    /// A key that no other task has. It is in the regions of the jobs of client `number`, and
+    /// outside of their range.
+    pub(super) fn new_key(&self, number: u64) -> Key {
+        Key::from(format!("job/{number}.{}.{}", self.number, self.round))
+    }
+
+    /// Commits. After an error, the commit may go on in the background.
+    pub(super) async fn commit(&mut self, txn: Transaction) -> Result<Committed> {
+        let caller = self.caller();
+        self.unfinished_commits += 1;
+        let committed = call!(caller, txn.commit()).await?;
+        self.unfinished_commits -= 1;
+        Ok(committed)
+    }
+
+    /// Closes a client that a task has connected for itself.
+    pub(super) async fn close(&self, client: &TransactionClient) {
+        client.clone().close(PATIENCE).await;
     }
 
     /// One of the kinds of data that the cluster has.
@@ -199,7 +233,8 @@ impl Admin {
     /// Whether a fault or a limit of this client can have caused an error.
     pub(super) fn may_be_fault(&self, error: &Error) -> bool {
         match error {
-            Error::DeadlineExceeded(_) if self.timeout.is_some() => true,
+            // A request to a store is sent once, and its deadline is a failure of that store.
+            Error::DeadlineExceeded(_) | Error::Transport(_) if self.timeout.is_some() => true,
             Error::TooManyRequests { .. } => self.unfinished_commits > 0,
             _ if self.sim.is_fault_free() => false,
             _ => {

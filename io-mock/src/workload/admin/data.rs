@@ -12,6 +12,7 @@ use crate::check::{CheckResult, Violation};
 use crate::cluster::ClusterState;
 use crate::cluster::mvcc::engine::{ColumnFamily, RawValue};
 use crate::sim::{Sim, SimRng};
+use crate::workload::calls::set;
 
 /// The keyspace of the clients.
 pub(super) const OWN: &str = "shop";
@@ -197,7 +198,7 @@ impl Data {
         }
         for split in splits {
             match rng.bool() {
-                true => split.scatter().await?,
+                true => set!(self.sim, split.scatter()).await?,
                 false => split.await?,
             };
         }
@@ -206,6 +207,12 @@ impl Data {
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The values of keys of [`Table::CONSTANT`].
+    pub(super) fn constant_values(&self, keys: &[Key]) -> Vec<Option<Bytes>> {
+        let value = |key| self.constant.get(key).map(|(value, _)| value.clone());
+        keys.iter().map(value).collect()
     }
 
     /// A key of the clients as stores have it.

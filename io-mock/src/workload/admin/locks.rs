@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Key, Lock, Result, Timestamp, TransactionClient, TxnStatus};
+use tikv_core::{
+    Error, Key, Lock, Result, Timestamp, TransactionClient, TransactionOptions, TxnStatus,
+};
 use tikv_proto::kvrpcpb::{CommitRequest, Mutation, Op, PrewriteRequest};
 
 use super::client::Admin;
 use super::data::Table;
-use crate::workload::calls::{call, start};
+use crate::workload::calls::{call, set, start};
 
 /// No lock expires during a run.
 const TTL_MS: u64 = 7 * 24 * 3_600 * 1_000;
+/// More messages in a row than a write that meets a lock needs.
+const MESSAGES_MAX: u32 = 24;
 const VALUE: Bytes = Bytes::from_static(b"done");
 
 /// Locks of earlier tasks may be left in it.
@@ -39,6 +43,14 @@ pub(super) async fn inspect(admin: &mut Admin) -> Result<()> {
     if admin.rng.bool() {
         // It leaves open transactions alone.
         call!(steps, locks.resolve(range.clone())).await?;
+    }
+    if admin.is_tuned {
+        // These locks are not those of an async commit.
+        let all = locks.resolve(range.clone());
+        let none = set!(admin.sim, all.only_async_commits().roll_back_open());
+        let count = call!(steps, none.into_future()).await?;
+        admin.expect("`only_async_commits`", count, 0);
+        Box::pin(meet(admin, &client, &keys[0], start_ts)).await?;
     }
     let found = scan(admin, &client, start_ts).await?;
     let locked: Vec<Key> = found.iter().map(|lock| lock.key().clone()).collect();
@@ -101,6 +113,56 @@ pub(super) async fn inspect(admin: &mut Admin) -> Result<()> {
     }
     let status = call!(caller, locks.status(last)).await?;
     admin.expect("`status` of an ended transaction", status, expected);
+    Ok(())
+}
+
+/// Has a transaction meet the live lock of `holder`, with an option that limits its wait.
+async fn meet(
+    admin: &mut Admin,
+    client: &TransactionClient,
+    key: &Key,
+    holder: Timestamp,
+) -> Result<()> {
+    let (sim, caller, kind) = (admin.sim.clone(), admin.caller(), admin.rng.below(4));
+    let options = TransactionOptions::optimistic();
+    let limit = Duration::from_millis(admin.rng.log_uniform(1..=2_000));
+    let (name, options, wait) = match kind {
+        0 => {
+            let options = set!(sim, options.commit_lock_timeout(limit));
+            // An async commit may wait once more.
+            ("commit_lock_timeout", options, limit * 2)
+        }
+        1 => {
+            let options = set!(sim, options.fail_on_locks(true));
+            ("fail_on_locks", options, Duration::ZERO)
+        }
+        2 => {
+            let options = set!(sim, options.resolve_locks(false));
+            ("resolve_locks", options, Duration::ZERO)
+        }
+        _ => {
+            let wait = admin.config.txn.lock_timeout;
+            ("txn.lock_timeout", TransactionOptions::pessimistic(), wait)
+        }
+    };
+    let txn = call!(caller, client.begin_with(options)).await?;
+    let (began, writer) = (sim.now(), caller.given(txn.mode()));
+    let mut ended = call!(writer, txn.put(key, "blocked")).await;
+    if ended.is_ok() {
+        ended = admin.commit(txn).await.map(drop);
+    }
+    let is_right = match &ended {
+        Err(Error::Locked(lock)) => kind != 2 && lock.held_by == holder,
+        Err(Error::WriteConflict(_)) if kind == 2 => true,
+        // The commit may go on, and change the key.
+        Err(error) if admin.may_be_fault(error) => return ended,
+        _ => false,
+    };
+    let took = sim.now() - began;
+    let is_late = sim.is_fault_free() && took > wait + sim.config().latency.max * MESSAGES_MAX;
+    admin.require(is_right && !is_late, || {
+        format!("a write with `{name}` may wait for {wait:?}, and gave {ended:?} after {took:?}")
+    });
     Ok(())
 }
 
@@ -171,6 +233,9 @@ async fn scan(admin: &Admin, client: &TransactionClient, start_ts: Timestamp) ->
         start!(admin.sim, locks.scan(table(admin).range())),
         Vec::new(),
     );
+    if admin.is_tuned {
+        scan = set!(admin.sim, scan.started_before(start_ts.next()));
+    }
     while let Some(lock) = call!(caller, scan.try_next()).await? {
         found.push(lock);
     }

@@ -6,16 +6,23 @@
 //! same keys, of which one must stay untouched. Most clients have a small `stores.max_in_flight`,
 //! which no call may exceed.
 //!
+//! In half of the runs, the clients have other options than the defaults, and metrics. Half of
+//! their tasks are then about options.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `data` | the keys, and the check that nothing else was deleted |
 //! | `client` | a client's connections, and the errors that its calls may return |
 //! | `raw`, `snapshots`, `deletions`, `locks`, `regions`, `pd` | the calls |
+//! | `options`, `coprocessor`, `limits` | the calls with options, and with small limits |
 
 mod client;
+mod coprocessor;
 mod data;
 mod deletions;
+mod limits;
 mod locks;
+mod options;
 mod pd;
 mod raw;
 mod regions;
@@ -51,6 +58,7 @@ pub(super) fn split_keys() -> Vec<Bytes> {
 /// `unsafe_destroy_range`.
 pub(super) fn configure(run: SeededRun) -> SeededRun {
     let run = run.configure(|config| config.call_deadline_after_faults += DESTROY_TIMEOUT);
+    let run = run.coprocessor_plugin(coprocessor::Plugin);
     match Layout::of(run.config().seed) {
         Layout::Keyspaces => run.keyspace(data::OWN).keyspace(data::OTHER),
         Layout::OnlyRaw | Layout::OnlyTransactions => run,
@@ -141,13 +149,22 @@ enum Task {
     Timestamps,
     Barrier,
     Reconnect,
+    RawOptions,
+    ReadOptions,
+    CommitOptions,
+    RawCoprocessor,
+    Coprocessor,
+    Tiflash,
+    ExceedSizes,
+    ExceedQueues,
+    NextGeneration,
 }
 
 impl Task {
     fn draw(admin: &mut Admin) -> Self {
         let layout = admin.data.layout;
         loop {
-            let (task, is_possible) = match admin.rng.below(24) {
+            let (task, is_possible) = match admin.rng.below(if admin.is_tuned { 48 } else { 24 }) {
                 0..6 => (Task::RawWrite, layout.has_raw()),
                 6..11 => (Task::RawRead, layout.has_raw()),
                 11 | 12 => (Task::Read, layout.has_transactions()),
@@ -161,7 +178,17 @@ impl Task {
                 20 => (Task::Locate, true),
                 21 => (Task::Split, true),
                 22 => (Task::Pd, true),
-                _ => (Task::Reconnect, true),
+                23 => (Task::Reconnect, true),
+                24 | 25 => (Task::RawOptions, layout.has_raw()),
+                26..29 => (Task::RawCoprocessor, layout.has_raw()),
+                29..33 => (Task::ReadOptions, layout.has_transactions()),
+                33..36 => (Task::CommitOptions, layout.has_transactions()),
+                36..39 => (Task::Coprocessor, layout.has_transactions()),
+                39 => (Task::Tiflash, layout.has_transactions()),
+                40 => (Task::ExceedSizes, layout.has_transactions()),
+                41..44 => (Task::ExceedQueues, layout.has_transactions()),
+                44 => (Task::NextGeneration, layout.has_transactions()),
+                _ => (Task::InspectLocks, layout.has_transactions()),
             };
             if is_possible {
                 return task;
@@ -190,6 +217,15 @@ impl Task {
             Task::Timestamps => pd::timestamps(admin).await,
             Task::Barrier => pd::barrier(admin).await,
             Task::Reconnect => admin.reconnect().await,
+            Task::RawOptions => Box::pin(options::read_raw(admin)).await,
+            Task::ReadOptions => Box::pin(options::read(admin)).await,
+            Task::CommitOptions => Box::pin(options::commit(admin)).await,
+            Task::RawCoprocessor => Box::pin(coprocessor::raw(admin)).await,
+            Task::Coprocessor => Box::pin(coprocessor::list(admin)).await,
+            Task::Tiflash => Box::pin(coprocessor::to_tiflash(admin)).await,
+            Task::ExceedSizes => Box::pin(limits::exceed_sizes(admin)).await,
+            Task::ExceedQueues => Box::pin(limits::exceed_queues(admin)).await,
+            Task::NextGeneration => Box::pin(limits::next_generation(admin)).await,
         }
     }
 }

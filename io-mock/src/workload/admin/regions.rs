@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use tikv_core::{Key, KeyMode, KeyRange, Regions, Result};
+use tikv_core::{Key, KeyMode, KeyRange, Progress, Regions, Result};
 
 use super::client::Admin;
 use super::data::Table;
 use crate::sim::Fault;
-use crate::workload::calls::call;
+use crate::workload::calls::{call, set, start};
 
 const SCATTER_MAX: Duration = Duration::from_secs(60);
 
@@ -25,6 +25,7 @@ fn table(admin: &Admin, mode: KeyMode) -> Table {
 pub(super) async fn locate(admin: &mut Admin) -> Result<()> {
     let ((mode, regions), caller) = (admin.regions().await?, admin.caller());
     let range = table(admin, mode).some_range(&mut admin.rng);
+    let regions = set!(admin.sim, regions.with_buckets(admin.is_tuned));
     match admin.rng.below(6) {
         0 => {
             let region = call!(caller, regions.locate(range.start())).await?;
@@ -85,8 +86,14 @@ pub(super) async fn locate(admin: &mut Admin) -> Result<()> {
                 std::future::ready(Ok(()))
             };
             let size = admin.rng.range(1..=3) as usize;
-            let whole = range.clone();
-            call!(caller, regions.for_each(whole, task).regions_per_task(size)).await?;
+            let (whole, mut last) = (range.clone(), None);
+            let tasks = if admin.is_tuned { size } else { 8 };
+            let each = start!(admin.sim, regions.for_each(whole, task));
+            let each = set!(admin.sim, each.regions_per_task(size).concurrency(tasks));
+            let report = |it: &Progress| last = Some((it.regions, it.remaining.clone()));
+            let each = set!(admin.sim, each.on_progress(report));
+            let count = call!(caller, each.into_future()).await?;
+            admin.expect("the last progress of `for_each`", last, Some((count, None)));
             let parts = parts.into_inner().unwrap_or_else(PoisonError::into_inner);
             let is_inside = parts.iter().all(|part| part.intersect(&range) == *part);
             admin.require(is_inside, || format!("{parts:?} exceed {range:?}"));
@@ -97,7 +104,7 @@ pub(super) async fn locate(admin: &mut Admin) -> Result<()> {
 }
 
 /// Checks that the parts cover a range, and that each begins where the one before ends.
-fn check_cover(admin: &Admin, what: &str, range: &KeyRange, parts: Vec<KeyRange>) {
+pub(super) fn check_cover(admin: &Admin, what: &str, range: &KeyRange, parts: Vec<KeyRange>) {
     let is_chain = parts
         .windows(2)
         .all(|two| two[0].end() == Some(two[1].start()));
@@ -135,10 +142,13 @@ pub(super) async fn split(admin: &mut Admin) -> Result<()> {
     let mut keys: Vec<Key> = table(admin, mode).some_keys(&mut admin.rng);
     keys.truncate(3);
     let waits = admin.rng.bool();
-    let new = match waits {
-        true => call!(caller, regions.split_at(&keys).wait(SCATTER_MAX)).await?,
-        false => call!(caller, regions.split_at(&keys)).await?,
+    let split = start!(admin.sim, regions.split_at(&keys));
+    let split = match (waits, admin.is_tuned) {
+        (true, true) => set!(admin.sim, split.group("rows").wait(SCATTER_MAX)),
+        (true, false) => split.wait(SCATTER_MAX),
+        (false, _) => split,
     };
+    let new = call!(caller, split.into_future()).await?;
     let distinct: BTreeSet<&u64> = new.iter().collect();
     admin.require(
         distinct.len() == new.len() && new.len() <= keys.len(),

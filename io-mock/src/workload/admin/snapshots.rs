@@ -1,12 +1,12 @@
 //! Reads of rows whose values are known: by snapshots, by `send`, and after a commit.
 
 use bytes::Bytes;
-use tikv_core::{Error, Key, KvPair, Result, Scan, TransactionOptions};
-use tikv_proto::kvrpcpb::GetRequest;
+use tikv_core::{Error, Key, KvPair, Request, Result, Scan, TransactionOptions};
+use tikv_proto::kvrpcpb::{GetRequest, StoreSafeTsRequest};
 
 use super::client::Admin;
 use super::data::Table;
-use crate::workload::calls::{call, start};
+use crate::workload::calls::{call, set, start};
 
 type Rows = Vec<(Key, Bytes)>;
 
@@ -18,7 +18,8 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
     let snapshot = call!(caller, client.snapshot()).await?;
     let version = |key: &Key| data.constant.get(key).cloned();
     let in_txn = |key: &Key| version(key).map(|(value, commit_ts)| (value, Some(commit_ts)));
-    let options = TransactionOptions::optimistic().start_ts(snapshot.timestamp());
+    let options = TransactionOptions::optimistic();
+    let options = set!(admin.sim, options.start_ts(snapshot.timestamp()));
     let read = async {
         match admin.rng.below(6) {
             1 if admin.round % 2 == 1 => {
@@ -79,18 +80,18 @@ pub(super) async fn scan_rows(
     mut rows: Rows,
 ) -> Result<(Rows, Rows)> {
     let (caller, rng) = (admin.caller(), &mut admin.rng);
-    let mut scan = scan.page_size(rng.log_uniform(1..=16) as u32);
+    let mut scan = set!(admin.sim, scan.page_size(rng.log_uniform(1..=16) as u32));
     if rng.bool() {
-        scan = scan.reverse();
+        scan = set!(admin.sim, scan.reverse());
         rows.reverse();
     }
     if rng.below(3) == 0 {
         let limit = rng.index(8);
-        scan = scan.limit(limit);
+        scan = set!(admin.sim, scan.limit(limit));
         rows.truncate(limit);
     }
     if rng.below(3) == 0 {
-        scan = scan.keys_only();
+        scan = set!(admin.sim, scan.keys_only());
         rows.iter_mut().for_each(|(_, value)| value.clear());
     }
     let mut found = Vec::new();
@@ -115,18 +116,20 @@ pub(super) async fn send(admin: &mut Admin) -> Result<()> {
         version: call!(caller, client.current_timestamp()).await?.as_u64(),
         ..Default::default()
     };
+    let (sim, request) = (admin.sim.clone(), start!(admin.sim, client.send(get)));
+    let send = |request: Request<GetRequest>| call!(caller, request.into_future());
     let reply = match (admin.rng.below(3), &region.leader) {
-        (0, _) => match call!(caller, client.send(get).to_region(&region)).await {
+        (0, _) => match send(set!(sim, request.to_region(&region))).await {
             // Another client may have split it since it was cached.
             Err(Error::Region(_)) => return Ok(()),
             reply => reply,
         },
         (1, Some(leader)) => {
-            let reply = call!(caller, client.send(get).to_peer(&region, leader)).await;
+            let reply = send(set!(sim, request.to_peer(&region, leader))).await;
             // The store may have left the cluster. `to_peer` leaves the cache to its caller.
             reply.inspect_err(|_| regions.invalidate(&region))
         }
-        _ => call!(caller, client.send(get).to_key(&key)).await,
+        _ => send(set!(sim, request.to_key(&key))).await,
     };
     let reply = reply?.message;
     if reply.region_error.is_some() {
@@ -136,18 +139,24 @@ pub(super) async fn send(admin: &mut Admin) -> Result<()> {
     let found = (!reply.not_found).then_some(reply.value);
     let expected = admin.data.constant.get(&key).map(|row| row.0.clone());
     admin.expect("`Get`", (found, reply.error), (expected, None));
+    if let Some(leader) = region.leader.as_ref().filter(|_| admin.is_tuned) {
+        let key_range = Some(Default::default());
+        let request = client.send(StoreSafeTsRequest { key_range });
+        let request = set!(sim, request.to_store(leader.store));
+        let reply = call!(caller, request.into_future()).await;
+        let reply = reply.inspect_err(|_| regions.invalidate(&region))?;
+        admin.expect("the store of `to_store`", reply.store, leader.store);
+    }
     Ok(())
 }
 
 /// Commits new keys in several regions, and reads them at and before the commit.
 pub(super) async fn commit_and_read(admin: &mut Admin) -> Result<()> {
     let (client, caller) = (admin.transactions().await?, admin.caller());
-    let (number, round) = (admin.number, admin.round);
-    // Each is in the regions of another client's jobs, and outside of their ranges.
-    let key = |n: u64| Key::from(format!("job/{n}.{number}.{round}"));
+    let round = admin.round;
     let value = |n: u64| Bytes::from("x".repeat(n as usize));
     let numbers = admin.rng.below(2)..=admin.rng.range(1..=4);
-    let pairs: Rows = numbers.map(|n| (key(n), value(n))).collect();
+    let pairs: Rows = numbers.map(|n| (admin.new_key(n), value(n))).collect();
     let keys: Vec<Key> = pairs.iter().map(|(key, _)| key.clone()).collect();
     let txn = match admin.rng.bool() {
         true => call!(caller, client.begin()).await?,
@@ -156,9 +165,7 @@ pub(super) async fn commit_and_read(admin: &mut Admin) -> Result<()> {
     let ttl = call!(caller, txn.send_heartbeat()).await?;
     admin.expect("`send_heartbeat` without a lock", ttl, None);
     call!(caller, txn.batch_put(pairs.clone())).await?;
-    admin.unfinished_commits += 1;
-    let committed = call!(caller, txn.commit()).await?;
-    admin.unfinished_commits -= 1;
+    let committed = admin.commit(txn).await?;
     let commit_ts = committed.commit_ts.unwrap_or_default();
     let (now, before) = (
         call!(caller, client.snapshot()).await?,
@@ -171,7 +178,7 @@ pub(super) async fn commit_and_read(admin: &mut Admin) -> Result<()> {
         let txn = call!(caller, client.begin_with(options)).await?;
         let found = call!(caller, txn.batch_get(&keys)).await?;
         admin.expect("a read before a commit", found, vec![None; keys.len()]);
-        txn.set_read_timestamp(now.timestamp())?;
+        set!(admin.sim, txn.set_read_timestamp(now.timestamp()))?;
         let found = call!(caller, txn.batch_get(&keys)).await?;
         admin.expect("a read at a moved timestamp", found, expected);
         return Ok(());
