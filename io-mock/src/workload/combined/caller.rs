@@ -7,7 +7,7 @@ use std::time::Duration;
 use tikv_core::driver::Instant;
 use tikv_core::{Error, Key, Mode, Result, Savepoint, Transaction, TransactionClient};
 
-use super::mix::Mix;
+use super::mix::{Mix, key};
 use super::model::{Mark, Model, Read, Seen, Version};
 use super::{Run, lock};
 use crate::check::Violation;
@@ -63,6 +63,12 @@ impl Caller {
 
     pub(super) fn one_in(&self, cases: u64) -> bool {
         self.below(cases) == 0
+    }
+
+    /// Whether to add something that only some runs have. The others draw nothing for it.
+    pub(super) fn is_extra(&self) -> bool {
+        let extras = self.run.mix.extras;
+        extras > 0 && self.below(100) < extras
     }
 
     pub(super) async fn pause(&self) {
@@ -190,11 +196,25 @@ impl Txn {
         lock(&caller.run.models).push(model.clone());
         Txn {
             favourites: favourites.to_vec(),
+            savepoints,
+            ..Txn::resume(caller, inner, model, limits)
+        }
+    }
+
+    /// Goes on with the model of a transaction, on another clone.
+    pub(super) fn resume(
+        caller: &Caller,
+        inner: Transaction,
+        model: Arc<Mutex<Model>>,
+        limits: Limits,
+    ) -> Self {
+        Txn {
+            favourites: (0..caller.run.mix.hot).map(key).collect(),
             caller: caller.clone(),
             inner,
             model,
             limits,
-            savepoints,
+            savepoints: Mutex::default(),
             may_queue: AtomicBool::new(false),
             outage: Mutex::default(),
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tikv_core::{Key, Mode, Value};
 
 use crate::sim::{Latency, Sim, SimRng};
+use crate::workload::tuning;
 
 pub(super) const KEYS: u64 = 8;
 
@@ -125,6 +126,8 @@ pub(super) struct Mix {
     pub(super) failures: u64,
     /// The share of transactions that begin with a stale read, in percent.
     pub(super) hints: u64,
+    /// The probability of each rare option and of a survivor, in percent. Zero in half of the runs.
+    pub(super) extras: u64,
     pub(super) latency: Latency,
     pub(super) lock_ttl: Duration,
     modes: Weights<Mode>,
@@ -159,6 +162,10 @@ impl Mix {
             timeouts: share(rng, 80),
             failures: rng.range(5..=40),
             hints: share(rng, 80),
+            extras: match tuning::is_tuned(sim.config().seed) {
+                true => sim.rng("extras").range(10..=40),
+                false => 0,
+            },
             latency: sim.config().latency,
             lock_ttl: sim.config().managed_lock_ttl,
             modes,

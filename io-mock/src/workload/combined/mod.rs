@@ -11,17 +11,23 @@
 //! | `transactions`, `steps`, `scans`, `statements` | the calls |
 //! | `caller` | timeouts, drops and errors of a single call |
 //! | `disturbances` | late requests and leader changes in the first part |
+//! | `lock_options` | options that change how a transaction treats locks |
+//! | `survivors` | scans and clones that are used after the end of their transaction |
+//! | `late_rollbacks` | a transaction whose rollbacks arrive after it has locked again, at the end |
 //! | `overload` | commits against stores whose writes hang, at the end |
 //! | `model`, `verify` | what a transaction has written and seen, and whether that can be true |
 
 mod caller;
 mod disturbances;
+mod late_rollbacks;
+mod lock_options;
 mod mix;
 mod model;
 mod overload;
 mod scans;
 mod statements;
 mod steps;
+mod survivors;
 mod transactions;
 mod verify;
 
@@ -123,6 +129,7 @@ pub async fn run(sim: Sim) -> CheckResult {
         verify::transaction(&lock(model), check.ground_truth(), &applied)?;
     }
     skip_locked_finds_free_rows(&sim, &mut auditor, check.ground_truth()).await?;
+    Box::pin(late_rollbacks::run(&sim)).await?;
     overload::run(&sim).await
 }
 

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
-use tikv_core::{Key, Mode, Timestamp, Value};
+use tikv_core::{Key, KvPair, Mode, Timestamp, Value};
 
+use super::mix::{KEYS, key};
 use crate::check::{CheckResult, Violation};
 
 /// A transaction.
@@ -196,6 +197,20 @@ impl Model {
             "own write not read",
             format!("{read}, after the transaction had written {written:?}"),
         ))
+    }
+
+    /// Notes the rows of a scan of all keys that began after the last write.
+    ///
+    /// # Errors
+    ///
+    /// They do not have a write of the transaction.
+    pub(super) fn saw_all(&mut self, call: &'static str, rows: &[KvPair]) -> CheckResult {
+        (0..KEYS).map(key).try_for_each(|key| {
+            let row = rows.iter().find(|row| *row.key() == key);
+            let seen = Seen::value(row.map(|row| row.value().clone()));
+            let read = Read::new(call, &key, seen, Version::At(self.start_ts));
+            self.saw(self.mark(), read)
+        })
     }
 
     /// Whether a key had no own write at any time since this state.

@@ -10,7 +10,7 @@ use tikv_core::{Key, KeyRange, KvPair, Page};
 use super::caller::{ScanCalls, StepResult, Txn};
 use super::mix::{KEYS, Step, key};
 use super::model::{Mark, Read, Seen, Version};
-use crate::workload::calls::{call, start};
+use crate::workload::calls::{call, set, start};
 
 /// How often a scan goes on after a call has failed or was dropped.
 const RETRIES: u32 = 3;
@@ -195,9 +195,14 @@ impl Txn {
             self.caller.run.sim,
             txn.scan_for_update(cursor.range.clone())
         );
-        let scan = scan.limit(cursor.limit);
-        let scan = if cursor.reverse { scan.reverse() } else { scan };
-        let mut scan = if skips { scan.skip_locked() } else { scan };
+        let sim = &self.caller.run.sim;
+        let mut scan = set!(sim, scan.limit(cursor.limit));
+        if cursor.reverse {
+            scan = set!(sim, scan.reverse());
+        }
+        if skips {
+            scan = set!(sim, scan.skip_locked());
+        }
         self.log(|| format!("{scan:?}"));
         let saw = |cursor: &mut Cursor, call_began, rows, is_end| {
             for (key, seen) in self.reads_of(cursor, rows, is_end) {

@@ -106,7 +106,13 @@ impl Txn {
         for keys in keys.chunks(together) {
             let (locked, found) = self.lock_keys(keys, true).await?;
             is_old |= locked.max_conflict_ts().is_some();
+            // The statement owns only the lock of a call for one key, whichever keys were locked.
+            let is_kept = keys.iter().any(|key| *key != keys[0]);
             for read in found {
+                if is_kept {
+                    self.locked(&read.key);
+                    self.saw_stored(read.clone());
+                }
                 self.saw_stored(Read {
                     version: Version::Newer,
                     ..read.clone()

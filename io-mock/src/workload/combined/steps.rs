@@ -10,7 +10,7 @@ use super::caller::{Interrupted, StepResult, Txn};
 use super::lock;
 use super::mix::{self, Step};
 use super::model::{Read, Seen, Version};
-use crate::workload::calls::{call, start};
+use crate::workload::calls::{call, set, start};
 
 /// The longest wait of a read if nothing goes wrong. A commit that waits for another lock blocks
 /// readers for some seconds, and the reader's backoff adds up to three.
@@ -95,7 +95,7 @@ impl Txn {
         Ok(())
     }
 
-    async fn read(&self, keys: Vec<Key>) -> StepResult {
+    pub(super) async fn read(&self, keys: Vec<Key>) -> StepResult {
         let (txn, since) = (&self.inner, self.model().mark());
         let read = async {
             Ok(match &keys[..] {
@@ -240,21 +240,24 @@ impl Txn {
     ) -> StepResult<(LockedKeys, Vec<Read>)> {
         const NAME: &str = "lock_keys";
         let wait = self.caller.draw(|rng, mix| mix.lock_timeout(rng));
-        let txn = &self.inner;
-        let call = start!(self.caller.run.sim, txn.lock_keys(keys));
+        let (txn, sim) = (&self.inner, &self.caller.run.sim);
+        let call = start!(sim, txn.lock_keys(keys));
         let mut call = match wait.is_zero() {
-            true => call.no_wait(),
-            false => call.lock_timeout(wait),
+            true => set!(sim, call.no_wait()),
+            false => set!(sim, call.lock_timeout(wait)),
         };
-        let only_if_exists = keys.len() == 1 && self.caller.one_in(5);
+        let only_if_exists = keys.len() == 1 && (self.caller.one_in(5) || self.caller.is_extra());
         let has_values = only_if_exists || self.caller.one_in(2);
         if only_if_exists {
-            call = call.only_if_exists();
+            call = set!(sim, call.only_if_exists());
         } else if has_values {
             call = call.return_values();
         }
         if !is_in_statement && self.caller.one_in(5) {
             call = call.for_update_ts(self.inner.for_update_timestamp());
+        } else if !is_in_statement && self.caller.is_extra() {
+            // It is below the timestamp of each earlier lock call.
+            call = call.for_update_ts(self.inner.start_timestamp());
         }
         self.log(|| format!("{call:?}"));
         let call = call!(self, call.into_future());

@@ -1,6 +1,7 @@
 //! The clients of the workload, and how their transactions begin and end: by `transact`, or by
 //! calls of their own.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,11 +11,13 @@ use super::caller::{Caller, Interrupted, Limited, Limits, Txn};
 use super::mix::{self, Mix};
 use super::model::{Model, Outcome, Read};
 use super::steps::Reads;
+use super::survivors::Slot;
 use super::{Run, lock};
 use crate::check::{CheckResult, Violation};
 use crate::sim::{CoveragePoint, SimRng};
 use crate::workload::RecordedClient;
-use crate::workload::calls::{self, call};
+use crate::workload::calls::{self, call, set};
+use crate::workload::tuning;
 
 /// After so many attempts the body of a `transact` does nothing, so that the call ends.
 const ATTEMPTS_MAX: usize = 5;
@@ -30,9 +33,15 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) fn new(run: &Arc<Run>, number: u32) -> Self {
+        let mut client = RecordedClient::without_timeout(&run.sim, number);
+        if tuning::is_tuned(run.sim.config().seed) {
+            let mut config = run.sim.client_config();
+            tuning::transactions(&mut config, &mut client.rng);
+            client.tune(config);
+        }
         Worker {
             run: run.clone(),
-            client: RecordedClient::without_timeout(&run.sim, number),
+            client,
             rng: Arc::new(Mutex::new(run.sim.rng(&format!("calls of {number}")))),
         }
     }
@@ -130,6 +139,11 @@ fn draw_options(rng: &mut SimRng, mix: &Mix, mode: Mode) -> TransactionOptions {
         .causal_consistency(rng.below(8) == 0)
 }
 
+async fn note_poll<T>(is_polled: &AtomicBool, call: impl Future<Output = T>) -> T {
+    is_polled.store(true, Ordering::Relaxed);
+    call.await
+}
+
 impl Caller {
     fn timeout(&self) -> Option<Duration> {
         self.draw(|rng, mix| (rng.below(100) < mix.timeouts).then(|| mix.timeout(rng)))
@@ -138,6 +152,7 @@ impl Caller {
     async fn begin_and_end(&self, favourites: &[Key]) {
         let mode = self.draw(|rng, mix| mix.mode(rng));
         let options = self.draw(|rng, mix| draw_options(rng, mix, mode));
+        let (options, forbidden) = self.add_lock_options(options, mode, false);
         let limits = Limits {
             given: mode.into(),
             ..Limits::default()
@@ -146,34 +161,49 @@ impl Caller {
         let Ok(inner) = call!(unlimited, client.begin_with(options)).await else {
             return;
         };
-        let mut txn = Txn::new(self, inner, limits, favourites);
-        let is_done = txn.steps(0, self.timeout()).await.is_ok();
+        forbidden.watch(&self.run.sim, &inner);
+        let (mut txn, slot) = (Txn::new(self, inner, limits, favourites), Slot::default());
+        let is_done = txn.steps(0, self.timeout(), &slot).await.is_ok();
         let (inner, model, limits) = (txn.inner, txn.model, txn.limits);
-        let start_ts = inner.start_timestamp();
+        let (start_ts, mut survivor) = (inner.start_timestamp(), lock(&slot).take());
+        // A call that is dropped before its first poll only drops its handle.
+        let is_polled = AtomicBool::new(false);
         if is_done {
-            return self.commit(inner, &model, limits).await;
-        }
-        self.run
-            .sim
-            .log(|| format!("transaction {start_ts}: is rolled back"));
-        if self.one_in(4) {
-            drop(inner);
+            self.commit(inner, &model, limits, &is_polled).await;
         } else {
-            let limited = Limited(self, limits);
-            self.maybe_drop(call!(limited, inner.rollback())).await;
+            self.run
+                .sim
+                .log(|| format!("transaction {start_ts}: is rolled back"));
+            if self.one_in(4) {
+                drop(inner);
+            } else {
+                let limited = Limited(self, limits);
+                let rollback = call!(limited, inner.rollback());
+                self.maybe_drop(note_poll(&is_polled, rollback)).await;
+            }
         }
-        if mode == Mode::Pessimistic {
+        drop(survivor.take_if(|it| it.is_handle() && !is_polled.load(Ordering::Relaxed)));
+        if !is_done && mode == Mode::Pessimistic {
             self.run.expect_no_lock_of(start_ts);
+        }
+        if let Some(survivor) = survivor {
+            Box::pin(survivor.check(self)).await;
         }
     }
 
-    async fn commit(&self, txn: Transaction, model: &Mutex<Model>, limits: Limits) {
+    async fn commit(
+        &self,
+        txn: Transaction,
+        model: &Mutex<Model>,
+        limits: Limits,
+        is_polled: &AtomicBool,
+    ) {
         let (sim, start_ts) = (&self.run.sim, txn.start_timestamp());
         lock(model).outcome = Outcome::Unknown;
         sim.log(|| format!("transaction {start_ts}: commit"));
         let limited = Limited(self, limits);
         let commit = call!(limited, txn.commit());
-        let ended = self.maybe_drop(commit).await;
+        let ended = self.maybe_drop(note_poll(is_polled, commit)).await;
         sim.log(|| format!("transaction {start_ts}: commit ends: {ended:?}"));
         match ended {
             None => sim.hit(CoveragePoint::CommitDropped),
@@ -202,7 +232,15 @@ impl Caller {
             ..Limits::default()
         };
         let attempts: Mutex<Vec<Arc<Mutex<Model>>>> = Mutex::default();
+        let options = self.draw(|rng, mix| draw_options(rng, mix, mode));
+        let has_options = mode != Mode::Optimistic || self.one_in(2);
+        let (options, forbidden) = match has_options {
+            true => self.add_lock_options(options, mode, true),
+            false => (options, Default::default()),
+        };
+        let slot = &Slot::default();
         let body = |inner: Transaction| {
+            forbidden.watch(sim, &inner);
             let mut txn = Txn::new(self, inner, limits, favourites);
             let mut attempts = lock(&attempts);
             if let Some(before) = attempts.last() {
@@ -212,7 +250,7 @@ impl Caller {
             attempts.push(txn.model.clone());
 
             async move {
-                let ended = txn.steps(attempt, commit_timeout).await;
+                let ended = txn.steps(attempt, commit_timeout, slot).await;
                 txn.log(|| format!("attempt {attempt} of transact ends: {ended:?}"));
                 if ended.is_ok() {
                     txn.model().outcome = Outcome::Unknown;
@@ -220,8 +258,6 @@ impl Caller {
                 ended.map(|()| attempt)
             }
         };
-        let options = self.draw(|rng, mix| draw_options(rng, mix, mode));
-        let has_options = mode != Mode::Optimistic || self.one_in(2);
         let name = if has_options {
             "transact_with"
         } else {
@@ -249,9 +285,13 @@ impl Caller {
             true => self.maybe_drop(call).await,
             false => Some(call.await),
         };
+        let survivor = lock(slot).take();
         if let Some(ended) = ended {
             let ended = ended.unwrap_or_else(|error| Err(Failed::Client(error)));
             self.transact_ended(ended, &lock(&attempts));
+        }
+        if let Some(survivor) = survivor {
+            Box::pin(survivor.check(self)).await;
         }
     }
 
@@ -286,16 +326,23 @@ impl Caller {
 
 impl Txn {
     /// Makes the steps of a transaction. Often it goes on after an error, as an application may.
-    async fn steps(&mut self, attempt: usize, timeout: Option<Duration>) -> Result<(), Failed> {
+    async fn steps(
+        &mut self,
+        attempt: usize,
+        timeout: Option<Duration>,
+        slot: &Slot,
+    ) -> Result<(), Failed> {
         if attempt >= ATTEMPTS_MAX {
             return Ok(());
         }
         let caller = self.caller.clone();
         self.log(|| format!("begins, {:?}", self.inner.mode()));
         if let Some(timeout) = timeout {
-            self.inner.set_timeout(timeout);
+            let txn = &self.inner;
+            set!(caller.run.sim, txn.set_timeout(timeout));
             self.limits.timeout = Some(timeout);
         }
+        self.keep_clone(slot);
         // Only an early stale read can be below a commit that is in flight.
         if caller.below(100) < caller.run.mix.hints {
             let stale = self.inner.snapshot().with_stale_read(true);
@@ -312,6 +359,7 @@ impl Txn {
                 _ => {}
             }
         }
+        self.keep_scan(slot).await;
         if caller.below(100) < caller.run.mix.failures {
             // The application looks at other keys before it gives up.
             if self.is_pessimistic() && caller.one_in(2) {
@@ -338,7 +386,8 @@ impl Txn {
         });
         let after = Timestamp::new(self.inner.start_timestamp().physical_ms() + ahead_ms, 0);
         self.log(|| format!("set_commit_after {after}, {max_lag:?}"));
-        self.inner.set_commit_after(after, max_lag);
+        let txn = &self.inner;
+        set!(self.caller.run.sim, txn.set_commit_after(after, max_lag));
         self.model().commit_after = after;
     }
 }

@@ -156,6 +156,14 @@ impl Check<'_> {
                 return self.fail("not atomic", what);
             }
         }
+        // Without a record, the commit has not checked that the lock was still there.
+        let mut locked = self.model.locks.iter().map(|(key, _)| key);
+        if let Some(key) = locked.find(|key| self.record(key).is_none())
+            && self.model.mode == Mode::Pessimistic
+        {
+            let what = format!("it has locked {key:?}, which has no record of its commit");
+            return self.fail("lock released too early", what);
+        }
         for (key, written) in &writes.values {
             let record = self.record(key);
             let is_there = match (written, record) {
