@@ -27,13 +27,13 @@ struct Method {
     returns: Vec<String>,
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn words(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     words.filter(|word| !word.is_empty())
 }
 
 /// The text without what is between angle brackets.
-fn without_generics(text: &str) -> String {
+pub(crate) fn without_generics(text: &str) -> String {
     let mut depth = 0;
     let is_outside = |c: &char| {
         depth += i32::from(*c == '<');
@@ -98,7 +98,7 @@ fn sending_methods(source: &str) -> BTreeSet<String> {
 }
 
 /// All Rust files of a folder as one text.
-fn read_all(folder: &Path) -> String {
+pub(crate) fn read_all(folder: &Path) -> String {
     let read = |entry: std::io::Result<fs::DirEntry>| match entry.unwrap().path() {
         path if path.is_dir() => read_all(&path),
         path if path.extension().is_some_and(|it| it == "rs") => fs::read_to_string(path).unwrap(),

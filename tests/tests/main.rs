@@ -11,6 +11,7 @@ mod golden;
 mod invalid_responses;
 mod metrics;
 mod one_application;
+mod option_coverage;
 mod released;
 mod runtimes;
 mod store_liveness_probe;
