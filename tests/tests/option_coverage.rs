@@ -53,82 +53,67 @@ fn is_option(signature: &str) -> bool {
         return false;
     };
     let has = |text, word| words(text).any(|it| it == word);
-    let prefixes = ["set_", "add_", "$set", "$add"];
+    let prefixes = ["set_", "add_"];
     let is_setter = prefixes.iter().any(|it| signature.starts_with(it));
     has(arguments, "self") && (is_setter || (has(returns, "Self") && !has(arguments, "Self")))
 }
 
 /// The options of a source that `rustfmt` has formatted, as `Type::method`.
-///
-/// A macro gets its options as rows that begin with their names, such as `with_x set_x x`. It has
-/// an arm `@form` for each kind of type, and is called as `name!(form Type)`.
 fn options(source: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    let (mut receiver, mut definition, mut form) = (String::new(), "", "");
-    let mut rest = source;
+    let (mut receiver, mut inside, mut rest) = (String::new(), "", source);
     for line in source.split_inclusive('\n') {
-        let (from_here, code) = (rest, line.trim());
+        let (from_here, code) = (rest.trim_start(), line.trim());
         rest = &rest[line.len()..];
-        if line.starts_with("macro_rules! ") {
-            (definition, form) = (from_here.split("\n}").next().unwrap_or_default(), "");
-        } else if code.starts_with("(@") {
-            form = words(code).next().unwrap_or_default();
+        let mut qualifiers = ["pub fn ", "pub const fn "].into_iter();
+        let function = qualifiers.find_map(|it| from_here.strip_prefix(it));
+        let mut names = Vec::new();
+        if let Some(name) = line.strip_prefix("macro_rules! ") {
+            inside = words(name).next().unwrap_or_default();
         } else if code.starts_with("impl ") || code.starts_with("impl<") {
             let head = without_generics(code);
-            receiver = head
-                .split_whitespace()
-                .nth(1)
-                .unwrap_or_default()
-                .to_owned();
-        } else if let Some(start) = ["pub fn ", "pub const fn "]
-            .iter()
-            .find(|it| code.starts_with(*it))
-        {
-            let signature = from_here.trim_start()[start.len()..].split('{').next();
-            let signature = signature.unwrap_or_default();
-            if is_option(signature) {
-                let name = signature.split(['(', '<']).next().unwrap_or_default();
-                let (types, names) = (
-                    expand_type(&receiver, definition, form, source),
-                    expand_name(name, definition),
-                );
-                assert!(
-                    !types.is_empty() && !names.is_empty(),
-                    "the macro of `{receiver}::{name}` was not understood"
-                );
-                for receiver in types {
-                    found.extend(names.iter().map(|name| format!("{receiver}::{name}")));
-                }
+            receiver = head.split_whitespace().nth(1).unwrap_or_default().into();
+        } else if let Some(function) = function.filter(|_| !code.is_empty()) {
+            let signature = function.split('{').next().unwrap_or_default();
+            let name = signature.split(['(', '<']).next().unwrap_or_default();
+            match name.starts_with('$') {
+                true => assert_eq!(inside, "setters", "the methods of this macro are not read"),
+                false => names.extend(is_option(signature).then_some(name)),
             }
+        } else if let Some((name, arguments)) = code.split_once("!(") {
+            names = generated(source, name, words(arguments).next().unwrap_or_default());
+        }
+        for name in names {
+            let types = expand_type(&receiver, inside, source).into_iter();
+            found.extend(types.map(|receiver| format!("{receiver}::{name}")));
         }
     }
     found
 }
 
-/// The types for which a macro's arm is called, if `name` is its parameter.
-fn expand_type<'a>(name: &'a str, definition: &str, form: &str, source: &'a str) -> Vec<&'a str> {
+/// The types for which a macro is called, if `name` is its parameter.
+fn expand_type<'a>(name: &'a str, inside: &str, source: &'a str) -> Vec<&'a str> {
     if !name.starts_with('$') {
         return vec![name];
     }
-    let call = format!("{}!({form}", words(definition).nth(1).unwrap_or_default());
+    let call = format!("{inside}!(");
     let calls = source.lines().filter_map(|line| line.strip_prefix(&call));
-    calls.filter_map(|rest| words(rest).last()).collect()
+    let types: Vec<_> = calls.filter_map(|rest| words(rest).next()).collect();
+    assert!(!types.is_empty(), "no call of `{inside}` was found");
+    types
 }
 
-/// The names in a column of a macro's rows, if `name` is its parameter.
-fn expand_name<'a>(name: &'a str, definition: &'a str) -> Vec<&'a str> {
-    let column = match name {
-        "$with" => 0,
-        "$set" => 1,
-        _ if name.starts_with('$') => 2,
-        _ => return vec![name],
+/// The methods that `name!(form ..)` defines, if that macro is a table of options. Each row begins
+/// with the name of its option in each form: `with_x set_x x`.
+fn generated<'a>(source: &'a str, name: &str, form: &str) -> Vec<&'a str> {
+    let Some((_, definition)) = source.split_once(&format!("macro_rules! {name} {{")) else {
+        return Vec::new();
     };
-    let rows = definition
-        .lines()
-        .map(|line| words(line).collect::<Vec<_>>());
-    let is_row = |row: &Vec<&str>| matches!(row[..], [with, set, ..] if with.starts_with("with_") && set.starts_with("set_"));
-    let name = |row: Vec<&'a str>| row.get(column).copied();
-    rows.filter(is_row).filter_map(name).collect()
+    let lines = definition.split("\n}").next().unwrap_or_default().lines();
+    let rows = lines.filter(|line| line.trim_start().starts_with("with_"));
+    let forms = ["clone", "transaction", "request"];
+    let column = || forms.iter().position(|it| *it == form).expect("a form");
+    rows.filter_map(|row| words(row).nth(column())).collect()
 }
 
 /// The fields of a struct and of those inside it, each after the name of its parent.
@@ -214,23 +199,22 @@ impl<M: Into<Key>> Client<M> {
     pub fn name(&self) -> String {}
     pub(crate) fn inner(self) -> Self {}
 }
-macro_rules! shared {
-    ($form:ident $Handle:ident) => {
-        with_tag set_tag tag
-    };
-    (@clone $Handle:ident) => {
-        impl $Handle {$(
-            pub fn $with(&self) -> Self {}
-        )*}
-    };
-    (@request $Handle:ident) => {
-        impl<M> $Handle<M> {$(
-            pub fn $bare(mut self) -> Self {}
-        )*}
+macro_rules! table {
+    ($form:ident) => {
+        with_tag set_tag tag[T: Into<Bytes>]
     };
 }
-shared!(clone Raw);
-shared!(request Request);
+macro_rules! shared {
+    ($Client:ident) => {
+        impl $Client {
+            table!(clone with);
+        }
+    };
+}
+shared!(Raw);
+impl<M> Request<M> {
+    table!(request with);
+}
 ";
     let of_client = ["filter", "limit", "set_hook", "with_zone"].map(|it| format!("Client::{it}"));
     let of_macros = ["Raw::with_tag", "Request::tag"].map(str::to_owned);

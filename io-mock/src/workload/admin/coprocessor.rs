@@ -2,13 +2,13 @@
 //! their ranges must be covered once, however regions change.
 
 use bytes::Bytes;
-use tikv_core::{Error, Key, KeyRange, Region, ReplicaRead, Result};
+use tikv_core::{Error, Isolation, Key, KeyRange, Region, ReplicaRead, Result};
 use tikv_proto::coprocessor::{self, Request, Response};
 use tikv_proto::kvrpcpb::RawCoprocessorRequest;
 
 use super::client::Admin;
 use super::data::Table;
-use super::options::{Common, LABELS, patience};
+use super::options::{Common, LABELS, TASK, has_read_options, patience};
 use super::regions::check_cover;
 use crate::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use crate::workload::calls::{call, set};
@@ -95,7 +95,7 @@ pub(super) async fn raw(admin: &mut Admin) -> Result<()> {
 /// Lists constant rows, at once or page by page, from any replica.
 pub(super) async fn list(admin: &mut Admin) -> Result<()> {
     let (client, caller) = (admin.transactions().await?, admin.caller());
-    let (common, sim) = (Common::draw(admin, |_| true), admin.sim.clone());
+    let (common, sim) = (Common::draw(admin, has_read_options), admin.sim.clone());
     let (range, kind) = (
         Table::CONSTANT.some_range(&mut admin.rng),
         admin.rng.below(3),
@@ -113,10 +113,13 @@ pub(super) async fn list(admin: &mut Admin) -> Result<()> {
         1 => set!(sim, it.paged()),
         _ => set!(sim, it.paged_in_reverse()),
     };
-    let it = match admin.rng.bool() {
-        true => set!(sim, it.replica_read(ReplicaRead::Mixed)),
-        false => set!(sim, it.stale_read(true)),
+    let it = match admin.rng.below(3) {
+        0 => set!(sim, it.replica_read(ReplicaRead::Mixed)),
+        1 => set!(sim, it.replica_read_by(|_| ReplicaRead::Follower)),
+        _ => set!(sim, it.stale_read(true)),
     };
+    let it = set!(sim, it.task_id(TASK).fill_cache(false));
+    let it = set!(sim, it.isolation(Isolation::ReadCommitted));
     let (busy, slow) = (patience(admin), patience(admin));
     let (store, requests) = (admin.rng.range(1..=5), admin.rng.range(1..=3) as usize);
     let it = set!(sim, it.labels(LABELS).stores([store]));

@@ -25,7 +25,7 @@ use crate::workload::calls::{call, set};
 const SOURCE: &str = "options";
 const GROUP: &str = "default";
 const TXN_SOURCE: u64 = 7;
-const TASK: u64 = 11;
+pub(super) const TASK: u64 = 11;
 const DISK_FULL: DiskFullPolicy = DiskFullPolicy::AllowedOnAlmostFull;
 pub(super) const LABELS: [(&str, &str); 1] = [("zone", "a")];
 /// The requests of the calls themselves. Those for the locks of others may have other options.
@@ -150,7 +150,7 @@ fn has_write_options(context: &Context) -> bool {
     context.txn_source == TXN_SOURCE && context.disk_full_opt() == DiskFullOpt::AllowedOnAlmostFull
 }
 
-fn has_read_options(context: &Context) -> bool {
+pub(super) fn has_read_options(context: &Context) -> bool {
     context.task_id == TASK && context.not_fill_cache
 }
 
@@ -187,6 +187,7 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
     let (common, sim) = (Common::draw(admin, has_read_options), admin.sim.clone());
     let keys = Table::CONSTANT.some_keys(&mut admin.rng);
     let (busy, slow, kind) = (patience(admin), patience(admin), admin.rng.below(3));
+    let store = admin.rng.range(1..=5);
     let isolation = match admin.rng.bool() {
         true => Isolation::Snapshot,
         false => Isolation::ReadCommitted,
@@ -206,7 +207,7 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
         let it = set!(sim, it.with_labels(LABELS).with_isolation(isolation));
         let it = set!(sim, it.with_busy_threshold(busy).with_attempt_timeout(slow));
         let it = set!(sim, it.with_task_id(TASK).with_fill_cache(false));
-        let it = set!(sim, it.with_fail_on_locks(true));
+        let it = set!(sim, it.with_fail_on_locks(true).with_stores([store]));
         let limited = admin.timeout.map(|time| set!(sim, it.with_timeout(time)));
         let it = limited.unwrap_or(it);
         let (scan, step) = (it.scan(Table::CONSTANT.range()), admin.rng.range(1..=4));
@@ -228,6 +229,7 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
             _ => set!(sim, it.set_stale_read(true)),
         }
         set!(sim, it.set_labels(LABELS));
+        set!(sim, it.set_stores([store]));
         set!(sim, it.set_isolation(isolation));
         set!(sim, it.set_busy_threshold(busy));
         set!(sim, it.set_attempt_timeout(slow));

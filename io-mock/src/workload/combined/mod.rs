@@ -13,7 +13,7 @@
 //! | `disturbances` | late requests and leader changes in the first part |
 //! | `lock_options` | options that change how a transaction treats locks |
 //! | `survivors` | scans and clones that are used after the end of their transaction |
-//! | `late_rollbacks` | a transaction whose rollbacks arrive after it has locked again, at the end |
+//! | `late_rollbacks` | rollbacks that arrive after their keys were locked again, at the end |
 //! | `overload` | commits against stores whose writes hang, at the end |
 //! | `model`, `verify` | what a transaction has written and seen, and whether that can be true |
 
