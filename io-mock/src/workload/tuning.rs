@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use tikv_core::config::PageSizing;
 use tikv_core::{CircuitBreaker, ProtocolConfig};
 
 use crate::sim::SimRng;
@@ -12,7 +13,7 @@ pub(super) fn is_tuned(seed: u64) -> bool {
     SimRng::stream(seed, "tuned").bool()
 }
 
-/// Changes how transactions commit and resolve locks.
+/// Changes how transactions scan, commit and resolve locks.
 pub(super) fn transactions(config: &mut ProtocolConfig, rng: &mut SimRng) {
     if rng.bool() {
         config.txn.commit_concurrency = rng.range(1..=4) as usize;
@@ -28,6 +29,8 @@ pub(super) fn transactions(config: &mut ProtocolConfig, rng: &mut SimRng) {
     config.txn.one_pc = rng.below(4) > 0;
     config.txn.lock_backoff = Duration::from_millis(rng.log_uniform(2..=20));
     config.txn.resolve_lock_lite_threshold = rng.log_uniform(1..=512);
+    let sizings = [PageSizing::ByBytes, PageSizing::Doubling, PageSizing::Fixed];
+    config.requests.page_sizing = sizings[rng.index(sizings.len())];
 }
 
 /// Changes caches, timeouts and labels. Each timeout is above the slowest round trip.

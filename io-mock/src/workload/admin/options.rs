@@ -219,6 +219,8 @@ pub(super) async fn read(admin: &mut Admin) -> Result<()> {
             .all(|row| stored(row.key()) == Some(row.value()))
             && rows.len() >= admin.data.constant.len() / step as usize;
         admin.require(is_sample, || format!("`sample({step})` gave {rows:?}"));
+        let it = set!(sim, it.without_attempt_timeout());
+        admin.expect("`without_attempt_timeout`", it.attempt_timeout(), None);
         call!(caller, it.batch_get(&keys)).await?
     } else {
         let it = call!(caller, client.begin()).await?;
