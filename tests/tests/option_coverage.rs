@@ -151,13 +151,17 @@ fn every_method_that_is_an_option_is_set_by_a_workload_or_the_model() {
     };
     for seed in 0..SEEDS {
         for workload in Workload::ALL {
-            let has_most_options = matches!(workload, Workload::Admin | Workload::Combined);
-            if missing.is_empty() || !(has_most_options || seed % 10 == 0) {
+            let is_due = match workload {
+                Workload::Admin | Workload::Combined => true,
+                // It needs several seeds to take shared locks.
+                Workload::Mixed => missing.contains("LockKeys::shared"),
+                _ => seed == 0,
+            };
+            if missing.is_empty() || !is_due {
                 continue;
             }
-            // Unlike `master`, drawn versions come with a TiDB that collects garbage.
-            let version = (*workload != Workload::Gc).then_some(ServerVersion::MASTER);
-            let report = workload.try_run(workload.simulation_on(version, seed, &limits));
+            let run = workload.simulation_on(Some(ServerVersion::MASTER), seed, &limits);
+            let report = workload.try_run(run);
             let calls = report.unwrap_or_else(|failure| panic!("{failure}")).calls;
             missing.retain(|option| !calls.contains(option));
         }

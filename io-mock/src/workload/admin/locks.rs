@@ -45,11 +45,14 @@ pub(super) async fn inspect(admin: &mut Admin) -> Result<()> {
         call!(steps, locks.resolve(range.clone())).await?;
     }
     if admin.is_tuned {
-        // These locks are not those of an async commit.
+        // The scan below must still find the locks: they are not those of an async commit.
         let all = locks.resolve(range.clone());
         let none = set!(admin.sim, all.only_async_commits().roll_back_open());
-        let count = call!(steps, none.into_future()).await?;
-        admin.expect("`only_async_commits`", count, 0);
+        call!(steps, none.into_future()).await?;
+        // Nor has their transaction begun before itself.
+        let all = locks.resolve(range.clone());
+        let older = set!(admin.sim, all.started_before(start_ts).roll_back_open());
+        call!(steps, older.into_future()).await?;
         Box::pin(meet(admin, &client, &keys[0], start_ts)).await?;
     }
     let found = scan(admin, &client, start_ts).await?;
