@@ -133,7 +133,7 @@ impl Admin {
         };
         self.raw = Some(raw.clone());
         if self.is_atomic {
-            raw = raw.with_atomic();
+            raw = set!(self.sim, raw.with_atomic());
         }
         let limited = self.timeout.map(|timeout| raw.with_timeout(timeout));
         Ok(limited.unwrap_or(raw))

@@ -173,8 +173,8 @@ pub(super) async fn exceed_queues(admin: &mut Admin) -> Result<()> {
             ended => ended.map(drop),
         }
     };
-    let reads: Vec<_> = (0..reads).map(|number| read(number)).collect();
-    let writes: Vec<_> = (0..commits).map(|number| write(number)).collect();
+    let reads: Vec<_> = (0..reads).map(&read).collect();
+    let writes: Vec<_> = (0..commits).map(&write).collect();
     let (reads, writes) = join(join_all(reads), join_all(writes)).await;
     reads.into_iter().chain(writes).collect::<Result<()>>()?;
     // Not after an error, which drops the other requests of its call without a response.

@@ -172,12 +172,14 @@ pub(super) async fn read_raw(admin: &mut Admin) -> Result<()> {
     let found = call!(caller, raw.get(&key)).await?;
     admin.expect("a raw `get` with options", found, Some("1".into()));
     common.expect_sent(admin);
-    // Keyspaces have no column families.
-    if admin.data.layout == Layout::OnlyRaw {
-        let raw = set!(admin.sim, raw.with_column_family(ColumnFamily::Write));
-        let found = call!(caller, raw.get(&key)).await?;
-        admin.expect("a `get` in another column family", found, None);
-    }
+    let (family, expected) = match admin.data.layout {
+        Layout::OnlyRaw => (ColumnFamily::Write, None),
+        // Keyspaces have no other one.
+        _ => (ColumnFamily::Default, Some("1".into())),
+    };
+    let raw = set!(admin.sim, raw.with_column_family(family));
+    let found = call!(caller, raw.get(&key)).await?;
+    admin.expect("a `get` in a column family", found, expected);
     Ok(())
 }
 
@@ -254,8 +256,14 @@ pub(super) async fn commit(admin: &mut Admin) -> Result<()> {
     let (memory, checked) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let (sent, reported, accepted) = (keys[0].clone(), memory.clone(), checked.clone());
     let is_sent = move |key: &Key| *key == sent;
-    let hook = move |bytes: usize| Ok(reported.store(bytes as u64, Ordering::Relaxed));
-    let check = move |ts: Timestamp| Ok(_ = accepted.fetch_max(ts.as_u64(), Ordering::Relaxed));
+    let hook = move |bytes: usize| {
+        reported.store(bytes as u64, Ordering::Relaxed);
+        Ok(())
+    };
+    let check = move |ts: Timestamp| {
+        accepted.fetch_max(ts.as_u64(), Ordering::Relaxed);
+        Ok(())
+    };
     let (kind, level) = (admin.rng.below(3), AssertionLevel::Fast);
     let [is_async, one_pc, is_causal] = [(); 3].map(|()| admin.rng.bool());
     let mut options = match admin.rng.bool() {
