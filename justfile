@@ -34,6 +34,10 @@ replay seed *args:
     mkdir -p target/sim
     cargo run --release -p tikv-tests --features mutations --bin sim -- --seed {{ seed }} --event-log target/sim/{{ seed }}.txt --html target/sim/{{ seed }}.html {{ args }}
 
+# Random calls on the client and on the model of its API, optimized; one case for each seed
+model cases="10000" first_seed="0":
+    TIKV_MODEL_CASES={{ cases }} TIKV_MODEL_SEED={{ first_seed }} cargo test --release -p tikv-tests --test model agrees
+
 # Workloads through the tokio driver on a simulated network; one seed prints its events
 sim-driver seeds="0..1000" workloads="bank,raw-register":
     TIKV_DRIVER_SEEDS={{ seeds }} TIKV_DRIVER_WORKLOADS={{ workloads }} cargo test --release -p tikv-tests --test simulation tokio_driver::workloads

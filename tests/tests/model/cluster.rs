@@ -1,0 +1,169 @@
+//! The simulated cluster of a case: its start, the client, and the state that is compared.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tikv::driver::{Action, Driver, Instant, Measure, ProtocolConfig, Responder, Task, Ticket};
+use tikv::{TransactionClient, codec};
+use tikv_mock::cluster::key::Key as StoredKey;
+use tikv_mock::cluster::mvcc::lock::KeyLock;
+use tikv_mock::cluster::mvcc::write_record::WriteKind;
+use tikv_mock::sim::{Latency, SeededRun, Sim, Simulation};
+
+use crate::calls::*;
+use crate::convert::{key_of, val_of};
+
+/// The time of a message in one direction.
+pub(crate) const LATENCY: Duration = Duration::from_millis(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(1_500);
+pub(crate) const SHORT_WAIT: Duration = Duration::from_millis(50);
+pub(crate) const LOCK_TTL: Duration = Duration::from_secs(40);
+
+/// A cluster without faults.
+pub(crate) fn simulation(setup: &Setup) -> SeededRun {
+    let version = match setup.version {
+        Version::Master => "master",
+        Version::V8_5_7 => "8.5.7",
+        Version::V8_5_0 => "8.5.0",
+    };
+    let borders = setup.borders.iter();
+    Simulation::seed(1)
+        .start_without_faults()
+        .server_version(version)
+        .split_keys(borders.map(|key| codec::encode(&key_of(*key))))
+        .configure(|config| {
+            (config.stores, config.pd_members) = (3, 1);
+            config.regions = setup.borders.len() as u64 + 1;
+            config.call_deadline_after_faults = Duration::from_secs(3600);
+            (config.batch_commands, config.in_order_delivery) = (false, true);
+            config.latency = Latency {
+                min: LATENCY,
+                typical: LATENCY,
+                slow: 0,
+                max: LATENCY,
+            };
+        })
+}
+
+pub(crate) async fn connect(sim: &Sim, setup: &Setup) -> (TransactionClient, Arc<Counting>) {
+    let mut config = ProtocolConfig::default();
+    config.timeout = Some(TIMEOUT);
+    // Nothing changes in the stores, and each reload makes a case slower.
+    config.stores.refresh_interval = Duration::from_secs(3600);
+    config.requests.page_size = setup.page_size;
+    // The encoding adds a byte to every eight, and at least one byte of padding.
+    config.requests.max_key_bytes = (KEY_BYTES_MAX + 1) / 8 * 9;
+    (config.txn.max_entry_bytes, config.txn.max_bytes) = (ENTRY_BYTES_MAX, setup.max_bytes);
+    (config.txn.lock_ttl, config.txn.lock_timeout) = (LOCK_TTL, SHORT_WAIT);
+    if setup.has_short_queue {
+        config.requests.max_queued_bytes = 1;
+    }
+    if setup.flushes_early {
+        (config.txn.flush_min_keys, config.txn.flush_min_bytes) = (FLUSH_KEYS, 0);
+    }
+    if setup.sends_single_keys {
+        config.txn.commit_batch_bytes = 1;
+    }
+    let driver = Arc::new(Counting {
+        inner: Arc::new(sim.driver()),
+        calls: Mutex::default(),
+    });
+    let client = TransactionClient::connect_on(driver.clone(), sim.pd_endpoints(), config);
+    let client = client.await.unwrap();
+    driver.take();
+    (client, driver)
+}
+
+/// Reads the locks, the data and the records from the stores, without a request.
+pub(crate) fn inspect(sim: &Sim) -> (Settled, Records) {
+    let (mut settled, mut records) = (Settled::default(), Records::default());
+    sim.with_cluster(|cluster, _| {
+        for key in KEYS {
+            let stored = StoredKey::encode(&key_of(key));
+            let mut add = |start, kind| _ = settled.locks.insert((key, start, kind));
+            let regions = cluster.regions().iter();
+            for lock in regions.filter_map(|region| region.memory_locks.get(&stored)) {
+                add(lock.start_ts, LockKind::Exclusive);
+            }
+            match cluster.engine().lock(&stored) {
+                Some(KeyLock::Exclusive(lock)) if lock.is_pessimistic() => {
+                    add(lock.start_ts, LockKind::Exclusive);
+                }
+                Some(KeyLock::Exclusive(lock)) => add(lock.start_ts, LockKind::Written),
+                Some(KeyLock::Shared(shared)) => {
+                    (shared.members.keys()).for_each(|start| add(*start, LockKind::Shared));
+                }
+                None => {}
+            }
+            let (history, mut newest) = (cluster.engine().history(&stored), None);
+            for (ts, record) in history.into_iter().flat_map(|it| it.from(u64::MAX)) {
+                if record.kind == WriteKind::Rollback {
+                    records.rollbacks.entry(key).or_insert(ts);
+                    continue;
+                }
+                records.commits.insert(record.start_ts, ts);
+                newest = newest.or(Some(record).filter(|it| it.kind != WriteKind::Lock));
+            }
+            if let Some(record) = newest.filter(|it| it.kind == WriteKind::Put) {
+                // Values as short as these are stored in their record.
+                let value = record.short_value.as_deref().unwrap_or_default();
+                settled.data.push((key, val_of(value)));
+            }
+        }
+    });
+    (settled, records)
+}
+
+/// A driver that notes what the metric `calls_total` counts.
+pub(crate) struct Counting {
+    inner: Arc<dyn Driver>,
+    calls: Mutex<Vec<(&'static str, &'static str)>>,
+}
+
+impl Counting {
+    /// Takes the type and result of the calls so far, without the pages of scans, whose number is
+    /// not promised.
+    pub(crate) fn take(&self) -> Vec<(&'static str, &'static str)> {
+        let mut calls = std::mem::take(&mut *self.calls.lock().unwrap());
+        calls.retain(|call| !matches!(call, ("scan", "ok" | "dropped")));
+        calls.sort_unstable();
+        calls
+    }
+}
+
+impl Driver for Counting {
+    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
+        self.inner.start(action, reply)
+    }
+
+    fn cancel(&self, ticket: Ticket) {
+        self.inner.cancel(ticket)
+    }
+
+    fn spawn(&self, task: Task) {
+        self.inner.spawn(task)
+    }
+
+    fn now(&self) -> Instant {
+        self.inner.now()
+    }
+
+    fn seed(&self) -> u64 {
+        self.inner.seed()
+    }
+
+    fn measures(&self) -> bool {
+        true
+    }
+
+    fn measure(&self, measure: &Measure<'_>) {
+        if let Measure::CallEnded(ended) = measure {
+            let call = if ended.call == "reverse_scan" {
+                "scan"
+            } else {
+                ended.call
+            };
+            self.calls.lock().unwrap().push((call, ended.result.name()));
+        }
+    }
+}

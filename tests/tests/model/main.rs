@@ -1,0 +1,122 @@
+//! A model of the transactional API: random calls run on the client and on a plain reference, and
+//! must have the same results, locks, data and metrics.
+//!
+//! | File | Contents |
+//! |---|---|
+//! | `calls` | the calls and their outcomes, as data |
+//! | `reference` | the documented result of each call |
+//! | `choices` | the alternatives that the documentation leaves open |
+//! | `cases` | the random cases |
+//! | `run`, `client`, `convert`, `cluster` | the run of a case on the simulated cluster |
+//! | `check` | the comparison, and the report of a difference |
+//! | `reach` | the outcomes that the default run must have |
+
+mod calls;
+mod cases;
+mod check;
+mod choices;
+mod client;
+mod cluster;
+mod convert;
+mod reach;
+mod reference;
+mod run;
+
+use proptest::strategy::{Strategy, ValueTree};
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+
+use tikv_mock::sim::SimRng;
+
+use crate::cases::Case;
+use crate::check::Failure;
+use crate::reach::Reached;
+
+const CASES: u64 = 1_000;
+/// Bounds the time of a failing test.
+const SHRINK_RUNS_MAX: usize = 2_000;
+
+fn variable(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} must be a number")),
+    )
+}
+
+/// Each case has a seed of its own, so that it can run without those before it.
+fn draw(cases: &impl Strategy<Value = Case>, seed: u64) -> impl ValueTree<Value = Case> {
+    // ChaCha takes a fifth of the time of a case without optimization. XorShift needs a mixed seed.
+    let mut mixed = SimRng::stream(seed, "model");
+    let bytes = [(); 2].map(|()| mixed.range(1..=u64::MAX - 1).to_le_bytes());
+    let rng = TestRng::from_seed(RngAlgorithm::XorShift, bytes.as_flattened());
+    let config = Config {
+        failure_persistence: None,
+        ..Config::default()
+    };
+    cases
+        .new_tree(&mut TestRunner::new_with_rng(config, rng))
+        .unwrap()
+}
+
+/// Returns the report of the smallest case that it finds with the same kind of failure.
+fn shrink(mut tree: impl ValueTree<Value = Case>, failure: Failure) -> String {
+    let Failure { subject, report } = failure;
+    let fails = |case: &Case| run::run(case).err().filter(|it| it.subject == subject);
+    let (mut smallest, mut has_next) = ((tree.current(), report), tree.simplify());
+    for _ in 0..SHRINK_RUNS_MAX {
+        if !has_next {
+            break;
+        }
+        let case = tree.current();
+        has_next = match fails(&case) {
+            None => tree.complicate(),
+            Some(failure) => {
+                smallest = (case, failure.report);
+                tree.simplify()
+            }
+        };
+    }
+    // Proptest tries to remove each step only once, before it simplifies the others.
+    for index in (0..smallest.0.steps.len()).rev() {
+        let mut case = smallest.0.clone();
+        case.steps.remove(index);
+        if let Some(failure) = fails(&case) {
+            smallest = (case, failure.report);
+        }
+    }
+    format!("{:?}\n{}", smallest.0.setup, smallest.1)
+}
+
+#[test]
+fn the_client_agrees_with_the_reference() {
+    let (first, count) = (variable("TIKV_MODEL_SEED"), variable("TIKV_MODEL_CASES"));
+    let (cases, mut reached) = (cases::cases(), Reached::default());
+    // Inside a runtime, a simulation starts none of its own, which only costs time.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let _inside = runtime.enter();
+    for seed in (first.unwrap_or(0)..).take(count.unwrap_or(CASES) as usize) {
+        let tree = draw(&cases, seed);
+        match run::run(&tree.current()) {
+            Ok(events) => reached.add(&events),
+            Err(failure) => panic!(
+                "the case of seed {seed} fails; `just model 1 {seed}` repeats it. Calls with a `+` \
+                 do not wait for background work.\n{}",
+                shrink(tree, failure)
+            ),
+        }
+    }
+    if (first, count) == (None, None) {
+        reached.assert_complete();
+    }
+}
+
+#[test]
+fn a_seed_gives_one_run() {
+    let cases = cases::cases();
+    for seed in 0..10 {
+        let run = || format!("{:?}", run::run(&draw(&cases, seed).current()));
+        assert_eq!(run(), run(), "seed {seed}");
+    }
+}

@@ -1,0 +1,77 @@
+//! The outcomes that the default run must reach, so that it can't pass by doing little.
+
+use std::collections::BTreeSet;
+
+use crate::calls::Event;
+
+/// Each call, with the results that it must have had.
+const WANTED: &[&str] = &[
+    "Attempt: Ok Dropped InvalidArgument Unsupported",
+    "AwaitLockKeys: Ok Locked TransactionEnded",
+    "BatchGetForUpdate: Ok Dropped KeyTooLarge Locked TransactionEnded",
+    "Begin: Ok Dropped InvalidArgument Unsupported",
+    "BufferPut: Ok EntryTooLarge TransactionEnded",
+    "ClientSnapshot: Ok",
+    "ClientWrite: Ok DeadlineExceeded Dropped EntryTooLarge KeyExists",
+    "Commit: Ok DeadlineExceeded Dropped InvalidArgument KeyExists Locked",
+    "Commit: CommitTsLag Restart TransactionEnded WriteConflict",
+    "CurrentTimestamp: Ok",
+    "Drop: Ok",
+    "DropTransact: Dropped",
+    "Expire: Ok",
+    "FairLocking: Ok InvalidArgument TransactionEnded",
+    "Finish: Ok TransactionEnded",
+    "Flush: Ok KeyExists Locked TransactionEnded WriteConflict",
+    "GetForUpdate: Ok Dropped Locked TransactionEnded",
+    "Getters: Ok",
+    "HasLocked: Ok",
+    "LockKeys: Ok Dropped InvalidArgument KeyTooLarge Locked",
+    "LockKeys: TransactionEnded Unsupported WriteConflict",
+    "LocksExpired: Ok",
+    "OtherCrash: Ok",
+    "OtherPut: Ok",
+    "Pause: Ok",
+    "PrepareLockKeys: Ok",
+    "Read: Ok DeadlineExceeded Dropped InvalidArgument TransactionEnded Unsupported",
+    "Remaining: Ok",
+    "Retry: Ok Dropped TransactionEnded",
+    "Return: Ok Dropped Locked Own Retried",
+    "Rollback: Ok Dropped InvalidArgument TransactionEnded",
+    "RollbackTo: Ok InvalidArgument TransactionEnded",
+    "Savepoint: Ok",
+    "Scan: Ok",
+    "ScanForUpdate: Ok",
+    "SendHeartbeat: Ok TransactionEnded",
+    "Set: Ok InvalidArgument TransactionEnded",
+    "SetReadTimestamp: Ok InvalidArgument",
+    "SnapshotAt: Ok",
+    "SnapshotWith: Ok",
+    "StaleSnapshot: Ok",
+    "Take: Ok DeadlineExceeded Dropped InvalidArgument Locked",
+    "TakeLocked: Ok Dropped InvalidArgument Locked TransactionEnded",
+    "Totals: Ok",
+    "TxnSnapshot: Ok",
+    "Write: Ok Dropped EmptyValue EntryTooLarge KeyExists KeyTooLarge Locked",
+    "Write: Restart TransactionEnded TransactionTooLarge",
+];
+
+/// The pairs of a call and its result that have occurred.
+#[derive(Default)]
+pub(crate) struct Reached(BTreeSet<(String, String)>);
+
+impl Reached {
+    pub(crate) fn add(&mut self, events: &[Event]) {
+        self.0.extend(events.iter().map(Event::summary));
+    }
+
+    pub(crate) fn assert_complete(&self) {
+        let wanted = WANTED.iter().flat_map(|line| {
+            let (call, results) = line.split_once(": ").unwrap();
+            results
+                .split(' ')
+                .map(|result| (call.to_owned(), result.to_owned()))
+        });
+        let missing = Vec::from_iter(wanted.filter(|pair| !self.0.contains(pair)));
+        assert!(missing.is_empty(), "no case has reached {missing:?}");
+    }
+}

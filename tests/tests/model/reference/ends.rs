@@ -1,0 +1,368 @@
+//! The begin and the end of a transaction, its options, and the calls that manage one.
+
+use super::locks::{Age, Owner};
+use super::*;
+
+pub(super) fn label_of(Begin(mode, opts): &Begin) -> &'static str {
+    let has_start = opts.iter().any(|it| matches!(it, Opt::StartTs(_)));
+    if has_start || *mode == Mode::Pipelined {
+        "begin"
+    } else {
+        "timestamp"
+    }
+}
+
+impl Txn {
+    /// Decides a call that needs an open transaction.
+    pub(super) fn check_open(&self, cx: &Choices<'_>) -> Result<(), Kind> {
+        cx.must(self.has_ended, TransactionEnded);
+        cx.decide()
+    }
+
+    fn allows(&self, opt: Opt) -> bool {
+        let is_pipelined = self.mode == Mode::Pipelined;
+        match opt {
+            Opt::FlushConcurrency(count) | Opt::ResolveConcurrency(count) => {
+                is_pipelined && count > 0
+            }
+            Opt::WriteThrottle { percent } => is_pipelined && percent < 100,
+            Opt::LockTimeout(_) | Opt::FailOnExpiredLocks(true) => self.mode == Mode::Pessimistic,
+            Opt::StartTs(at) => at == At::Now && !self.is_managed,
+            Opt::ResolveLocks(false) => !is_pipelined && !self.is_managed,
+            Opt::FailOnLocks(true) => !self.is_managed,
+            Opt::Heartbeats(false) | Opt::Filter { .. } => !is_pipelined,
+            Opt::TxnSource => self.flushes.is_empty(),
+            Opt::Assertions { level } => {
+                self.flushes.is_empty()
+                    || self.opts.has(opt)
+                    || level == 0 && !self.opts.has_any(opt)
+            }
+            _ => true,
+        }
+    }
+
+    pub(super) fn set(&mut self, cx: &Choices<'_>, opt: Opt) -> Result<(), Kind> {
+        use Opt::*;
+        if let AsyncCommit(_)
+        | OnePc(_)
+        | CausalConsistency(_)
+        | Assertions { .. }
+        | ResolveLocks(_)
+        | DiskFull
+        | TxnSource
+        | CommitCheck { .. }
+        | Filter { .. }
+        | MemoryHook { .. } = opt
+        {
+            cx.must(!self.allows(opt), InvalidArgument);
+            self.check_open(cx)?;
+        }
+        // The highest bound applies.
+        if !(matches!(opt, CommitAfter(_)) && self.opts.has(CommitAfter(At::Future))) {
+            self.opts.set(opt);
+        }
+        Ok(())
+    }
+
+    pub(super) fn getters(&self) -> Reply {
+        let options = [
+            self.opts.has(Opt::CausalConsistency(true)),
+            self.opts.has(Opt::DiskFull),
+            self.opts.has_any(Opt::CommitAfter(At::Now)),
+            self.opts.has_any(Opt::MemoryHook { accepts: true }),
+        ];
+        Reply::Getters(self.mode, self.start, self.read_ts, options)
+    }
+
+    /// Whether the first unflushed write to a key is an insertion that TiKV has to check.
+    fn inserts(&self, key: Key) -> bool {
+        self.log[self.flushed()..]
+            .iter()
+            .find(|it| it.0 == key)
+            .is_some_and(|it| it.2)
+    }
+
+    /// An insertion that was deleted again is only checked.
+    pub(super) fn only_checks(&self, key: Key) -> bool {
+        self.inserts(key) && self.own(key, usize::MAX) == Some(None)
+    }
+}
+
+impl Model<'_> {
+    pub(super) fn timestamp(&mut self, cx: &Choices<'_>) -> Result<(), Kind> {
+        cx.wait()?;
+        let is_old = cx.ts <= self.issued || cx.ts < self.acknowledged;
+        cx.must(is_old, Broken("a new timestamp is above all earlier ones"));
+        self.issued = cx.ts;
+        cx.decide()
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        cx: &Choices<'_>,
+        begin: &Begin,
+        is_managed: bool,
+    ) -> Result<usize, Kind> {
+        let mut txn = Txn {
+            mode: begin.0,
+            start: cx.ts,
+            read_ts: cx.ts,
+            is_managed,
+            ..Txn::default()
+        };
+        begin.1.iter().for_each(|opt| txn.opts.set(*opt));
+        cx.must(!begin.1.iter().all(|opt| txn.allows(*opt)), InvalidArgument);
+        cx.must(
+            txn.mode == Mode::Pipelined && self.setup.version == Version::V8_5_0,
+            Unsupported,
+        );
+        cx.wait()?;
+        if !txn.opts.has(Opt::StartTs(At::Now)) {
+            self.timestamp(cx)?;
+        }
+        self.txns.push(txn);
+        Ok(self.txns.len() - 1)
+    }
+
+    /// Notes why a commit or a flush can't write a key.
+    pub(super) fn check_prewrite(&self, cx: &Choices<'_>, t: usize, key: Key) {
+        let txn = &self.txns[t];
+        let before = txn
+            .own(key, txn.flushed())
+            .unwrap_or_else(|| self.newest(key));
+        let is_filtered = key == FILTERED
+            && txn.opts.has_any(Opt::Filter {
+                sees_deletions: true,
+            });
+        cx.refuse(
+            txn.inserts(key) && before.is_some(),
+            !is_filtered,
+            KeyExists,
+        );
+        // Without any lock, a pessimistic transaction is checked like an optimistic one.
+        let is_pessimistic =
+            txn.mode == Mode::Pessimistic && txn.has_lock(|it| it.owner != Owner::Earlier);
+        let (_, has_record) = self.changed(cx, key, txn.start);
+        let is_certain = match txn.held(key) {
+            Some(lock) if lock.age != Age::Lost => return,
+            Some(lock) => {
+                cx.may(true, Restart);
+                self.history[lock.since..]
+                    .iter()
+                    .any(|it| it.0 == key && it.2.is_some())
+            }
+            None => {
+                !is_pessimistic
+                    && self
+                        .history
+                        .iter()
+                        .any(|it| it.0 == key && it.1 > txn.start)
+            }
+        };
+        cx.refuse(has_record, is_certain, WriteConflict);
+        let (is_certain, is_possible) = self.blocked(t, key, false);
+        // The write of a pessimistic transaction without a lock can roll back the lock holder.
+        let is_certain = is_certain && (!is_pessimistic || txn.held(key).is_some());
+        let error = if txn.opts.has(Opt::CommitLockTimeout) {
+            Locked
+        } else {
+            txn.opts.error_at_lock()
+        };
+        for (holder, _) in self.holders(key, Some(t)) {
+            let resolves = !txn.opts.has(Opt::ResolveLocks(false));
+            let is_conflict = !resolves || holder.start > txn.start;
+            cx.refuse(
+                is_conflict,
+                is_certain || !resolves && !holder.has_ended,
+                WriteConflict,
+            );
+            let waits = is_possible && (!is_conflict || is_pessimistic);
+            cx.refuse(waits, is_certain, error);
+            // The deadline may pass while a request that could commit is in flight.
+            cx.may(waits && error == DeadlineExceeded, Undetermined);
+            cx.may(is_pessimistic, Restart);
+        }
+    }
+
+    pub(super) fn commit(&mut self, cx: &Choices<'_>, t: usize) -> Outcome {
+        self.txns[t].has_ended = true;
+        let txn = &self.txns[t];
+        let is_flushed = !txn.flushes.is_empty();
+        // A dropped commit that is still waiting for a lock call or a flush is rolled back.
+        cx.may(cx.is_dropped && (self.is_busy || is_flushed), Dropped);
+        cx.must(
+            txn.has_lock(|it| it.owner == Owner::Attempt),
+            InvalidArgument,
+        );
+        cx.may(
+            txn.statement.is_some() && txn.has_lock(|it| it.is_pending),
+            InvalidArgument,
+        );
+        txn.failure.into_iter().for_each(|kind| cx.must(true, kind));
+        let (mut versions, mut has_checks) = (Vec::new(), false);
+        for key in KEYS {
+            let is_filtered = key == FILTERED
+                && txn.opts.has_any(Opt::Filter {
+                    sees_deletions: true,
+                });
+            let is_locked = txn.held(key).is_some() || txn.marks.contains(&key);
+            let is_sent = !is_filtered && (is_locked || txn.unflushed_keys().contains(&key));
+            let write = txn.own(key, usize::MAX).filter(|_| is_sent);
+            if write.is_some() || is_locked {
+                self.check_prewrite(cx, t, key);
+            }
+            let is_shared = txn.held(key).is_some_and(|it| it.kind == LockKind::Shared);
+            cx.must(is_shared && write.is_some(), InvalidArgument);
+            let is_check = write.is_some() && txn.only_checks(key);
+            has_checks |= is_check && !is_locked;
+            if is_locked || write.is_some() && !is_check {
+                versions.push((key, write.filter(|_| !is_check)));
+            }
+        }
+        let (writes, has) = (!versions.is_empty(), |opt| txn.opts.has(opt));
+        if writes || has_checks {
+            cx.must(
+                txn.inexact_at.is_some() && txn.mode != Mode::Pessimistic,
+                InvalidArgument,
+            );
+            cx.refuse(
+                has(Opt::CommitCheck { accepts: false }),
+                writes,
+                InvalidArgument,
+            );
+            cx.refuse(has(Opt::CommitAfter(At::Future)), writes, CommitTsLag);
+            self.check_queue(cx);
+        }
+        let is_plain =
+            writes && !is_flushed && !has_checks && !txn.has_lock(|it| it.kind == LockKind::Shared);
+        let is_async = is_plain && !has(Opt::AsyncCommit(false));
+        let may_be_one = is_plain && !has(Opt::OnePc(false));
+        let is_causal = has(Opt::CausalConsistency(true)) && txn.read_ts == txn.start;
+        let (start, result) = (txn.start, cx.decide());
+        let is_pessimistic = txn.mode == Mode::Pessimistic;
+        for (key, _) in &versions {
+            if is_pessimistic && self.txns[t].held(*key).is_none() {
+                let holders = self.txns.iter_mut().filter(|it| it.locks.contains_key(key));
+                holders.for_each(Txn::doubt);
+            }
+            self.txns[t].locks.remove(key);
+            self.lock(cx, t, *key, LockKind::Written, Owner::Txn);
+        }
+        result?;
+        if !writes {
+            return Ok(Reply::Committed(None, Protocol::TwoPhase));
+        }
+        // Without a record, the data that is compared next shows the lost commit.
+        let ts = cx.records.commits.get(&start).copied().unwrap_or(u64::MAX);
+        let is_old = ts <= if is_causal { start } else { self.issued };
+        cx.must(is_old, Broken("a commit is above the timestamps before it"));
+        cx.decide()?;
+        self.history
+            .extend(versions.iter().map(|it| (it.0, ts, it.1)));
+        if !cx.is_dropped {
+            self.acknowledged = self.acknowledged.max(ts);
+        }
+        let protocol = match cx.between(may_be_one && versions.len() == 1, may_be_one) {
+            true => Protocol::OnePhase,
+            false if is_async => Protocol::Async,
+            false => Protocol::TwoPhase,
+        };
+        Ok(Reply::Committed(Some(ts), protocol))
+    }
+
+    /// Commits inside another call, which counts the commit too.
+    fn commit_counted(&mut self, cx: &Choices<'_>, t: usize, is_dropped: bool) -> Outcome {
+        let outcome = self.commit(cx, t);
+        let outcome = if is_dropped { Err(Dropped) } else { outcome };
+        self.count("commit", &outcome);
+        outcome
+    }
+
+    /// A write of the client, in a transaction of its own.
+    pub(super) fn write_alone(&mut self, cx: &Choices<'_>, write: &Write) -> Outcome {
+        if write.pairs().is_empty() {
+            return Ok(Reply::Committed(None, Protocol::TwoPhase));
+        }
+        let begun = if cx.is_dropped && cx.either() {
+            Err(Dropped)
+        } else {
+            Ok(())
+        };
+        self.count("timestamp", &begun);
+        begun?;
+        let (t, start) = (self.txns.len(), cx.ts);
+        self.txns.push(Txn {
+            start,
+            read_ts: start,
+            ..Txn::default()
+        });
+        self.write(cx, t, write)?;
+        self.commit_counted(cx, t, cx.is_dropped)
+    }
+
+    pub(super) fn attempt(
+        &mut self,
+        cx: &Choices<'_>,
+        s: usize,
+        begin: &Begin,
+    ) -> Result<(), Kind> {
+        let begun = self.begin(cx, begin, true);
+        // `transact` may refuse the options before it begins an attempt.
+        if begun != Err(InvalidArgument) || cx.either() {
+            self.count(label_of(begin), &begun);
+        }
+        if begun.is_err() {
+            self.count("transact", &begun);
+        }
+        let t = begun?;
+        self.drop_handle(s, Handle::All);
+        self.slots[s].txn = Some(t);
+        Ok(())
+    }
+
+    pub(super) fn end_attempt(
+        &mut self,
+        cx: &Choices<'_>,
+        t: usize,
+        error: Option<Kind>,
+    ) -> Result<(), Kind> {
+        let is_retryable = |error| matches!(error, Some(WriteConflict | Restart));
+        // It may also be dropped during the backoff, or while the next attempt begins.
+        let is_dropped_now = cx.is_dropped && cx.either();
+        let mut result = error.map_or(Ok(()), Err);
+        if error.is_none() {
+            result = self.commit_counted(cx, t, is_dropped_now).map(drop);
+        } else if self.txns[t].mode == Mode::Pessimistic && !is_retryable(error) {
+            // The check of the locks, which has no time left after a timeout.
+            let (txn, is_late) = (&self.txns[t], error == Some(DeadlineExceeded));
+            cx.refuse(
+                txn.statement.is_some(),
+                txn.has_lock(|it| it.owner == Owner::Attempt),
+                InvalidArgument,
+            );
+            cx.may(is_late, DeadlineExceeded);
+            match if is_dropped_now {
+                Err(Dropped)
+            } else {
+                cx.decide()
+            } {
+                Err(DeadlineExceeded) => self.counts.push(("rollback", "timeout")),
+                checked => self.count("rollback", &checked),
+            }
+        }
+        self.txns[t].has_ended = true;
+        if cx.is_dropped {
+            if is_retryable(result.err()) && cx.either() {
+                let begin = Begin(self.txns[t].mode, Vec::new());
+                self.count(label_of(&begin), &Err::<(), _>(Dropped));
+            }
+            result = Err(Dropped);
+        } else if is_retryable(result.err()) {
+            return Err(Retried);
+        }
+        // An error that no request has caused may count as the closure's own.
+        let is_own = error == Some(KeyExists) && !cx.is_dropped && cx.either();
+        self.count("transact", &if is_own { Err(Own) } else { result });
+        result
+    }
+}
