@@ -54,6 +54,8 @@ pub(crate) struct Setup {
     /// The keys at which regions begin.
     pub(crate) borders: Vec<Key>,
     pub(crate) page_size: u32,
+    /// The index of a `PageSizing`.
+    pub(crate) page_sizing: usize,
     pub(crate) max_bytes: usize,
     /// Whether `max_queued_bytes` is 1.
     pub(crate) has_short_queue: bool,
@@ -155,9 +157,10 @@ pub(crate) enum Opt {
     Hints,
     Replicas(Replicas),
     Labels,
+    Stores,
     StaleRead(bool),
     BusyThreshold,
-    AttemptTimeout,
+    AttemptTimeout(bool),
     Isolation(Isolation),
 }
 

@@ -131,27 +131,30 @@ fn setup(focus: Focus) -> impl Strategy<Value = Setup> {
     ]);
     let small = focus.weight(1, 10, &[Focus::Limits]);
     let max_bytes = one_of(&[(10, 1 << 20), (small, 64), (small, 36)]);
-    let page_size = one_of(&[(2, 256), (1, 2), (1, 1)]);
+    let pages = (one_of(&[(2, 256), (1, 2), (1, 1)]), 0..4_usize);
     let switches = [sometimes(0.1), sometimes(0.4), sometimes(0.2)];
     let parts = (
         version,
         subsequence(&KEYS[1..6], 0..=3),
-        page_size,
+        pages,
         max_bytes,
         switches,
     );
-    parts.prop_map(|(version, borders, page_size, max_bytes, switches)| {
-        let [has_short_queue, flushes_early, sends_single_keys] = switches;
-        Setup {
-            version,
-            borders,
-            page_size,
-            max_bytes,
-            has_short_queue,
-            flushes_early,
-            sends_single_keys,
-        }
-    })
+    parts.prop_map(
+        |(version, borders, (page_size, page_sizing), max_bytes, switches)| {
+            let [has_short_queue, flushes_early, sends_single_keys] = switches;
+            Setup {
+                version,
+                borders,
+                page_size,
+                page_sizing,
+                max_bytes,
+                has_short_queue,
+                flushes_early,
+                sends_single_keys,
+            }
+        },
+    )
 }
 
 /// Up to `most` options, each of another kind.
@@ -208,7 +211,7 @@ const COMMIT_OPTIONS: [(u32, Opt); 19] = [
 ];
 
 /// The options of both transactions and snapshots.
-const READ_OPTIONS: [(u32, Opt); 18] = [
+const READ_OPTIONS: [(u32, Opt); 20] = [
     (1, Opt::Hints),
     (1, Opt::Timeout),
     (2, Opt::Retries(false)),
@@ -223,7 +226,9 @@ const READ_OPTIONS: [(u32, Opt); 18] = [
     (2, Opt::StaleRead(true)),
     (1, Opt::StaleRead(false)),
     (1, Opt::BusyThreshold),
-    (1, Opt::AttemptTimeout),
+    (1, Opt::AttemptTimeout(true)),
+    (1, Opt::AttemptTimeout(false)),
+    (1, Opt::Stores),
     (1, Opt::Isolation(Isolation::Snapshot)),
     (2, Opt::Isolation(Isolation::ReadCommitted)),
     (2, Opt::Isolation(Isolation::ReadCommittedCheck)),

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tikv::config::PageSizing;
 use tikv::driver::{Action, Driver, Instant, Measure, ProtocolConfig, Responder, Task, Ticket};
 use tikv::{TransactionClient, codec};
 use tikv_mock::cluster::key::Key as StoredKey;
@@ -51,6 +52,13 @@ pub(crate) async fn connect(sim: &Sim, setup: &Setup) -> (TransactionClient, Arc
     // Nothing changes in the stores, and each reload makes a case slower.
     config.stores.refresh_interval = Duration::from_secs(3600);
     config.requests.page_size = setup.page_size;
+    let sizings = [
+        PageSizing::default(),
+        PageSizing::ByBytes,
+        PageSizing::Doubling,
+        PageSizing::Fixed,
+    ];
+    config.requests.page_sizing = sizings[setup.page_sizing];
     // The encoding adds a byte to every eight, and at least one byte of padding.
     config.requests.max_key_bytes = (KEY_BYTES_MAX + 1) / 8 * 9;
     (config.txn.max_entry_bytes, config.txn.max_bytes) = (ENTRY_BYTES_MAX, setup.max_bytes);

@@ -206,7 +206,8 @@ pub(crate) fn set(txn: &Transaction, opt: Opt, ts: Timestamp) -> Result<()> {
         Opt::Labels => txn.set_labels(LABELS),
         Opt::StaleRead(on) => txn.set_stale_read(on),
         Opt::BusyThreshold => txn.set_busy_threshold(SHORT_WAIT),
-        Opt::AttemptTimeout => txn.set_attempt_timeout(SHORT_WAIT),
+        Opt::AttemptTimeout(on) => txn.set_attempt_timeout(on.then_some(SHORT_WAIT)),
+        Opt::Stores => txn.set_stores([2]),
         Opt::Isolation(level) => txn.set_isolation(isolation(level)),
         other => panic!("{other:?} has no setter"),
     }
@@ -233,7 +234,9 @@ pub(crate) fn snapshot_with(snapshot: &Snapshot, opt: Opt) -> Snapshot {
         Opt::Labels => snapshot.with_labels(LABELS),
         Opt::StaleRead(on) => snapshot.with_stale_read(on),
         Opt::BusyThreshold => snapshot.with_busy_threshold(SHORT_WAIT),
-        Opt::AttemptTimeout => snapshot.with_attempt_timeout(SHORT_WAIT),
+        Opt::AttemptTimeout(true) => snapshot.with_attempt_timeout(SHORT_WAIT),
+        Opt::AttemptTimeout(false) => snapshot.without_attempt_timeout(),
+        Opt::Stores => snapshot.with_stores([2]),
         Opt::Isolation(level) => snapshot.with_isolation(isolation(level)),
         other => panic!("{other:?} is no option of a snapshot"),
     }

@@ -74,6 +74,11 @@ impl Txn {
         Reply::Getters(self.mode, self.start, self.read_ts, options)
     }
 
+    /// Without any lock, a pessimistic transaction is checked like an optimistic one.
+    fn commits_pessimistically(&self) -> bool {
+        self.mode == Mode::Pessimistic && self.has_lock(|it| it.owner != Owner::Earlier)
+    }
+
     /// Whether the first unflushed write to a key is an insertion that TiKV has to check.
     fn inserts(&self, key: Key) -> bool {
         self.log[self.flushed()..]
@@ -139,9 +144,7 @@ impl Model<'_> {
             !is_filtered,
             KeyExists,
         );
-        // Without any lock, a pessimistic transaction is checked like an optimistic one.
-        let is_pessimistic =
-            txn.mode == Mode::Pessimistic && txn.has_lock(|it| it.owner != Owner::Earlier);
+        let is_pessimistic = txn.commits_pessimistically();
         let (_, has_record) = self.changed(cx, key, txn.start);
         let is_certain = match txn.held(key) {
             Some(lock) if lock.age != Age::Lost => return,
@@ -161,7 +164,7 @@ impl Model<'_> {
         };
         cx.refuse(has_record, is_certain, WriteConflict);
         let (is_certain, is_possible) = self.blocked(t, key, false);
-        // The write of a pessimistic transaction without a lock can roll back the lock holder.
+        // A pessimistic transaction that writes a key without a lock can roll back the lock holder.
         let is_certain = is_certain && (!is_pessimistic || txn.held(key).is_some());
         let error = if txn.opts.has(Opt::CommitLockTimeout) {
             Locked
@@ -239,7 +242,7 @@ impl Model<'_> {
         let may_be_one = is_plain && !has(Opt::OnePc(false));
         let is_causal = has(Opt::CausalConsistency(true)) && txn.read_ts == txn.start;
         let (start, result) = (txn.start, cx.decide());
-        let is_pessimistic = txn.mode == Mode::Pessimistic;
+        let is_pessimistic = txn.commits_pessimistically();
         for (key, _) in &versions {
             if is_pessimistic && self.txns[t].held(*key).is_none() {
                 let holders = self.txns.iter_mut().filter(|it| it.locks.contains_key(key));

@@ -11,6 +11,7 @@ pub(super) struct Lock {
     pub(super) since: usize,
     /// Whether a statement or a dropped call took it, and may still be running.
     pub(super) is_pending: bool,
+    is_primary: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -184,10 +185,10 @@ impl Model<'_> {
             } else {
                 Age::Fresh
             };
-            // The exclusive lock of an earlier attempt is not weakened.
-            let kind = txn.locks.get(&key).map_or(kind, |earlier| earlier.kind);
+
             let is_pending =
                 cx.is_dropped || owner == Owner::Attempt || txn.locks.contains_key(&key);
+            let is_primary = !txn.has_lock(|it| it.owner != Owner::Earlier);
             txn.locks.insert(
                 key,
                 Lock {
@@ -196,8 +197,15 @@ impl Model<'_> {
                     age,
                     since,
                     is_pending,
+                    is_primary,
                 },
             );
+        }
+        // The first lock stays once the transaction keeps any other.
+        for lock in txn.locks.values_mut().filter(|_| owner == Owner::Txn) {
+            if lock.is_primary && lock.owner == Owner::Attempt {
+                lock.owner = Owner::Txn;
+            }
         }
     }
 
@@ -266,6 +274,12 @@ impl Model<'_> {
             .any(|it| matches!(it, LockOpt::ForUpdateTs(_)))
             .then_some(at);
         let new = Vec::from_iter(keys.iter().copied().filter(|key| txn.held(*key).is_none()));
+        // The exclusive lock of an earlier attempt is not weakened.
+        let shares = is_shared && !new.iter().any(|key| txn.locks.contains_key(key));
+        for &key in new.iter().filter(|_| is_shared && !shares) {
+            let (is_certain, is_possible) = self.blocked(t, key, false);
+            cx.refuse(is_possible, is_certain, Locked);
+        }
         self.check_lock(cx, t, &keys, opts);
         cx.must(
             txn.mode != Mode::Pessimistic && !opts.is_empty(),
@@ -329,9 +343,11 @@ impl Model<'_> {
         }
         let is_skipped = |key: &Key| if_exists && new.contains(key) && self.newest(*key).is_none();
         let locked = Vec::from_iter(keys.iter().copied().filter(|key| !is_skipped(key)));
-        let how = match is_shared {
+        let how = match shares {
             true => (LockKind::Shared, Owner::Txn),
-            false if in_statement && keys.len() == 1 => (LockKind::Exclusive, Owner::Attempt),
+            false if in_statement && keys.len() == 1 && !is_shared => {
+                (LockKind::Exclusive, Owner::Attempt)
+            }
             false => (LockKind::Exclusive, Owner::Txn),
         };
         self.lock_all(cx, t, &locked, how)?;

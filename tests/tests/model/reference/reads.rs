@@ -176,10 +176,10 @@ impl Model<'_> {
         let chooses = view.opts.has_any(Opt::Replicas(Replicas::Leader))
             && !has(Opt::Replicas(Replicas::Leader));
         let uses_replicas =
-            chooses || is_stale || has(Opt::BusyThreshold) || has(Opt::AttemptTimeout);
+            chooses || is_stale || has(Opt::BusyThreshold) || has(Opt::AttemptTimeout(true));
         let is_invalid = view.ts == FUTURE
             || is_stale && (view.ts == u64::MAX || chooses && !has(Opt::Replicas(Replicas::Mixed)))
-            || has(Opt::Labels) && !uses_replicas
+            || (has(Opt::Labels) || has(Opt::Stores)) && !uses_replicas
             || has(Opt::Isolation(Isolation::ReadCommittedCheck)) && uses_replicas;
         cx.refuse(is_invalid, sends, InvalidArgument);
         if let Some(txn) = view
@@ -274,22 +274,18 @@ impl Model<'_> {
         let (view, samples) = (&scan.view, scan.opts.contains(&ScanOpt::Sample));
         let has_stopped = how == Take::Stream && scan.has_failed;
         let (mut rows, mut is_needed) = (Vec::new(), true);
-        if scan.left > 0 && !has_stopped {
+        if scan.left > 0 && !has_stopped && cx.between(!scan.rest.is_empty(), true) {
             // It needs no request for a range in which the transaction has deleted every row.
             let deletes = scan
                 .rest
                 .iter()
                 .any(|key| self.own(view, *key) == Some(None));
-            let sends = !scan.rest.is_empty() && !deletes;
-            self.check_view(cx, view, sends && is_first);
+            self.check_view(cx, view, !deletes && is_first);
             let is_pipelined = view
                 .txn
                 .is_some_and(|t| self.txns[t].mode == Mode::Pipelined);
-            cx.refuse(
-                is_pipelined || samples && view.txn.is_some(),
-                sends,
-                InvalidArgument,
-            );
+            cx.must(is_pipelined, InvalidArgument);
+            cx.refuse(samples && view.txn.is_some(), !deletes, InvalidArgument);
             for &key in &scan.rest {
                 // A page may fail at a lock behind the rows that are needed, or may be older than
                 // the conflict.

@@ -99,15 +99,13 @@ impl Model<'_> {
             self.check_queue(cx);
         } else {
             let mut after = txn.clone();
-            after
-                .marks
-                .extend(keys.iter().filter(|_| mode == Mode::Pessimistic));
-            for (at, (key, value)) in pairs.iter().enumerate() {
-                after.log.push((*key, *value, false));
-                let exceeds = |with_pending| after.measure(with_pending).1 > self.setup.max_bytes;
-                let is_certain = at + 1 == pairs.len() && exceeds(false);
-                cx.refuse(exceeds(true), is_certain, TransactionTooLarge);
-            }
+            after.log.extend(pairs.iter().map(|it| (it.0, it.1, false)));
+            let exceeds = |with_pending| after.measure(with_pending).1 > self.setup.max_bytes;
+            cx.refuse(
+                exceeds(true),
+                exceeds(false) && !keys.is_empty(),
+                TransactionTooLarge,
+            );
         }
         if mode == Mode::Pessimistic {
             self.check_lock(cx, t, &keys, &[]);
