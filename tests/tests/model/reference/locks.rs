@@ -333,7 +333,12 @@ impl Model<'_> {
             let (already_locked, exists) =
                 (!new.contains(&key), self.locked_value(cx, t, key).is_some());
             let returns = if_exists || opts.contains(&LockOpt::ReturnValues);
-            let value = returns.then(|| self.locked_value(cx, t, key)).flatten();
+            // A key with a conflict may have its value anyway.
+            let has_conflict = !already_locked && self.changed(cx, key, txn.start).1;
+            let value = cx
+                .between(returns, has_conflict)
+                .then(|| self.locked_value(cx, t, key))
+                .flatten();
             found.push(LockedKey {
                 key,
                 value,
@@ -378,12 +383,18 @@ impl Model<'_> {
         );
         txn.check_open(cx)?;
         let (mut rows, mut locked, mut found) = (Vec::new(), Vec::new(), 0);
-        if !is_pessimistic {
+        // A page may fail at a lock behind the rows that are needed.
+        if !is_pessimistic || txn.opts.has(Opt::FailOnLocks(true)) {
             self.check_view(cx, view, !scan.rest.is_empty());
             scan.rest
                 .iter()
                 .for_each(|key| self.check_read(cx, view, *key, false));
         }
+        let is_inserted = |key: &&Key| {
+            self.holders(**key, Some(t))
+                .any(|it| it.1.kind == LockKind::Written)
+        };
+        scan.inserted.extend(scan.rest.iter().filter(is_inserted));
         for &key in &scan.rest {
             // Except with `skip_locked`, rows up to the limit may be locked before they are needed.
             let is_needed = takes_all || rows.is_empty();
@@ -391,13 +402,11 @@ impl Model<'_> {
                 break;
             }
             let (values, own) = (self.values(scan, key), self.own(view, key));
-            let is_inserted = self
-                .holders(key, Some(t))
-                .any(|it| it.1.kind == LockKind::Written);
+
             if !is_pessimistic && is_needed && own.is_none() {
                 self.check_read(cx, view, key, !self.cached.contains(&(key, view.ts)));
             }
-            let may_exist = is_inserted || values.iter().any(Option::is_some);
+            let may_exist = scan.inserted.contains(&key) || values.iter().any(Option::is_some);
             if !cx.between(!values.contains(&None), may_exist) {
                 continue;
             }

@@ -19,6 +19,8 @@ pub(super) struct Cursor {
     pub(super) left: usize,
     /// The lengths of the history and of the log at its first call. It may miss later entries.
     pub(super) since: Option<(usize, usize)>,
+    /// The keys that others were committing during a call. A locking scan may try them.
+    pub(super) inserted: BTreeSet<Key>,
     has_failed: bool,
 }
 
@@ -40,6 +42,7 @@ impl Cursor {
             rest,
             left,
             since: None,
+            inserted: BTreeSet::new(),
             has_failed: false,
         }
     }
