@@ -21,7 +21,7 @@ const WANTED: &[&str] = &[
     "Expire: Ok",
     "FairLocking: Ok InvalidArgument TransactionEnded",
     "Finish: Ok TransactionEnded",
-    "Flush: Ok KeyExists Locked TransactionEnded WriteConflict",
+    "Flush: Ok TransactionEnded WriteConflict",
     "GetForUpdate: Ok Dropped Locked TransactionEnded",
     "Getters: Ok",
     "HasLocked: Ok",
@@ -52,7 +52,7 @@ const WANTED: &[&str] = &[
     "Totals: Ok",
     "TxnSnapshot: Ok",
     "Write: Ok Dropped EmptyValue EntryTooLarge KeyExists KeyTooLarge Locked",
-    "Write: Restart TransactionEnded TransactionTooLarge",
+    "Write: TransactionEnded TransactionTooLarge",
 ];
 
 /// The pairs of a call and its result that have occurred.

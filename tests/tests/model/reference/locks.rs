@@ -109,13 +109,19 @@ impl Model<'_> {
         locks.filter(|it| it.1.age != Age::Lost)
     }
 
+    /// Whether a lock is certainly there. A call just before may have removed an expired one.
+    pub(super) fn stays(&self, lock: &Lock) -> bool {
+        lock.age == Age::Fresh || !self.is_busy
+    }
+
     /// Whether other locks certainly keep a transaction from a key, and whether they may.
     pub(super) fn blocked(&self, t: usize, key: Key, is_shared: bool) -> (bool, bool) {
         let fails = self.txns[t].opts.has(Opt::FailOnLocks(true));
         let (mut is_certain, mut is_possible) = (false, false);
         for (holder, lock) in self.holders(key, Some(t)) {
             if !(is_shared && lock.kind == LockKind::Shared) {
-                is_certain |= !holder.has_ended && (fails || lock.age == Age::Fresh);
+                is_certain |=
+                    !holder.has_ended && (fails && self.stays(lock) || lock.age == Age::Fresh);
                 is_possible |= fails || lock.age != Age::Expired;
             }
         }
@@ -289,7 +295,9 @@ impl Model<'_> {
             is_shared && if_exists || at.is_some() && at <= txn.inexact_at,
             InvalidArgument,
         );
-        cx.refuse(at == Some(FUTURE), !new.is_empty(), InvalidArgument);
+        // Only a request needs the timestamp, and the lock of an earlier attempt may need none.
+        let sends = new.iter().any(|key| !txn.locks.contains_key(key));
+        cx.refuse(at == Some(FUTURE), sends, InvalidArgument);
         cx.refuse(
             is_shared && self.setup.version == Version::V8_5_0,
             !new.is_empty(),
@@ -306,7 +314,7 @@ impl Model<'_> {
         let is_outdated = |(read_ts, is_retried)| is_retried && at.is_some_and(|at| at < read_ts);
         cx.refuse(
             txn.statement.is_some_and(is_outdated),
-            !new.is_empty(),
+            sends,
             InvalidArgument,
         );
         // A statement reports the conflicts that fail other calls.

@@ -207,7 +207,7 @@ impl Model<'_> {
         {
             // Readers can bypass the locks of a running transaction. So can a get of the newest
             // value, if the lock is the primary one.
-            let is_certain = sends && holder.has_crashed && view.ts != u64::MAX;
+            let is_certain = sends && holder.has_crashed && view.ts != u64::MAX && self.stays(lock);
             let error = view.opts.error_at_lock();
             if checks {
                 cx.refuse(true, is_certain, WriteConflict);
