@@ -22,6 +22,8 @@
 //! | timers and tasks for applications | `runtime.rs` |
 //! | the cost limits of a get | `hot_path_tests.rs` |
 
+#![expect(clippy::manual_async_fn, reason = "it would nest two futures")]
+
 #[macro_use]
 mod call_options;
 #[macro_use]

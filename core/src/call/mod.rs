@@ -206,20 +206,13 @@ impl<'a> Call<'a> {
     }
 
     /// The deadline of a request that is sent `now` with `timeout`, capped by the call's deadline.
-    ///
-    /// # Errors
-    ///
-    /// The caller's deadline has passed.
+    /// Fails if the caller's deadline has passed.
     pub(crate) fn request_deadline(&self, now: Instant, timeout: Duration) -> Result<Instant> {
         self.backoff.check(now, None)?;
         Ok(self.backoff.request_deadline(now, timeout))
     }
 
-    /// Checks that there is time left after the error `last`.
-    ///
-    /// # Errors
-    ///
-    /// The deadline has passed.
+    /// Checks that there is time left after the error `last`. Fails if the deadline has passed.
     pub(crate) fn check(&self, last: &Error) -> Result<()> {
         self.backoff.check(self.now(), Some(last))
     }
@@ -319,11 +312,7 @@ impl<'a> Call<'a> {
     }
 
     /// Sends a request with a streaming response, once. The server has to accept it before its
-    /// deadline.
-    ///
-    /// # Errors
-    ///
-    /// The server did not accept it.
+    /// deadline. Fails if the server did not accept it.
     pub(crate) async fn open(&mut self, rpc: Rpc<'_>) -> Result<ResponseStream, TransportError> {
         let rpc = self.count(rpc);
         match self.observers() {
@@ -344,10 +333,7 @@ impl<'a> Call<'a> {
     }
 
     /// Gets a timestamp from a member of PD, once. `via` is the member that forwards the request.
-    ///
-    /// # Errors
-    ///
-    /// PD did not grant one in time.
+    /// Fails if PD did not grant one in time.
     pub(crate) async fn timestamp(
         &mut self,
         request: &TsoRequest,
@@ -396,12 +382,8 @@ impl<'a> Call<'a> {
         self.call_options.retries || self.is_background
     }
 
-    /// Backs off before a retry because of `cause`.
-    ///
-    /// # Errors
-    ///
-    /// The budget is used up, or the deadline has passed, or will have passed by the end of the
-    /// backoff.
+    /// Backs off before a retry because of `cause`. Fails if the budget is used up, or the deadline
+    /// has passed, or will have passed by the end of the backoff.
     pub(crate) fn back_off(
         &mut self,
         kind: BackoffKind,
@@ -410,11 +392,8 @@ impl<'a> Call<'a> {
         self.back_off_at_most(None, kind, cause)
     }
 
-    /// As [`back_off`](Self::back_off), for no longer than `cap` if there is one.
-    ///
-    /// # Errors
-    ///
-    /// As [`back_off`](Self::back_off).
+    /// As [`back_off`](Self::back_off), for no longer than `cap` if there is one. Fails as
+    /// [`back_off`](Self::back_off).
     pub(crate) fn back_off_at_most(
         &mut self,
         cap: Option<Duration>,
@@ -464,11 +443,8 @@ impl<'a> Call<'a> {
         !self.backoff.is_exhausted(gave_up.reason)
     }
 
-    /// Waits for a future, such as shared work, until the call's deadline.
-    ///
-    /// # Errors
-    ///
-    /// The deadline has passed, or the driver was closed.
+    /// Waits for a future, such as shared work, until the call's deadline. Fails if the deadline
+    /// has passed, or the driver was closed.
     pub(crate) async fn wait<F: Future>(&self, waiting_for: Why, future: F) -> Result<F::Output> {
         let ended = until(self.io, self.deadline(), waiting_for, future).await;
         ended.map_err(|error| match error {

@@ -54,11 +54,8 @@ impl Background {
         }
     }
 
-    /// Checks whether a transaction without locks may commit, lock or flush.
-    ///
-    /// # Errors
-    ///
-    /// `TooManyRequests`: the limit of tasks or of bytes is reached.
+    /// Checks whether a transaction without locks may commit, lock or flush. Fails with
+    /// `TooManyRequests` if the limit of tasks or of bytes is reached.
     pub(crate) fn admit_transaction(&self) -> Result<()> {
         match self.running() >= self.tasks_max {
             true => Err(limit::too_many_tasks(self.tasks_max)),
@@ -66,11 +63,8 @@ impl Background {
         }
     }
 
-    /// Counts the bytes of a new write that needs no background task.
-    ///
-    /// # Errors
-    ///
-    /// `TooManyRequests`: the limit of bytes is reached.
+    /// Counts the bytes of a new write that needs no background task. Fails with `TooManyRequests`
+    /// if the limit of bytes is reached.
     pub(crate) fn admit_write(&self, bytes: usize) -> Result<Counted> {
         self.check_bytes().map(|()| self.queue(bytes))
     }

@@ -144,12 +144,8 @@ pub(crate) enum FanOutMetrics {
     Off,
 }
 
-/// Does the work on all items.
-///
-/// # Errors
-///
-/// The first failure of a batch, at once unless the others continue. Batches that are in flight
-/// then may be executed anyway.
+/// Does the work on all items. Fails with the first failure of a batch, at once unless the others
+/// continue. Batches that are in flight then may be executed anyway.
 pub(crate) async fn fan_out<W: BatchWork>(
     cluster: &Arc<Cluster>,
     call: &mut Call<'_>,

@@ -99,10 +99,7 @@ pub(crate) struct ReadOptions {
 }
 
 impl ReadOptions {
-    /// Checks that the options can work together in reads of `version`.
-    ///
-    /// # Errors
-    ///
+    /// Checks that the options can work together in reads of `version`. Fails with an
     /// [`Error::InvalidArgument`] that names the options.
     pub(crate) fn check(&self, version: Timestamp) -> Result<()> {
         let leader = matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Leader));

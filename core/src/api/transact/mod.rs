@@ -411,11 +411,8 @@ impl TransactionClient {
     }
 }
 
-/// Ends an attempt whose closure has failed. Returns the cause for a retry, if any.
-///
-/// # Errors
-///
-/// It is unknown whether the transaction had kept its locks.
+/// Ends an attempt whose closure has failed. Returns the cause for a retry, if any. Fails if it is
+/// unknown whether the transaction had kept its locks.
 async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
     let cause = txn.errors().retryable();
     if cause.is_some() || !needs_lock_check(txn) {

@@ -81,12 +81,9 @@ impl Transaction {
     }
 
     /// Commits, or rolls back a pessimistic transaction and checks that it still held its locks.
-    /// The call ends at `until` at the latest.
-    ///
-    /// # Errors
-    ///
-    /// As [`commit`](Self::commit). That of a check is [retryable](Error::is_retryable) if another
-    /// transaction may have written a key while this one relied on its lock.
+    /// The call ends at `until` at the latest. Fails as [`commit`](Self::commit). That of a check
+    /// is [retryable](Error::is_retryable) if another transaction may have written a key while this
+    /// one relied on its lock.
     pub(crate) fn end(
         &self,
         purpose: Purpose,

@@ -149,10 +149,7 @@ impl Transaction {
     }
 
     /// Returns the reader for a read that begins now, and adds the read options to `call_options`.
-    ///
-    /// # Errors
-    ///
-    /// The transaction is pipelined, and the read may miss a commit.
+    /// Fails if the transaction is pipelined, and the read may miss a commit.
     pub(super) fn begin_read(
         &self,
         purpose: ReadPurpose,

@@ -99,10 +99,7 @@ fn store(buffer: &mut MemBuffer, writes: &[KeyWrite], below: Option<Overlay>) ->
 }
 
 /// Whether a stored value would refuse an insertion. It doesn't if the transaction has deleted it.
-///
-/// # Errors
-///
-/// The transaction has written a value.
+/// Fails if the transaction has written a value.
 fn is_unwritten(buffer: &MemBuffer, insertion: &[KeyWrite], below: Overlay) -> Result<bool> {
     let key = &insertion[0].0;
     match buffer.lookup(key)?.or(below) {

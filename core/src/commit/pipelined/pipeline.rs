@@ -108,11 +108,7 @@ impl Pipeline {
     }
 
     /// Runs before each write: starts a flush if the buffer is large enough, and waits if it is
-    /// full.
-    ///
-    /// # Errors
-    ///
-    /// An earlier flush has failed, so that the transaction can't be committed.
+    /// full. Fails if an earlier flush has failed, so that the transaction can't be committed.
     pub(crate) async fn flush_if_needed(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -419,10 +415,7 @@ impl Pipeline {
 
     /// Flushes the remaining writes, and hands the locks to the commit, which releases them
     /// whatever its outcome. `None` if nothing was flushed, so that all writes are in the buffer.
-    ///
-    /// # Errors
-    ///
-    /// A flush has failed, or the deadline has passed.
+    /// Fails if a flush has failed, or the deadline has passed.
     pub(crate) async fn finish(
         self: &Arc<Self>,
         io: &Io<'_>,

@@ -27,12 +27,8 @@ impl TxnLocks {
     }
 
     /// Ends the attempt. If it `is_retried`, the next one reads at a new timestamp. Otherwise the
-    /// statement ends, and the transaction keeps what the attempt has locked.
-    ///
-    /// # Errors
-    ///
-    /// The deadline has passed, PD is unavailable or the transaction has ended. The attempt
-    /// continues.
+    /// statement ends, and the transaction keeps what the attempt has locked. Fails if the deadline
+    /// has passed, PD is unavailable or the transaction has ended. The attempt continues.
     pub(crate) async fn end_attempt(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -75,12 +71,8 @@ impl TxnLocks {
         });
     }
 
-    /// Ends the statement, if there is one, because the transaction commits.
-    ///
-    /// # Errors
-    ///
-    /// It is still running and has locked keys. Or the deadline has passed while its locks were
-    /// removed.
+    /// Ends the statement, if there is one, because the transaction commits. Fails if it is still
+    /// running and has locked keys, or the deadline has passed while its locks were removed.
     pub(crate) async fn end_statement(
         self: &Arc<Self>,
         io: &Io<'_>,

@@ -101,11 +101,8 @@ impl TxnLocks {
     }
 
     /// Waits until earlier calls have ended, including the rollbacks of failed ones. Later calls
-    /// wait until the result is dropped.
-    ///
-    /// # Errors
-    ///
-    /// The deadline has passed, or the transaction has ended meanwhile.
+    /// wait until the result is dropped. Fails if the deadline has passed, or the transaction has
+    /// ended meanwhile.
     pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
         let turn = self.turns.enter();
         until(io, deadline, Why::EarlierLockCall, turn.wait_exclusive()).await?;

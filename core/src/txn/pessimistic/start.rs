@@ -17,13 +17,9 @@ use crate::task::detached;
 use crate::telemetry::metrics::TxnMeasure;
 
 impl TxnLocks {
-    /// Locks keys, and returns the result for each.
-    ///
-    /// # Errors
-    ///
-    /// A lock wait timeout, a deadlock, a key that must not exist, an unavailable region, or a
-    /// shared lock as the transaction's first. The locks that this call took are removed in the
-    /// background.
+    /// Locks keys, and returns the result for each. Fails at a lock wait timeout, a deadlock, a key
+    /// that must not exist, an unavailable region, or a shared lock as the transaction's first. The
+    /// locks that this call took are removed in the background.
     pub(crate) async fn lock(
         self: &Arc<Self>,
         io: &Io<'_>,

@@ -200,12 +200,8 @@ impl LockResolver {
         self.waits.all()
     }
 
-    /// Resolves the locks that `caller` met.
-    ///
-    /// # Errors
-    ///
-    /// The call fails on locks, or statuses could not be checked within the budget; for writers
-    /// also: clean-up failed.
+    /// Resolves the locks that `caller` met. Fails with `fail_on_locks`, if statuses could not be
+    /// checked within the budget, or if a writer's clean-up failed.
     pub(crate) async fn resolve(
         self: &Arc<Self>,
         call: &mut Call<'_>,

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
@@ -15,7 +15,7 @@ use super::plan::Requests;
 use super::source::{Part, ScanSource};
 use crate::api::runtime::Runtime;
 use crate::backoff::budget;
-use crate::base::{Error, Instant, Result, boxed};
+use crate::base::{Error, Instant, OnDrop, Result, boxed};
 use crate::call::{Call, CallOptions, counted};
 use crate::dispatch::ScanCursor;
 use crate::driver::{Driver, Io};
@@ -35,10 +35,17 @@ pub(super) struct Fetcher {
 pub(super) struct Fetch {
     /// Whether it was begun before its rows were needed.
     is_prefetch: bool,
-    /// Whether it has the deadline of an earlier call, which was dropped, and is retried if that
-    /// deadline passes.
-    pub(super) is_abandoned: Arc<AtomicBool>,
+    pub(super) waiter: Arc<FetchWaiter>,
     result: BoxFuture<'static, Result<Fetched>>,
+}
+
+/// What the calls that wait for a page request have done.
+#[derive(Default)]
+pub(super) struct FetchWaiter {
+    /// The request has the deadline of a call that was dropped, and is retried if that passes.
+    pub(super) is_abandoned: AtomicBool,
+    /// The last call was dropped after a long wait. Only then is a dropped request a timeout.
+    pub(super) has_waited: AtomicBool,
 }
 
 impl Fetcher {
@@ -58,23 +65,30 @@ impl Fetcher {
         let (source, cursor) = (self.source.clone(), cursor.clone());
         let is_raw = matches!(source, ScanSource::Raw(..));
         let label = if is_raw { "raw_scan" } else { "scan" };
-        let is_abandoned = Arc::<AtomicBool>::default();
-        let is_retried = is_abandoned.clone();
+        let waiter = Arc::<FetchWaiter>::default();
+        waiter.has_waited.store(!is_prefetch, Relaxed);
+        let calls = waiter.clone();
         let result = boxed(counted!(driver, label, |io| {
             call_options.apply_to(io);
             io.set_variant(cursor.reverse);
             let mut call = Call::new(io, &call_options, budget::READ_MS).with_deadline(deadline);
+            let dropped = OnDrop(|| {
+                if !calls.has_waited.load(Relaxed) {
+                    io.expect_wait(true);
+                }
+            });
             let fetched = source.page(&mut call, cursor, part, requests).await;
+            std::mem::forget(dropped);
             // No call receives these errors.
             let is_late = matches!(fetched, Err(Error::DeadlineExceeded(_)));
-            if is_prefetch && fetched.is_err() || is_late && is_retried.load(Ordering::Relaxed) {
+            if is_prefetch && fetched.is_err() || is_late && calls.is_abandoned.load(Relaxed) {
                 io.mark_step();
             }
             fetched
         }));
         self.fetch = Some(Fetch {
             is_prefetch,
-            is_abandoned,
+            waiter,
             result,
         });
     }
@@ -99,7 +113,7 @@ impl Fetcher {
             return Poll::Pending;
         };
         let earlier = self.prefetch_error.take();
-        let is_abandoned = fetch.is_abandoned.load(Ordering::Relaxed);
+        let is_abandoned = fetch.waiter.is_abandoned.load(Relaxed);
         Poll::Ready(match (fetched, earlier) {
             (Ok(fetched), _) => Ok(Some(fetched)),
             (Err(Error::DeadlineExceeded(_)), _) if is_abandoned => Ok(None),

@@ -20,7 +20,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -87,7 +87,10 @@ struct ScanCall<'a>(&'a mut Scan);
 impl Drop for ScanCall<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.0.timer.on_drop(|| self.0.fetcher.driver.now());
+        let is_slow = self.0.timer.on_drop(|| self.0.fetcher.driver.now());
+        if let Some(fetch) = &self.0.fetcher.fetch {
+            fetch.waiter.has_waited.store(is_slow, Relaxed);
+        }
         self.0.pending = None;
     }
 }
@@ -231,7 +234,7 @@ impl Scan {
     fn begin_call(&mut self) {
         let is_retried = self.timer.on_call(self.fetcher.call_options.timeout);
         if let Some((fetch, is_retried)) = self.fetcher.fetch.as_mut().zip(is_retried) {
-            fetch.is_abandoned.store(is_retried, Ordering::Relaxed);
+            fetch.waiter.is_abandoned.store(is_retried, Relaxed);
         }
     }
 

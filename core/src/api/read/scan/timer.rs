@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::base::Instant;
 use crate::call::CallOptions;
+use crate::telemetry::event::SLOW_CALL;
 
 /// A stream that is polled this long after its deadline was not being awaited.
 const UNPOLLED: Duration = Duration::from_millis(100);
@@ -42,9 +43,11 @@ impl ScanTimer {
         self.began = None;
     }
 
-    pub(super) fn on_drop(&mut self, now: impl FnOnce() -> Instant) {
+    /// Returns whether dropped calls have together waited as long as a slow one.
+    pub(super) fn on_drop(&mut self, now: impl FnOnce() -> Instant) -> bool {
         let waited = self.began.map(|began| now().since(began));
         self.dropped_wait += waited.unwrap_or_default();
+        waited.is_some() && self.dropped_wait >= SLOW_CALL
     }
 
     /// Whether a poll of the stream counts as a new call. A stream cannot see that its consumer has

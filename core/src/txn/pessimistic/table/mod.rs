@@ -114,11 +114,8 @@ impl LockTable {
         self.for_update_ts = self.for_update_ts.max(to);
     }
 
-    /// Finds the keys of a call that need a request. A call that needs none is complete.
-    ///
-    /// # Errors
-    ///
-    /// As [`plan`], or a locked key has a value although it is presumed absent.
+    /// Finds the keys of a call that need a request. A call that needs none is complete. Fails as
+    /// [`plan`], or if a locked key has a value although it is presumed absent.
     pub(super) fn plan(
         &mut self,
         buffer: &mut MemBuffer,
@@ -132,7 +129,8 @@ impl LockTable {
             return Err(Error::KeyExists { key });
         }
         let met = self.statement.as_ref().map(|it| it.conflict_ts);
-        let met = met.filter(|ts| options.reports_conflicts && !ts.is_zero());
+        let met =
+            met.filter(|ts| options.reports_conflicts && self.has_statement() && !ts.is_zero());
         for (key, known) in &mut plan.known {
             let own = self.of_attempt(key).and_then(|held| held.found.conflict());
             known.conflict_ts = own.max(met);
@@ -143,11 +141,8 @@ impl LockTable {
         Ok(plan)
     }
 
-    /// Begins the requests of a plan. If there is no primary, the first key becomes it.
-    ///
-    /// # Errors
-    ///
-    /// The transaction has ended, so nobody would remove the locks; or no key can be the primary.
+    /// Begins the requests of a plan. If there is no primary, the first key becomes it. Fails if
+    /// the transaction has ended, so nobody would remove the locks; or no key can be the primary.
     pub(super) fn begin_requests(&mut self, plan: &Plan, options: LockOptions) -> Result<Wanted> {
         let (keys, is_first) = (Vec::from_iter(plan.to_lock.clone()), self.primary.is_none());
         if self.has_ended {

@@ -25,11 +25,8 @@ impl LockTable {
         running?.current(key)
     }
 
-    /// Begins a statement, which reads at the present `for_update_ts`.
-    ///
-    /// # Errors
-    ///
-    /// Another one is running.
+    /// Begins a statement, which reads at the present `for_update_ts`. Fails if another one is
+    /// running.
     pub(crate) fn begin_statement(&mut self) -> Result<()> {
         if self.has_statement() {
             return Err(Error::invalid_argument(
@@ -55,11 +52,8 @@ impl LockTable {
         true
     }
 
-    /// Cancels the statement, if there is one, because the transaction commits.
-    ///
-    /// # Errors
-    ///
-    /// It is still running and has locked keys, so it may not have succeeded.
+    /// Cancels the statement, if there is one, because the transaction commits. Fails if it is
+    /// still running and has locked keys, so it may not have succeeded.
     pub(crate) fn cancel_for_commit(&mut self, buffer: &mut MemBuffer) -> Result<Release> {
         // The task that cancels a dropped statement does not run once the driver is closed.
         match &self.statement {
@@ -95,11 +89,7 @@ impl LockTable {
     }
 
     /// The options of a call for these keys during a statement: it finds the commits that the
-    /// statement has not read.
-    ///
-    /// # Errors
-    ///
-    /// The call is about older reads than those of its attempt.
+    /// statement has not read. Fails if the call is about older reads than those of its attempt.
     pub(crate) fn for_statement(&self, plan: &Plan, options: LockOptions) -> Result<LockOptions> {
         let Some(statement) = &self.statement else {
             return Ok(options);
