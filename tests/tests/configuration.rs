@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tikv::config::Compression;
+use tikv::config::{Compression, PageSizing};
 use tikv::{Config, Tls};
 
 #[test]
@@ -109,6 +109,8 @@ fn keywords_have_any_letter_case() {
         assert_eq!(toml.grpc.compression, expected);
         assert_eq!(serde_json::from_value::<Config>(json).unwrap(), toml);
     }
+    let toml: Config = toml::from_str("requests.page_sizing = 'By_Bytes'").unwrap();
+    assert_eq!(toml.requests.page_sizing, PageSizing::ByBytes);
 }
 
 #[test]

@@ -240,3 +240,36 @@ fn a_skipped_row_is_no_outage_for_transact() {
         Ok(())
     });
 }
+
+#[test]
+fn a_request_that_outlives_its_dropped_call_is_no_timeout() {
+    calm(&[]).run(async |sim| {
+        let (client, counts) = Counting::client(&sim).await?;
+        let snapshot = client.snapshot().await?.with_timeout(SECOND);
+        for (is_resumed, counted) in [(true, "scan ok"), (false, "scan dropped")] {
+            fail_once(&sim, "Scan", Failure::Delay(5 * SECOND));
+            let call = async {
+                let mut scan = snapshot.scan(..);
+                assert_eq!(sim.within(SECOND / 10, scan.try_next()).await, None);
+                sim.sleep(2 * SECOND).await;
+                if is_resumed {
+                    assert_eq!(scan.try_next().await, Ok(None));
+                }
+            };
+            counts.expect(counted, call).await;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_watch_that_fails_is_counted() {
+    let one_member = calm(&[]).configure(|config| config.pd_members = 1);
+    one_member.run(async |sim| {
+        let (client, counts) = Counting::client(&sim).await?;
+        let mut watch = client.with_timeout(SECOND).pd().watch_keyspaces();
+        sim.partition_pd_from_clients(0, 60 * SECOND);
+        counts.expect("watch timeout", watch.try_next()).await;
+        Ok(())
+    });
+}

@@ -100,3 +100,39 @@ fn a_rollback_without_pd_has_a_bound() {
             Ok(assert_stays_locked(&sim, txn).await?)
         });
 }
+
+#[test]
+fn a_rollback_for_the_abandoned_primary_of_a_retry_frees_no_later_lock() {
+    calm(&[]).run(async |sim| {
+        let txn = with_old(&sim, &["k"]).await?.begin_pessimistic().await?;
+        let statement = txn.fair_locking()?;
+        txn.lock_keys(["a"]).await?;
+        txn.lock_keys(["b"]).await?;
+        statement.retry().await?;
+        txn.lock_keys(["c"]).await?;
+        sim.sleep(25 * SECOND).await;
+        // Another client finds that the primary of `b` has expired, and rolls back the region.
+        fail_once(&sim, "PessimisticRollback", Failure::Delay(2 * SECOND));
+        let other = sim.client().await?.begin_pessimistic().await?;
+        let lock_later = async {
+            sim.sleep(SECOND * 3 / 2).await;
+            statement.finish().await?;
+            let lock = txn.lock_keys(["k"]);
+            lock.for_update_ts(txn.start_timestamp()).await
+        };
+        futures_util::try_join!(other.lock_keys(["b"]).into_future(), lock_later)?;
+        Ok(assert_stays_locked(&sim, txn).await?)
+    });
+}
+
+#[test]
+fn the_newest_conflict_is_reported() {
+    calm(&[]).run(async |sim| {
+        let txn = with_late_rollback(&sim).await?;
+        let (_statement, client) = (txn.fair_locking()?, sim.client().await?);
+        client.put("a", "1").await?;
+        let newest = client.put("b", "1").await?.commit_ts;
+        assert_eq!(txn.lock_keys(["a", "b"]).await?.max_conflict_ts(), newest);
+        Ok(())
+    });
+}

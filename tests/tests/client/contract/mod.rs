@@ -3,6 +3,7 @@
 
 mod counting;
 mod end;
+mod in_flight;
 mod late_rollbacks;
 mod several_keys;
 

@@ -125,3 +125,26 @@ fn a_small_limit_requests_few_values_wherever_the_deletions_are() {
         });
     }
 }
+
+#[test]
+fn deletions_in_many_regions_cost_a_few_rows_for_each_region() {
+    let splits: Vec<String> = (1..20).map(|region| key(20 * region)).collect();
+    calm(&Vec::from_iter(splits.iter().map(String::as_str))).run(async |sim| {
+        (0..400).for_each(|number| sim.cluster().put(key(number), "1"));
+        let client = client_with(&sim, |_| {}).await?;
+        let txn = client.begin().await?;
+        txn.batch_delete((0..220).map(key)).await?;
+        let values = count_values(&sim);
+        assert_eq!(txn.scan(..).limit(10).into_vec().await?.len(), 10);
+        assert!(values.load(Ordering::Relaxed) <= 256);
+
+        let (txn, limits) = (client.begin_pessimistic().await?, limits(&sim));
+        for number in 0..400 {
+            let row = take_first(&txn, false, false).await?;
+            assert_eq!(row, Some(KvPair::new(key(number), "1")));
+        }
+        let each = limits().iter().sum::<u32>() / 400;
+        assert!(each <= 50, "{each}");
+        Ok(())
+    });
+}

@@ -59,6 +59,15 @@ impl Txn {
         Reply::Flag(lock.is_some_and(|it| cx.between(it.owner == Owner::Attempt, it.is_pending)))
     }
 
+    /// A refused call may release the locks of the earlier attempt that it names.
+    fn on_result(&mut self, result: Result<(), Kind>, is_named: impl Fn(&Key) -> bool) {
+        for (key, lock) in self.locks.iter_mut().filter(|_| result.is_err()) {
+            if is_named(key) && lock.owner == Owner::Earlier && lock.age == Age::Fresh {
+                lock.age = Age::Doubtful;
+            }
+        }
+    }
+
     pub(super) fn expire(&mut self) {
         for lock in self.locks.values_mut().filter(|lock| lock.age != Age::Lost) {
             if self.opts.has(Opt::Heartbeats(false)) {
@@ -224,6 +233,7 @@ impl Model<'_> {
         (kind, owner): (LockKind, Owner),
     ) -> Result<(), Kind> {
         let result = cx.wait();
+        self.txns[t].on_result(result, |key| keys.contains(key));
         for &key in &BTreeSet::from_iter(keys.iter().copied()) {
             if cx.between(
                 result.is_ok(),
@@ -449,6 +459,7 @@ impl Model<'_> {
             rows.extend(value.filter(|_| is_needed).map(|value| (key, value)));
         }
         let result = cx.wait();
+        self.txns[t].on_result(result, |_| true);
         // After an error, the rows of earlier requests stay locked.
         if result.is_err() && skips {
             locked.retain(|_| cx.either());
