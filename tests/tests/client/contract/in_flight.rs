@@ -5,7 +5,7 @@ use tikv_core::{Error, Key, KvPair, TransactionOptions};
 use tikv_mock::Failure;
 
 use super::{SECOND, with_old};
-use crate::{calm, client_with, fail_once, lock_on};
+use crate::{calm, client_with, fail_once, lock_on, report, split_at};
 
 fn job(number: usize) -> Key {
     format!("job/{number:04}").into()
@@ -110,7 +110,9 @@ fn scans_do_not_rely_on_locks_that_are_gone() {
 #[test]
 fn each_call_of_a_locking_scan_has_its_own_deadline() {
     let splits: Vec<String> = (1..60).map(|n| format!("job/{:04}", 2 * n)).collect();
-    calm(&Vec::from_iter(splits.iter().map(String::as_str))).run(async |sim| {
+    calm(&[]).run(async |sim| {
+        let splits: Vec<&str> = splits.iter().map(String::as_str).collect();
+        report(&sim, &split_at(&sim, &splits));
         (0..120).for_each(|number| sim.cluster().put(job(number), "1"));
         let client = client_with(&sim, |_| {}).await?;
         client.regions().warm_up(..).await?;

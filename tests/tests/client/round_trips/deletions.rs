@@ -9,7 +9,7 @@ use tikv_mock::sim::Sim;
 
 use super::round_trips;
 use super::scans::{key, limits};
-use crate::{calm, client_with};
+use crate::{calm, client_with, report, split_at};
 
 async fn take_first(txn: &Transaction, reverse: bool, skips: bool) -> Result<Option<KvPair>> {
     let scan = txn.scan_for_update(..).limit(1);
@@ -129,7 +129,9 @@ fn a_small_limit_requests_few_values_wherever_the_deletions_are() {
 #[test]
 fn deletions_in_many_regions_cost_a_few_rows_for_each_region() {
     let splits: Vec<String> = (1..20).map(|region| key(20 * region)).collect();
-    calm(&Vec::from_iter(splits.iter().map(String::as_str))).run(async |sim| {
+    calm(&[]).run(async |sim| {
+        let splits: Vec<&str> = splits.iter().map(String::as_str).collect();
+        report(&sim, &split_at(&sim, &splits));
         (0..400).for_each(|number| sim.cluster().put(key(number), "1"));
         let client = client_with(&sim, |_| {}).await?;
         let txn = client.begin().await?;
