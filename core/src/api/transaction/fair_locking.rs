@@ -99,8 +99,8 @@ impl FairLocking {
     ///
     /// Locking a key again costs no request, unless the new attempt locks a different key first.
     /// Keys that are not locked again are released by the next call of this method, or when the
-    /// statement ends, or by a refused call that names them. First undo the attempt's writes through
-    /// [`buffer`](Transaction::buffer). (client-go: `RetryAggressiveLocking`)
+    /// statement ends, or by a refused call that names them. First undo the attempt's writes
+    /// through [`buffer`](Transaction::buffer). (client-go: `RetryAggressiveLocking`)
     ///
     /// # Errors
     ///

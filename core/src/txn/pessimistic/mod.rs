@@ -14,7 +14,7 @@
 //! | `response` | the meaning of a response |
 //! | `wait` | the lock wait timeout |
 //! | `held` | the locks of other transactions that a scan skips |
-//! | `statement`, `fair` | the locks of a statement that may be retried, and the calls that end it |
+//! | `statement`, `fair` | the locks of a statement, and the calls that end it |
 //!
 //! (client-go: `actionPessimisticLock`, `actionPessimisticRollback`, `KVTxn.lockKeys`)
 

@@ -267,9 +267,9 @@ fn a_watch_that_fails_is_counted() {
     let one_member = calm(&[]).configure(|config| config.pd_members = 1);
     one_member.run(async |sim| {
         let (client, counts) = Counting::client(&sim).await?;
-        let mut watch = client.with_timeout(SECOND).pd().watch_keyspaces();
-        sim.partition_pd_from_clients(0, 60 * SECOND);
-        counts.expect("watch timeout", watch.try_next()).await;
+        let mut watch = client.pd().watch_keyspaces();
+        let _outage = sim.cluster().stop_pd();
+        counts.expect("watch unavailable", watch.try_next()).await;
         Ok(())
     });
 }

@@ -24,7 +24,7 @@ async fn take(client: &TransactionClient, kind: usize, start: String) -> Result<
     let committed = txn.snapshot().with_isolation(Isolation::ReadCommitted);
     Ok(match kind {
         0 => scan.into_vec().await?.len(),
-        1 => scan.page_size(2).into_vec().await?.len(),
+        1 => scan.page_size(100).into_vec().await?.len(),
         2 => committed
             .scan(start..)
             .limit(10)

@@ -39,7 +39,7 @@ pub(super) struct Fetch {
     result: BoxFuture<'static, Result<Fetched>>,
 }
 
-/// What the calls that wait for a page request have done.
+/// The state of the calls that wait for a page request.
 #[derive(Default)]
 pub(super) struct FetchWaiter {
     /// The request has the deadline of a call that was dropped, and is retried if that passes.
