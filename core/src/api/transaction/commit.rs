@@ -158,7 +158,7 @@ impl Transaction {
         let deadline = call_options.deadline(io.began());
         let turn = match locks {
             Some(locks) => {
-                // Stops the lock calls that wait: the commit could not use their results.
+                // Stops the lock calls that wait for other transactions.
                 self.lock().close();
                 let turn = locks.enter(io, deadline).await?;
                 locks.end_statement(io, &call_options).await?;

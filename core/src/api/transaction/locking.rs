@@ -83,7 +83,9 @@ impl TxnCall<'_> {
             return Err(lost_locks());
         }
         let locked = locks.lock(self.io, &self.options, keys, options).await;
-        txn.check_open().and(locked)
+        // A commit includes the locks of the calls that it has waited for.
+        let is_void = txn.has_ended() && (locked.is_err() || locks.is_rolled_back());
+        (!is_void).then_some(locked).ok_or(Error::TransactionEnded)?
     }
 
     /// Locks keys, and returns the transaction's own write or the newest value for each.

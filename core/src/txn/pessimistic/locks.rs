@@ -89,6 +89,10 @@ impl TxnLocks {
         self.table().primary().cloned()
     }
 
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.table().is_rolled_back
+    }
+
     pub(crate) fn for_update_ts(&self) -> Timestamp {
         self.table().for_update_ts()
     }

@@ -44,7 +44,6 @@ impl TxnLocks {
         // Earlier calls may have locked some of the keys meanwhile.
         let (lock_ttl, mut is_derived) = (call_options.config.txn.lock_ttl, false);
         let mut plan = self.with(|table, buffer| {
-            buffer.check_open()?;
             let mut plan = table.plan(buffer, keys, &options)?;
             // A statement that has begun since must not release locks beside other calls.
             if turn.is_shared() || plan.to_lock.is_empty() {

@@ -42,6 +42,7 @@ pub(super) struct LockTable {
     statement: Option<Statement>,
     /// Whether a commit or a rollback has taken over.
     has_ended: bool,
+    pub(super) is_rolled_back: bool,
 }
 
 /// Locks that are to be removed.
@@ -294,6 +295,7 @@ impl LockTable {
     /// Ends the transaction without a commit. Returns whether [`release_all`](Self::release_all)
     /// has to follow, after the running calls.
     pub(super) fn roll_back(&mut self) -> bool {
+        self.is_rolled_back |= !self.has_ended;
         !std::mem::replace(&mut self.has_ended, true) && self.has_locks()
     }
 
