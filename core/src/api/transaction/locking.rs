@@ -84,8 +84,9 @@ impl TxnCall<'_> {
         }
         let locked = locks.lock(self.io, &self.options, keys, options).await;
         // A commit includes the locks of the calls that it has waited for.
-        let is_void = txn.has_ended() && (locked.is_err() || locks.is_rolled_back());
-        (!is_void).then_some(locked).ok_or(Error::TransactionEnded)?
+        let is_void = locked.is_err() || locks.is_rolled_back();
+        let ended = txn.check_open().err().filter(|_| is_void);
+        ended.map_or(locked, Err)
     }
 
     /// Locks keys, and returns the transaction's own write or the newest value for each.

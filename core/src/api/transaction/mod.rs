@@ -113,7 +113,7 @@ use crate::txn::snapshot::{ReadValue, ValueRequest};
 /// [`Error::TransactionEnded`], regardless of timing:
 ///
 /// - Writes, lock calls, `commit` and `rollback` fail. So does a scan for update, even for rows
-///   that it has locked ahead.
+///   that it has locked ahead. A running lock call succeeds only if the commit includes its locks.
 /// - Plain reads and [`Scan`]s still see the data at their timestamp and the transaction's writes,
 ///   also after a rollback. Those of a pipelined transaction fail.
 /// - A [`Snapshot`] sees each commit whole or not at all.

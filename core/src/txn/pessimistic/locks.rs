@@ -84,7 +84,6 @@ impl TxnLocks {
         event(&mut self.table(), &mut buffer)
     }
 
-    /// The primary, if any key is locked.
     pub(crate) fn primary(&self) -> Option<Key> {
         self.table().primary().cloned()
     }
