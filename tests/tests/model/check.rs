@@ -12,7 +12,7 @@ use crate::reference::Model;
 /// A case that has failed.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// The kind of difference and of the last call, by which one fault is told from another.
+    /// The kinds of the difference and of the last call, which identify the fault.
     pub(crate) subject: String,
     pub(crate) report: String,
 }
