@@ -97,7 +97,8 @@ fn count_values(sim: &Sim) -> Arc<AtomicU32> {
 
 #[test]
 fn a_small_limit_requests_few_values_wherever_the_deletions_are() {
-    let layouts: [(fn(usize) -> bool, u128); 3] = [
+    type IsDeleted = fn(usize) -> bool;
+    let layouts: [(IsDeleted, u128); 3] = [
         (|row| !(10..1_700).contains(&row), 3),
         (|row| row < 1_000, 3),
         (|row| row % 200 != 199, 5),
