@@ -38,8 +38,8 @@ use crate::dispatch::{
 /// tasks are dropped. The client's timeout covers all tasks together; see
 /// [`on_progress`](Self::on_progress) for resuming.
 ///
-/// Tasks return this crate's [`Error`]. To stop for an error of your own, keep it in a variable,
-/// and return any `Error`.
+/// Tasks return this crate's [`Error`](crate::Error). To stop for an error of your own, keep it in
+/// a variable, and return any `Error`.
 ///
 /// # Dropping the future
 ///

@@ -221,9 +221,9 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// [`Error::WriteConflict`], [`Error::KeyExists`] or another failure of this or an earlier
-    /// flush: the transaction cannot be committed. [`Error::InvalidArgument`] while a stage of the
-    /// [buffer](Self::buffer) is open.
+    /// [`WriteConflict`](crate::Error::WriteConflict), [`KeyExists`](crate::Error::KeyExists) or
+    /// another failure of this or an earlier flush: the transaction cannot be committed.
+    /// `InvalidArgument` while a stage of the [buffer](Self::buffer) is open.
     pub async fn flush(&self) -> Result<()> {
         let Some(pipeline) = self.inner.written.pipeline() else {
             return self.check_open();
