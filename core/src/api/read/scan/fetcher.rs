@@ -4,8 +4,8 @@
 //! back off: if it fails, the scan reads those keys as usual when it gets there.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
@@ -146,16 +146,20 @@ impl Fetcher {
             next.advance(&rest, None, false);
             let keys = ScanCursor { rest, ..at.clone() };
             let (driver, source) = (self.driver.clone(), self.source.clone());
-            let (options, mut cursor) = (once.clone(), keys.clone());
+            let arrived_at = Arc::<OnceLock<_>>::default();
+            let (options, mut cursor, arrival) = (once.clone(), keys.clone(), arrived_at.clone());
             let result = boxed(Runtime::new(driver.clone()).spawn_scoped(async move {
                 let io = Io::unmeasured(&driver, "scan");
                 let mut call = Call::new(&io, &options, budget::READ_MS).with_deadline(deadline);
-                Ok((source.read(&mut call, &mut cursor, limit).await?, cursor))
+                let page = source.read(&mut call, &mut cursor, limit).await?;
+                arrival.get_or_init(|| io.now());
+                Ok((page, cursor))
             }));
             self.parts.push_back(Part {
                 keys,
                 limit,
                 deadline,
+                arrived_at,
                 result,
             });
         }

@@ -31,7 +31,7 @@ pub(crate) use self::own_writes::{ScanPosition, TxnSource};
 use self::plan::ScanPlan;
 use self::rows::ScanRows;
 pub(crate) use self::source::ScanSource;
-use self::timer::ScanTimer;
+use self::timer::{ScanTimer, UNPOLLED};
 use crate::base::{Counted, Instant, KeyRange, KvPair, Result};
 use crate::call::CallOptions;
 use crate::dispatch::{Page, ScanCursor};
@@ -42,11 +42,12 @@ use crate::txn::buffer::UndoMark;
 ///
 /// A [`Stream`] of rows; alternatively, call [`try_next`](Scan::try_next),
 /// [`next_page`](Scan::next_page) or [`into_vec`](Scan::into_vec). Set options before reading the
-/// first row. The stream ends after an error that is not [temporary](Error::is_temporary).
+/// first row. The stream ends after an error that is not [temporary](crate::Error::is_temporary).
 ///
 /// The stream cannot tell when its consumer stops waiting, so the timeout of its next row runs from
 /// the first poll. It starts again only if the stream is next polled more than 100 ms after the
-/// deadline. With `select!`, prefer `try_next`.
+/// deadline. After empty regions, the row may come from a response of up to 100 ms before the last
+/// poll. With `select!`, prefer `try_next`.
 ///
 /// ```
 /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
@@ -216,8 +217,8 @@ impl Scan {
     ///
     /// The region was unavailable until the backoff budget ran out, or a lock could not be
     /// resolved. The scan keeps its position, and the call can be retried. Retrying does not help
-    /// if the timestamp is in the future or below the GC safe point ([`Error::SnapshotTooOld`]), or
-    /// if the client is closed.
+    /// if the timestamp is in the future or below the GC safe point
+    /// ([`SnapshotTooOld`](crate::Error::SnapshotTooOld)), or if the client is closed.
     ///
     /// # Dropping the future
     ///
@@ -432,7 +433,11 @@ impl Stream for Scan {
         if scan.has_failed {
             return Poll::Ready(None);
         }
-        let now = || scan.fetcher.driver.now();
+        let (now, parts) = (|| scan.fetcher.driver.now(), &mut scan.fetcher.parts);
+        let mut arrivals = parts.iter().filter_map(|part| part.arrived_at.get());
+        if !scan.plan.keeps_parts() && arrivals.any(|at| now().since(*at) > UNPOLLED) {
+            parts.clear();
+        }
         if scan.timer.on_poll(&scan.fetcher.call_options, now) {
             scan.begin_call();
         }

@@ -1,6 +1,6 @@
 //! The sources of a scan's rows, and the steps that fetch one page from them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 
@@ -31,6 +31,7 @@ pub(super) struct Part {
     pub(super) keys: ScanCursor,
     pub(super) limit: u32,
     pub(super) deadline: Option<Instant>,
+    pub(super) arrived_at: Arc<OnceLock<Instant>>,
     /// The stored rows, and `keys` after them.
     pub(super) result: BoxFuture<'static, Result<(Page, ScanCursor)>>,
 }

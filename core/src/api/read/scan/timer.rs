@@ -6,8 +6,8 @@ use crate::base::Instant;
 use crate::call::CallOptions;
 use crate::telemetry::event::SLOW_CALL;
 
-/// A stream that is polled this long after its deadline was not being awaited.
-const UNPOLLED: Duration = Duration::from_millis(100);
+/// A stream that is polled this long after its deadline or a response was not being awaited.
+pub(super) const UNPOLLED: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct ScanTimer {
