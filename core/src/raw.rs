@@ -15,7 +15,7 @@ use tikv_proto::kvrpcpb;
 use crate::base::error::refusal::refused;
 use crate::base::{
     Counted, Error, Key, KeyRange, KvPair, Mutex, ProtocolConfig, Result, Timestamp, Undetermined,
-    Value,
+    Value, sorted_keys,
 };
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
@@ -377,11 +377,10 @@ impl Raw<'_> {
     }
 
     /// Deletes many keys. Each region's part is applied separately.
-    pub(crate) async fn batch_delete(&self, call: &mut Call<'_>, mut keys: Vec<Key>) -> Result<()> {
+    pub(crate) async fn batch_delete(&self, call: &mut Call<'_>, keys: Vec<Key>) -> Result<()> {
         keys.iter()
             .try_for_each(|key| check_key(call.config(), key))?;
-        keys.sort();
-        keys.dedup();
+        let keys = sorted_keys(keys);
         let work = KeyWork {
             items: &keys,
             key: key_of,

@@ -505,6 +505,13 @@ impl RangeBounds<Key> for KeyRange {
     }
 }
 
+/// The keys in order, each once.
+pub(crate) fn sorted_keys(mut keys: Vec<Key>) -> Vec<Key> {
+    keys.sort();
+    keys.dedup();
+    keys
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

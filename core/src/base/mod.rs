@@ -40,6 +40,7 @@ pub(crate) use error::{
     Locked, RegionRefusal, Result, TransportError, Unavailable, Undetermined, Unsupported, WaitFor,
     WriteConflict,
 };
+pub(crate) use key::sorted_keys;
 pub(crate) use key::{Key, KeyRange, KvPair, Value};
 pub(crate) use keyspace::{KeyCodec, KeyMode, Keyspace};
 pub(crate) use keyspace_codec::KeyspaceCodec;

@@ -141,10 +141,8 @@ impl LockScanner {
             locks = self.resolver.without_open(&mut call, locks).await?;
             LockCaller::Inspector
         };
-        self.resolver
-            .wait_until_cleared(&mut call, caller, &locks)
-            .await?;
-        Ok(locks.len() as u64)
+        let cleared = self.resolver.wait_until_cleared(&mut call, caller, &locks);
+        cleared.await.map(|()| locks.len() as u64)
     }
 }
 

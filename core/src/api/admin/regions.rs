@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::{BoxFuture, try_join_all};
 use tikv_proto::metapb;
 
-use crate::base::{Error, Instant, Key, KeyRange, Result, boxed};
+use crate::base::{Error, Instant, Key, KeyRange, Result, boxed, sorted_keys};
 use crate::call::{Call, counted};
 use crate::cluster::LookupKey;
 use crate::dispatch::ClientHandle;
@@ -454,9 +454,8 @@ impl Regions {
         }))
     }
 
-    fn group(&self, mut keys: Vec<Key>) -> BoxFuture<'_, Result<KeysByRegion>> {
-        keys.sort_unstable();
-        keys.dedup();
+    fn group(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<KeysByRegion>> {
+        let keys = sorted_keys(keys);
         boxed(counted!(self.handle, "locate_range", LOCATE_MS, |call| {
             let groups = self
                 .handle

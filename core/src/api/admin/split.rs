@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::regions::Regions;
-use crate::base::{Error, Key, KeyMode, Result, boxed};
+use crate::base::{Error, Key, KeyMode, Result, boxed, sorted_keys};
 use crate::call::{Call, counted};
 use crate::dispatch::{ClientHandle, split_and_scatter};
 
@@ -95,8 +95,7 @@ impl Split {
     }
 
     async fn run(mut self, call: &Call<'_>) -> Result<Vec<u64>> {
-        self.keys.sort_unstable();
-        self.keys.dedup();
+        self.keys = sorted_keys(self.keys);
         // The first region begins at the smallest key.
         self.keys.retain(|key| !key.is_empty());
         if self.keys.is_empty() {

@@ -29,12 +29,11 @@ macro_rules! txn_call {
         $crate::call::counted!($txn.inner.driver, $label, |io| {
             let (txn, options) = (&$txn, $txn.options());
             let _pending = options.apply_to(io);
-            let is_retryable = true;
             let $call = &mut $crate::api::transaction::call::TxnCall {
                 txn,
                 io,
                 options,
-                is_retryable,
+                is_retryable: true,
             };
             let result = async { $body }.await;
             txn.errors().note(&result, $call.is_retryable);

@@ -9,7 +9,7 @@ use super::call::{TxnCall, txn_call};
 use super::read_options::ReadPurpose;
 use super::{Mode, Transaction};
 use crate::backoff::budget;
-use crate::base::{Error, Key, Result, boxed};
+use crate::base::{Error, Key, Result, boxed, sorted_keys};
 use crate::commit::pipelined::LOCKS_IN_PIPELINE;
 use crate::plant;
 use crate::txn::buffer::merge::{Overlay, unwritten};
@@ -129,8 +129,7 @@ impl TxnCall<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        keys.sort();
-        keys.dedup();
+        let keys = sorted_keys(keys);
         let reads = self.txn.inner.shared.reads(self.txn.for_update_timestamp());
         let mut call = self.step(budget::READ_MS);
         let found = boxed(reads.batch_get(&mut call, &keys, ValueRequest::Value)).await;

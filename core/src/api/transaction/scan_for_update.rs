@@ -257,17 +257,13 @@ async fn lock_first(
     count: usize,
 ) -> Result<Vec<KvPair>> {
     let keys: Vec<Key> = found.keys.iter().take(count).cloned().collect();
-    let values = match call.txn.is_pessimistic() {
-        true => {
-            call.lock_and_read(&keys, call.txn.permanent_locks())
-                .await?
-        }
+    let txn = call.txn;
+    let values = match txn.is_pessimistic() {
+        true => call.lock_and_read(&keys, txn.permanent_locks()).await?,
         false => {
             let (reads, purpose) = (Some(found.reads.clone()), ReadPurpose::ForUpdate);
-            let values = call
-                .read_many(&keys, purpose, reads, ValueRequest::Value)
-                .await?;
-            values.into_iter().map(|it| Some(it?.value)).collect()
+            let read = call.read_many(&keys, purpose, reads, ValueRequest::Value);
+            Vec::from_iter(read.await?.into_iter().map(|it| Some(it?.value)))
         }
     };
     let row = |(key, value): (Key, Option<Bytes>)| Some(KvPair::new(key, value?));

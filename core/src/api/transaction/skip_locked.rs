@@ -15,7 +15,7 @@ use futures_util::future::{Either, join_all, select};
 use super::call::TxnCall;
 use super::candidates::Candidates;
 use crate::backoff::budget;
-use crate::base::{Error, Key, KvPair, Mutex, Result, Why};
+use crate::base::{Error, Key, KvPair, Mutex, Result, Why, sorted_keys};
 use crate::task::until;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::pessimistic::{LockOptions, TxnLocks};
@@ -70,7 +70,7 @@ impl Skipping {
         let count = if locks.primary().is_some() { wanted } else { 1 };
         let (keys, passed) = choose(&candidates.keys, &self.held, count);
         let tried = if self.is_contended && !keys.is_empty() {
-            let following = candidates.keys.range(passed..).cloned().collect();
+            let following = sorted_keys(candidates.keys.range(passed..).cloned().collect());
             self.try_and_list(call, locks, &keys, following, wanted)
                 .await?
         } else if let Some(tried) = try_together(call, locks, &keys).await? {
@@ -104,16 +104,15 @@ impl Skipping {
         call: &TxnCall<'_>,
         locks: &TxnLocks,
         keys: &[Key],
-        mut following: Vec<Key>,
+        following: Vec<Key>,
         wanted: usize,
     ) -> Result<Vec<Tried>> {
-        // Lists that find nothing get rarer: they leave out the locks of commits.
+        // Lists that find nothing get rarer: a store refuses them while it writes a commit.
         let is_due = self.rounds_without_held == 0 || self.rounds_without_held.is_power_of_two();
         self.rounds_without_held = self.rounds_without_held.saturating_add(1);
         if following.is_empty() || !is_due {
             return try_each(call, keys).await;
         }
-        following.sort();
         let (io, began, held) = (call.io, call.io.now(), Mutex::default());
         let mut step = call.step(budget::READ_MS);
         let listing = pin!(locks.list_held(&mut step, &following, &held));

@@ -13,7 +13,9 @@ use super::flush::Flush;
 use super::plan::{Next, PipelineOptions, next};
 use super::progress::{FlushProgress, WriteTotals, unless_rolled_back};
 use crate::backoff::budget;
-use crate::base::{Counted, Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed};
+use crate::base::{
+    Counted, Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed, sorted_keys,
+};
 use crate::call::{Call, CallOptions};
 use crate::cluster::{BackgroundTask, Cluster, LookupKey};
 use crate::commit::Mutations;
@@ -337,8 +339,7 @@ impl Pipeline {
             generation
         };
         if !unknown.is_empty() {
-            unknown.sort();
-            unknown.dedup();
+            let unknown = sorted_keys(unknown);
             let flushed = self.read_flushed(io, call_options, &unknown).await?;
             if flushed.len() < unknown.len() {
                 // A missing key was never written, or others removed its lock, after the primary's.

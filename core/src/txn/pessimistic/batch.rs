@@ -27,7 +27,7 @@ const EARLY: Duration = Duration::from_millis(10);
 const NEWER_VERSIONS_MAX: u32 = 3;
 
 /// Locks do not have to commit later because of a request that waits for them.
-const CALLER: LockCaller = LockCaller::Writer {
+pub(super) const CALLER: LockCaller = LockCaller::Writer {
     start_ts: Timestamp::ZERO,
 };
 
@@ -205,7 +205,7 @@ impl Locking<'_> {
         batch: &Batch<LockAttempts>,
         locked: Vec<LockedValue>,
     ) -> Result<BatchOutcome<Blocker>> {
-        let (call, wanted) = (self.call, &self.call.wanted);
+        let (call, locks, wanted) = (self.call, &self.call.locks, &self.call.wanted);
         let sent_ts = Timestamp::from(batch.state.for_update_ts.load(Ordering::Relaxed));
         // A forced lock has the timestamp of the commit that it has met.
         let locked_at = match locked.first().and_then(LockedValue::conflict) {
@@ -219,10 +219,7 @@ impl Locking<'_> {
         let keys = batch.items.iter().zip(&locked);
         let keys = keys.filter(|(_, found)| wanted.options.locks(found.exists));
         let keys = keys.map(|(item, _)| &wanted.keys[*item]);
-        let is_checked = call
-            .locks
-            .table()
-            .on_batch(keys, locked_at, wanted.is_forced);
+        let is_checked = locks.table().on_batch(keys, locked_at, wanted.is_forced);
         let mut progress = call.progress.lock();
         progress.may_have_missed_commit |= is_checked && !wanted.is_forced;
         for (item, mut locked) in batch.items.iter().zip(locked) {
@@ -232,8 +229,7 @@ impl Locking<'_> {
         drop(progress);
         if wanted.is_first && batch.items.first() == Some(&0) {
             let (call_options, sent_at) = (call.call_options.clone(), batch.state.sent_at);
-            call.locks
-                .start_heartbeats(self.io, call_options, &wanted.primary, sent_at);
+            locks.start_heartbeats(self.io, call_options, &wanted.primary, sent_at);
         }
         Ok(BatchOutcome::Done)
     }
@@ -257,10 +253,8 @@ impl Locking<'_> {
                 locks.table().raise(conflict.conflict_commit_ts);
                 self.call.reach_for_update_ts(call).await?;
                 attempts.newer += 1;
-                {
-                    let newest = &mut self.call.progress.lock().newest;
-                    *newest = conflict.conflict_commit_ts.max(*newest);
-                }
+                let mut progress = self.call.progress.lock();
+                progress.newest = progress.newest.max(conflict.conflict_commit_ts);
                 if wait.is_over(call.now()) && attempts.newer >= NEWER_VERSIONS_MAX {
                     return Err(Error::WriteConflict(conflict));
                 }

@@ -1,5 +1,5 @@
 //! Finds the keys that other transactions hold, so that a scan can skip them without a lock request
-//! and a status check for each.
+//! for each. The transactions of prewrite locks are checked together.
 //!
 //! `ScanLock` also lists the pessimistic locks that a leader keeps in memory. The list is only a
 //! hint: it lacks transactions that began after its `max_version`, and a store refuses the request
@@ -10,20 +10,21 @@ use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
 
+use super::batch::CALLER;
 use super::locks::TxnLocks;
 use crate::base::{Instant, Key, Mutex};
 use crate::call::Call;
 use crate::dispatch::{
     FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of,
 };
-use crate::txn::lock::TxnLock;
+use crate::txn::lock::{LockKind, TxnLock};
 
 /// The maximum number of locks per response. Keys without a row may have locks too.
 const LOCKS_MAX: u32 = 1024;
 
 impl TxnLocks {
     /// Adds to `held` the keys from the first to the last of `keys`, which are sorted, that other
-    /// transactions [hold](Self::is_held). Regions whose request fails add nothing.
+    /// transactions hold. Requests that fail add nothing.
     pub(crate) async fn list_held(
         &self,
         call: &mut Call<'_>,
@@ -34,7 +35,7 @@ impl TxnLocks {
         let Ok(max_version) = self.cluster().oracle.low_resolution(call).await else {
             return;
         };
-        let io = call.io();
+        let (io, prewrites) = (call.io(), Mutex::new(Vec::new()));
         let work = KeyWork {
             items: keys,
             key: key_of,
@@ -48,9 +49,13 @@ impl TxnLocks {
                 ..Default::default()
             },
             on_response: |_, reply: kvrpcpb::ScanLockResponse| {
-                let (locks, now) = (reply.locks.into_iter().map(TxnLock::from), io.now());
-                let locks = locks.filter(|lock| self.is_held(lock, now));
-                held.lock().extend(locks.map(|lock| lock.key));
+                for lock in reply.locks.into_iter().map(TxnLock::from) {
+                    if self.is_held(&lock, io.now()) {
+                        held.lock().insert(lock.key);
+                    } else if lock.kind == LockKind::Prewrite && !lock.is_shared {
+                        prewrites.lock().push(lock);
+                    }
+                }
                 Ok(())
             },
         };
@@ -59,6 +64,11 @@ impl TxnLocks {
         policy.metrics = FanOutMetrics::Off;
         let all = (0..keys.len()).collect();
         let _ = fan_out(self.cluster(), call, &work, all, policy).await;
+        let locks = std::mem::take(&mut *prewrites.lock());
+        let resolved = self.services.resolver.resolve(call, CALLER, locks.clone());
+        let live = resolved.await.unwrap_or_default().live;
+        let locks = locks.into_iter().filter(|lock| live.contains(&lock.txn));
+        held.lock().extend(locks.map(|lock| lock.key));
     }
 
     /// Whether a lock is another transaction's, and may be skipped without a status check.

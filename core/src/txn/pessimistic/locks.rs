@@ -98,9 +98,7 @@ impl TxnLocks {
 
     /// Whether the primary lock is not kept alive, although the transaction has not ended.
     pub(crate) fn have_expired(&self, now: Instant) -> bool {
-        self.table()
-            .heartbeats()
-            .is_some_and(|it| it.have_expired(now))
+        matches!(self.table().heartbeats(), Some(it) if it.have_expired(now))
     }
 
     /// Waits until earlier calls have ended, including the rollbacks of failed ones. Later calls
@@ -174,10 +172,8 @@ impl TxnLocks {
         release: Release,
     ) {
         if !release.keys.is_empty() {
-            io.spawn(
-                "pessimistic_rollback",
-                self.removal(call_options, turn, release),
-            );
+            let removal = self.removal(call_options, turn, release);
+            io.spawn("pessimistic_rollback", removal);
         }
     }
 
@@ -344,10 +340,8 @@ impl TxnLocks {
         let step = || call.step(budget::HEARTBEAT_MS);
         let ttl = send_one(call, step, self.cluster(), &lock).await?;
         let table = self.table();
-        if let Some(heartbeats) = table
-            .heartbeats()
-            .filter(|_| table.primary() == Some(&lock.key))
-        {
+        let is_primary = table.primary() == Some(&lock.key);
+        if let Some(heartbeats) = table.heartbeats().filter(|_| is_primary) {
             heartbeats.record(ttl.map(|_| until));
         }
         Ok(ttl)

@@ -1,12 +1,12 @@
 //! Separates the keys that need a lock request from those that are locked already. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::{Error, Key, Result, Timestamp, Value};
+use crate::base::{Error, Key, Result, Timestamp, Value, sorted_keys};
 use crate::txn::buffer::KeyFlags;
 use crate::txn::key_error::lock_upgrade_error;
 
@@ -83,7 +83,7 @@ impl fmt::Debug for LockedKey {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     /// The keys to lock, sorted.
-    pub(super) to_lock: BTreeSet<Key>,
+    pub(super) to_lock: Vec<Key>,
     /// The results for the keys that are locked already.
     pub(super) known: BTreeMap<Key, LockedKey>,
 }
@@ -120,9 +120,10 @@ pub(super) fn plan(
             };
             plan.known.insert(key, locked);
         } else {
-            plan.to_lock.insert(key);
+            plan.to_lock.push(key);
         }
     }
+    plan.to_lock = sorted_keys(plan.to_lock);
     Ok(plan)
 }
 
@@ -140,7 +141,7 @@ mod tests {
         let keys = ["row", "new", "locked", "new"].map(Key::from);
         let plain = LockOptions::default();
         let Plan { to_lock, known } = plan(&keys, flags, &plain).unwrap();
-        assert_eq!(to_lock, ["new".into()].into());
+        assert_eq!(to_lock, [Key::from("new")]);
         let known: Vec<_> = known
             .into_iter()
             .map(|(key, it)| (key, it.exists))

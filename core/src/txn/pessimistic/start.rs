@@ -141,10 +141,8 @@ impl TxnLocks {
         let results = caller.progress.lock().results(&caller.wanted);
         let conflicts = results.values().filter(|key| key.conflict_ts.is_some());
         note("locked_with_conflict", conflicts.count());
-        note(
-            "non_force_lock",
-            count - usize::from(caller.wanted.is_forced),
-        );
+        let forced = usize::from(caller.wanted.is_forced);
+        note("non_force_lock", count - forced);
         Ok(results)
     }
 }

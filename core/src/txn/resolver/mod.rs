@@ -26,7 +26,7 @@ use futures_util::stream;
 use tikv_proto::kvrpcpb::{self, ResolveLockResponse};
 
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Key, Mutex, OnDrop, Result, Timestamp, Why, boxed};
+use crate::base::{BackoffKind, Key, Mutex, OnDrop, Result, Timestamp, Why, boxed, sorted_keys};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
@@ -484,9 +484,8 @@ impl LockResolver {
     /// Cleans everything up, all transactions and regions at once.
     async fn clean_up(self: &Arc<Self>, call: &mut Call<'_>, cleanups: Cleanups) -> Result<()> {
         let mut work: Vec<BoxFuture<'_, Result<()>>> = Vec::new();
-        for (txn, (ending, mut keys)) in cleanups.keys {
-            keys.sort();
-            keys.dedup();
+        for (txn, (ending, keys)) in cleanups.keys {
+            let keys = sorted_keys(keys);
             let (mut call, is_txn_file) = (call.split(), cleanups.txn_files.contains(&txn));
             work.push(boxed(async move {
                 let request = |keys: Vec<&Key>| kvrpcpb::ResolveLockRequest {

@@ -1,9 +1,14 @@
 //! Scans that pass many regions before they find their first row.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use tikv_core::{Isolation, ProtocolConfig, RawClient, Result, TransactionClient};
+use futures_util::StreamExt;
+use tikv_core::{
+    Isolation, Key, KvPair, ProtocolConfig, RawClient, Result, Timestamp, TransactionClient,
+};
+use tikv_mock::Failure;
 
 use super::round_trips;
 use super::scans::{key, limits, regions};
@@ -90,22 +95,61 @@ fn a_raw_scan_returns_no_row_that_an_earlier_call_has_requested() {
 }
 
 #[test]
+fn a_stream_that_was_not_awaited_finds_a_row_that_was_written_meanwhile() {
+    calm(&[]).run(async |sim| {
+        regions(&sim, 60, 1000, &"1".into());
+        let client = client_with(&sim, |_| {}).await?;
+        let mut scan = client.snapshot_at(Timestamp::MAX).scan(key(1)..);
+        sim.cluster().on_request(|request| {
+            let is_slow = request.command == "Scan" && request.keys()[0] == Key::from(key(30));
+            is_slow.then_some(Failure::Delay(Duration::from_secs(1)))
+        });
+        let first = sim.within(Duration::from_millis(500), scan.next()).await;
+        assert!(first.is_none());
+        client.put(key(35), "new").await?;
+        sim.sleep(Duration::from_secs(1)).await;
+        assert_eq!(scan.next().await.unwrap()?.value(), "new");
+        Ok(())
+    });
+}
+
+#[test]
 fn skip_locked_passes_100_held_rows_in_100_regions_in_40_round_trips() {
-    for reverse in [false, true] {
+    for (reverse, is_prewritten) in [(false, false), (true, false), (false, true), (true, true)] {
         calm(&[]).run(async move |sim| {
             regions(&sim, 101, 1, &"1".into());
             let (held, free) = if reverse { (1..101, 0) } else { (0..100, 100) };
             let holder = sim.client().await?.begin_pessimistic().await?;
-            holder.lock_keys(held.map(key)).await?;
+            if is_prewritten {
+                held.for_each(|row| sim.cluster().leave_lock(key(row), Duration::from_secs(60)));
+            } else {
+                holder.lock_keys(held.map(key)).await?;
+            }
             let txn = client_with(&sim, |_| {}).await?.begin_pessimistic().await?;
             let scan = txn.scan_for_update(..).skip_locked().limit(1);
             let mut scan = if reverse { scan.reverse() } else { scan };
             let (row, trips) = round_trips(&sim, scan.try_next()).await;
             assert!(
                 **row?.unwrap().key() == *key(free).as_bytes() && trips <= 40,
-                "{trips}"
+                "{reverse} {is_prewritten}: {trips}"
             );
             Ok(())
         });
     }
+}
+
+#[test]
+fn skip_locked_returns_a_listed_row_whose_prewrite_lock_has_expired() {
+    calm(&[]).run(async |sim| {
+        for row in 0..20 {
+            let ttl = Duration::from_secs(if row == 10 { 1 } else { 60 });
+            sim.cluster().put(key(row), "1");
+            sim.cluster().leave_lock(key(row), ttl);
+        }
+        sim.sleep(Duration::from_secs(5)).await;
+        let txn = client_with(&sim, |_| {}).await?.begin_pessimistic().await?;
+        let rows = txn.scan_for_update(..).skip_locked().into_vec().await?;
+        assert_eq!(rows, [KvPair::new(key(10), "1")]);
+        Ok(())
+    });
 }

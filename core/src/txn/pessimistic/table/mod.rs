@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::call::{LockProgress, Wanted};
 use super::plan::{LockOptions, Plan, plan};
 use super::statement::{Held, Statement};
-use crate::base::{Error, Key, Result, Timestamp};
+use crate::base::{Error, Key, Result, Timestamp, sorted_keys};
 use crate::task::QueuePermit;
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
 use crate::txn::lock::heartbeat::Heartbeats;
@@ -145,7 +145,7 @@ impl LockTable {
     /// Begins the requests of a plan. If there is no primary, the first key becomes it. Fails if
     /// the transaction has ended, so nobody would remove the locks; or no key can be the primary.
     pub(super) fn begin_requests(&mut self, plan: &Plan, options: LockOptions) -> Result<Wanted> {
-        let (keys, is_first) = (Vec::from_iter(plan.to_lock.clone()), self.primary.is_none());
+        let (keys, is_first) = (plan.to_lock.clone(), self.primary.is_none());
         if self.has_ended {
             return Err(Error::TransactionEnded);
         } else if is_first && options.shared {
@@ -250,9 +250,7 @@ impl LockTable {
         keys.retain(|key| statement.as_mut().is_some_and(|it| it.remove_previous(key)));
         // If TiKV has refused the only key, it is not locked.
         if call.keys.len() > 1 || may_be_applied {
-            keys.extend(sent);
-            keys.sort();
-            keys.dedup();
+            keys = sorted_keys([keys, sent].concat());
         }
         let up_to = Some(self.for_update_ts).filter(|_| !call.is_forced);
         if call.is_first && call.keys.len() > 1 && !keys.is_empty() {
@@ -270,8 +268,7 @@ impl LockTable {
                 || buffer.flags(key).is_some_and(KeyFlags::is_locked)
         };
         keys.retain(|key| self.has_ended || !is_needed(key));
-        keys.sort();
-        keys.dedup();
+        let keys = sorted_keys(keys);
         Release { keys, up_to: None }
     }
 
@@ -303,8 +300,7 @@ impl LockTable {
         let entries = buffer.iter_with_flags(..);
         let locked = entries.filter(|entry| entry.flags().is_locked());
         let of_statement = self.statement_keys().cloned();
-        let mut keys: Vec<Key> = locked.map(|it| it.to_key()).chain(of_statement).collect();
-        keys.sort();
+        let keys = sorted_keys(locked.map(|it| it.to_key()).chain(of_statement).collect());
         (self.primary, self.heartbeats, self.statement) = (None, None, None);
         let up_to = Some(self.for_update_ts);
         Release { keys, up_to }
