@@ -434,13 +434,19 @@ impl Runner<'_, '_> {
             Some(Err(Failed::Client(error))) => (Err(kind_of(&error)), error.to_string()),
             None => (Err(Kind::Dropped), String::new()),
         };
-        match self.events.last().map(|event| &event.call) {
+        let last = self.events.last().map(|event| &event.call);
+        let is_in_stream = last == Some(&Call::Take(Take::Stream));
+        match last {
             Some(Call::Return(_)) => {}
             Some(_) => self.note(slot, Call::DropTransact, 0, Ok(Reply::Done)),
             None => self.note(slot, attempt, ts, Ok(Reply::Done)),
         }
         let event = self.events.last_mut().unwrap();
         (event.outcome, event.message) = (outcome, message);
+        // The call of a stream lasts until the stream is dropped.
+        if is_in_stream {
+            _ = self.call(slot, &Call::Drop(Handle::Scan), None).await;
+        }
         if !transact.keeps_clone {
             _ = self.call(slot, &Call::Drop(Handle::Txn), None).await;
         }

@@ -1,7 +1,7 @@
 //! The requests of a scan that are in flight: for its next page, and for the regions after that.
 //!
-//! Each part is one request for the keys of one cached region. It resolves no lock and does not
-//! back off: if it fails, the scan reads those keys as usual when it gets there.
+//! Each part is one request for the keys of one cached region. It does not back off: if it fails,
+//! the scan reads those keys as usual when it gets there.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -138,7 +138,7 @@ impl Fetcher {
         if let Some(last) = self.parts.back() {
             next.advance(&last.keys.rest, None, false);
         }
-        let once = Arc::new(self.call_options.for_one_attempt());
+        let once = Arc::new(self.source.options_of_parts(&self.call_options));
         while self.parts.len() < of.parts as usize
             && self.parts.iter().map(|part| part.limit).sum::<u32>() + limit <= of.budget
             && let Some(rest) = next.cached_part(cluster, self.driver.now())

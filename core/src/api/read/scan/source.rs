@@ -64,6 +64,14 @@ impl ScanSource {
         version != Timestamp::MAX && options.reads.isolation == Isolation::Snapshot
     }
 
+    /// A part fails at a lock, unless its scan passes locks without a wait.
+    pub(super) fn options_of_parts(&self, of_scan: &CallOptions) -> CallOptions {
+        let mut options = of_scan.for_one_attempt();
+        let passes = matches!(self.txn(), Some(it) if it.locked_rows == LockedRows::ReturnKeys);
+        options.fails_on_locks = of_scan.fails_on_locks || !passes;
+        options
+    }
+
     /// Fetches the next page: the rows of `part`, or else those of `requests`.
     pub(super) async fn page(
         &self,
