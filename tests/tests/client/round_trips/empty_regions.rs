@@ -114,7 +114,7 @@ fn a_stream_that_was_not_awaited_finds_a_row_that_was_written_meanwhile() {
 }
 
 #[test]
-fn skip_locked_passes_100_held_rows_in_100_regions_in_40_round_trips() {
+fn skip_locked_passes_100_held_rows_in_100_regions_together() {
     for (reverse, is_prewritten) in [(false, false), (true, false), (false, true), (true, true)] {
         calm(&[]).run(async move |sim| {
             regions(&sim, 101, 1, &"1".into());
@@ -129,8 +129,10 @@ fn skip_locked_passes_100_held_rows_in_100_regions_in_40_round_trips() {
             let scan = txn.scan_for_update(..).skip_locked().limit(1);
             let mut scan = if reverse { scan.reverse() } else { scan };
             let (row, trips) = round_trips(&sim, scan.try_next()).await;
+            // A prewrite lock also needs a status check, in the scan and before it is skipped.
+            let trips_max = if is_prewritten { 55 } else { 40 };
             assert!(
-                **row?.unwrap().key() == *key(free).as_bytes() && trips <= 40,
+                **row?.unwrap().key() == *key(free).as_bytes() && trips <= trips_max,
                 "{reverse} {is_prewritten}: {trips}"
             );
             Ok(())
