@@ -49,10 +49,10 @@ impl TxnLocks {
             if turn.is_shared() || plan.to_lock.is_empty() {
                 return Ok(plan);
             }
-            match table.take_over(buffer, &plan, &options, io.now(), lock_ttl) {
-                Some((key, locked)) => is_derived = plan.known.insert(key, locked).is_none(),
-                None => options = table.for_statement(&plan, options)?,
-            }
+            options = table.for_statement(&plan, options)?;
+            let derived = table.take_over(buffer, &plan, &options, io.now(), lock_ttl);
+            is_derived = derived.is_some();
+            plan.known.extend(derived);
             Result::<_>::Ok(plan)
         })?;
         let locked = match plan.to_lock.len() {

@@ -855,9 +855,14 @@ fn an_attempt_does_not_lock_for_older_reads() {
         let txn = client.begin_pessimistic().await?;
         let statement = txn.fair_locking()?;
         let before = txn.for_update_timestamp();
+        write(&client, &["held"], "1").await?;
+        txn.lock_keys(["held"]).await?;
         statement.retry().await?;
-        let old = txn.lock_keys(["k"]).for_update_ts(before).await;
-        assert!(matches!(old, Err(Error::InvalidArgument { .. })), "{old:?}");
+        // Also if the lock of the attempt before needs no request.
+        for key in ["k", "held"] {
+            let old = txn.lock_keys([key]).for_update_ts(before).await;
+            assert!(matches!(old, Err(Error::InvalidArgument { .. })), "{old:?}");
+        }
         let now = txn.for_update_timestamp();
         txn.lock_keys(["k"]).for_update_ts(now).await?;
         statement.finish().await?;

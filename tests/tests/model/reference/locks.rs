@@ -324,7 +324,7 @@ impl Model<'_> {
         let is_outdated = |(read_ts, is_retried)| is_retried && at.is_some_and(|at| at < read_ts);
         cx.refuse(
             txn.statement.is_some_and(is_outdated),
-            sends,
+            !new.is_empty(),
             InvalidArgument,
         );
         // A statement reports the conflicts that fail other calls.
@@ -343,6 +343,7 @@ impl Model<'_> {
             may_report |= txn
                 .locks
                 .keys()
+                .chain(&txn.skipped)
                 .any(|key| self.changed(cx, *key, read_ts).1);
         }
         let in_statement = txn.statement.is_some();
@@ -365,7 +366,8 @@ impl Model<'_> {
             });
         }
         let is_skipped = |key: &Key| if_exists && new.contains(key) && self.newest(*key).is_none();
-        let locked = Vec::from_iter(keys.iter().copied().filter(|key| !is_skipped(key)));
+        let (skipped, locked): (Vec<Key>, Vec<Key>) = keys.iter().partition(|key| is_skipped(key));
+        self.txns[t].skipped.extend(skipped);
         let how = match shares {
             true => (LockKind::Shared, Owner::Txn),
             false if in_statement && keys.len() == 1 && !is_shared => {

@@ -60,6 +60,8 @@ struct Txn {
     locks: BTreeMap<Key, locks::Lock>,
     /// The keys that an optimistic transaction locks at its commit.
     marks: BTreeSet<Key>,
+    /// The keys that `only_if_exists` has left unlocked. A statement still reports their conflicts.
+    skipped: BTreeSet<Key>,
     /// The read timestamp of the running statement, and whether it was retried.
     statement: Option<(u64, bool)>,
     /// The newest timestamp of a read that may have missed a commit.
