@@ -223,13 +223,14 @@ impl ScanForUpdate {
             ));
         }
         let wanted = self.left.min(rows_per_lock(all, self.skip_locked));
-        let expected = self.skip_locked.then_some(wanted + SPARE_KEYS);
+        let skips = self.skip_locked && !call.options.fails_on_locks;
+        let expected = skips.then_some(wanted + SPARE_KEYS);
         let (found, expected) = (&mut self.found, expected.unwrap_or(self.left));
         found.fill(call, wanted, expected).await?;
         if found.keys.is_empty() {
             return Ok(false);
         }
-        let rows = match locks.filter(|_| self.skip_locked && !call.options.fails_on_locks) {
+        let rows = match locks.filter(|_| skips) {
             Some(locks) => skipping.round(call, locks, found, wanted).await?,
             None => lock_first(call, found, wanted).await?,
         };

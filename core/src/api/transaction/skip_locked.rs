@@ -15,10 +15,11 @@ use futures_util::future::{Either, join_all, select};
 use super::call::TxnCall;
 use super::candidates::Candidates;
 use crate::backoff::budget;
-use crate::base::{Error, Key, KvPair, Mutex, Result, Why, sorted_keys};
+use crate::base::{BackoffKind, Error, Key, KvPair, Mutex, Result, Why, sorted_keys};
 use crate::task::until;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::pessimistic::{LockOptions, TxnLocks};
+use crate::txn::snapshot::FRESH_COMMIT_BACKOFF;
 
 /// The keys that the first request scans beyond those that are wanted, for rows that others hold.
 pub(super) const SPARE_KEYS: usize = 32;
@@ -182,9 +183,22 @@ async fn try_one(call: &TxnCall<'_>, key: &Key) -> Result<Tried> {
     }
     // An own write needs its lock, whether the key has a stored value or not.
     let options = without_waiting(own == Overlay::Unknown);
-    match call.lock_and_read(std::slice::from_ref(key), options).await {
-        Err(Error::Locked(_)) => Ok(Tried::Refused),
-        value => Ok(value?.pop().flatten().map_or(Tried::Deleted, Tried::Locked)),
+    let (services, mut step) = (
+        &call.txn.inner.shared.read_services,
+        call.step(budget::READ_MS),
+    );
+    loop {
+        let lock = match call.lock_and_read(std::slice::from_ref(key), options).await {
+            Err(Error::Locked(lock)) => lock,
+            value => return Ok(value?.pop().flatten().map_or(Tried::Deleted, Tried::Locked)),
+        };
+        let waits = lock.is_async_commit && services.awaits(call.io, lock.min_commit_ts);
+        if !waits || !call.options.retries {
+            return Ok(Tried::Refused);
+        }
+        let (cap, kind) = (Some(FRESH_COMMIT_BACKOFF), BackoffKind::TxnLockFast);
+        step.back_off_at_most(cap, kind, Error::Locked(lock))
+            .await?;
     }
 }
 

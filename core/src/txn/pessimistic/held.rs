@@ -1,5 +1,5 @@
 //! Finds the keys that other transactions hold, so that a scan can skip them without a lock request
-//! for each. The transactions of prewrite locks are checked together.
+//! for each. The transactions that need a status check are checked together.
 //!
 //! `ScanLock` also lists the pessimistic locks that a leader keeps in memory. The list is only a
 //! hint: it lacks transactions that began after its `max_version`, and a store refuses the request
@@ -17,7 +17,7 @@ use crate::call::Call;
 use crate::dispatch::{
     FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of,
 };
-use crate::txn::lock::{LockKind, TxnLock};
+use crate::txn::lock::TxnLock;
 
 /// The maximum number of locks per response. Keys without a row may have locks too.
 const LOCKS_MAX: u32 = 1024;
@@ -35,7 +35,7 @@ impl TxnLocks {
         let Ok(max_version) = self.cluster().oracle.low_resolution(call).await else {
             return;
         };
-        let (io, prewrites) = (call.io(), Mutex::new(Vec::new()));
+        let (io, unchecked) = (call.io(), Mutex::new(Vec::new()));
         let work = KeyWork {
             items: keys,
             key: key_of,
@@ -49,11 +49,14 @@ impl TxnLocks {
                 ..Default::default()
             },
             on_response: |_, reply: kvrpcpb::ScanLockResponse| {
-                for lock in reply.locks.into_iter().map(TxnLock::from) {
-                    if self.is_held(&lock, io.now()) {
-                        held.lock().insert(lock.key);
-                    } else if lock.kind == LockKind::Prewrite && !lock.is_shared {
-                        prewrites.lock().push(lock);
+                for locks in reply.locks.into_iter().map(TxnLock::expand) {
+                    let (lock, now) = (&locks[0], io.now());
+                    let is_fresh =
+                        lock.use_async_commit && self.services.awaits(io, lock.min_commit_ts);
+                    if self.is_held(lock, now) {
+                        held.lock().insert(lock.key.clone());
+                    } else if !is_fresh && locks.iter().all(|it| it.txn != self.start_ts) {
+                        unchecked.lock().extend(locks);
                     }
                 }
                 Ok(())
@@ -64,7 +67,7 @@ impl TxnLocks {
         policy.metrics = FanOutMetrics::Off;
         let all = (0..keys.len()).collect();
         let _ = fan_out(self.cluster(), call, &work, all, policy).await;
-        let locks = std::mem::take(&mut *prewrites.lock());
+        let locks = std::mem::take(&mut *unchecked.lock());
         let resolved = self.services.resolver.resolve(call, CALLER, locks.clone());
         let live = resolved.await.unwrap_or_default().live;
         let locks = locks.into_iter().filter(|lock| live.contains(&lock.txn));

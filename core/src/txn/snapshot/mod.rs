@@ -19,7 +19,6 @@ mod values;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -27,7 +26,7 @@ use tikv_proto::kvrpcpb;
 
 use self::known_locks::{Bypass, KnownLocks, ReadLocks};
 use self::services::LockRetry;
-pub(crate) use self::services::ReadServices;
+pub(crate) use self::services::{FRESH_COMMIT_BACKOFF, ReadServices};
 pub(crate) use self::values::{ReadValue, ValueCache, ValueRequest};
 use crate::base::{Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
@@ -50,11 +49,7 @@ const BATCH_GET_SIZE: usize = 5120;
 /// The maximum number of requests in flight for one batch get.
 const BATCH_GET_CONCURRENCY: usize = 128;
 
-/// The time that a scan for [`LockedRows::ReturnKeys`] waits for an async commit, counted from its
-/// prewrite. Such a commit may have returned to its caller already, and a healthy one removes its
-/// locks within this time.
-const FRESH_COMMIT: Duration = Duration::from_millis(250);
-/// The maximum number of times that such a scan retries a page because of its locks.
+/// The maximum number of retries of a page because of its locks, with [`LockedRows::ReturnKeys`].
 const LOCK_CHECKS_MAX: u32 = 16;
 
 /// A reader of one version of the data.
@@ -431,13 +426,10 @@ impl SnapshotReader {
         met: &mut EncounteredLocks,
         locks: Vec<TxnLock>,
     ) -> Result<bool> {
-        let (oracle, now) = (&self.shared.cluster.oracle, call.now());
-        let is_fresh = |lock: &TxnLock| {
-            lock.use_async_commit && oracle.age_of(lock.min_commit_ts, now) < FRESH_COMMIT
-        };
-        let has_time = now.since(call.io().began()) < FRESH_COMMIT;
-        let (may_wait, mut learned) = (has_time && locks.iter().any(is_fresh), false);
-        let (ts, lite, cap) = (self.version, false, Some(FRESH_COMMIT / 5));
+        let is_awaited =
+            |it: &TxnLock| it.use_async_commit && self.shared.awaits(call.io(), it.min_commit_ts);
+        let (may_wait, mut learned) = (locks.iter().any(is_awaited), false);
+        let (ts, lite, cap) = (self.version, false, Some(FRESH_COMMIT_BACKOFF));
         let decide = |resolved| {
             learned = self.record(met, resolved);
             match may_wait && !learned {

@@ -7,10 +7,17 @@ use std::time::Duration;
 use crate::base::{BackoffKind, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
+use crate::driver::Io;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::resolver::{LockResolver, Resolved};
 use crate::txn::safe_point::SafePoint;
+
+/// The time that a locking scan waits for an async commit, counted from its prewrite. Such a commit
+/// may have returned to its caller already, and a healthy one removes its locks within this time.
+const FRESH_COMMIT: Duration = Duration::from_millis(250);
+/// The longest backoff during that wait.
+pub(crate) const FRESH_COMMIT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The services that the reads of a client share.
 pub(crate) struct ReadServices {
@@ -26,6 +33,12 @@ impl ReadServices {
             safe_point: Arc::default(),
             cluster,
         }
+    }
+
+    /// Whether a call of a locking scan waits for the lock of an async commit.
+    pub(crate) fn awaits(&self, io: &Io<'_>, min_commit_ts: Timestamp) -> bool {
+        let (now, oracle) = (io.now(), &self.cluster.oracle);
+        now.since(io.began()).max(oracle.age_of(min_commit_ts, now)) < FRESH_COMMIT
     }
 
     /// Checks, before a request is sent, that `ts` is not in the future.

@@ -5,6 +5,7 @@ mod counting;
 mod end;
 mod in_flight;
 mod late_rollbacks;
+mod scans;
 mod several_keys;
 
 use std::time::Duration;

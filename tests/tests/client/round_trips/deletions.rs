@@ -56,6 +56,29 @@ fn taking_the_first_row_with_a_new_scan_each_time_requests_linear_rows() {
 }
 
 #[test]
+fn other_deletions_and_locks_keep_taking_the_first_row_linear() {
+    for kind in ["distant deletion", "both ends", "absent keys"] {
+        calm(&[]).run(async move |sim| {
+            (0..600).for_each(|number| sim.cluster().put(key(number), "1"));
+            let (client, limits) = (client_with(&sim, |_| {}).await?, limits(&sim));
+            let txn = client.begin_pessimistic().await?;
+            for number in 0..200 {
+                let row = take_first(&txn, false, false).await?;
+                assert_eq!(row, Some(KvPair::new(key(number), "1")));
+                match kind {
+                    "distant deletion" => txn.delete(key(599)).await?,
+                    "both ends" => txn.delete(key(599 - number)).await?,
+                    _ => assert_eq!(txn.get_for_update(key(number) + "+").await?, None),
+                }
+            }
+            let each = limits().iter().sum::<u32>() / 200;
+            assert!(each <= 25, "{kind}: {each}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_row_that_is_added_between_the_deleted_ones_is_found() {
     for (reverse, added) in [(false, 0), (false, 50), (false, 78), (true, 98), (true, 20)] {
         calm(&[]).run(async move |sim| {
@@ -125,6 +148,27 @@ fn a_small_limit_requests_few_values_wherever_the_deletions_are() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_small_limit_reads_no_values_ahead_among_empty_regions() {
+    calm(&[]).run(async |sim| {
+        let splits: Vec<String> = (1..=180).map(|region| key(10 * region)).collect();
+        let splits: Vec<&str> = splits.iter().map(String::as_str).collect();
+        report(&sim, &split_at(&sim, &splits));
+        let deleted = (0..1_800).filter(|row| row / 10 % 3 == 2);
+        let rows = deleted.clone().chain(1_800..1_820);
+        rows.for_each(|row| sim.cluster().put(key(row), "1"));
+        let txn = client_with(&sim, |_| {}).await?.begin().await?;
+        txn.batch_delete(deleted.map(key)).await?;
+        let values = count_values(&sim);
+        let expected = (1_800..1_810).map(|row| KvPair::new(key(row), "1"));
+        let found = txn.scan(..).limit(10).into_vec().await?;
+        assert_eq!(found, Vec::from_iter(expected));
+        let values = values.load(Ordering::Relaxed);
+        assert!(values <= 256, "{values}");
+        Ok(())
+    });
 }
 
 #[test]

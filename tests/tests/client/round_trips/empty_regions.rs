@@ -1,6 +1,7 @@
 //! Scans that pass many regions before they find their first row.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -114,26 +115,50 @@ fn a_stream_that_was_not_awaited_finds_a_row_that_was_written_meanwhile() {
 }
 
 #[test]
+fn a_stream_discards_what_it_has_read_ahead_only_once() {
+    calm(&[]).run(async |sim| {
+        regions(&sim, 60, 1000, &"1".into());
+        let client = client_with(&sim, |_| {}).await?;
+        let mut scan = client.snapshot_at(Timestamp::MAX).scan(key(1)..);
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counted = requests.clone();
+        sim.cluster().on_request(move |request| {
+            let is_slow = request.command == "Scan" && counted.fetch_add(1, Relaxed) % 3 == 2;
+            is_slow.then_some(Failure::Delay(Duration::from_millis(150)))
+        });
+        assert!(scan.next().await.is_none());
+        assert!(requests.load(Relaxed) <= 60 + 16, "{requests:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn skip_locked_passes_100_held_rows_in_100_regions_together() {
-    for (reverse, is_prewritten) in [(false, false), (true, false), (false, true), (true, true)] {
+    let kinds = ["fresh", "older than their TTL", "shared", "prewritten"];
+    for (kind, reverse) in kinds.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         calm(&[]).run(async move |sim| {
             regions(&sim, 101, 1, &"1".into());
             let (held, free) = if reverse { (1..101, 0) } else { (0..100, 100) };
+            let (held, minute) = (held.map(key), Duration::from_secs(60));
             let holder = sim.client().await?.begin_pessimistic().await?;
-            if is_prewritten {
-                held.for_each(|row| sim.cluster().leave_lock(key(row), Duration::from_secs(60)));
-            } else {
-                holder.lock_keys(held.map(key)).await?;
+            holder.lock_keys(["primary"]).await?;
+            match kind {
+                "prewritten" => held.for_each(|key| sim.cluster().leave_lock(key, minute)),
+                "shared" => _ = holder.lock_keys(held).shared().await?,
+                _ => _ = holder.lock_keys(held).await?,
+            }
+            if kind == "older than their TTL" {
+                sim.sleep(minute).await;
             }
             let txn = client_with(&sim, |_| {}).await?.begin_pessimistic().await?;
             let scan = txn.scan_for_update(..).skip_locked().limit(1);
             let mut scan = if reverse { scan.reverse() } else { scan };
             let (row, trips) = round_trips(&sim, scan.try_next()).await;
             // A prewrite lock also needs a status check, in the scan and before it is skipped.
-            let trips_max = if is_prewritten { 55 } else { 40 };
+            let trips_max = if kind == "prewritten" { 55 } else { 40 };
             assert!(
                 **row?.unwrap().key() == *key(free).as_bytes() && trips <= trips_max,
-                "{reverse} {is_prewritten}: {trips}"
+                "{kind} {reverse}: {trips}"
             );
             Ok(())
         });

@@ -27,8 +27,8 @@ pub(super) struct Fetcher {
     pub(super) fetch: Option<Fetch>,
     /// In the order of the scan.
     pub(super) parts: VecDeque<Part>,
-    /// The error of the last prefetch, which is not retried before the rows are needed.
-    pub(super) prefetch_error: Option<Box<Error>>,
+    /// The error of the last prefetch or dropped call. No prefetch follows it.
+    pub(super) unreturned_error: Option<Box<Error>>,
 }
 
 /// A page request in flight.
@@ -67,7 +67,7 @@ impl Fetcher {
         let label = if is_raw { "raw_scan" } else { "scan" };
         let waiter = Arc::<FetchWaiter>::default();
         waiter.has_waited.store(!is_prefetch, Relaxed);
-        let calls = waiter.clone();
+        let (calls, earlier) = (waiter.clone(), self.unreturned_error.clone());
         let result = boxed(counted!(driver, label, |io| {
             call_options.apply_to(io);
             io.set_variant(cursor.reverse);
@@ -83,8 +83,13 @@ impl Fetcher {
             let is_late = matches!(fetched, Err(Error::DeadlineExceeded(_)));
             if is_prefetch && fetched.is_err() || is_late && calls.is_abandoned.load(Relaxed) {
                 io.mark_step();
+                return fetched;
             }
-            fetched
+            match (fetched, earlier) {
+                // The earlier request has left no time for this one, so its error is the cause.
+                (Err(Error::DeadlineExceeded(it)), Some(cause)) if it.last.is_none() => Err(*cause),
+                (fetched, _) => fetched,
+            }
         }));
         self.fetch = Some(Fetch {
             is_prefetch,
@@ -112,19 +117,13 @@ impl Fetcher {
             self.fetch = Some(fetch);
             return Poll::Pending;
         };
-        let earlier = self.prefetch_error.take();
-        let is_abandoned = fetch.waiter.is_abandoned.load(Relaxed);
-        Poll::Ready(match (fetched, earlier) {
-            (Ok(fetched), _) => Ok(Some(fetched)),
-            (Err(Error::DeadlineExceeded(_)), _) if is_abandoned => Ok(None),
-            (Err(error), _) if fetch.is_prefetch => {
-                self.prefetch_error = Some(Box::new(error));
-                Ok(None)
-            }
-            // The prefetch has left no time for another attempt, so its error is the cause.
-            (Err(Error::DeadlineExceeded(it)), Some(earlier)) if it.last.is_none() => Err(*earlier),
-            (Err(error), _) => Err(error),
-        })
+        let is_late = matches!(fetched, Err(Error::DeadlineExceeded(_)));
+        if fetch.is_prefetch || is_late && fetch.waiter.is_abandoned.load(Relaxed) {
+            self.unreturned_error = fetched.as_ref().err().cloned().map(Box::new);
+            return Poll::Ready(Ok(fetched.ok()));
+        }
+        self.unreturned_error = None;
+        Poll::Ready(fetched.map(Some))
     }
 
     /// Drops the parts that the scan has passed, and starts as many more as are requested.
@@ -144,7 +143,8 @@ impl Fetcher {
             && let Some(rest) = next.cached_part(cluster, self.driver.now())
         {
             next.advance(&rest, None, false);
-            let keys = ScanCursor { rest, ..at.clone() };
+            let mut keys = ScanCursor { rest, ..at.clone() };
+            keys.keys_only |= of.keys_first;
             let (driver, source) = (self.driver.clone(), self.source.clone());
             let arrived_at = Arc::<OnceLock<_>>::default();
             let (options, mut cursor, arrival) = (once.clone(), keys.clone(), arrived_at.clone());

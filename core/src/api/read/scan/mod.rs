@@ -114,7 +114,7 @@ impl Scan {
                 call_options,
                 fetch: None,
                 parts: [].into(),
-                prefetch_error: None,
+                unreturned_error: None,
             },
             has_failed: false,
             pending: None,
@@ -356,7 +356,7 @@ impl Scan {
         // A finished scan stays finished.
         self.rows.rewind.take_if(|_| taken.is_none());
         let wants_more = self.plan.wants_prefetch(self.rows.buffered, self.rows.left);
-        if wants_more && !self.cursor.done && self.fetcher.prefetch_error.is_none() {
+        if wants_more && !self.cursor.done && self.fetcher.unreturned_error.is_none() {
             // A prefetch returns no error, so the rows just taken are not lost.
             let _ = self.poll_fetch(cx, true);
         }
@@ -401,7 +401,8 @@ impl Scan {
                 return Poll::Ready(Ok(()));
             }
             let (options, now) = (&fetcher.call_options, fetcher.driver.now());
-            let (requests, deadline) = (self.plan.next(missing), self.timer.deadline(options, now));
+            let deadline = self.timer.on_request(options, now);
+            let requests = self.plan.next(missing);
             // Later calls may take the parts, so each has a whole timeout.
             let of_parts = options.deadline(now).filter(|_| !self.plan.is_one_call);
             fetcher.look_ahead(&self.cursor, requests, of_parts.or(deadline));
@@ -413,7 +414,7 @@ impl Scan {
         {
             txn.errors.note(&fetched, true);
         }
-        if fetched.is_err() || fetcher.prefetch_error.is_some() {
+        if fetched.is_err() || fetcher.unreturned_error.is_some() {
             self.plan.page_size.on_error();
         }
         if let Some(fetched) = fetched.inspect_err(|_| self.timer.on_result())? {
@@ -436,9 +437,10 @@ impl Stream for Scan {
         let (now, parts) = (|| scan.fetcher.driver.now(), &mut scan.fetcher.parts);
         let mut arrivals = parts.iter().filter_map(|part| part.arrived_at.get());
         if !scan.plan.keeps_parts() && arrivals.any(|at| now().since(*at) > UNPOLLED) {
-            parts.clear();
+            // A slow store has the same effect, and would have it again.
+            (*parts, scan.plan.pages_ahead) = ([].into(), Some(0));
         }
-        if scan.timer.on_poll(&scan.fetcher.call_options, now) {
+        if scan.timer.on_poll(now) {
             scan.begin_call();
         }
         let row = ready!(scan.poll_take(cx, ScanRows::take_row)).transpose();

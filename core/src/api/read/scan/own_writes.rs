@@ -82,30 +82,40 @@ impl TxnSource {
     /// transactions may have added rows between them. A scan whose `sample_step` is the number of
     /// deletions checks for such rows. Returns whether there are none, and the cursor has advanced.
     pub(super) async fn skip_deleted(&self, call: &mut Call<'_>, to: &mut Fetched) -> Result<bool> {
-        let (reads, mut after) = (&self.reads, to.cursor.clone());
-        let part = after.cached_part(reads.cluster(), call.now());
-        let mark = any_write(&self.buffer.lock());
-        let deleted = part.and_then(|it| locked_deletions(&self.buffer.lock(), it, after.reverse));
         // The rows are certain only while they are locked. If a lock was lost unnoticed and its row
         // deleted, this passes one row too many; the commit then fails.
-        let has_rows = |locks: &TxnLocks| {
-            locks.for_update_ts() <= reads.version() && !locks.have_expired(call.now())
-        };
+        let (reads, now, reverse) = (&self.reads, call.now(), to.cursor.reverse);
+        let has_rows =
+            |it: &TxnLocks| it.for_update_ts() <= reads.version() && !it.have_expired(now);
         let has_rows = self.is_exact && self.locks.as_deref().is_some_and(has_rows);
-        let Some((first, last, count)) = deleted.filter(|_| has_rows) else {
-            return Ok(false);
-        };
-        after.sample_step = saturate(count);
-        let page = reads.scan_page(call, &mut after, 2, self.locked_rows);
-        let page = page.await?;
-        let is_passed = after.covered_since(&to.cursor).contains(&last);
-        let is_complete = is_passed && page.key(0) == Some(first) && page.key(1) != Some(last);
-        to.facts.has_skipped = Some(is_complete);
-        if is_complete {
-            after.sample_step = 0;
-            (to.page, to.cursor, to.mark) = (page, after, Some(mark));
+        let mut part = to
+            .cursor
+            .cached_part(reads.cluster(), now)
+            .filter(|_| has_rows);
+        // The first sample shows which deletions are distant, and the second leaves them out.
+        for _ in 0..2 {
+            let mark = any_write(&self.buffer.lock());
+            let deleted = part.and_then(|it| locked_deletions(&self.buffer.lock(), it, reverse));
+            let Some((first, last, count)) = deleted else {
+                break;
+            };
+            let mut after = to.cursor.clone();
+            after.sample_step = saturate(count);
+            let page = reads
+                .scan_page(call, &mut after, 2, self.locked_rows)
+                .await?;
+            let covered = after.covered_since(&to.cursor);
+            let is_passed = covered.contains(&last);
+            let is_complete = is_passed && page.key(0) == Some(first) && page.key(1) != Some(last);
+            to.facts.has_skipped = Some(is_complete);
+            if is_complete {
+                after.sample_step = 0;
+                (to.page, to.cursor, to.mark) = (page, after, Some(mark));
+                return Ok(true);
+            }
+            part = (!is_passed).then_some(covered);
         }
-        Ok(is_complete)
+        Ok(false)
     }
 
     /// The cursor after the keys that earlier scans of the transaction have found deleted, if it is
@@ -199,9 +209,12 @@ fn in_order(mut entries: Iter<'_>, reverse: bool) -> impl Iterator<Item = Entry<
 /// The stored rows at the start of `part` that the transaction has locked and deleted, if there are
 /// many: the first key, the last, and their number.
 fn locked_deletions(own: &MemBuffer, part: KeyRange, reverse: bool) -> Option<(Key, Key, usize)> {
+    let is_stored = |it: &Entry<'_>| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS);
     let ahead = in_order(own.iter_with_flags(part), reverse);
-    let deleted = ahead.take_while(|it| it.is_delete() && it.flags().is_locked());
-    let mut stored = deleted.filter(|it| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS));
+    let rows = ahead.filter(|it| is_stored(it) || it.to_write().is_some());
+    let mut stored = rows
+        .take_while(|it| it.is_delete() && it.flags().is_locked())
+        .filter(is_stored);
     let first = stored.next()?;
     let (last, count) = stored.fold((first, 1), |(_, count), entry| (entry, count + 1));
     (count >= SKIPPED_ROWS_MIN).then(|| (first.to_key(), last.to_key(), count))

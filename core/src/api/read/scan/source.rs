@@ -89,7 +89,8 @@ impl ScanSource {
             facts: PageFacts::default(),
             mark: None,
         };
-        to.cursor.keys_only |= requests.keys_first;
+        to.requests.keys_first |= !keys_only && part.as_ref().is_some_and(|it| it.keys.keys_only);
+        to.cursor.keys_only |= to.requests.keys_first;
         if part.is_some() || to.cursor.listing.is_due() || requests.skips_deletions {
             boxed(self.later_page(call, &mut to, part)).await?;
         } else {

@@ -17,6 +17,8 @@ pub(super) struct ScanTimer {
     dropped_wait: Duration,
     /// The deadline of the call that the current one is part of.
     pub(super) until: Option<Instant>,
+    /// The deadline of the last request.
+    requested_until: Option<Instant>,
     /// Whether the stream has restarted the timeout of the next row.
     pub(super) is_resumed: bool,
 }
@@ -29,7 +31,7 @@ impl ScanTimer {
             self.dropped_wait = Duration::ZERO;
             return None;
         }
-        Some(timeout.is_some_and(|limit| self.dropped_wait < limit))
+        Some(timeout.is_none_or(|limit| self.dropped_wait < limit))
     }
 
     /// Notes that the call has to wait. Returns whether that is its first wait.
@@ -52,15 +54,17 @@ impl ScanTimer {
 
     /// Whether a poll of the stream counts as a new call. A stream cannot see that its consumer has
     /// stopped waiting. Once per row, so that the wait has a bound.
-    pub(super) fn on_poll(&mut self, options: &CallOptions, now: impl FnOnce() -> Instant) -> bool {
-        let deadline = self.began.and_then(|began| options.deadline(began));
+    pub(super) fn on_poll(&mut self, now: impl FnOnce() -> Instant) -> bool {
+        let deadline = self.began.and(self.requested_until);
         let is_new = !self.is_resumed && deadline.is_some_and(|at| now().since(at) > UNPOLLED);
         self.is_resumed |= is_new;
         is_new
     }
 
-    pub(super) fn deadline(&self, options: &CallOptions, now: Instant) -> Option<Instant> {
-        self.until
-            .or_else(|| options.deadline(self.began.unwrap_or(now)))
+    /// Returns the deadline of a new request.
+    pub(super) fn on_request(&mut self, options: &CallOptions, now: Instant) -> Option<Instant> {
+        let began = self.began.unwrap_or(now);
+        self.requested_until = self.until.or_else(|| options.deadline(began));
+        self.requested_until
     }
 }
