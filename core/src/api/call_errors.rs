@@ -11,7 +11,7 @@ use crate::telemetry::metrics::{CallResult, ResultCell};
 #[derive(Default)]
 pub(crate) struct CallErrors {
     retryable: OnceLock<Error>,
-    has_failed_temporarily: AtomicBool,
+    is_in_outage: AtomicBool,
     last: ResultCell,
 }
 
@@ -22,9 +22,9 @@ impl CallErrors {
         if let Some(error) = error.filter(|error| is_retryable && error.is_retryable()) {
             let _ = self.retryable.set(error.clone());
         }
-        let is_temporary = error.is_some_and(Error::is_temporary);
-        self.has_failed_temporarily
-            .store(is_temporary, Ordering::Relaxed);
+        let is_outage =
+            error.is_some_and(|it| it.is_temporary() && !matches!(it, Error::Locked(_)));
+        self.is_in_outage.store(is_outage, Ordering::Relaxed);
         self.last.set(error.map_or(CallResult::Ok, CallResult::of));
     }
 
@@ -42,8 +42,8 @@ impl CallErrors {
         }
     }
 
-    /// Whether the last call failed with a temporary error.
-    pub(super) fn has_failed_temporarily(&self) -> bool {
-        self.has_failed_temporarily.load(Ordering::Relaxed)
+    /// Whether the last call failed with a temporary error, other than at a lock.
+    pub(super) fn is_in_outage(&self) -> bool {
+        self.is_in_outage.load(Ordering::Relaxed)
     }
 }

@@ -419,7 +419,7 @@ async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
         txn.abandon();
         return Ok(cause);
     }
-    let is_outage = txn.errors().has_failed_temporarily();
+    let is_outage = txn.errors().is_in_outage();
     let until = is_outage.then(|| now + CHECK_IN_OUTAGE_MAX);
     match txn.end(Purpose::CheckLocks, until).await {
         Ok(_) => Ok(None),

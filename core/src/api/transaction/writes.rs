@@ -19,8 +19,10 @@ impl Transaction {
             return self.send_write(writes, is_insert).await;
         }
         let below = is_insert.then_some(Overlay::Unknown);
-        store(&mut self.buffer(), writes, below)?;
-        self.check_memory()
+        let stored = store(&mut self.buffer(), writes, below);
+        let result = stored.and_then(|()| self.check_memory());
+        self.errors().note(&result, false);
+        result
     }
 
     fn send_write<'a>(&'a self, writes: &'a [KeyWrite], insert: bool) -> BoxFuture<'a, Result<()>> {

@@ -23,7 +23,7 @@ impl TxnLocks {
 
     /// Whether the current attempt of the statement holds a lock of `key`.
     pub(crate) fn is_locked_by_attempt(&self, key: &Key) -> bool {
-        self.table().of_attempt(key).is_some()
+        self.table().of_attempt(key, false).is_some()
     }
 
     /// Ends the attempt. If it `is_retried`, the next one reads at a new timestamp. Otherwise the

@@ -27,9 +27,10 @@ impl TxnLocks {
         keys: &[Key],
         mut options: LockOptions,
     ) -> Result<BTreeMap<Key, LockedKey>> {
-        // A statement that begins while the call waits for its turn must not release its lock.
-        options.is_permanent |= !self.table().has_statement();
-        let plan = self.with(|table, buffer| table.plan(buffer, keys, &options))?;
+        // The call is no part of a statement that begins while it waits for its turn.
+        let is_in_statement = self.table().has_statement();
+        options.is_permanent |= !is_in_statement;
+        let plan = self.with(|table, buffer| table.plan(buffer, keys, &options, false))?;
         if plan.to_lock.is_empty() {
             return Ok(plan.known);
         }
@@ -44,9 +45,8 @@ impl TxnLocks {
         // Earlier calls may have locked some of the keys meanwhile.
         let (lock_ttl, mut is_derived) = (call_options.config.txn.lock_ttl, false);
         let mut plan = self.with(|table, buffer| {
-            let mut plan = table.plan(buffer, keys, &options)?;
-            // A statement that has begun since must not release locks beside other calls.
-            if turn.is_shared() || plan.to_lock.is_empty() {
+            let mut plan = table.plan(buffer, keys, &options, true)?;
+            if !is_in_statement || turn.is_shared() || plan.to_lock.is_empty() {
                 return Ok(plan);
             }
             options = table.for_statement(&plan, options)?;

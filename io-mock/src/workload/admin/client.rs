@@ -235,6 +235,9 @@ impl Admin {
         match error {
             // A request to a store is sent once, and its deadline is a failure of that store.
             Error::DeadlineExceeded(_) | Error::Transport(_) if self.timeout.is_some() => true,
+            Error::Undetermined(it) if matches!(it.cause, Error::DeadlineExceeded(_)) => {
+                self.may_be_fault(&it.cause)
+            }
             Error::TooManyRequests { .. } => self.unfinished_commits > 0,
             _ if self.sim.is_fault_free() => false,
             _ => {

@@ -143,16 +143,20 @@ pub(super) async fn exceed_queues(admin: &mut Admin) -> Result<()> {
     let (mut config, cap) = (config(admin), admin.rng.log_uniform(1..=200) as usize);
     config.requests.max_queued_bytes = cap;
     config.txn.max_background_tasks = admin.rng.log_uniform(1..=8) as usize;
+    let wait = config.requests.timeout;
     let ((client, traffic), caller) = (connect(admin, config).await?, admin.caller());
     let (reads, commits) = (admin.rng.range(2..=8), admin.rng.below(4));
     let (admin, client, caller, traffic) = (&*admin, &client, &caller, &traffic);
     let keys: &Vec<Key> = &Table::CONSTANT.keys().collect();
     let now = call!(caller, client.current_timestamp()).await?;
     let read = async |_| {
-        let snapshot = client.snapshot_at(now);
+        let (snapshot, began) = (client.snapshot_at(now), admin.sim.now());
         let found = call!(caller, snapshot.batch_get(keys)).await;
         let is_refused = matches!(found, Err(Error::TooManyRequests { .. }));
-        admin.require(!is_refused, || format!("a read at the cap gave {found:?}"));
+        let has_waited = admin.sim.now() - began >= wait;
+        admin.require(!is_refused || has_waited, || {
+            format!("a read at the cap gave {found:?}")
+        });
         admin.expect(
             "a read at the cap",
             found?,

@@ -216,29 +216,32 @@ fn the_steps_of_a_call_and_the_errors_that_it_handles_are_not_counted() {
 }
 
 #[test]
-fn a_skipped_row_is_no_outage_for_transact() {
-    calm(&[]).run(async |sim| {
-        let client = super::with_old(&sim, &["job"]).await?;
-        let worker = client.begin_pessimistic().await?;
-        worker.lock_keys(["job"]).await?;
-        let options = TransactionOptions::pessimistic().heartbeats(false);
-        let sold = client.transact_with(options, async |txn| {
-            if let Some(stock) = txn.get_for_update("stock").await? {
-                return Ok(stock);
-            }
-            // The lock expires, so the error below rests on an outdated value.
-            sim.sleep(25 * SECOND).await;
-            client.put("stock", "5").await?;
-            txn.scan_for_update("job".."k")
-                .skip_locked()
-                .try_next()
-                .await?;
-            fail_once(&sim, "Prewrite", Failure::Delay(2 * SECOND));
-            Err(Error::invalid_argument("sold out"))
+fn a_held_row_is_no_outage_for_transact() {
+    for skips in [true, false] {
+        calm(&[]).run(async move |sim| {
+            let client = super::with_old(&sim, &["job"]).await?;
+            let worker = client.begin_pessimistic().await?;
+            worker.lock_keys(["job"]).await?;
+            let options = TransactionOptions::pessimistic().heartbeats(false);
+            let sold = client.transact_with(options, async |txn| {
+                if let Some(stock) = txn.get_for_update("stock").await? {
+                    return Ok(stock);
+                }
+                // The lock expires, so the error below rests on an outdated value.
+                sim.sleep(25 * SECOND).await;
+                client.put("stock", "5").await?;
+                let mut scan = txn.scan_for_update("job".."k").skip_locked();
+                match skips {
+                    true => assert_eq!(scan.try_next().await?, None),
+                    false => assert!(txn.lock_keys(["job"]).no_wait().await.is_err()),
+                }
+                fail_once(&sim, "Prewrite", Failure::Delay(2 * SECOND));
+                Err(Error::invalid_argument("sold out"))
+            });
+            assert_eq!(sold.await?, "5");
+            Ok(())
         });
-        assert_eq!(sold.await?, "5");
-        Ok(())
-    });
+    }
 }
 
 #[test]

@@ -144,3 +144,66 @@ fn a_scan_that_is_not_polled_blocks_no_other_read() {
         Ok(())
     });
 }
+
+#[test]
+fn a_call_that_began_before_a_statement_fails_at_its_conflict() {
+    calm(&[]).run(async |sim| {
+        let client = with_old(&sim, &["k"]).await?;
+        let txn = client.begin_pessimistic().await?;
+        client.put("k", "new").await?;
+        let lock = txn.lock_keys(["k"]).for_update_ts(txn.start_timestamp());
+        let statement = async { txn.fair_locking()?.finish().await };
+        let (put, locked, finished) = join!(txn.put("p", "1"), lock.into_future(), statement);
+        put.and(finished)?;
+        assert!(matches!(locked, Err(Error::WriteConflict(_))), "{locked:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn calls_that_began_before_a_statement_was_dropped_keep_its_primary() {
+    for keys in [&["k"][..], &["k", "held"]] {
+        calm(&[]).run(async move |sim| {
+            let client = with_old(&sim, &[]).await?;
+            let other = client.begin_pessimistic().await?;
+            other.put("held", "1").await?;
+            let txn = client.begin_pessimistic().await?;
+            let statement = txn.fair_locking()?;
+            let (first, put, again, ()) = join!(
+                txn.lock_keys(["k"]).into_future(),
+                txn.put("a", "1"),
+                txn.lock_keys(keys.to_vec()).no_wait().into_future(),
+                async { drop(statement) }
+            );
+            first.and(put)?;
+            assert_eq!(again.is_ok(), keys.len() == 1);
+            sim.sleep(SECOND).await;
+            assert!(lock_on(&sim, "k").is_some(), "{keys:?}");
+            txn.commit().await?;
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn rollback_waits_for_the_removal_of_earlier_locks() {
+    for is_refused in [false, true] {
+        calm(&["m"]).run(async move |sim| {
+            let client = with_old(&sim, &[]).await?;
+            let other = client.begin_pessimistic().await?;
+            other.put("z", "1").await?;
+            let txn = client.begin_pessimistic().await?;
+            fail_once(&sim, "PessimisticRollback", Failure::Delay(SECOND));
+            if is_refused {
+                assert!(txn.lock_keys(["a", "z"]).no_wait().await.is_err());
+            } else {
+                let _statement = txn.fair_locking()?;
+                txn.lock_keys(["a"]).await?;
+            }
+            sim.sleep(SECOND / 10).await;
+            txn.rollback().await?;
+            assert!(lock_on(&sim, "a").is_none(), "{is_refused}");
+            Ok(())
+        });
+    }
+}

@@ -1,5 +1,8 @@
 //! A rollback that arrives after its retry frees no lock that was taken in between.
 
+use std::sync::Mutex;
+
+use futures_util::join;
 use tikv_core::{Error, Result, Transaction};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
@@ -133,6 +136,53 @@ fn the_newest_conflict_is_reported() {
         client.put("a", "1").await?;
         let newest = client.put("b", "1").await?.commit_ts;
         assert_eq!(txn.lock_keys(["a", "b"]).await?.max_conflict_ts(), newest);
+        Ok(())
+    });
+}
+
+#[test]
+fn another_clients_rollback_frees_no_lock_after_a_statement_was_dropped_during_its_calls() {
+    calm(&[]).run(async |sim| {
+        let txn = with_old(&sim, &[]).await?.begin_pessimistic().await?;
+        let other = with_old(&sim, &[]).await?.begin_pessimistic().await?;
+        let statement = txn.fair_locking()?;
+        let delays = Mutex::new(vec![
+            ("CheckTxnStatus", 2 * SECOND),
+            ("PessimisticRollback", SECOND * 2 / 5),
+        ]);
+        sim.cluster().on_request(move |request| {
+            let next = delays
+                .lock()
+                .unwrap()
+                .pop_if(|(command, _)| *command == request.command);
+            next.map(|(_, delay)| Failure::Delay(delay))
+        });
+        let lock = |key| txn.lock_keys([key]).into_future();
+        let (first, second, ()) = join!(lock("a"), lock("b"), async { drop(statement) });
+        first.and(second)?;
+        sim.sleep(SECOND * 7 / 20).await;
+        let write = async { txn.put("p", "1").await.and(txn.put("a", "1").await) };
+        let (locked, written) = join!(other.lock_keys(["b"]).no_wait().into_future(), write);
+        locked.and(written)?;
+        sim.sleep(SECOND).await;
+        assert!(lock_on(&sim, "p").is_some() && lock_on(&sim, "a").is_some());
+        Ok(())
+    });
+}
+
+#[test]
+fn the_lock_of_a_late_first_request_gets_the_new_primary() {
+    calm(&[]).run(async |sim| {
+        let txn = with_old(&sim, &[]).await?.begin_pessimistic().await?;
+        fail_once(&sim, "PessimisticLock", Failure::Delay(2 * SECOND));
+        txn.set_timeout(SECOND);
+        assert!(txn.put("k", "1").await.is_err());
+        txn.set_timeout(10 * SECOND);
+        txn.put("p", "1").await?;
+        // The first request is executed before this one.
+        fail_once(&sim, "PessimisticLock", Failure::Delay(SECOND * 3 / 2));
+        txn.put("k", "1").await?;
+        assert_eq!(lock_on(&sim, "k").unwrap().primary, "p");
         Ok(())
     });
 }

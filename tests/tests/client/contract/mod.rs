@@ -5,6 +5,7 @@ mod counting;
 mod end;
 mod in_flight;
 mod late_rollbacks;
+mod random_calls;
 mod scans;
 mod several_keys;
 

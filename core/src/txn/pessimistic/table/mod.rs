@@ -40,6 +40,8 @@ pub(super) struct LockTable {
     has_lost_forced_request: bool,
     /// The statement with fair locking that is running.
     statement: Option<Statement>,
+    /// Whether a call has sent requests. After a failure, its locks may still have to be removed.
+    has_requested: bool,
     /// Whether a commit or a rollback has taken over.
     has_ended: bool,
     pub(super) is_rolled_back: bool,
@@ -104,12 +106,6 @@ impl LockTable {
         (self.primary() == Some(key)).then_some(heartbeats)
     }
 
-    /// The flags of a key, with those of the running attempt's lock.
-    fn flags(&self, buffer: &MemBuffer, key: &Key) -> KeyFlags {
-        let of_attempt = self.of_attempt(key).map(Held::flags);
-        of_attempt.or_else(|| buffer.flags(key)).unwrap_or_default()
-    }
-
     /// Raises the `for_update_ts` of later locks to at least `to`.
     pub(super) fn raise(&mut self, to: Timestamp) {
         self.for_update_ts = self.for_update_ts.max(to);
@@ -122,8 +118,11 @@ impl LockTable {
         buffer: &mut MemBuffer,
         keys: &[Key],
         options: &LockOptions,
+        has_turn: bool,
     ) -> Result<Plan> {
-        let mut plan = plan(keys, |key| self.flags(buffer, key), options)?;
+        let held = |key: &Key| self.of_attempt(key, has_turn);
+        let flags = |key: &Key| held(key).map(Held::flags).or_else(|| buffer.flags(key));
+        let mut plan = plan(keys, |key| flags(key).unwrap_or_default(), options)?;
         let is_refuted = |key: &&Key| plan.known[*key].exists && buffer.presumes_not_exists(key);
         if let Some(key) = plan.known.keys().rfind(is_refuted).cloned() {
             clear_presumption(buffer, keys);
@@ -133,8 +132,7 @@ impl LockTable {
         let met =
             met.filter(|ts| options.reports_conflicts && self.has_statement() && !ts.is_zero());
         for (key, known) in &mut plan.known {
-            let own = self.of_attempt(key).and_then(|held| held.found.conflict());
-            known.conflict_ts = own.max(met);
+            known.conflict_ts = held(key).and_then(|held| held.found.conflict()).max(met);
         }
         if plan.to_lock.is_empty() && options.is_permanent {
             self.keep(plan.known.keys());
@@ -157,6 +155,7 @@ impl LockTable {
                 "`only_if_exists` takes one key, as long as the transaction has locked none",
             ));
         }
+        self.has_requested = true;
         Ok(Wanted {
             primary: self.primary.get_or_insert_with(|| keys[0].clone()).clone(),
             known: plan.known.keys().cloned().collect(),
@@ -183,6 +182,13 @@ impl LockTable {
         is_forced: bool,
     ) -> bool {
         self.raise(locked_at);
+        if self
+            .statement
+            .as_ref()
+            .is_some_and(Statement::is_cancelling)
+        {
+            self.on_late_rollback(self.for_update_ts);
+        }
         let is_checked =
             is_forced || self.has_lost_forced_request || locked_at < self.for_update_ts;
         for key in keys {
@@ -253,7 +259,7 @@ impl LockTable {
             keys = sorted_keys([keys, sent].concat());
         }
         let up_to = Some(self.for_update_ts).filter(|_| !call.is_forced);
-        if call.is_first && call.keys.len() > 1 && !keys.is_empty() {
+        if call.is_first && (call.keys.len() > 1 || may_be_applied) && !keys.is_empty() {
             self.on_late_rollback(self.for_update_ts);
         }
         Release { keys, up_to }
@@ -293,7 +299,7 @@ impl LockTable {
     /// has to follow, after the running calls.
     pub(super) fn roll_back(&mut self) -> bool {
         self.is_rolled_back |= !self.has_ended;
-        !std::mem::replace(&mut self.has_ended, true) && self.has_locks()
+        !std::mem::replace(&mut self.has_ended, true) && self.has_requested
     }
 
     pub(super) fn release_all(&mut self, buffer: &MemBuffer) -> Release {

@@ -19,10 +19,11 @@ impl LockTable {
         self.statement.iter().flat_map(|statement| statement.keys())
     }
 
-    /// The running attempt's lock of a key. One that is about to be released has to be taken again.
-    pub(crate) fn of_attempt(&self, key: &Key) -> Option<&Held> {
-        let running = self.statement.as_ref().filter(|it| !it.is_cancelling());
-        running?.current(key)
+    /// The attempt's lock of a key. A dropped statement's lock only counts for a call that has its
+    /// turn, and so comes before the release.
+    pub(crate) fn of_attempt(&self, key: &Key, has_turn: bool) -> Option<&Held> {
+        let statement = self.statement.as_ref()?;
+        (has_turn || !statement.is_cancelling()).then(|| statement.current(key))?
     }
 
     /// Begins a statement, which reads at the present `for_update_ts`. Fails if another one is

@@ -46,7 +46,10 @@ impl Locks {
             is_permanent,
             ..LockOptions::default()
         };
-        let plan = self.table.plan(&mut self.buffer, keys, &options).unwrap();
+        let plan = self
+            .table
+            .plan(&mut self.buffer, keys, &options, true)
+            .unwrap();
         let options = self.table.for_statement(&plan, options).unwrap();
         plan.to_lock.first()?;
         let call = self.table.begin_requests(&plan, options).unwrap();
@@ -97,7 +100,7 @@ fn each_lock_is_kept_or_released_once() {
             (primary, released),
             "{events}"
         );
-        assert_eq!(table.roll_back(), !kept.is_empty(), "{events}");
+        assert!(table.roll_back(), "{events}");
         assert_eq!(letters(&table.release_all(&buffer).keys), kept, "{events}");
     }
 }

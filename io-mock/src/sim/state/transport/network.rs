@@ -309,6 +309,8 @@ impl Network {
         };
         let mut arrives = now + self.latency.draw(&mut self.rng) + slowness;
         if fault_events.hits(now, fault) {
+            // No later frame overtakes the break.
+            *last = arrives.max(*last);
             return StreamDelivery::Breaks(arrives);
         }
         if let Some(later) = fault_events.draw(now, Fault::Delay, delay) {
