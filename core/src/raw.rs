@@ -236,13 +236,8 @@ impl Raw<'_> {
 
     /// Returns the time to live of a key, or `None` if it does not exist.
     pub(crate) async fn ttl(&self, call: &mut Call<'_>, key: &Key) -> Result<Option<Ttl>> {
-        require(
-            self.cluster,
-            call,
-            StoreRequirement::Ttl,
-            CheckedStore::LeaderOf(key),
-        )
-        .await?;
+        let store = CheckedStore::LeaderOf(key);
+        require(self.cluster, call, StoreRequirement::Ttl, store).await?;
         let ttl = self.reported_ttl(call, key).await?;
         // API v2 keeps a tombstone for a deleted key, which TiKV reports as a value that never
         // expires.

@@ -208,13 +208,8 @@ pub(super) fn close(handle: &ClientHandle, grace: Duration) -> BoxFuture<'_, Clo
     let background = &handle.cluster.background;
     let closed = counted!(handle.driver, "close", |io| {
         background.close();
-        let _ = until(
-            io,
-            Some(io.now() + grace),
-            Why::CloseGrace,
-            background.idle(),
-        )
-        .await;
+        let end = Some(io.now() + grace);
+        let _ = until(io, end, Why::CloseGrace, background.idle()).await;
         Ok(())
     });
     boxed(closed.map(|_| Closed {

@@ -150,11 +150,8 @@ async fn next_part(
         let mut call = Call::new(&io, &handle.call_options, budget::LOCATE_MS);
         // A request to PD for each small part would limit the concurrency.
         let regions = limit * (REGIONS_PER_PART / limit).max(1);
-        let (loaded, after) = handle
-            .cluster
-            .regions
-            .first_part(&mut call, range, regions)
-            .await?;
+        let cache = &handle.cluster.regions;
+        let (loaded, after) = cache.first_part(&mut call, range, regions).await?;
         (parts, rest) = (subdivide(loaded, limit), after);
     }
     Ok(parts.pop_front().map(|part| (part, (parts, rest))))
@@ -163,11 +160,8 @@ async fn next_part(
 /// Cuts a part into parts of up to `limit` regions.
 fn subdivide(mut whole: RangePart, limit: usize) -> VecDeque<RangePart> {
     let mut parts = VecDeque::new();
-    for split_key in std::mem::take(&mut whole.split_keys)
-        .into_iter()
-        .skip(limit - 1)
-        .step_by(limit)
-    {
+    let split_keys = std::mem::take(&mut whole.split_keys);
+    for split_key in split_keys.into_iter().skip(limit - 1).step_by(limit) {
         // Regions that have changed during the load may overlap, or exceed the range.
         if split_key > *whole.range.start() && whole.range.contains(&split_key) {
             parts.push_back(RangePart {

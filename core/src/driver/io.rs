@@ -114,10 +114,8 @@ impl<'d> Io<'d> {
         };
         io.traced = io.with_driver(|driver| driver.traces()).unwrap_or_default();
         if is_call {
-            io.span = io
-                .with_driver(|driver| driver.span(label))
-                .flatten()
-                .map(SpanRef::Owned);
+            let span = io.with_driver(|driver| driver.span(label));
+            io.span = span.flatten().map(SpanRef::Owned);
         }
         io
     }

@@ -134,11 +134,8 @@ impl<P: WatchPosition> Watcher<P> {
 
     /// A stream from the leader. It is opened when it is first polled.
     fn open_stream(&self) -> Result<(Arc<str>, BoxStream<'static, Result<Response>>)> {
-        let (driver, pd, request) = (
-            self.driver.clone(),
-            self.pd.clone(),
-            self.position.request(),
-        );
+        let (driver, pd) = (self.driver.clone(), self.pd.clone());
+        let request = self.position.request();
         let leader = pd.known_leader();
         let leader = leader.ok_or_else(|| Error::pd("Watch", "no leader"))?;
         let member = leader.clone();

@@ -282,10 +282,8 @@ impl Locks {
         locks: impl IntoIterator<Item = Lock>,
     ) -> Result<BTreeSet<Timestamp>> {
         let locks = locks.into_iter().map(|lock| lock.0).collect();
-        Ok(self
-            .resolve_blocking(LockCaller::Inspector, locks)
-            .await?
-            .live)
+        let resolved = self.resolve_blocking(LockCaller::Inspector, locks).await?;
+        Ok(resolved.live)
     }
 
     /// Resolves the locks that a read at `version` has met, so that you can retry the read.

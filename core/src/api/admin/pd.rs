@@ -253,10 +253,8 @@ impl Pd {
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
         let run = counted!(self.handle, "keyspaces", LOCATE_MS, |call| {
             let all = self.handle.cluster.pd.keyspaces(call).await?;
-            Ok(all
-                .into_iter()
-                .filter_map(KeyspaceInfo::from_wire)
-                .collect())
+            let known = all.into_iter().filter_map(KeyspaceInfo::from_wire);
+            Ok(known.collect())
         });
         boxed(run).await
     }

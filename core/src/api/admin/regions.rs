@@ -457,16 +457,11 @@ impl Regions {
     fn group(&self, keys: Vec<Key>) -> BoxFuture<'_, Result<KeysByRegion>> {
         let keys = sorted_keys(keys);
         boxed(counted!(self.handle, "locate_range", LOCATE_MS, |call| {
-            let groups = self
-                .handle
-                .cluster
-                .regions
-                .group(call, &keys)
-                .await?
-                .into_iter();
-            Ok(groups
-                .map(|(region, indexes)| (Region::of(&region), keys[indexes].to_vec()))
-                .collect())
+            let groups = self.handle.cluster.regions.group(call, &keys).await?;
+            let groups = groups
+                .into_iter()
+                .map(|(it, at)| (Region::of(&it), keys[at].to_vec()));
+            Ok(groups.collect())
         }))
     }
 

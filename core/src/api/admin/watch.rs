@@ -122,10 +122,9 @@ impl Pd {
         path: &str,
         from: Option<i64>,
     ) -> Result<Watch<MetadataChange>> {
-        let path = if path.is_empty() {
-            GLOBAL_CONFIG_PATH
-        } else {
-            path
+        let path = match path.is_empty() {
+            true => GLOBAL_CONFIG_PATH,
+            false => path,
         };
         let request = LoadGlobalConfigRequest {
             config_path: path.into(),

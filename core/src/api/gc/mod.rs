@@ -279,10 +279,8 @@ impl Gc {
                 async move { request.await?.refusal.map_or(Ok(()), Err) }
             });
             let ended = join_all(destroyed).await;
-            ended
-                .iter()
-                .filter(|it| it.is_err())
-                .for_each(|_| failed("send"));
+            let errors = ended.iter().filter(|it| it.is_err());
+            errors.for_each(|_| failed("send"));
             ended.into_iter().collect()
         }))
     }

@@ -183,10 +183,8 @@ async fn try_one(call: &TxnCall<'_>, key: &Key) -> Result<Tried> {
     }
     // An own write needs its lock, whether the key has a stored value or not.
     let options = without_waiting(own == Overlay::Unknown);
-    let (services, mut step) = (
-        &call.txn.inner.shared.read_services,
-        call.step(budget::READ_MS),
-    );
+    let services = &call.txn.inner.shared.read_services;
+    let mut step = call.step(budget::READ_MS);
     loop {
         let lock = match call.lock_and_read(std::slice::from_ref(key), options).await {
             Err(Error::Locked(lock)) => lock,

@@ -45,12 +45,8 @@ impl WrittenState {
         match options.mode {
             Mode::Optimistic => WrittenState::Nothing,
             Mode::Pessimistic => {
-                let locks = TxnLocks::new(
-                    shared.read_services.clone(),
-                    buffer.clone(),
-                    start_ts,
-                    began,
-                );
+                let services = shared.read_services.clone();
+                let locks = TxnLocks::new(services, buffer.clone(), start_ts, began);
                 WrittenState::Locks(Arc::new(locks))
             }
             Mode::Pipelined => {

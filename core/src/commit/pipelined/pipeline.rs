@@ -508,10 +508,8 @@ impl Pipeline {
             keys: vec![primary.clone()],
             ..Default::default()
         };
-        let (key, options) = (
-            Key::from(primary.clone()),
-            SendOptions::new(RequestKind::Write),
-        );
+        let key = Key::from(primary.clone());
+        let options = SendOptions::new(RequestKind::Write);
         // If this rollback fails, a late lock expires by its TTL.
         let key = LookupKey::At(&key);
         let _ = send_to(&self.cluster, &mut call, key, &options, request).await;

@@ -209,10 +209,7 @@ impl Collector {
         // The client may be closed by now.
         let io = Io::unmeasured(&self.handle.driver, "delete_gc_barrier");
         let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
-        self.handle
-            .cluster
-            .pd
-            .delete_gc_barrier(&mut call, name)
-            .await
+        let pd = &self.handle.cluster.pd;
+        pd.delete_gc_barrier(&mut call, name).await
     }
 }

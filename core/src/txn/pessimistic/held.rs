@@ -35,7 +35,7 @@ impl TxnLocks {
         let Ok(max_version) = self.cluster().oracle.low_resolution(call).await else {
             return;
         };
-        let (io, unchecked) = (call.io(), Mutex::new(Vec::new()));
+        let (io, services, unchecked) = (call.io(), &self.services, Mutex::new(Vec::new()));
         let work = KeyWork {
             items: keys,
             key: key_of,
@@ -51,8 +51,7 @@ impl TxnLocks {
             on_response: |_, reply: kvrpcpb::ScanLockResponse| {
                 for locks in reply.locks.into_iter().map(TxnLock::expand) {
                     let (lock, now) = (&locks[0], io.now());
-                    let is_fresh =
-                        lock.use_async_commit && self.services.awaits(io, lock.min_commit_ts);
+                    let is_fresh = lock.use_async_commit && services.awaits(io, lock.min_commit_ts);
                     if self.is_held(lock, now) {
                         held.lock().insert(lock.key.clone());
                     } else if !is_fresh && locks.iter().all(|it| it.txn != self.start_ts) {
@@ -68,7 +67,7 @@ impl TxnLocks {
         let all = (0..keys.len()).collect();
         let _ = fan_out(self.cluster(), call, &work, all, policy).await;
         let locks = std::mem::take(&mut *unchecked.lock());
-        let resolved = self.services.resolver.resolve(call, CALLER, locks.clone());
+        let resolved = services.resolver.resolve(call, CALLER, locks.clone());
         let live = resolved.await.unwrap_or_default().live;
         let locks = locks.into_iter().filter(|lock| live.contains(&lock.txn));
         held.lock().extend(locks.map(|lock| lock.key));

@@ -68,10 +68,7 @@ impl ReadLocks {
     pub(super) fn update(&mut self, known: &KnownLocks) {
         self.known.clear();
         if known.own.is_some() || !known.recent.is_empty() {
-            let own = known
-                .own
-                .iter()
-                .filter(|(_, it)| !it.load(Ordering::SeqCst));
+            let own = known.own.iter().filter(|it| !it.1.load(Ordering::SeqCst));
             self.known.extend(own.map(|(txn, _)| Bypass::Ignore(*txn)));
             self.known.extend(&known.recent);
         }

@@ -88,22 +88,18 @@ impl TxnSource {
         let has_rows =
             |it: &TxnLocks| it.for_update_ts() <= reads.version() && !it.have_expired(now);
         let has_rows = self.is_exact && self.locks.as_deref().is_some_and(has_rows);
-        let mut part = to
-            .cursor
-            .cached_part(reads.cluster(), now)
-            .filter(|_| has_rows);
+        let mut part = to.cursor.cached_part(reads.cluster(), now);
         // The first sample shows which deletions are distant, and the second leaves them out.
         for _ in 0..2 {
             let mark = any_write(&self.buffer.lock());
             let deleted = part.and_then(|it| locked_deletions(&self.buffer.lock(), it, reverse));
-            let Some((first, last, count)) = deleted else {
+            let Some((first, last, count)) = deleted.filter(|_| has_rows) else {
                 break;
             };
             let mut after = to.cursor.clone();
             after.sample_step = saturate(count);
-            let page = reads
-                .scan_page(call, &mut after, 2, self.locked_rows)
-                .await?;
+            let sample = reads.scan_page(call, &mut after, 2, self.locked_rows);
+            let page = sample.await?;
             let covered = after.covered_since(&to.cursor);
             let is_passed = covered.contains(&last);
             let is_complete = is_passed && page.key(0) == Some(first) && page.key(1) != Some(last);
@@ -212,9 +208,8 @@ fn locked_deletions(own: &MemBuffer, part: KeyRange, reverse: bool) -> Option<(K
     let is_stored = |it: &Entry<'_>| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS);
     let ahead = in_order(own.iter_with_flags(part), reverse);
     let rows = ahead.filter(|it| is_stored(it) || it.to_write().is_some());
-    let mut stored = rows
-        .take_while(|it| it.is_delete() && it.flags().is_locked())
-        .filter(is_stored);
+    let deleted = rows.take_while(|it| it.is_delete() && it.flags().is_locked());
+    let mut stored = deleted.filter(is_stored);
     let first = stored.next()?;
     let (last, count) = stored.fold((first, 1), |(_, count), entry| (entry, count + 1));
     (count >= SKIPPED_ROWS_MIN).then(|| (first.to_key(), last.to_key(), count))

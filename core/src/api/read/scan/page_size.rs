@@ -90,10 +90,7 @@ impl PageSize {
         match self.sizing {
             PageSizing::ByBytes => self.predicted(keys_only).min(self.most_rows()),
             PageSizing::Fixed => self.first.min(PAGE_ROWS_MAX),
-            _ => self
-                .first
-                .saturating_mul(1 << self.doublings)
-                .min(PAGE_ROWS_MAX),
+            _ => PAGE_ROWS_MAX.min(self.first.saturating_mul(1 << self.doublings)),
         }
     }
 

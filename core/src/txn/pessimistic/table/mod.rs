@@ -182,11 +182,7 @@ impl LockTable {
         is_forced: bool,
     ) -> bool {
         self.raise(locked_at);
-        if self
-            .statement
-            .as_ref()
-            .is_some_and(Statement::is_cancelling)
-        {
+        if matches!(&self.statement, Some(it) if it.is_cancelling()) {
             self.on_late_rollback(self.for_update_ts);
         }
         let is_checked =
