@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tikv_core::wire::Command;
@@ -20,11 +20,12 @@ use tikv_mock::sim::{Sim, SimRng};
 use super::{SECOND, with_old};
 use crate::{WAY, calm};
 
-const KEYS: [&str; 4] = ["a", "b", "c", "d"];
-/// Another transaction holds it.
-const HELD: &str = "z";
+/// Cases share a simulation, since its idle time costs more than their calls.
+const CASES_PER_RUN: u64 = 100;
 
-type Keys = BTreeSet<&'static str>;
+/// A letter, and the index of the case in its simulation.
+type CaseKey = [u8; 2];
+type Keys = BTreeSet<CaseKey>;
 type Running<'a> = FuturesUnordered<LocalBoxFuture<'a, ()>>;
 
 /// The locks that calls have promised.
@@ -79,6 +80,9 @@ struct Case<'a> {
     txn: &'a Transaction,
     other: &'a TransactionClient,
     promised: &'a RefCell<Promised>,
+    keys: [CaseKey; 4],
+    /// Another transaction holds it.
+    held: CaseKey,
     has_faults: bool,
     rng: SimRng,
     running: Running<'a>,
@@ -126,7 +130,7 @@ impl Case<'_> {
     }
 
     fn write_as_other(&mut self) {
-        let (key, other, deletes) = (KEYS[self.rng.index(4)], self.other, self.rng.bool());
+        let (key, other, deletes) = (self.keys[self.rng.index(4)], self.other, self.rng.bool());
         let write = async move {
             let txn = other.begin_pessimistic().await?;
             txn.lock_keys([key]).no_wait().await?;
@@ -153,8 +157,11 @@ impl Case<'_> {
             AtTimestamp,
         ];
         let kind = *rng.choose(&kind).unwrap();
-        let [first, second] = [(); 2].map(|()| KEYS[rng.index(4)]);
-        let keys = Keys::from([first, [second, HELD, first, first, first][rng.index(5)]]);
+        let [first, second] = [(); 2].map(|()| self.keys[rng.index(4)]);
+        let keys = Keys::from([
+            first,
+            [second, self.held, first, first, first][rng.index(5)],
+        ]);
         let is_lock = matches!(kind, Lock | OnlyIfExists | AtTimestamp);
         let is_of_attempt = is_lock && keys.len() == 1 && self.statement.is_some();
         let drop_after = [WAY * rng.below(4) as u32, 1_000 * SECOND][usize::from(rng.below(8) > 0)];
@@ -186,7 +193,7 @@ impl Case<'_> {
 }
 
 /// Whether another transaction can lock a key.
-async fn is_free(other: &TransactionClient, key: &'static str) -> Result<bool> {
+async fn is_free(other: &TransactionClient, key: CaseKey) -> Result<bool> {
     let txn = other.begin_pessimistic().await?;
     let locked = txn.lock_keys([key]).no_wait().await;
     txn.rollback().await?;
@@ -196,13 +203,14 @@ async fn is_free(other: &TransactionClient, key: &'static str) -> Result<bool> {
     }
 }
 
-/// Delays or loses some lock requests and rollbacks of a transaction.
-fn disturb(sim: &Sim, txn: &Transaction, rng: SimRng) {
-    let (start, rng) = (txn.start_timestamp().as_u64(), Mutex::new(rng));
+/// Delays or loses some lock requests and rollbacks of these transactions.
+fn disturb(sim: &Sim, txns: &[Transaction], rng: SimRng) {
+    let starts = BTreeSet::from_iter(txns.iter().map(|txn| txn.start_timestamp().as_u64()));
+    let rng = Mutex::new(rng);
     sim.cluster().on_request(move |request| {
         let odds = match request.message {
-            Command::PessimisticRollback(it) if it.start_version == start => 8,
-            Command::PessimisticLock(it) if it.start_version == start => 16,
+            Command::PessimisticRollback(it) if starts.contains(&it.start_version) => 8,
+            Command::PessimisticLock(it) if starts.contains(&it.start_version) => 16,
             _ => return None,
         };
         let mut rng = rng.lock().unwrap();
@@ -211,21 +219,26 @@ fn disturb(sim: &Sim, txn: &Transaction, rng: SimRng) {
     });
 }
 
-async fn run(sim: &Sim, seed: u64, has_faults: bool) -> Result<()> {
-    let other = &with_old(sim, &["a", "c"]).await?;
+async fn run(
+    sim: &Sim,
+    txn: &Transaction,
+    other: &TransactionClient,
+    seed: u64,
+    has_faults: bool,
+) -> Result<()> {
+    let [keys @ .., held] = b"abcdz".map(|letter| [letter, (seed % CASES_PER_RUN) as u8]);
+    sim.cluster().put(keys[0], "old");
+    sim.cluster().put(keys[2], "old");
     let holder = other.begin_pessimistic().await?;
-    holder.put(HELD, "1").await?;
-    let options = TransactionOptions::pessimistic().lock_timeout(20 * WAY);
-    let txn = &with_old(sim, &[]).await?.begin_with(options).await?;
-    if has_faults {
-        disturb(sim, txn, SimRng::stream(seed, "faults"));
-    }
+    holder.put(held, "1").await?;
     let promised = &RefCell::default();
     let mut case = Case {
         sim,
         txn,
         other,
         promised,
+        keys,
+        held,
         has_faults,
         rng: SimRng::stream(seed, "calls"),
         running: Running::new(),
@@ -243,35 +256,46 @@ async fn run(sim: &Sim, seed: u64, has_faults: bool) -> Result<()> {
     let settled = SECOND * if has_faults { 130 } else { 25 };
     sim.sleep(settled).await;
     let promised = promised.take();
-    for key in KEYS {
+    for key in keys {
         let is_free = is_free(other, key).await?;
         assert!(
-            !is_free || !promised.to_the_end.contains(key),
-            "seed {seed}: {key} is free"
+            !is_free || !promised.to_the_end.contains(&key),
+            "seed {seed}: {key:?} is free"
         );
-        let may_be_locked = has_faults || promised.possible.contains(key);
-        assert!(is_free || may_be_locked, "seed {seed}: {key} is locked");
+        let may_be_locked = has_faults || promised.possible.contains(&key);
+        assert!(is_free || may_be_locked, "seed {seed}: {key:?} is locked");
     }
     match case.rng.below(3) {
         0 => txn.clone().rollback().await?,
         _ => _ = txn.clone().commit().await?,
     }
     sim.sleep(if has_faults { settled } else { SECOND }).await;
-    for key in KEYS {
+    for key in keys {
         assert!(
             is_free(other, key).await?,
-            "seed {seed}: {key} stays locked"
+            "seed {seed}: {key:?} stays locked"
         );
     }
     Ok(())
 }
 
 fn run_seeds(has_faults: bool) {
-    let seeds = std::env::var("TIKV_MODEL_CASES").map_or(300, |it| it.parse().unwrap());
-    for seed in 0..seeds {
+    let cases = std::env::var("TIKV_MODEL_CASES").map_or(400, |it| it.parse().unwrap());
+    for first in (0..cases).step_by(CASES_PER_RUN as usize) {
         calm(&["c"]).run(async move |sim| {
-            let result = run(&sim, seed, has_faults).await;
-            assert_eq!(result, Ok(()), "seed {seed}");
+            let (client, other) = (with_old(&sim, &[]).await?, with_old(&sim, &[]).await?);
+            let options = TransactionOptions::pessimistic().lock_timeout(20 * WAY);
+            let begun = (0..CASES_PER_RUN).map(|_| client.begin_with(options.clone()));
+            let txns = try_join_all(begun).await?;
+            if has_faults {
+                disturb(&sim, &txns, SimRng::stream(first, "faults"));
+            }
+            let cases = txns.iter().zip(first..);
+            join_all(cases.map(async |(txn, seed)| {
+                let result = run(&sim, txn, &other, seed, has_faults).await;
+                assert_eq!(result, Ok(()), "seed {seed}");
+            }))
+            .await;
             Ok(())
         });
     }
