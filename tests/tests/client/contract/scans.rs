@@ -1,11 +1,13 @@
 //! Scans at the locks of other transactions, and after a dropped call.
 
+use std::time::Duration;
+
 use futures_util::StreamExt;
 use tikv_core::{Error, TransactionOptions};
 use tikv_mock::Failure;
 
 use super::{SECOND, rows, with_old};
-use crate::{calm, fail_once};
+use crate::{WAY, calm, fail_once};
 
 #[test]
 fn skip_locked_waits_for_an_async_commit_that_has_returned_between_its_calls() {
@@ -60,13 +62,16 @@ fn a_pending_stream_does_not_keep_the_deadline_of_transact() {
 
 #[test]
 fn a_timeout_names_the_lock_that_the_request_of_a_dropped_call_has_met() {
-    calm(&[]).run(async |sim| {
-        let client = with_old(&sim, &["a"]).await?.with_timeout(SECOND);
-        sim.cluster().leave_lock("a", 60 * SECOND);
-        let mut scan = client.snapshot().await?.scan(..);
-        assert!(sim.cancel_after(0, scan.next_page()).await.is_none());
-        let error = scan.next_page().await.unwrap_err();
-        assert!(error.to_string().contains("is locked"), "{error}");
-        Ok(())
-    });
+    for gap in [Duration::ZERO, WAY] {
+        calm(&[]).run(async move |sim| {
+            let client = with_old(&sim, &["a"]).await?.with_timeout(SECOND);
+            sim.cluster().leave_lock("a", 60 * SECOND);
+            let mut scan = client.snapshot().await?.scan(..);
+            assert!(sim.cancel_after(0, scan.next_page()).await.is_none());
+            sim.sleep(gap).await;
+            let error = scan.next_page().await.unwrap_err();
+            assert!(error.to_string().contains("is locked"), "{error}");
+            Ok(())
+        });
+    }
 }

@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use super::own_writes::Fetched;
 use super::plan::Requests;
 use super::source::{Part, ScanSource};
+use super::timer::UNPOLLED;
 use crate::api::runtime::Runtime;
 use crate::backoff::budget;
 use crate::base::{Error, Instant, OnDrop, Result, boxed};
@@ -85,11 +86,11 @@ impl Fetcher {
                 io.mark_step();
                 return fetched;
             }
-            match (fetched, earlier) {
-                // The earlier request has left no time for this one, so its error is the cause.
-                (Err(Error::DeadlineExceeded(it)), Some(cause)) if it.last.is_none() => Err(*cause),
-                (fetched, _) => fetched,
-            }
+            // If the earlier request has left no time for this one, its error is the cause.
+            let is_brief = || io.now().since(io.began()) <= UNPOLLED;
+            let is_cut = matches!(&fetched, Err(Error::DeadlineExceeded(it)) if it.last.is_none());
+            let cause = earlier.filter(|_| is_cut || is_late && is_brief());
+            cause.map_or(fetched, |cause| Err(*cause))
         }));
         self.fetch = Some(Fetch {
             is_prefetch,
