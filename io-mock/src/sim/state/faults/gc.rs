@@ -35,6 +35,14 @@ impl SimState {
             self.cluster.apply_pending_writes(now_ms, region);
         }
         let newest = self.cluster.pd_mut().next_tso(now_ms);
+        // TiKV raises its `max_ts` to PD's time every 20 s, for the resolved timestamp. So a
+        // prewrite from before the leap, whose conflict GC may remove, can't commit in one phase.
+        for id in Vec::from_iter(self.cluster.store_ids()) {
+            if let Some(store) = self.cluster.store_mut(id) {
+                store.max_ts.limit = newest;
+                let _ = store.max_ts.raise(newest);
+            }
+        }
         let oldest_lock = self.oldest_lock().unwrap_or(u64::MAX);
         let old = newest.saturating_sub((AGE_MAX.as_millis() as u64) << 18);
         let safe_point = old.min(oldest_lock.saturating_sub(1));
