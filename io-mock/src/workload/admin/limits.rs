@@ -152,11 +152,13 @@ pub(super) async fn exceed_queues(admin: &mut Admin) -> Result<()> {
     let read = async |_| {
         let (snapshot, began) = (client.snapshot_at(now), admin.sim.now());
         let found = call!(caller, snapshot.batch_get(keys)).await;
-        let is_refused = matches!(found, Err(Error::TooManyRequests { .. }));
-        let has_waited = admin.sim.now() - began >= wait;
-        admin.require(!is_refused || has_waited, || {
-            format!("a read at the cap gave {found:?}")
-        });
+        if let Err(Error::TooManyRequests { .. }) = found {
+            let waited = admin.sim.now() - began;
+            admin.require(waited >= wait, || {
+                format!("a read at the cap gave {found:?} after {waited:?}")
+            });
+            return Ok(());
+        }
         admin.expect(
             "a read at the cap",
             found?,
