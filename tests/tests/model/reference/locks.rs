@@ -290,8 +290,9 @@ impl Model<'_> {
             .any(|it| matches!(it, LockOpt::ForUpdateTs(_)))
             .then_some(at);
         let new = Vec::from_iter(keys.iter().copied().filter(|key| txn.held(*key).is_none()));
-        // The exclusive lock of an earlier attempt is not weakened.
-        let shares = is_shared && !new.iter().any(|key| txn.locks.contains_key(key));
+        // The exclusive lock of an earlier attempt is not weakened, unless a call has released it.
+        let stays = |lock: &Lock| cx.between(lock.age == Age::Fresh, true);
+        let shares = is_shared && !new.iter().filter_map(|key| txn.locks.get(key)).any(stays);
         for &key in new.iter().filter(|_| is_shared && !shares) {
             let (is_certain, is_possible) = self.blocked(t, key, false);
             cx.refuse(is_possible, is_certain, Locked);
