@@ -162,6 +162,9 @@ impl Model<'_> {
         for &key in keys {
             if let Some(lock) = txn.held(key) {
                 cx.must(lock.kind == LockKind::Shared && !is_shared, InvalidArgument);
+                // If the lock is lost, the read of its value may meet that of a commit.
+                let is_taken = self.holders(key, Some(t)).any(|it| it.0.has_crashed);
+                cx.may(is_taken, txn.opts.error_at_lock());
             } else {
                 let (is_certain, is_possible) = self.blocked(t, key, is_shared);
                 cx.refuse(is_possible, is_certain, Locked);
@@ -497,7 +500,9 @@ impl Model<'_> {
         let txn = &mut self.txns[t];
         txn.check_open(cx)?;
         let is_usable = |it: &Lock| it.owner != Owner::Earlier && it.kind == LockKind::Exclusive;
-        let is_certain = txn.has_lock(is_usable) && !txn.has_lock(|it| it.age == Age::Lost);
+        // The request of a dropped call may still be in flight.
+        let is_there = |it: &Lock| is_usable(it) && !(it.is_pending && self.is_busy);
+        let is_certain = txn.has_lock(is_there) && !txn.has_lock(|it| it.age == Age::Lost);
         let is_possible = txn.mode == Mode::Pessimistic && txn.has_lock(|it| it.age != Age::Lost);
         let is_extended = cx.between(is_certain && !cx.is_dropped, is_possible);
         for lock in txn
