@@ -89,6 +89,7 @@ impl Txn {
     }
 
     pub(super) fn settle(&mut self, found: &Settled, all: &mut BTreeSet<(Key, u64, LockKind)>) {
+        self.is_locking = false;
         self.locks.retain(|_, _| !self.has_ended);
         for (key, lock) in &mut self.locks {
             let entry = (*key, self.start, lock.kind);
@@ -236,6 +237,7 @@ impl Model<'_> {
         (kind, owner): (LockKind, Owner),
     ) -> Result<(), Kind> {
         let result = cx.wait();
+        self.txns[t].is_locking |= cx.is_dropped;
         self.txns[t].on_result(result, |key| keys.contains(key));
         for &key in &BTreeSet::from_iter(keys.iter().copied()) {
             if cx.between(
@@ -500,11 +502,12 @@ impl Model<'_> {
         let txn = &mut self.txns[t];
         txn.check_open(cx)?;
         let is_usable = |it: &Lock| it.owner != Owner::Earlier && it.kind == LockKind::Exclusive;
-        // The request of a dropped call may still be in flight.
-        let is_there = |it: &Lock| is_usable(it) && !(it.is_pending && self.is_busy);
-        let is_certain = txn.has_lock(is_there) && !txn.has_lock(|it| it.age == Age::Lost);
+        let is_certain = txn.has_lock(is_usable) && !txn.has_lock(|it| it.age == Age::Lost);
         let is_possible = txn.mode == Mode::Pessimistic && txn.has_lock(|it| it.age != Age::Lost);
-        let is_extended = cx.between(is_certain && !cx.is_dropped, is_possible);
+        let is_extended = cx.between(
+            is_certain && !cx.is_dropped && !txn.is_locking,
+            is_possible || txn.is_locking,
+        );
         for lock in txn
             .locks
             .values_mut()

@@ -66,6 +66,8 @@ struct Txn {
     statement: Option<(u64, bool)>,
     /// The newest timestamp of a read that may have missed a commit.
     inexact_at: Option<u64>,
+    /// Whether a dropped lock call may still take locks, or remove its own.
+    is_locking: bool,
     is_managed: bool,
     has_crashed: bool,
     has_ended: bool,
