@@ -44,6 +44,7 @@ impl tikv_core::driver::Span for CallSpan {
 /// Passes an event to the application's subscriber.
 #[cfg(feature = "tracing")]
 pub(crate) fn write(event: &Event, is_repeated: bool) {
+    use tikv_core::error::Escaped;
     use tracing::{debug, info, warn};
 
     match event {
@@ -78,6 +79,7 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
             cause,
             mvcc,
         } => {
+            let mvcc = Escaped::whole(mvcc);
             tracing::error!(target: "tikv", %start_ts, %commit_ts, %cause, %mvcc, "commit of a key was rejected");
         }
         Event::Retry {
@@ -93,11 +95,15 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
             store,
             address,
             after,
-        } => info!(target: "tikv", store, %address, ?after, "store is available again"),
+        } => {
+            let address = Escaped::new(address);
+            info!(target: "tikv", store, %address, ?after, "store is available again");
+        }
         Event::PdUnavailable { cause } => {
             warn!(target: "tikv", %cause, "PD is unavailable");
         }
         Event::PdAvailable { leader, after } => {
+            let leader = Escaped::new(leader);
             info!(target: "tikv", %leader, ?after, "PD is available again");
         }
         Event::GcSafePoint {
@@ -115,21 +121,36 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
             resolved_locks,
             blocker,
         } => info!(
-            target: "tikv", %safe_point, ?elapsed, regions, resolved_locks, blocker,
+            target: "tikv", %safe_point, ?elapsed, regions, resolved_locks,
+            blocker = blocker.as_deref().map(text),
             "garbage collection finished"
         ),
         Event::GcBlocked {
             safe_point,
             blocker,
-        } => info!(target: "tikv", %safe_point, blocker, "garbage collection is blocked"),
+        } => {
+            let blocker = text(blocker);
+            info!(target: "tikv", %safe_point, blocker, "garbage collection is blocked");
+        }
         Event::GcFailed { cause } => {
             warn!(target: "tikv", %cause, "garbage collection failed");
         }
         Event::BarrierLost { name, cause } => {
-            warn!(target: "tikv", barrier = name, %cause, "GC barrier has expired");
+            warn!(target: "tikv", barrier = text(name), %cause, "GC barrier has expired");
         }
         Event::Trace(event) => super::trace::write(event),
         other => debug!(target: "tikv", event = ?other),
+    }
+}
+
+/// A string field with a text from outside the client. An escaped one is passed for display, since
+/// subscribers escape the backslashes of strings.
+#[cfg(feature = "tracing")]
+fn text(exact: &str) -> Box<dyn tracing::Value> {
+    let escaped = tikv_core::error::Escaped::new(exact).to_string();
+    match escaped == exact {
+        true => Box::new(escaped),
+        false => Box::new(tracing::field::display(escaped)),
     }
 }
 

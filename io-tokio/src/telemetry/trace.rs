@@ -2,6 +2,7 @@
 //! names.
 
 use tikv_core::driver::{TraceCategories, TraceEvent};
+use tikv_core::error::Escaped;
 use tracing::field::{debug, display};
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, event_enabled, trace};
@@ -87,6 +88,7 @@ pub(super) fn write(event: &TraceEvent) {
             timeout,
             ..
         } => {
+            let address = Escaped::new(address);
             trace!(target: REQUEST, command, region, version, conf_version, store, %address, ?timeout, "kv.request.send");
         }
         TraceEvent::RequestEnded {
@@ -104,7 +106,9 @@ pub(super) fn write(event: &TraceEvent) {
             store,
             error,
             ..
-        } => trace!(target: REQUEST, region, store, %error, "cop.other_error"),
+        } => {
+            trace!(target: REQUEST, region, store, error = %Escaped::new(error), "cop.other_error")
+        }
         TraceEvent::RegionLoaded { reason, region, .. } => {
             trace!(target: REGION_CACHE, reason, region, "region_cache.locate");
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
 
+use super::Escaped;
 use crate::base::key::Key;
 use crate::base::time::Timestamp;
 
@@ -43,7 +44,7 @@ impl WriteConflict {
 impl fmt::Display for WriteConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (start_ts, other) = (self.start_ts, self.conflict_start_ts);
-        write!(f, "write conflict on key {}: ", self.key)?;
+        write!(f, "write conflict on key {}: ", Escaped::new(&self.key))?;
         match self.conflict_commit_ts {
             _ if self.reason == ConflictReason::SelfRolledBack => write!(
                 f,
@@ -131,7 +132,8 @@ impl fmt::Display for Deadlock {
         write!(
             f,
             "deadlock on key {}, locked by transaction {}; roll back and retry in a new transaction",
-            self.key, self.held_by
+            Escaped::new(&self.key),
+            self.held_by
         )
     }
 }
@@ -169,7 +171,10 @@ impl fmt::Display for Locked {
         write!(
             f,
             "key {} is locked by transaction {} (primary key {}, lock TTL {:?})",
-            self.key, self.held_by, self.primary, self.ttl
+            Escaped::part(&self.key),
+            self.held_by,
+            Escaped::part(&self.primary),
+            self.ttl
         )?;
         match self.waited.is_zero() {
             true => Ok(()),
@@ -204,7 +209,8 @@ impl fmt::Display for AssertionFailed {
         write!(
             f,
             "assertion failed: key {} {what} (transaction {})",
-            self.key, self.start_ts
+            Escaped::new(&self.key),
+            self.start_ts
         )
     }
 }

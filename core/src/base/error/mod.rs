@@ -4,11 +4,15 @@
 //! [`Error::is_temporary`] and [`Error::is_undetermined`] say what the caller can do next, and
 //! [`Unavailable`] has the attempts and the last cause. An error contains no type of a transport, a
 //! runtime or the wire. It is cheap to clone and fits one cache line: rare details are boxed.
+//!
+//! A message is one [`Escaped`] line. The fields have the exact texts.
 
 mod advertised;
 mod conflict;
+mod escaped;
 mod key_errors;
 pub(crate) mod limit;
+mod message;
 pub(crate) mod refusal;
 mod unsupported;
 
@@ -20,6 +24,7 @@ pub(crate) use self::advertised::Advertiser;
 pub use self::conflict::{
     AssertionFailed, ConflictReason, Deadlock, Locked, WaitFor, WriteConflict,
 };
+pub use self::escaped::{Escaped, needs_escape};
 pub use self::unsupported::{Feature, Unsupported};
 use super::key::Key;
 use super::time::Timestamp;
@@ -29,37 +34,30 @@ pub use super::wait_reason::{BackoffKind, Why};
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The error of a call.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
     /// Another transaction committed a write to a key after this one began, or a newer transaction
     /// holds a lock on the key. Retry in a new transaction.
-    #[error("{0}")]
     WriteConflict(Box<WriteConflict>),
     /// An inserted key exists already.
-    #[error("key {key} already exists")]
     KeyExists {
         /// The key.
         key: Key,
     },
     /// Waiting for this lock would cause a deadlock. The lock was not taken; earlier locks and
     /// writes remain. Roll back, and begin again.
-    #[error("{0}")]
     Deadlock(Box<Deadlock>),
     /// Another transaction held a lock on a key for longer than the call could wait.
-    #[error("{0}")]
     Locked(Box<Locked>),
     /// An assertion about the existence of a key has failed.
-    #[error("{0}")]
     AssertionFailed(Box<AssertionFailed>),
     /// The transaction can't continue; a new one may succeed.
-    #[error("transaction aborted, retry in a new one: {message}")]
     Restart {
         /// The reason, with TiKV's name for it if there is one.
         message: Arc<str>,
     },
     /// TiKV rejected the request with an error that is not retryable.
-    #[error("TiKV rejected the request: {message}")]
     Aborted {
         /// The reason, TiKV's name for it if there is one, and the next step.
         message: Arc<str>,
@@ -72,19 +70,14 @@ pub enum Error {
     /// ([`get_for_update`](crate::Transaction::get_for_update)). To learn the outcome without a
     /// retry, wait until the transaction's locks have expired, and then read a value that only it
     /// could have written.
-    #[error("{0}")]
     Undetermined(Box<Undetermined>),
     /// A region, a store or PD could not serve the call within its backoff budget.
-    #[error("{0}")]
     Unavailable(Box<Unavailable>),
     /// The caller's deadline passed.
-    #[error("{0}")]
     DeadlineExceeded(Box<DeadlineExceeded>),
     /// A request failed with a transport error.
-    #[error("{0}")]
     Transport(Box<RequestFailure>),
     /// No replica of a region is available: its stores do not respond, or the region has changed.
-    #[error("no replica of region {region} is available")]
     NoReplica {
         /// The region.
         region: u64,
@@ -92,7 +85,6 @@ pub enum Error {
     /// The client has reached one of its limits, which the message names:
     /// `Config::stores.max_in_flight`, `Config::txn.max_background_tasks` or
     /// `Config::requests.max_queued_bytes`.
-    #[error("{}", limit::message(*.store, *.limit))]
     TooManyRequests {
         /// The store. The limits of the whole client have none: 0 stands for tasks, and `u64::MAX`
         /// for bytes.
@@ -101,7 +93,6 @@ pub enum Error {
         limit: u32,
     },
     /// The resource group of the call has too few request units left. The request was not sent.
-    #[error("resource group {resource_group} is out of request units; {}", next_units(.wait))]
     Throttled {
         /// The group.
         resource_group: Arc<str>,
@@ -111,10 +102,8 @@ pub enum Error {
     /// TiKV returned a region error that the client does not retry: the request is too large, the
     /// region is in a flashback, or the caller has pinned the request to an outdated region epoch.
     /// As the cause of another error, it can be any of TiKV's region errors.
-    #[error("{0}")]
     Region(Box<RegionRefusal>),
     /// PD returned an error or an unusable response.
-    #[error("PD request {call} failed: {message}")]
     Pd {
         /// The name of the request.
         call: &'static str,
@@ -123,9 +112,6 @@ pub enum Error {
     },
     /// PD belongs to another cluster than when the client connected. The client can't be used any
     /// more.
-    #[error(
-        "cluster id mismatch: PD at {from} belongs to cluster {got}, this client to {expected}; check the addresses, and connect a new client"
-    )]
     ClusterIdMismatch {
         /// The cluster of this client.
         expected: u64,
@@ -136,9 +122,6 @@ pub enum Error {
     },
     /// A key exceeds the maximum key size (`Config::requests.max_key_bytes`). Nothing was stored or
     /// sent.
-    #[error(
-        "key is {size} bytes, the limit is {limit} (Config::requests.max_key_bytes, minus the encoding overhead)"
-    )]
     KeyTooLarge {
         /// Bytes of the key.
         size: usize,
@@ -146,9 +129,6 @@ pub enum Error {
         limit: usize,
     },
     /// A key and its value exceed the maximum entry size. Nothing was stored or sent.
-    #[error(
-        "entry of {size} bytes at key {key} is too large, the limit is {limit} (Config::txn.max_entry_bytes)"
-    )]
     EntryTooLarge {
         /// The key.
         key: Key,
@@ -158,10 +138,6 @@ pub enum Error {
         limit: usize,
     },
     /// The writes of a transaction exceed the maximum transaction size.
-    #[error(
-        "transaction of {size} bytes is too large, the limit is {limit} (Config::txn.max_bytes); pipelined \
-         transactions have no size limit"
-    )]
     TransactionTooLarge {
         /// Bytes of all keys and values.
         size: usize,
@@ -170,21 +146,13 @@ pub enum Error {
     },
     /// A pipelined transaction was given an empty value. TiKV cannot tell a flushed empty value
     /// from a deletion. All other transactions store empty values.
-    #[error(
-        "the value of key {key} is empty, which a pipelined transaction can't store; store at least one byte, or use \
-         an ordinary transaction"
-    )]
     EmptyValue {
         /// The key.
         key: Key,
     },
     /// The transaction has ended already.
-    #[error("the transaction has been committed or rolled back already")]
     TransactionEnded,
     /// The transaction has exceeded its maximum age.
-    #[error(
-        "the transaction is too old: it began {age:?} ago, the limit is {limit:?} (Config::txn.max_age)"
-    )]
     TransactionTooOld {
         /// The age of the transaction.
         age: Duration,
@@ -193,11 +161,6 @@ pub enum Error {
     },
     /// PD's clock is too far behind the timestamp after which the transaction was to be committed
     /// ([`set_commit_after`](crate::Transaction::set_commit_after)).
-    #[error(
-        "PD's clock is {} ms behind timestamp {wanted}, after which this transaction must commit (because of \
-         `set_commit_after` or of TiKV); retry later",
-        ms_between(.commit_ts, .wanted)
-    )]
     CommitTsLag {
         /// The timestamp that PD granted.
         commit_ts: Timestamp,
@@ -206,11 +169,6 @@ pub enum Error {
     },
     /// The timestamp is below the GC safe point, so versions may be missing: read at a newer one. A
     /// transaction that began there can't commit, since it could miss conflicts: begin a new one.
-    #[error(
-        "the snapshot of {start_ts} is too old: the GC safe point is {safe_point}, {} ms later; use a new snapshot \
-         or transaction, or set a GC barrier before long reads",
-        ms_between(.start_ts, .safe_point)
-    )]
     SnapshotTooOld {
         /// The read timestamp, or the start timestamp of the transaction.
         start_ts: Timestamp,
@@ -218,59 +176,39 @@ pub enum Error {
         safe_point: Timestamp,
     },
     /// An argument or a combination of options is invalid.
-    #[error("invalid argument: {message}")]
     InvalidArgument {
         /// A description of the problem.
         message: Arc<str>,
     },
     /// The client is closed, or the runtime on which it was connected has ended. Tests that each
     /// start their own runtime must each connect their own client.
-    #[error("the client is closed, or the runtime on which it was connected has ended")]
     Closed,
     /// A [spawned task](crate::Runtime::spawn) or a
     /// [`commit_check`](crate::TransactionOptions::commit_check) has panicked.
-    #[error("a task or callback of the application has panicked: {message}")]
     Panicked {
         /// The message of the panic.
         message: Arc<str>,
     },
     /// PD has no keyspace with this name or id.
-    #[error(
-        "keyspace {name} does not exist; `pd-ctl keyspace create` makes one, if TiKV has storage.api-version = 2"
-    )]
     KeyspaceNotFound {
         /// The name, or the id if that was given.
         name: Arc<str>,
     },
     /// A response violates the protocol. This is a bug in the server or in this client; please
     /// report it.
-    #[error("invalid response from TiKV or PD: {message}")]
     Protocol {
         /// A description of the problem.
         message: Arc<str>,
     },
     /// A server lacks a feature that the call needs. Retrying does not help until the server is
     /// upgraded.
-    #[error("{0}")]
     Unsupported(Box<Unsupported>),
     /// PD has discarded changes that a [`Watch`](crate::Watch) needs. Read the present state, and
     /// watch from the revision after it.
-    #[error("PD has compacted revision {revision}; read the present state, and begin a new watch")]
     Compacted {
         /// The first revision that the watch has not returned.
         revision: i64,
     },
-}
-
-fn ms_between(earlier: &Timestamp, later: &Timestamp) -> u64 {
-    later.physical_ms().saturating_sub(earlier.physical_ms())
-}
-
-fn next_units(wait: &Option<Duration>) -> String {
-    match wait {
-        Some(wait) => format!("retry in {wait:.1?}"),
-        None => "PD grants no request units; check the fill rate of the group".into(),
-    }
 }
 
 /// The category of an [`Error`], for matching without its details.
@@ -611,12 +549,11 @@ impl fmt::Display for RequestFailure {
 /// The driver alone knows whether the request may have reached the server; it reports this in
 /// [`TransportError::may_have_been_sent`], which decides whether a commit without a response is
 /// undetermined.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TransportError {
     /// The address is invalid, the server speaks another protocol, or the TLS settings do not
     /// match. Retrying does not help. The request was not sent.
-    #[error("cannot use the address {address}: {message}")]
     Address {
         /// The address.
         address: Arc<str>,
@@ -624,7 +561,6 @@ pub enum TransportError {
         message: Arc<str>,
     },
     /// No connection could be made, or the host name can't be resolved. The request was not sent.
-    #[error("cannot connect to {address}: {message}")]
     Connect {
         /// The address of the server.
         address: Arc<str>,
@@ -632,7 +568,6 @@ pub enum TransportError {
         message: Arc<str>,
     },
     /// No response arrived before the deadline.
-    #[error("no response from {address} within the deadline")]
     Deadline {
         /// The address of the server.
         address: Arc<str>,
@@ -640,7 +575,6 @@ pub enum TransportError {
         sent: bool,
     },
     /// The stream or connection broke.
-    #[error("the connection to {address} broke: {message}")]
     Broken {
         /// The address of the server.
         address: Arc<str>,
@@ -650,7 +584,6 @@ pub enum TransportError {
         sent: bool,
     },
     /// The server returned a gRPC status instead of a message.
-    #[error("{address} answered with gRPC status {code}: {message}")]
     Status {
         /// The address of the server.
         address: Arc<str>,
@@ -660,7 +593,6 @@ pub enum TransportError {
         message: Arc<str>,
     },
     /// The response can't be decoded, or is of the wrong type for the request.
-    #[error("cannot decode the response from {address}: {message}")]
     Decode {
         /// The address of the server.
         address: Arc<str>,
@@ -668,10 +600,8 @@ pub enum TransportError {
         message: Arc<str>,
     },
     /// An interceptor of the caller refused the request, which was not sent.
-    #[error("{0}")]
     Refused(Box<Error>),
     /// The driver has been closed.
-    #[error("the transport is closed")]
     Closed {
         /// Whether the request may have left this process.
         sent: bool,
@@ -761,7 +691,7 @@ impl fmt::Display for RegionRefusal {
             "store {store} refused the request for region {region}: {error}"
         )?;
         if !message.is_empty() && **message != **error {
-            write!(f, " ({message})")?;
+            write!(f, " ({})", Escaped::new(message))?;
         }
         refusal::step_after_region_error(error).map_or(Ok(()), |step| write!(f, "; {step}"))
     }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::Escaped;
+
 /// A feature that a server lacks. The call has changed no data.
 ///
 /// During a rolling upgrade, a feature of TiKV is refused until the last store has it. The client
@@ -35,11 +37,11 @@ pub struct Unsupported {
 
 impl fmt::Display for Unsupported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.server)?;
+        write!(f, "{}", Escaped::part(&self.server))?;
         match self.version.as_deref() {
             None => {}
             Some("") => f.write_str(" (version unknown)")?,
-            Some(version) => write!(f, " (version {version})")?,
+            Some(version) => write!(f, " (version {})", Escaped::part(version))?,
         }
         write!(
             f,

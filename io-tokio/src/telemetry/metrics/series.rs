@@ -13,6 +13,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use metrics::{Key, Label, Level, Metadata, Unit, with_recorder};
+use tikv_core::error::Escaped;
 
 use crate::config::MetricsConfig;
 use crate::runtime::sync::{lock, read, write};
@@ -209,15 +210,22 @@ impl Series {
         if let Some(cached) = read(&self.keys).find(hash, is_same) {
             return act(&cached.key);
         }
-        let own = metric.labels.iter().zip(values);
-        let own = own.map(|(name, value)| Label::new(*name, String::from(*value)));
+        // Only escaped values are cached, so a known series needs no check.
+        let escape = |value: &str| Escaped::new(value).to_string();
+        let escaped: Vec<String> = values.iter().copied().map(escape).collect();
+        if escaped != values {
+            let values: Vec<&str> = escaped.iter().map(String::as_str).collect();
+            return self.with_key(metric, &values, act);
+        }
+        let own = metric.labels.iter().zip(escaped);
+        let own = own.map(|(name, value)| Label::new(*name, value));
         // A constant label with the name of one of these would make the series invalid.
         let constant = self.config.labels.iter();
         let constant = constant.filter(|(name, _)| !metric.labels.contains(&name.as_str()));
         let is_histogram = matches!(metric.kind, Kind::Histogram);
         let is_of_exporter = |name: &str| is_histogram && matches!(name, "le" | "quantile");
         let constant = constant.filter(|(name, _)| !is_of_exporter(name));
-        let constant = constant.map(|(name, value)| Label::new(name.clone(), value.clone()));
+        let constant = constant.map(|(name, value)| Label::new(name.clone(), escape(value)));
         let key = Key::from_parts(self.name(metric), own.chain(constant).collect::<Vec<_>>());
         act(&key);
         let mut keys = write(&self.keys);
