@@ -6,7 +6,7 @@ use std::time::Duration;
 
 pub use tikv_core::config::{
     CircuitBreaker, OracleConfig, PageSizing, PdConfig, RegionConfig, RequestConfig, StoreConfig,
-    TxnConfig,
+    TxnConfig, duration_warning,
 };
 #[cfg(feature = "serde")]
 pub use tikv_core::config::{deserialize_duration, deserialize_size};

@@ -8,6 +8,7 @@ use tikv_proto::kvrpcpb;
 
 use super::error::{Error, Result};
 use super::keyspace::{ID_MAX, Keyspace};
+pub use super::unit_warnings::duration_warning;
 #[cfg(feature = "serde")]
 pub use super::units::{deserialize_duration, deserialize_size};
 

@@ -8,6 +8,7 @@
 //! | `keyspace_codec` | the public conversion between a client's keys and stored keys |
 //! | `gc_time` | TiDB's format of GC times |
 //! | `config`, `units` | the options of a client; their sizes and durations in files |
+//! | `unit_warnings` | sizes and durations that are valid, but probably mistyped |
 //! | `error/`, `committed` | the public error; the result of a commit |
 //! | `boxed`, `random`, `sync` | boxed futures, seeded random numbers, locks and a counter |
 //! | `grpc_code` | gRPC status codes |
@@ -28,6 +29,7 @@ pub mod planted_bug;
 pub(crate) mod random;
 pub(crate) mod sync;
 pub(crate) mod time;
+mod unit_warnings;
 #[cfg(feature = "serde")]
 mod units;
 pub(crate) mod wait_reason;

@@ -6,11 +6,14 @@ use std::time::Duration;
 use humantime_serde::re::humantime;
 use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 
+use super::unit_warnings::{duration_warning, size_warning};
+
 /// Deserializes a number of bytes: a number, or a text such as `"100 MiB"`, `"64KB"` or
 /// `"1.5 GiB"`.
 ///
 /// Units have any letter case. As in TiKV's own configuration, `K`, `KB` and `KiB` all mean 1024
-/// bytes. A fraction of a byte is rounded down. Binary formats have a plain `T`.
+/// bytes. A fraction of a byte is rounded down. Binary formats have a plain `T`. With the feature
+/// `tracing`, a text with a second reading, such as `"100Mb"`, causes a warning in the log.
 ///
 /// ```
 /// #[derive(serde::Deserialize)]
@@ -59,7 +62,8 @@ impl Visitor<'_> for SizeVisitor {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<u64, E> {
-        parse_size(text).ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
+        let size = parse_size(text).inspect(|_| log(size_warning(text)));
+        size.ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
     }
 }
 
@@ -88,7 +92,8 @@ fn parse_size(text: &str) -> Option<u64> {
 
 /// Deserializes a `Duration` or an `Option<Duration>` from a text such as `"1m 30s"`.
 ///
-/// Units have any letter case, except that `m` is a minute and `M` a month.
+/// Units have any letter case, except that `m` is a minute and `M` a month. With the feature
+/// `tracing`, a [`duration_warning`] goes to the log.
 ///
 /// # Errors
 ///
@@ -133,7 +138,8 @@ impl Visitor<'_> for DurationVisitor {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Duration, E> {
-        parse_duration(text).ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
+        let duration = parse_duration(text).inspect(|_| log(duration_warning(text)));
+        duration.ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
     }
 }
 
@@ -146,6 +152,17 @@ fn parse_duration(text: &str) -> Option<Duration> {
         humantime::parse_duration(&lower).ok()
     })
 }
+
+/// Logs directly, unlike the rest of the core: no driver exists while a file is read.
+#[cfg(feature = "tracing")]
+fn log(warning: Option<String>) {
+    if let Some(warning) = warning.map(super::error::Escaped::new) {
+        tracing::warn!(target: "tikv", "check the configuration: {warning}");
+    }
+}
+
+#[cfg(not(feature = "tracing"))]
+fn log(_: Option<String>) {}
 
 #[cfg(test)]
 mod tests {
