@@ -44,6 +44,7 @@
 //! | `blocking` | off | the module `blocking` |
 //! | `metrics` | off | metrics for the recorder of the crate `metrics` |
 //! | `serde` | off | `Deserialize` for [`Config`] |
+//! | `tls-no-provider` | off | [`Tls`] without ring; the application installs a provider |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(

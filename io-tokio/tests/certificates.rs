@@ -1,5 +1,8 @@
 //! Which certificates of servers and clients are accepted, under a private authority.
 
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use crate::common::simulated::*;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tikv::Tls;
@@ -11,11 +14,15 @@ type Authority = CertifiedIssuer<'static, KeyPair>;
 /// A certificate and its key, in PEM.
 type Identity = (String, String);
 
-fn authority(name: &str) -> Authority {
+fn authority_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    params
+}
+
+fn authority(name: &str) -> Authority {
+    CertifiedIssuer::self_signed(authority_params(name), KeyPair::generate().unwrap()).unwrap()
 }
 
 fn issue(by: &Authority, name: &str, until_year: i32) -> Identity {
@@ -28,26 +35,44 @@ fn issue(by: &Authority, name: &str, until_year: i32) -> Identity {
     )
 }
 
-/// Writes a key to a cluster that has the identity `server`. Both sides trust `ca`.
-async fn write(ca: &Authority, server: Identity, client: Option<Identity>) -> tikv::Result<()> {
-    let directory = std::env::temp_dir().join(format!("tikv-certificates-{}", std::process::id()));
-    std::fs::create_dir_all(&directory).unwrap();
-    for (file, pem) in [
-        ("cert.pem", server.0),
-        ("key.pem", server.1),
-        ("client-ca.pem", ca.pem()),
-    ] {
-        std::fs::write(directory.join(file), pem).unwrap();
+/// A directory that is removed at the end of a test.
+struct Directory(PathBuf);
+
+impl Directory {
+    fn new() -> Self {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let (process, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let path = std::env::temp_dir().join(format!("tikv-certificates-{process}-{count}"));
+        std::fs::create_dir_all(&path).unwrap();
+        Directory(path)
     }
+
+    fn write(&self, name: &str, pem: &str) -> PathBuf {
+        std::fs::write(self.0.join(name), pem).unwrap();
+        self.0.join(name)
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        std::fs::remove_dir_all(&self.0).unwrap();
+    }
+}
+
+async fn start(network: &Network, client_ca: &str, server: &Identity) -> GrpcCluster {
+    let directory = Directory::new();
+    directory.write("cert.pem", &server.0);
+    directory.write("key.pem", &server.1);
+    directory.write("client-ca.pem", client_ca);
+    let builder = GrpcCluster::builder().network(network).tls(&directory.0);
+    builder.start().await.unwrap()
+}
+
+/// Writes a key to a cluster that has the identity `server`. Both sides trust `ca`.
+async fn write(ca: &str, server: Identity, client: Option<Identity>) -> tikv::Result<()> {
     let network = Network::new();
-    let cluster = GrpcCluster::builder()
-        .network(&network)
-        .tls(&directory)
-        .start()
-        .await
-        .unwrap();
-    std::fs::remove_dir_all(&directory).unwrap();
-    let mut tls = Tls::ca_pem(ca.pem()).server_name("tikv");
+    let cluster = start(&network, ca, &server).await;
+    let mut tls = Tls::ca_pem(ca).server_name("tikv");
     if let Some((certificate, key)) = client {
         tls = tls.identity_pem(certificate, key);
     }
@@ -62,11 +87,11 @@ async fn write(ca: &Authority, server: Identity, client: Option<Identity>) -> ti
 async fn both_sides_need_a_valid_certificate_of_the_authority() {
     let (ca, other) = (authority("ours"), authority("other"));
     let valid = || issue(&ca, "tikv", 4000);
-    write(&ca, valid(), Some(valid())).await.unwrap();
+    write(&ca.pem(), valid(), Some(valid())).await.unwrap();
 
     let rejection = async |server, client| {
         let began = Instant::now();
-        let error = write(&ca, server, client).await.unwrap_err();
+        let error = write(&ca.pem(), server, client).await.unwrap_err();
         // TCP, TLS, and the server's verdict on the client.
         assert!(
             began.elapsed() <= 3 * ROUND_TRIP,
@@ -91,4 +116,101 @@ async fn both_sides_need_a_valid_certificate_of_the_authority() {
         let error = rejection(valid(), client).await;
         assert!(error.to_string().contains("client certificate"), "{error}");
     }
+}
+
+/// Files as `cat` joins them, if an editor on Windows has saved them without a final line break.
+fn joined(files: &[&str]) -> String {
+    let saved = |pem: &&str| format!("\u{feff}{}", pem.trim_end().replace('\n', "\r\n"));
+    files.iter().map(saved).collect()
+}
+
+fn without_third_line(pem: &str) -> String {
+    let line = pem.split_inclusive('\n').nth(2).unwrap();
+    pem.replace(line, "")
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_sides_use_every_authority_issuer_and_key_of_a_bundle() {
+    let (old, new) = (authority("old"), authority("new"));
+    let key = KeyPair::generate().unwrap();
+    let issuer = CertifiedIssuer::signed_by(authority_params("issuer"), key, &new).unwrap();
+    let identity = || {
+        let (own, former) = (issue(&issuer, "tikv", 4000), issue(&old, "tikv", 2000));
+        let chain = joined(&[&own.0, &issuer.pem()]);
+        (chain, joined(&[&former.1, &own.1]))
+    };
+    let ca = joined(&[&old.pem(), &new.pem()]);
+    write(&ca, identity(), Some(identity())).await.unwrap();
+}
+
+#[test]
+fn a_refusal_names_the_file_and_the_certificate() {
+    let (ca, directory) = (authority("ours"), Directory::new());
+    let (own, key) = issue(&ca, "app", 4000);
+    let (ca, key) = (ca.pem(), directory.write("key.pem", &key));
+    let line = own.lines().count() + 1;
+    let damaged = directory.write("damaged.pem", &(own.clone() + &without_third_line(&ca)));
+    let is_damaged = format!("damaged.pem) is not valid PEM: certificate 2 at line {line} ");
+    let reversed = directory.write("reversed.pem", &(ca.clone() + &own));
+    let large = directory.write("large.pem", &ca);
+    let file = std::fs::File::options().write(true).open(&large);
+    file.unwrap().set_len(64 << 20).unwrap();
+    let with_chain = |chain| Tls::ca_pem(&*ca).identity_files(chain, &key);
+    for (tls, part) in [
+        (Tls::ca_file(&damaged), &*is_damaged),
+        (with_chain(&damaged), &is_damaged),
+        (with_chain(&reversed), "the key belongs to certificate 2"),
+        (Tls::ca_file(&large), "large.pem: the limit"),
+        (with_chain(&large), "large.pem: the limit"),
+    ] {
+        let error = tikv::Config::default().with_tls(tls).validate();
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains(part), "{part}: {error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_authority_that_was_skipped_is_named_only_if_it_may_be_missing() {
+    let mut params = authority_params("unusual");
+    // rustls refuses an extension that is repeated.
+    let constraints = rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 19], vec![0x30, 0]);
+    params.custom_extensions.push(constraints);
+    let unusual = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let usual = authority("usual");
+    let (ca, valid) = (unusual.pem() + &usual.pem(), || issue(&usual, "tikv", 4000));
+    write(&ca, valid(), Some(valid())).await.unwrap();
+
+    for (server, is_named) in [
+        (issue(&unusual, "tikv", 4000), true),
+        (issue(&usual, "tikv", 2000), false),
+    ] {
+        let error = write(&ca, server, Some(valid())).await.unwrap_err();
+        let error = error.to_string();
+        assert!(error.contains("certificate was rejected"), "{error}");
+        let named = "certificate 1 at line 1 can't be an authority";
+        assert_eq!(error.contains(named), is_named, "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bundle_that_is_damaged_during_a_renewal_is_named_until_it_is_repaired() {
+    let (network, directory) = (Network::new(), Directory::new());
+    let (ca, next) = (authority("ours"), authority("next"));
+    let identity = issue(&ca, "tikv", 4000);
+    let cluster = start(&network, &ca.pem(), &identity).await;
+    let tls = Tls::ca_file(directory.write("ca.pem", &ca.pem())).server_name("tikv");
+    let config = config_on(&network).with_tls(tls.identity_pem(identity.0, identity.1));
+    let raw = config.connect_raw(cluster.pd_endpoints()).await.unwrap();
+    let raw = raw.with_timeout(std::time::Duration::from_secs(5));
+    // Each of these requests has a connection of its own.
+    let version = async || {
+        let request = tikv::HttpRequest::get("/pd/api/v1/version");
+        raw.pd().http(request).await
+    };
+
+    directory.write("ca.pem", &(next.pem() + &without_third_line(&ca.pem())));
+    let error = version().await.unwrap_err().to_string();
+    assert!(error.contains("certificate 2 at line"), "{error}");
+    directory.write("ca.pem", &joined(&[&next.pem(), &ca.pem()]));
+    version().await.unwrap();
 }

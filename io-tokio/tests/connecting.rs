@@ -352,3 +352,35 @@ async fn a_target_selects_a_category_of_trace_events() {
         }
     }
 }
+
+/// The other tests of this program get the provider too, so it changes only one key.
+#[cfg(feature = "tls")]
+#[test]
+fn the_crypto_provider_of_the_application_is_used() {
+    use tokio_rustls::rustls::crypto::KeyProvider;
+    use tokio_rustls::rustls::{Error, pki_types::PrivateKeyDer, sign::SigningKey};
+
+    #[derive(Debug)]
+    struct Keys;
+    impl KeyProvider for Keys {
+        fn load_private_key(
+            &self,
+            key: PrivateKeyDer<'static>,
+        ) -> Result<Arc<dyn SigningKey>, Error> {
+            let ring = tikv_tls::provider::ring().key_provider;
+            match key.secret_der() {
+                [0, 0, 0] => Err(Error::General("seen by the application".into())),
+                _ => ring.load_private_key(key),
+            }
+        }
+    }
+    let mut provider = tikv_tls::provider::ring();
+    provider.key_provider = &Keys;
+    provider.install_default().unwrap();
+
+    let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
+    let tls = tikv::Tls::ca_pem(CERTIFICATE).identity_pem(CERTIFICATE, key);
+    let error = tikv::Config::default().with_tls(tls).validate();
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains("seen by the application"), "{error}");
+}

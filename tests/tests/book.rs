@@ -69,12 +69,13 @@ fn anchors(text: &str) -> BTreeSet<String> {
 }
 
 /// The folders of the published packages.
-const PUBLISHED: [&str; 6] = [
+const PUBLISHED: [&str; 7] = [
     "core",
     "io-mock",
     "io-tokio",
     "io-tokio/cli",
     "io-tokio/compat",
+    "io-tokio/tls",
     "proto",
 ];
 

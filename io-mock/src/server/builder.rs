@@ -105,8 +105,8 @@ impl GrpcClusterBuilder {
     /// Encrypts all connections. The directory has the certificate, `cert.pem`, and its key,
     /// `key.pem`. If neither exists, both are created.
     ///
-    /// If the directory has a `client-ca.pem`, clients must present a certificate of this
-    /// authority.
+    /// If the directory has a `client-ca.pem`, clients must present a certificate of one of its
+    /// authorities.
     pub fn tls(mut self, directory: impl Into<PathBuf>) -> Self {
         self.servers.tls = Some(directory.into());
         self

@@ -5,17 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rcgen::{CertificateParams, CertifiedKey, KeyPair};
+use tikv_tls::pem::{self, IdentityProblem, Peer};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{RootCertStore, ServerConfig, crypto};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 
 /// The file of the certificate. Clients must trust it.
 const CERTIFICATE: &str = "cert.pem";
 /// The file of its private key.
 const PRIVATE_KEY: &str = "key.pem";
-/// The authority of the certificates of clients. Without this file, clients need none.
+/// The authorities of the certificates of clients. Without this file, clients need none.
 const CLIENT_CA: &str = "client-ca.pem";
 /// The names in a created certificate.
 const NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
@@ -40,17 +40,18 @@ pub(super) fn acceptor(directory: &Path) -> io::Result<Tls> {
         std::fs::write(&certificate, made.cert.pem())?;
         std::fs::write(&key, made.signing_key.serialize_pem())?;
     }
-    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_file_iter(&certificate)
-        .and_then(Iterator::collect)
-        .map_err(|error| invalid(&certificate, error))?;
-    let key = PrivateKeyDer::from_pem_file(&key).map_err(|error| invalid(&key, error))?;
-    let provider = Arc::new(crypto::ring::default_provider());
+    let read = |file: &Path| pem::read_file(file).map_err(|error| invalid(file, error));
+    let provider = Arc::new(tikv_tls::provider::ring());
+    let identity = pem::identity(&read(&certificate)?, &read(&key)?, &provider);
+    let identity = identity.map_err(|problem| match problem {
+        IdentityProblem::Chain(problem) => invalid(&certificate, problem),
+        IdentityProblem::Key(problem) => invalid(&key, problem),
+    })?;
     let client_ca = directory.join(CLIENT_CA);
     let clients = if client_ca.exists() {
-        let authority = CertificateDer::from_pem_file(&client_ca)
-            .map_err(|error| invalid(&client_ca, error))?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates([authority]);
+        let roots = pem::authorities(&read(&client_ca)?, Peer::Client)
+            .map_err(|problem| invalid(&client_ca, problem))?
+            .roots;
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
         verifier
             .build()
@@ -62,8 +63,7 @@ pub(super) fn acceptor(directory: &Path) -> io::Result<Tls> {
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .with_client_cert_verifier(clients)
-        .with_single_cert(chain, key)
-        .map_err(|error| invalid(&certificate, error))?;
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Tls(TlsAcceptor::from(Arc::new(config))))
 }

@@ -63,6 +63,7 @@ fn no_folder_has_an_import_circle() {
         "io-mock/src",
         "io-tokio/cli/src",
         "io-tokio/compat/src",
+        "io-tokio/tls/src",
         "tests/src",
         "fuzz/src",
     ];

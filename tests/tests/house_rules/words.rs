@@ -2,10 +2,11 @@
 
 use crate::source::{files, none, rust};
 
-const LIBRARIES: [&str; 4] = [
+const LIBRARIES: [&str; 5] = [
     "core/src",
     "io-tokio/src",
     "io-tokio/compat/src",
+    "io-tokio/tls/src",
     "io-mock/src",
 ];
 

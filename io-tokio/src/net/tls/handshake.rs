@@ -1,17 +1,15 @@
 //! The TLS handshake on rustls, and its errors.
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
+use tikv_tls::pem::Skipped;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{
-    AlertDescription, CertificateError, ClientConfig, Error, InvalidMessage, RootCertStore,
-};
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-use super::{HttpVersion, Pem, Rejection, Role, Tls};
+use super::load::Role;
+use super::{HttpVersion, Rejection, Tls};
 use crate::net::connector::BoxStream;
 
 const ALPN_HTTP2: &[u8] = b"h2";
@@ -34,87 +32,69 @@ impl Tls {
         stream: BoxStream,
     ) -> io::Result<BoxStream> {
         // It was possible when the client was made, so after an error a file is being replaced.
-        let mut config = self.load().map_err(io::Error::other)?;
+        let (mut config, skipped) = self.load().map_err(io::Error::other)?;
         // Without ALPN, a server speaks HTTP/1.1.
         let alpn = (version == HttpVersion::Two).then_some(ALPN_HTTP2);
         config.alpn_protocols.extend(alpn.map(Vec::from));
         let name = self.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::new(config));
-        let stream = connector.connect(name, stream).await?;
+        let stream = connector.connect(name, stream).await;
+        let stream = stream.map_err(|error| self.with_skipped(error, skipped))?;
         if stream.get_ref().1.alpn_protocol() != alpn {
             return Err(io::Error::other("the server did not negotiate HTTP/2"));
         }
         Ok(Box::new(stream))
     }
 
-    fn load(&self) -> Result<ClientConfig, String> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(self.ca.certificates(Role::Ca)?);
-        if roots.is_empty() {
-            let ca = self.ca.name(Role::Ca);
-            return Err(format!("{ca} has no valid certificate"));
-        }
-        let provider = CryptoProvider::get_default().cloned();
-        // Later versions of rustls prefer a provider that needs a larger C build.
-        #[allow(deprecated)]
-        let provider = provider.unwrap_or_else(|| Arc::new(ring::default_provider()));
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(roots);
-        Ok(match &self.identity {
-            None => builder.with_no_client_auth(),
-            Some((certificate, key)) => {
-                let chain = certificate.certificates(Role::Certificate)?;
-                let der = PrivateKeyDer::from_pem_slice(&key.read(Role::Key)?);
-                let der = der.map_err(|_| key.incomplete(Role::Key))?;
-                let config = builder.with_client_auth_cert(chain, der);
-                config.map_err(|error| identity_error(&error, certificate, key))?
+    /// Adds the certificates that were skipped to an error that one of them may have caused.
+    fn with_skipped(&self, error: io::Error, skipped: Vec<Skipped>) -> io::Error {
+        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            // An authority with the same name and another key gives a bad signature.
+            Some(Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature,
+            )) if !skipped.is_empty() => {
+                let ca = self.ca.name(Role::Ca);
+                io::Error::new(error.kind(), SkippedIssuer { error, ca, skipped })
             }
-        })
-    }
-}
-
-impl Pem {
-    fn certificates(&self, role: Role) -> Result<Vec<CertificateDer<'static>>, String> {
-        let pem = self.read(role)?;
-        let certificates: Result<_, _> = CertificateDer::pem_slice_iter(&pem).collect();
-        certificates.map_err(|_| self.incomplete(role))
-    }
-
-    /// The parser's own error may quote a line of a key.
-    fn incomplete(&self, role: Role) -> String {
-        let name = self.name(role);
-        format!("{name} is not valid PEM; check that it is complete")
-    }
-}
-
-/// rustls names no file, and calls the client's own certificate that of a peer.
-fn identity_error(error: &Error, certificate: &Pem, key: &Pem) -> String {
-    let (name, key) = (certificate.name(Role::Certificate), key.name(Role::Key));
-    match error {
-        Error::InvalidCertificate(cause) => format!(
-            "{name} is not valid ({cause}); it must be of X.509 version 3, which `openssl x509 -req` makes with `-extfile`"
-        ),
-        Error::InconsistentKeys(_) => {
-            format!(
-                "the keys differ; check that {key} belongs to the certificate ({certificate:?})"
-            )
+            _ => error,
         }
-        _ => format!(
-            "{key} can't be used ({error}); check that it is complete, that it belongs to the certificate \
-             ({certificate:?}), and that it is RSA, ECDSA with P-256 or P-384, or Ed25519"
-        ),
     }
 }
+
+/// The server's issuer is not trusted, and may be among the certificates that were skipped.
+#[derive(Debug)]
+struct SkippedIssuer {
+    error: io::Error,
+    ca: String,
+    skipped: Vec<Skipped>,
+}
+
+impl fmt::Display for SkippedIssuer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const SHOWN_MAX: usize = 3;
+        let (error, ca, count) = (&self.error, &self.ca, self.skipped.len());
+        write!(
+            f,
+            "{error}; {count} of the certificates in {ca} can't be used"
+        )?;
+        let mut shown = self.skipped.iter().take(SHOWN_MAX);
+        shown.try_for_each(|skipped| write!(f, "; {skipped}"))
+    }
+}
+
+impl std::error::Error for SkippedIssuer {}
 
 impl Rejection {
     pub(crate) fn of(error: &io::Error) -> Option<Self> {
         use AlertDescription as Alert;
         use CertificateError as Certificate;
 
-        Some(match error.get_ref()?.downcast_ref()? {
+        let cause = error.get_ref()?;
+        if cause.is::<SkippedIssuer>() {
+            return Some(Rejection::ServerCertificate);
+        }
+        Some(match cause.downcast_ref()? {
             Error::InvalidMessage(InvalidMessage::InvalidContentType) => Rejection::NotTls,
             // A certificate that was just issued, and a clock that is behind.
             Error::InvalidCertificate(

@@ -1,23 +1,28 @@
 //! The TLS options: trusted authorities and the client certificate.
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod handshake;
+#[cfg(feature = "tls-no-provider")]
+mod load;
 
-#[cfg(feature = "tls")]
-use std::borrow::Cow;
 use std::fmt;
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 use std::io;
 use std::path::{Path, PathBuf};
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 use super::connector::BoxStream;
 
 /// The TLS options: the trusted certificate authorities and the client certificate, all in PEM.
 /// (client-go: `Security`)
 ///
 /// Files are read again for each new connection, so certificates can be renewed while the client
-/// runs.
+/// runs. A file may have up to 16 MiB. All certificates of a bundle are used, and a damaged one is
+/// an error. The client's certificate comes first, before its issuers; of several keys, the one
+/// that fits it is used.
+///
+/// The client uses the default `CryptoProvider` of rustls if the process has one, and otherwise
+/// ring. It installs no provider, and turns on none in the application's rustls.
 ///
 /// Certificates must be of X.509 version 3, and a server's needs its host as a subject alternative
 /// name. A key is RSA (2048 to 4096 bits), ECDSA (P-256 or P-384) or Ed25519, and not encrypted.
@@ -48,83 +53,6 @@ enum Pem {
     File(PathBuf),
 }
 
-/// The purpose of a file.
-#[cfg(feature = "tls")]
-#[derive(Clone, Copy)]
-enum Role {
-    Ca,
-    Certificate,
-    Key,
-}
-
-#[cfg(feature = "tls")]
-impl Pem {
-    /// Reads the data, and checks that it has a section for its role. An error repeats none of it.
-    fn read(&self, role: Role) -> Result<Vec<u8>, String> {
-        let refused = |problem: &str| Err(format!("{} {problem}", self.name(role)));
-        let pem: Cow<'_, [u8]> = match self {
-            Pem::Bytes(bytes) => bytes.into(),
-            Pem::File(path) => match std::fs::read(path) {
-                Ok(bytes) => bytes.into(),
-                Err(_) if is_contents(path) => {
-                    return refused(
-                        "is given as its contents instead of a path; pass the path of a file, or use `Tls::ca_pem` and \
-                         `Tls::identity_pem`",
-                    );
-                }
-                Err(error) => return Err(format!("can't read {}: {error}", path.display())),
-            },
-        };
-        // Editors on Windows add a byte order mark, which would hide the first section.
-        let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
-        let text = String::from_utf8_lossy(pem);
-        let lines = text.split(['\n', '\r']).map(str::trim_end);
-        let labels: Vec<&str> = lines
-            .filter_map(|line| line.strip_prefix(PEM_BEGIN)?.strip_suffix("-----"))
-            .filter(|label| !label.contains("-----"))
-            .collect();
-        let has_certificate = labels.contains(&"CERTIFICATE");
-        let is_key =
-            |label: &&str| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED");
-        let has_key = labels.iter().any(is_key) && !text.contains("Proc-Type: 4,ENCRYPTED");
-        match role {
-            _ if !text.contains(PEM_BEGIN) => refused(match self {
-                Pem::File(_) => "is not in PEM; convert it to text that begins with -----BEGIN",
-                Pem::Bytes(_) => {
-                    "is not in PEM; pass the contents of the file; `Tls::ca_file` and `Tls::identity_files` take paths"
-                }
-            }),
-            _ if labels.is_empty() => refused(
-                "has no -----BEGIN line of its own; keep the line breaks, and remove indentation and quotes",
-            ),
-            // Otherwise no authority would be trusted, and the error would blame the server's
-            // certificate.
-            Role::Ca if !has_certificate => {
-                refused("has no certificate; pass the CA certificate in PEM format, not a key")
-            }
-            Role::Certificate if !has_certificate => refused(
-                "has no certificate; check that the certificate and the key are not swapped",
-            ),
-            Role::Key if !has_key && text.contains("ENCRYPTED") => {
-                refused("is encrypted; decrypt it, for example with `openssl pkey`")
-            }
-            Role::Key if !has_key => {
-                refused("has no private key; pass the key of the client certificate")
-            }
-            Role::Ca | Role::Certificate | Role::Key => Ok(pem.to_vec()),
-        }
-    }
-
-    fn name(&self, role: Role) -> String {
-        let role = match role {
-            Role::Ca => "the CA file or data",
-            Role::Certificate => "the client certificate",
-            Role::Key => "the client key",
-        };
-        format!("{role} ({self:?})")
-    }
-}
-
 /// Whether a supposed path is probably the contents of a file: PEM, its Base64 encoding, or its
 /// body alone.
 fn is_contents(path: &Path) -> bool {
@@ -135,9 +63,6 @@ fn is_contents(path: &Path) -> bool {
         || text.starts_with('M') && text.len() >= 64 && text.chars().all(is_base64);
     text.contains("-----") || text.trim_end().contains('\n') || is_encoded
 }
-
-#[cfg(feature = "tls")]
-const PEM_BEGIN: &str = "-----BEGIN ";
 
 impl Tls {
     fn new(ca: Pem) -> Self {
@@ -187,12 +112,12 @@ impl Tls {
         self
     }
 
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     pub(crate) fn check(&self) -> Result<(), String> {
         Err("TLS needs the feature `tls`, which is not enabled".into())
     }
 
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     pub(crate) async fn connect(
         &self,
         _: &str,
@@ -212,7 +137,7 @@ pub(crate) enum HttpVersion {
 
 /// The reason that a handshake cannot succeed with the present options and certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "tls"), expect(dead_code))]
+#[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code))]
 pub(crate) enum Rejection {
     NotTls,
     ServerName,
@@ -220,7 +145,7 @@ pub(crate) enum Rejection {
     ClientCertificate,
 }
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 impl Rejection {
     pub(crate) fn of(_: &io::Error) -> Option<Self> {
         None

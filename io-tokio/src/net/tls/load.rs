@@ -1,0 +1,107 @@
+//! Builds the configuration of rustls from the options. An error names the file that is wrong.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use tikv_tls::pem::{self, IdentityProblem, Peer, Problem, Skipped};
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+use super::{Pem, Tls, is_contents};
+
+/// The purpose of a file.
+#[derive(Clone, Copy)]
+pub(super) enum Role {
+    Ca,
+    Certificate,
+    Key,
+}
+
+impl Tls {
+    /// Reads all files. Also returns the certificates that can't be authorities.
+    pub(super) fn load(&self) -> Result<(ClientConfig, Vec<Skipped>), String> {
+        let authorities = pem::authorities(&self.ca.read(Role::Ca)?, Peer::Server);
+        let authorities = authorities.map_err(|problem| self.ca.explain(Role::Ca, &problem))?;
+        let provider = provider()?;
+        let builder = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .with_root_certificates(authorities.roots);
+        let config = match &self.identity {
+            None => builder.with_no_client_auth(),
+            Some((chain, key)) => {
+                let identity = SingleCertAndKey::from(identity(chain, key, &provider)?);
+                builder.with_client_cert_resolver(Arc::new(identity))
+            }
+        };
+        Ok((config, authorities.skipped))
+    }
+}
+
+fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
+    let provider = CryptoProvider::get_default().cloned();
+    #[cfg(feature = "tls")]
+    let provider = provider.or_else(|| Some(Arc::new(tikv_tls::provider::ring())));
+    provider.ok_or(
+        "rustls has no crypto provider; call `CryptoProvider::install_default` first, or enable the feature `tls`",
+    )
+}
+
+fn identity(chain: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+    let (certificates, keys) = (chain.read(Role::Certificate)?, key.read(Role::Key)?);
+    pem::identity(&certificates, &keys, provider).map_err(|problem| match problem {
+        IdentityProblem::Chain(problem) => chain.explain(Role::Certificate, &problem),
+        IdentityProblem::Key(Problem::OtherKey) => format!(
+            "the keys differ; check that {} belongs to the certificate ({chain:?})",
+            key.name(Role::Key)
+        ),
+        IdentityProblem::Key(problem) => key.explain(Role::Key, &problem),
+    })
+}
+
+impl Pem {
+    fn read(&self, role: Role) -> Result<Cow<'_, [u8]>, String> {
+        match self {
+            Pem::Bytes(bytes) => Ok(bytes.into()),
+            Pem::File(path) => match pem::read_file(path) {
+                Ok(bytes) => Ok(bytes.into()),
+                Err(_) if is_contents(path) => Err(format!(
+                    "{} is given as its contents instead of a path; pass the path of a file, or use `Tls::ca_pem` and \
+                     `Tls::identity_pem`",
+                    self.name(role)
+                )),
+                Err(error) => Err(format!("can't read {}: {error}", path.display())),
+            },
+        }
+    }
+
+    fn explain(&self, role: Role, problem: &Problem) -> String {
+        let advice = match (problem, role, self) {
+            (Problem::NotPem, _, Pem::File(_)) => {
+                "; convert it to text that begins with -----BEGIN"
+            }
+            (Problem::NotPem, _, Pem::Bytes(_)) => {
+                "; pass the contents of the file; `Tls::ca_file` and `Tls::identity_files` take paths"
+            }
+            (Problem::NoCertificate, Role::Ca, _) => {
+                "; pass the CA certificate in PEM format, not a key"
+            }
+            (Problem::NoCertificate, ..) => {
+                "; check that the certificate and the key are not swapped"
+            }
+            (Problem::NoKey, ..) => "; pass the key of the client certificate",
+            _ => "",
+        };
+        format!("{} {problem}{advice}", self.name(role))
+    }
+
+    pub(super) fn name(&self, role: Role) -> String {
+        let role = match role {
+            Role::Ca => "the CA file or data",
+            Role::Certificate => "the client certificate",
+            Role::Key => "the client key",
+        };
+        format!("{role} ({self:?})")
+    }
+}
