@@ -54,6 +54,10 @@ fuzz target seconds="60":
 peers *args:
     cargo test --locked --manifest-path tests/peers/Cargo.toml {{ args }}
 
+# The packages as others depend on them: quick, application (rustls and SurrealDB) or opendal
+dependents check="quick":
+    .ci/dependents {{ check }}
+
 # The official Go client at work on tikv-mock; needs a Go toolchain
 peers-go *args:
     cargo build --locked -p tikv-mock --features serve --bin tikv-mock

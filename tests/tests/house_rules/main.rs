@@ -211,6 +211,7 @@ fn no_file_is_too_long() {
         "io-mock/src",
         "io-tokio/src",
         "io-tokio/compat/src",
+        "io-tokio/tls/src",
         "tests/src",
     ]) {
         if source.is_test() {
@@ -252,6 +253,9 @@ fn no_test_file_is_left_out() {
 fn published_crates_say_what_they_are() {
     let mut broken = Vec::new();
     for manifest in files(&["proto", "core", "io-mock", "io-tokio"], &["Cargo.toml"]) {
+        if manifest.text.contains("\npublish = false\n") {
+            continue;
+        }
         for field in ["description", "license", "rust-version"] {
             if !manifest.text.lines().any(|line| line.starts_with(field)) {
                 broken.push(format!("{}: no {field}", manifest.path));
