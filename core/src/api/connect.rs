@@ -42,7 +42,8 @@ pub(super) fn connect(
         let pd = Arc::new(PdClient::new(urls, tls, mode, call_options.clone())?);
         let until = io.now() + call_options.config.connect_timeout;
         let found = boxed(find_leader(io, &pd, &call_options, until)).await;
-        found.map_err(|error| with_tls_hint(error, tls))?;
+        let round_trip = found.map_err(|error| with_tls_hint(error, tls))?;
+        boxed(pd.check_endpoints(io, round_trip)).await?;
         if let Some(keyspace) = &call_options.config.keyspace {
             let mut call =
                 Call::new(io, &call_options, budget::UNLIMITED).with_deadline(Some(until));
@@ -53,13 +54,7 @@ pub(super) fn connect(
         pd.warm_up(io);
         let cluster = Arc::new(Cluster::new(pd, call_options));
         boxed(check_versions(io, &cluster, until)).await?;
-        let regions = Arc::downgrade(&cluster.regions);
-        let sweep = move |now| {
-            if let Some(regions) = regions.upgrade() {
-                regions.sweep_many(now);
-            }
-        };
-        cluster.stores.keep_current(io, &cluster.background, sweep);
+        cluster.keep_current(io);
         boxed(cluster.preload_regions(io, until)).await;
         cluster.keep_regions_current(io);
         let mut handle = ClientHandle {
@@ -104,28 +99,26 @@ fn in_keyspace(
     call_options
 }
 
-/// Queries PD's members until their leader is known.
+/// Queries PD's members until their leader is known. Returns the duration of the last attempt.
 async fn find_leader(
     io: &Io<'_>,
     pd: &Arc<PdClient>,
     call_options: &CallOptions,
     until: Instant,
-) -> Result<()> {
+) -> Result<Duration> {
     let mut call = Call::new(io, call_options, budget::UNLIMITED).with_deadline(Some(until));
     let mut last = None;
     loop {
         call.count_attempt();
-        let refresh = pd.refresh(io);
+        let (refresh, began) = (pd.refresh(io), io.now());
         match call.wait(Why::Connect, refresh).await {
-            Ok(Ok(())) => return Ok(()),
+            Ok(Ok(())) => return Ok(io.now().since(began)),
             Ok(Err(error @ (Error::ClusterIdMismatch { .. } | Error::Closed))) => {
                 return Err(error);
             }
             Ok(Err(error)) if is_not_pd(&error) => {
-                return Err(Error::invalid_argument(format!(
-                    "no PD endpoint is usable ({error}); PD listens on port 2379 by default, a \
-                     TiKV store on 20160"
-                )));
+                let message = format!("no PD endpoint is usable ({error})");
+                return Err(Error::invalid_argument(message));
             }
             Ok(Err(error)) => {
                 last = Some(error.clone());
@@ -178,6 +171,7 @@ async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration
     let mut call = Call::new(io, &cluster.call_options, budget::UNLIMITED).with_deadline(deadline);
     loop {
         handle.check_open()?;
+        cluster.pd.check_access(&call).await?;
         cluster.oracle.timestamp(&mut call).await?;
         let listed = cluster.stores.list(&mut call).await?;
         let stores: Vec<_> = with_heartbeat(&listed)

@@ -233,8 +233,7 @@ impl<M: TikvRequest> Request<M> {
 
     /// Returns the responses as a stream: one from each region of [`over`](Self::over), or those of
     /// a server-streaming call, such as `BatchCoprocessor` and `EstablishMPPConnection`, which go
-    /// to a TiFlash store. **`BatchCoprocessor` crashes a TiKV store**, and the client does not
-    /// check that.
+    /// to a TiFlash store. They would crash TiKV, so they are not sent there.
     ///
     /// The timeout applies to each region, retries included. Each response of a server's stream has
     /// the timeout `requests.range_timeout`.

@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 use super::budget::UNLIMITED;
 use super::delays::{base_ms, draw_ms, is_excluded, is_lock};
 use crate::base::{
-    BackoffKind, DeadlineExceeded, Error, Instant, Locked, Random, Result, TransportError,
-    Unavailable, Why,
+    BackoffKind, DeadlineExceeded, Error, Instant, LastCause, Locked, Random, Result,
+    TransportError, Unavailable, Why,
 };
 use crate::plant;
 
@@ -140,11 +140,19 @@ impl Backoffer {
         delay.min(cap.max(Duration::from_millis(least_ms)))
     }
 
+    /// Also records each later failure in `shared`.
+    pub(crate) fn share_causes(&mut self, shared: LastCause) {
+        self.history.get_or_insert_default().shared = Some(shared);
+    }
+
     /// Records a failure. [`next`](Self::next) does this for those that a backoff follows.
     pub(crate) fn remember(&mut self, error: Error, at: Instant) {
         let history = self.history.get_or_insert_default();
         if let Error::Locked(lock) = &error {
             history.lock = Some(lock.clone());
+        }
+        if let Some(shared) = &history.shared {
+            shared.set(error.clone());
         }
         if history.causes.len() == CAUSES_KEPT {
             history.causes.remove(0);
@@ -282,6 +290,8 @@ fn was_cut_short(last: &Error, earlier: &Error) -> bool {
 /// The failures and backoffs of an operation. A forked backoffer has a copy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BackoffHistory {
+    /// For the callers that wait for this work.
+    shared: Option<LastCause>,
     pub(super) total: Duration,
     pub(super) excluded: Duration,
     failures: u32,

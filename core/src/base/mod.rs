@@ -39,8 +39,8 @@ pub(crate) use committed::{CommitMode, Committed};
 pub(crate) use config::{CircuitBreaker, Priority, ProtocolConfig, TxnConfig};
 pub(crate) use error::{
     Advertiser, AssertionFailed, ConflictReason, DeadlineExceeded, Deadlock, Error, Feature,
-    Locked, RegionRefusal, Result, TransportError, Unavailable, Undetermined, Unsupported, WaitFor,
-    WriteConflict,
+    LastCause, Locked, RegionRefusal, Result, TransportError, Unavailable, Undetermined,
+    Unsupported, WaitFor, WriteConflict,
 };
 pub(crate) use key::sorted_keys;
 pub(crate) use key::{Key, KeyRange, KvPair, Value};

@@ -95,7 +95,7 @@ pub enum Why {
     MemberRefresh,
     /// Waiting for a health check of a store that has failed.
     StoreProbe,
-    /// The interval between reloads of the store list from PD.
+    /// The interval between reloads of the store list, or of the keyspace, from PD.
     StoreList,
     /// Waiting for a range task to end.
     RangeTask,

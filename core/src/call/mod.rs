@@ -25,8 +25,8 @@ use futures_util::future::{BoxFuture, Either};
 
 use crate::backoff::{Backoffer, is_requested_wait};
 use crate::base::{
-    BackoffKind, Error, Instant, ProtocolConfig, Result, Timestamp, TransportError, Unavailable,
-    Why, boxed,
+    BackoffKind, Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError,
+    Unavailable, Why, boxed,
 };
 use crate::driver::io::{Perform, stream_reply, timestamp_reply};
 use crate::driver::{Action, Io, Reply, ResponseStream, Rpc, TsoRequest};
@@ -111,6 +111,12 @@ impl<'a> Call<'a> {
 
     pub(crate) fn with_deadline(mut self, deadline: Option<Instant>) -> Self {
         self.backoff = self.backoff.with_deadline(deadline);
+        self
+    }
+
+    /// Records the cause of each retry in `shared`, for the callers that wait for this one.
+    pub(crate) fn sharing_causes(mut self, shared: LastCause) -> Self {
+        self.backoff.share_causes(shared);
         self
     }
 

@@ -6,7 +6,8 @@
 //! | `region_listing` | loading the next regions of a scan |
 //! | `region_refresh` | reloading all regions of a range |
 //! | `region_scan` | a page of PD's regions, without gaps |
-//! | `store_monitor` | resolving and probing stores |
+//! | `store_monitor`, `store_probes` | resolving stores; probing them |
+//! | `upkeep` | the periodic requests to PD |
 //! | `features` | the check that all stores have a feature |
 //! | `preflight` | the checks before each request to a store |
 //! | `oracle` | timestamps, and estimates of PD's clock |
@@ -27,8 +28,10 @@ mod region_scan;
 mod resource_control;
 mod safe_timestamps;
 mod store_monitor;
+mod store_probes;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -60,6 +63,7 @@ pub(crate) struct Cluster {
     pub(crate) late_requests: Gauge,
     /// Whether a store has confirmed that it supports TTLs for raw values.
     pub(crate) supports_ttl: AtomicBool,
+    activity: upkeep::Activity,
 }
 
 impl Cluster {
@@ -79,6 +83,7 @@ impl Cluster {
             background: Arc::new(Background::new(&call_options.config)),
             late_requests: Gauge::default(),
             supports_ttl: AtomicBool::new(false),
+            activity: upkeep::Activity::default(),
             pd,
             stores,
             call_options,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::base::{Error, Instant, Mutex, Result, Timestamp};
+use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp};
 use crate::call::Call;
 use crate::pd::PdClient;
 use crate::telemetry::metrics::AdminMeasure;
@@ -38,16 +38,20 @@ impl TimestampSource {
     ///
     /// # Errors
     ///
-    /// PD did not respond, or granted a timestamp that is not above all earlier ones, which makes
-    /// reads and writes at those unreliable.
+    /// PD did not grant one above all earlier ones in time. A lower one is never returned: a read
+    /// at it could miss a commit.
     pub(crate) async fn timestamp(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let before = self.newest();
-        let ts = self.pd.timestamp(call).await?;
-        if ts <= before {
-            return Err(Error::protocol(format!(
-                "PD granted timestamp {ts} although it had granted {before} before"
-            )));
-        }
+        let ts = loop {
+            let before = self.newest();
+            match self.pd.timestamp(call).await? {
+                ts if ts > before => break ts,
+                // Drivers compare only the timestamps of one server.
+                ts => {
+                    call.back_off(BackoffKind::PdRpc, went_back(ts, before))
+                        .await?
+                }
+            }
+        };
         // Another caller of the same batch may have recorded a newer one, and then the lock is not
         // needed.
         if ts > self.newest()
@@ -127,4 +131,9 @@ impl TimestampSource {
             age => age.max(here),
         }
     }
+}
+
+fn went_back(ts: Timestamp, before: Timestamp) -> Error {
+    let message = format!("PD granted timestamp {ts} although it had granted {before} before");
+    Error::pd("Tso", message)
 }

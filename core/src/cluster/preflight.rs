@@ -1,4 +1,5 @@
-//! The checks before each attempt of a request that could crash a store, or that it would misread.
+//! The checks before each attempt of a request that could crash a store, that it would misread, or
+//! that it can't know to be forbidden.
 
 use std::sync::Arc;
 
@@ -17,12 +18,20 @@ impl Cluster {
         call: &'a Call<'_>,
         command: &'a Command,
     ) -> Option<BoxFuture<'a, Result<()>>> {
+        self.activity.note();
+        // Locks that were taken must not stay.
+        let ends_locks = command.ignores_limit() && !matches!(command, Command::PessimisticLock(_));
+        let may_lack_access = self.pd.may_lack_access() && !ends_locks;
         let exact = command.exactly_checked_timestamp();
         let ahead = exact.filter(|ts| self.pd.may_be_ahead_of_stores(*ts));
-        if ahead.is_none() && self.stores.unconfirmed_feature(command).is_none() {
+        if !may_lack_access && ahead.is_none() && self.stores.unconfirmed_feature(command).is_none()
+        {
             return None;
         }
         Some(boxed(async move {
+            if may_lack_access {
+                self.pd.check_access(call).await?;
+            }
             if let Some(ts) = ahead {
                 self.pd.wait_for_default_group(call, ts).await?;
             }

@@ -277,11 +277,17 @@ impl RegionLoader {
         of: LoadOf,
         wanted: RegionQuery,
     ) -> Result<Arc<CachedRegion>> {
-        let load = self.start_load(call.io(), of, wanted);
+        let load = self.start_load(call.io(), of.clone(), wanted);
+        let last_cause = self.loads.last_cause(&of);
         let why = Why::Backoff(BackoffKind::RegionMiss);
         let loaded = call.wait(why, load).await;
         call.report_if_slow();
-        loaded.map_err(|error| error.or_last(|| self.pd.loss()))??
+        let cause = || {
+            last_cause
+                .get()
+                .unwrap_or_else(|| self.stores.load_failure())
+        };
+        loaded.map_err(|error| error.or_last(cause))??
     }
 
     /// Starts a load unless it is in flight. The future waits for it.
@@ -297,16 +303,18 @@ impl RegionLoader {
             self.call_options.config.pd.follower_reads && matches!(of, LoadOf::Part(_));
         // Several callers wait for the load, so it has a budget of its own; the caller's deadline
         // bounds only the caller's wait.
-        self.loads.join(io, "load_region", of, async move |io| {
-            let mut call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
-            if uses_follower
-                && let RegionQuery::Holding(key) = &wanted
-                && let Some(region) = regions.load_from_follower(&call, key).await
-            {
-                return Ok(region);
-            }
-            regions.load_now(&mut call, &wanted, true).await
-        })
+        self.loads
+            .join(io, "load_region", of.clone(), async move |io| {
+                let call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
+                let mut call = call.sharing_causes(regions.loads.last_cause(&of));
+                if uses_follower
+                    && let RegionQuery::Holding(key) = &wanted
+                    && let Some(region) = regions.load_from_follower(&call, key).await
+                {
+                    return Ok(region);
+                }
+                regions.load_now(&mut call, &wanted, true).await
+            })
     }
 
     async fn load_now(
@@ -389,7 +397,7 @@ impl RegionLoader {
         let ids = unknown.into_iter().collect();
         let why = Why::Backoff(BackoffKind::PdRpc);
         let resolved = call.wait(why, self.stores.resolve(call.io(), ids)).await;
-        resolved.map_err(|error| error.or_last(|| self.pd.loss()))
+        resolved.map_err(|error| error.or_last(|| self.stores.load_failure()))
     }
 
     /// Decodes the bounds of a region to the caller's keys. The range may be empty: such a region

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use futures_util::future::join_all;
 use smallvec::SmallVec;
 use tikv_proto::errorpb;
 
@@ -311,6 +312,10 @@ impl<'a> Attempts<'a> {
             boxed(wait_for_bytes(call, permit, reads.max)).await?;
         }
         loop {
+            if self.selector.lost_stores().next().is_some() {
+                let (stores, lost) = (&self.cluster.stores, self.selector.lost_stores());
+                boxed(join_all(lost.map(|store| stores.probe_needed(call, store)))).await;
+            }
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
                 call.note(RoutingMeasure::NoReplica(self.selector.failure()));

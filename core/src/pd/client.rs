@@ -1,19 +1,23 @@
 //! Sends requests to PD's leader, and retries them with backoff.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tikv_proto::pdpb;
 
+use super::access::Access;
 use super::allocator::Timestamps;
 use super::breaker::{Breaker, is_overload};
-use super::errors::{is_final, is_unimplemented, refusal, with_rate_limit_as_status};
+use super::errors::{
+    is_final, is_not_pd, is_unimplemented, not_pd, of_header, refusal, with_rate_limit_as_status,
+};
 use super::forwarding::is_forwarded;
 use super::lookup_batch::Queries;
 use super::lookup_lanes::Lanes;
-use super::members::{Members, means_leader_changed};
+use super::members::Members;
+use crate::base::error::pd_texts::means_leader_changed;
 use crate::base::{
     Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Mutex, Result, RwLock,
     boxed,
@@ -21,7 +25,7 @@ use crate::base::{
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Rpc};
 use crate::task::{Flight, Flights};
-use crate::wire::support::{PdSupport, unsupported_by_pd};
+use crate::wire::support::{PdSupport, is_missing_in_8_5, unsupported_by_pd};
 use crate::wire::{Command, PdRequest, Response};
 
 /// The timeout of a request for which another member can be tried.
@@ -60,6 +64,9 @@ pub(crate) struct PdClient {
     pub(super) refreshes: Arc<Flights<(), Result<()>>>,
     /// The time of the last query of the members, in nanoseconds on the driver's clock.
     pub(super) queried_at: AtomicU64,
+    /// The start of the last query that has confirmed the cluster id, on the same clock.
+    pub(super) confirmed_at: AtomicU64,
+    pub(super) access: Access,
     pub(super) queries: Queries,
     pub(super) follower_queries: Queries,
     pub(super) lanes: Lanes,
@@ -75,6 +82,8 @@ pub(crate) struct PdClient {
     mode: KeyMode,
     /// The client's keyspace, as loaded from PD.
     pub(super) keyspace: OnceLock<KeyspaceFound>,
+    /// Whether that is configured to have its own safe points.
+    pub(super) has_own_gc: AtomicBool,
 }
 
 /// A keyspace that can be used.
@@ -82,8 +91,6 @@ pub(crate) struct PdClient {
 pub(crate) struct KeyspaceFound {
     pub(crate) id: u32,
     pub(crate) name: String,
-    /// Whether it is configured to have its own safe points.
-    pub(super) has_own_gc: bool,
 }
 
 impl PdClient {
@@ -101,6 +108,8 @@ impl PdClient {
             loss: Mutex::default(),
             refreshes: Arc::default(),
             queried_at: AtomicU64::new(0),
+            confirmed_at: AtomicU64::new(0),
+            access: Access::default(),
             queries: Queries::default(),
             follower_queries: Queries::default(),
             lanes: Lanes::default(),
@@ -112,6 +121,7 @@ impl PdClient {
             call_options,
             mode,
             keyspace: OnceLock::new(),
+            has_own_gc: AtomicBool::new(false),
         })
     }
 
@@ -168,7 +178,12 @@ impl PdClient {
             Command::FindGroupByKeyspaceId(_) => Advertiser::TsoService,
             _ => Advertiser::Pd,
         };
-        let sent = with_rate_limit_as_status(sent, url);
+        let sent = match with_rate_limit_as_status(sent, url) {
+            Err(error) if error.is_unimplemented() && matches!(command, Command::GetMembers(_)) => {
+                Err(not_pd(via.unwrap_or(url), &error))
+            }
+            sent => sent,
+        };
         sent.map_err(|error| self.failure(error, (url, via), advertiser))
     }
 
@@ -208,9 +223,17 @@ impl PdClient {
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
         let admitted = self.admit(call, &command)?;
         let via = self.forwarder().filter(|_| is_forwarded(&command));
-        let sent = self
+        let is_optional = is_missing_in_8_5(&command);
+        let mut sent = self
             .send(call, leader, via.as_ref(), command, deadline)
             .await;
+        // Another kind of server may have got the address, or a proxy has lost its route.
+        if !is_optional && sent.as_ref().is_err_and(is_unimplemented) {
+            let listed = self.member_list(call, via.as_ref().unwrap_or(leader), MEMBER_TIMEOUT);
+            if let Some(error) = boxed(listed).await.err().filter(is_not_pd) {
+                sent = Err(error);
+            }
+        }
         if let Some(number) = admitted {
             let is_overloaded = sent.as_ref().is_err_and(is_overload);
             self.breaker.lock().on_result(number, is_overloaded);
@@ -229,8 +252,10 @@ impl PdClient {
                         && !matches!(response, Response::GetOperator(_));
                     if is_follower || means_leader_changed(&error.message) {
                         self.refresh_for(call).await?;
+                    } else {
+                        self.on_response(call, leader, via.is_some());
                     }
-                    Err(Error::pd(name, error.message.as_str()))
+                    Err(of_header(name, &error))
                 }
             },
             Err(error) if is_unimplemented(&error) => {

@@ -1,20 +1,16 @@
 //! Finds PD's leader, and reports when PD becomes unavailable or available again.
 //!
-//! After a failed request the members are queried, once for all callers that failed. `members`
-//! interprets the responses, and `forwarding` decides what to do about an unreachable leader.
-//! (PD Go client: `service_discovery`)
+//! After a failed request the members are queried, once for all callers that failed.
+//! `member_queries` sends the queries, and `members` interprets the responses. (PD Go client:
+//! `service_discovery`)
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tikv_proto::pdpb;
 
-use super::client::{MEMBER_TIMEOUT, NOT_LOST, PdClient, read};
-use super::errors::is_not_pd;
-use super::forwarding::{LeaderRoute, is_unreachable, leader_route};
-use super::members::Members;
+use super::client::{NOT_LOST, PdClient};
 use crate::backoff::budget;
 use crate::base::{Advertiser, Error, Instant, Result, TransportError, Why, boxed};
 use crate::call::Call;
@@ -27,6 +23,8 @@ use crate::telemetry::metrics::Measure;
 const MEMBERS_MAX_AGE: Duration = Duration::from_secs(60);
 /// The same while requests are forwarded: the leader may be reachable again.
 const FORWARDING_MAX_AGE: Duration = Duration::from_secs(2);
+/// No cluster is replaced by another within this time.
+const CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(3);
 
 impl PdClient {
     /// Queries the members for the leader. Concurrent callers share one refresh.
@@ -34,9 +32,13 @@ impl PdClient {
         let pd = self.clone();
         self.refreshes
             .join(io, "pd_member_refresh", (), move |io| async move {
-                let mut call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
-                let found = pd.query_members(&mut call).await;
+                let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
+                let found = pd.query_members(&call).await;
                 if let Err(cause) = &found {
+                    if matches!(cause, Error::ClusterIdMismatch { .. }) {
+                        // The other cluster would serve the requests that have no cluster id.
+                        pd.members.write().forget_leader();
+                    }
                     pd.on_lost(&io, cause);
                 }
                 found
@@ -69,7 +71,7 @@ impl PdClient {
     }
 
     /// Reports that PD is lost, the first time.
-    fn on_lost(&self, io: &Io<'_>, cause: &Error) {
+    pub(super) fn on_lost(&self, io: &Io<'_>, cause: &Error) {
         *self.loss.lock() = Some(cause.clone());
         let now = io.now().as_nanos().max(1);
         let is_first =
@@ -140,83 +142,20 @@ impl PdClient {
         });
     }
 
-    /// Queries one member after the other, and then the other endpoints that the user gave.
-    async fn query_members(&self, call: &mut Call<'_>) -> Result<()> {
-        let (members, urls) = {
-            let members = self.members.read();
-            let urls = members.urls().iter().chain(members.fallbacks());
-            (members.urls().len(), urls.cloned().collect::<Vec<_>>())
-        };
-        self.queried_at
-            .store(call.now().as_nanos(), Ordering::Relaxed);
-        let is_lost = self.lost_since.load(Ordering::Relaxed) != NOT_LOST;
-        let (mut last, mut unreachable) = (Error::Closed, Vec::new());
-        let (mut none_is_pd, mut mismatch) = (true, None);
-        for (index, url) in urls.iter().enumerate() {
-            // PD may be slower than the short timeout, and no other member is left to try.
-            let timeout = match is_lost && index + 1 == members {
-                true => call.config().pd.timeout,
-                false => MEMBER_TIMEOUT.min(call.config().pd.timeout),
-            };
-            let Err(error) = self.query_member(call, url, timeout, &unreachable).await else {
-                return Ok(());
-            };
-            if is_unreachable(&error) {
-                unreachable.push((url, error.clone()));
+    /// Checks that PD still belongs to the client's cluster, before a request whose cluster id PD
+    /// does not check: over HTTP, and for metadata and resource groups.
+    pub(crate) async fn confirm_cluster(self: &Arc<Self>, call: &Call<'_>) -> Result<()> {
+        let confirmed_at = Instant::from_nanos(self.confirmed_at.load(Ordering::Relaxed));
+        if call.now() < confirmed_at + CONFIRMATION_MAX_AGE {
+            return Ok(());
+        }
+        match self.refresh_for(call).await {
+            Err(error @ (Error::ClusterIdMismatch { .. } | Error::DeadlineExceeded(_))) => {
+                Err(error)
             }
-            match error {
-                Error::Closed => return Err(Error::Closed),
-                // Another cluster may have got the address of a former member. Its error is final,
-                // so it counts only if no other member could be one of this cluster.
-                Error::ClusterIdMismatch { .. } => mismatch = Some(error),
-                // The errors of the members are more useful than those of an endpoint that may be
-                // out of date.
-                _ if index >= members => {}
-                // Prefer the error of a PD member over that of an endpoint that is no PD member.
-                _ if is_not_pd(&error) && !none_is_pd => {}
-                _ => {
-                    none_is_pd &= is_not_pd(&error);
-                    last = error;
-                }
-            }
+            // The request has retries of its own.
+            Ok(()) | Err(_) => Ok(()),
         }
-        Err(mismatch.filter(|_| none_is_pd).unwrap_or(last))
-    }
-
-    /// Learns the members from one server. If the leader is among the `unreachable`, that server
-    /// forwards the requests, or else PD counts as lost.
-    async fn query_member(
-        &self,
-        call: &mut Call<'_>,
-        url: &Arc<str>,
-        timeout: Duration,
-        unreachable: &[(&Arc<str>, Error)],
-    ) -> Result<()> {
-        let request = pdpb::GetMembersRequest {
-            header: Some(self.header(self.cluster_id())),
-        };
-        let deadline = call.now() + timeout;
-        let sent = self.send(call, url, None, request.into(), deadline).await;
-        let reply = read::<pdpb::GetMembersRequest>(sent?)?;
-        let next_hops = |it: &Members| (it.leader().cloned(), it.forwarder().cloned());
-        let mut members = self.members.write();
-        let before = next_hops(&members);
-        members.learn(url, &reply)?;
-        self.cluster_id
-            .store(members.cluster_id(), Ordering::Relaxed);
-        let route = leader_route(members.leader(), unreachable, call.config().forwarding);
-        if let LeaderRoute::Forwarded = route {
-            members.forward_through(url);
-        }
-        let has_changed = next_hops(&members) != before;
-        drop(members);
-        if has_changed {
-            self.support.reset();
-        }
-        if let LeaderRoute::Lost(cause) = route {
-            self.on_lost(call.io(), cause);
-        }
-        Ok(())
     }
 
     /// The server that forwards requests to the leader, if this client can't reach that.
@@ -228,7 +167,7 @@ impl PdClient {
     /// The URLs with which another client finds this PD, and whether they need TLS.
     pub(crate) fn endpoints(&self) -> (Vec<String>, bool) {
         let members = self.members.read();
-        let urls = members.urls().iter().chain(members.fallbacks());
+        let urls = members.urls().iter().chain(members.listed());
         (urls.map(|url| url.to_string()).collect(), members.has_tls())
     }
 
@@ -255,11 +194,12 @@ impl PdClient {
             .advertised_by(|| was_never_reached().then_some(advertiser))
     }
 
-    /// The error if no PD member responded in time.
+    /// The error if the leader has not responded in time; before it is known, any endpoint.
     pub(crate) fn timeout_error(&self) -> TransportError {
-        let urls = self.members.read().urls().join(", ");
+        let members = self.members.read();
+        let all = || members.urls().join(", ").into();
         TransportError::Deadline {
-            address: urls.into(),
+            address: members.leader().cloned().unwrap_or_else(all),
             sent: true,
         }
     }
@@ -270,6 +210,6 @@ impl PdClient {
             return Ok(leader);
         }
         self.refresh_for(call).await?;
-        known().ok_or(Error::Closed)
+        known().ok_or_else(|| self.loss())
     }
 }

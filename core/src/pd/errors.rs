@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::members::means_leader_changed;
+use tikv_proto::pdpb;
+
+use crate::base::error::pd_texts::{NO_STORE, is_passing};
 use crate::base::grpc_code::{INVALID_ARGUMENT, RESOURCE_EXHAUSTED, UNKNOWN};
 use crate::base::{Error, TransportError};
 use crate::wire::Response;
 
-/// The time for which refusals are retried: PD reports a brief failure of etcd in the same way.
+/// The time for which refusals are retried: they may be brief failures with an unknown text.
 const REFUSALS_RETRIED: Duration = Duration::from_secs(2);
 
 impl Error {
@@ -19,13 +21,34 @@ impl Error {
     }
 }
 
-/// Whether the endpoint can't be a PD member: its address is invalid, or the server does not
-/// implement the PD service, as a TiKV store.
+/// The error in the header of a response to the request named `call`.
+pub(super) fn of_header(call: &'static str, error: &pdpb::Error) -> Error {
+    let message = &error.message;
+    match error.r#type() {
+        pdpb::ErrorType::NotBootstrapped => Error::pd(
+            call,
+            format!("{NO_STORE} ({message}); start one, or check its --pd-endpoints"),
+        ),
+        _ => Error::pd(call, message.as_str()),
+    }
+}
+
+/// Whether the endpoint can't be a PD member: its address or its TLS is wrong, or the server is of
+/// another kind.
 pub(crate) fn is_not_pd(error: &Error) -> bool {
-    let Error::Transport(failure) = error else {
-        return false;
+    matches!(error, Error::Transport(it) if matches!(it.error, TransportError::Address { .. }))
+}
+
+/// The error for a server that has rejected `GetMembers` as unimplemented.
+pub(super) fn not_pd(address: &Arc<str>, rejection: &TransportError) -> TransportError {
+    let candidates = match address.ends_with(":2379") {
+        true => "it may be etcd, which has the same default port, or a proxy without a route to PD",
+        false => "PD listens on port 2379 by default, a TiKV store on 20160",
     };
-    is_unimplemented(error) || matches!(failure.error, TransportError::Address { .. })
+    TransportError::Address {
+        address: address.clone(),
+        message: format!("the server is not PD ({rejection}); {candidates}").into(),
+    }
 }
 
 /// Whether the server responded that it has no such method.
@@ -52,7 +75,7 @@ pub(super) fn refusal(error: &Error) -> Option<&Arc<str>> {
 /// Whether PD's leader has refused a request, or trying again can't help for another reason.
 pub(super) fn is_refused(error: &Error) -> bool {
     match error {
-        Error::Pd { message, .. } => !means_leader_changed(message),
+        Error::Pd { message, .. } => !is_passing(message),
         error => is_final(error),
     }
 }

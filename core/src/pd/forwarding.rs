@@ -19,7 +19,7 @@ pub(super) enum LeaderRoute<'a> {
 /// Chooses the route. `unreachable` has the servers that were queried before that member in vain.
 pub(super) fn leader_route<'a>(
     leader: Option<&Arc<str>>,
-    unreachable: &'a [(&Arc<str>, Error)],
+    unreachable: &'a [(Arc<str>, Error)],
     may_forward: bool,
 ) -> LeaderRoute<'a> {
     match unreachable.iter().find(|(url, _)| leader == Some(url)) {
@@ -29,14 +29,15 @@ pub(super) fn leader_route<'a>(
     }
 }
 
-/// Whether a request got no response from its server. A proxy reports that as `UNAVAILABLE`.
+/// Whether a request got no response from PD. A proxy reports that as `UNAVAILABLE`.
 pub(super) fn is_unreachable(error: &Error) -> bool {
     let Error::Transport(failure) = error else {
         return false;
     };
     matches!(
         failure.error,
-        TransportError::Connect { .. }
+        TransportError::Address { .. }
+            | TransportError::Connect { .. }
             | TransportError::Deadline { .. }
             | TransportError::Broken { .. }
             | TransportError::Status {

@@ -20,6 +20,9 @@ const TIMEOUTS_MAX: u32 = 3;
 /// Longer timeouts would overflow an instant.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
+/// The text that a follower appends to its response when its request to the leader has failed.
+const REDIRECT_FAILED: &[u8] = b"[PD:apiutil:ErrRedirect]redirect failed\n";
+
 /// An attempt without a response of the leader.
 #[derive(Debug)]
 struct HttpFailure {
@@ -51,6 +54,7 @@ impl PdClient {
         request: HttpRequest,
     ) -> Result<HttpResponse> {
         let (request, mut timeouts) = (self.prepare(request)?, 0);
+        self.confirm_cluster(call).await?;
         loop {
             let failure = match self.attempt_http(call, &request).await {
                 Ok(response) => return within_limit(&request, response.of(&request)),
@@ -121,7 +125,7 @@ impl PdClient {
                 match effect_of_unserved(&response) {
                     None => Ok(*response),
                     Some(effect) => Err(HttpFailure {
-                        error: response.to_error(),
+                        error: unserved(url, &response),
                         effect,
                     }),
                 }
@@ -146,6 +150,10 @@ fn effect_of(error: &TransportError) -> HttpEffect {
 /// The effect of a request, if the response says that the member could not get it served by the
 /// leader. `None` for any other response.
 fn effect_of_unserved(response: &HttpResponse) -> Option<HttpEffect> {
+    // A follower that loses the leader in the middle of a body has sent the status already.
+    if response.body.ends_with(REDIRECT_FAILED) {
+        return Some(HttpEffect::Unknown);
+    }
     // Version 2 of the API returns the text as a JSON string.
     let text = response.body.strip_prefix(b"\"").unwrap_or(&response.body);
     let code = text.split_inclusive(|byte| *byte == b']').next()?;
@@ -157,6 +165,18 @@ fn effect_of_unserved(response: &HttpResponse) -> Option<HttpEffect> {
         // The follower's own request to the leader has failed.
         (500, b"[PD:apiutil:ErrRedirect]") => Some(HttpEffect::Unknown),
         _ => None,
+    }
+}
+
+/// The error for a response that is not that of the leader. The start of a body that was cut short
+/// would not show the cause.
+fn unserved(member: &str, response: &HttpResponse) -> Error {
+    match response.body.strip_suffix(REDIRECT_FAILED) {
+        Some(part) if !part.is_empty() => {
+            let message = format!("{member} lost PD's leader in the middle of the response");
+            Error::pd("HTTP", message)
+        }
+        _ => response.to_error(),
     }
 }
 
@@ -206,6 +226,9 @@ mod tests {
             (500, "[PD:apiutil:ErrRedirectToNotLeader]redirect to", none),
             (500, "[PD:server:ErrServerNotStarted]server not", none),
             (500, "[PD:apiutil:ErrRedirect]redirect failed", unknown),
+            (200, "{[PD:apiutil:ErrRedirect]redirect failed\n", unknown),
+            (404, "[PD:apiutil:ErrRedirect]redirect failed\n", unknown),
+            (200, "\"[PD:apiutil:ErrRedirect]redirect failed\"\n", None),
             (200, "[PD:apiutil:ErrRedirect]", None),
             (500, "\"[PD:cluster:ErrNotBootstrapped]TiKV\"", None),
             (500, "failed to save: not leader", None),

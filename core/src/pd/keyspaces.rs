@@ -2,12 +2,14 @@
 //! `GetKeyspaceMeta`, `GetKeyspaceID`)
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tikv_proto::keyspacepb::{
     GetAllKeyspacesRequest, KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest,
     get_all_keyspaces_request, keyspace_meta,
 };
 
+use super::path_names::check_keyspace_name;
 use super::{KeyspaceFound, PdClient, has_message, is_final};
 use crate::base::keyspace::ID_MAX;
 use crate::base::{BackoffKind, Error, Keyspace, Result};
@@ -39,6 +41,7 @@ impl PdClient {
                 let name = keyspace.to_string().into();
                 return Err(Error::KeyspaceNotFound { name });
             };
+            self.has_own_gc.store(has_own_gc(&meta), Ordering::Relaxed);
             if let Some(found) = judge(meta)? {
                 // This is the only writer.
                 let _ = self.keyspace.set(found.clone());
@@ -48,6 +51,27 @@ impl PdClient {
             let cause = unusable(&keyspace.to_string(), why);
             call.back_off(BackoffKind::PdRpc, cause).await?;
         }
+    }
+
+    /// Loads the client's keyspace again. Returns the error for its calls, if it can't be used.
+    pub(super) async fn keyspace_refusal(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+    ) -> Result<Option<Error>> {
+        let Some(KeyspaceFound { id, name }) = self.keyspace.get() else {
+            return Ok(None);
+        };
+        let Some(meta) = self.load_keyspace(call, &Keyspace::Id(*id)).await? else {
+            let name = name.as_str().into();
+            return Ok(Some(Error::KeyspaceNotFound { name }));
+        };
+        self.has_own_gc.store(has_own_gc(&meta), Ordering::Relaxed);
+        Ok((meta.state() != KeyspaceState::Enabled).then(|| in_state(name, meta.state())))
+    }
+
+    /// Whether the client's keyspace is configured to have its own safe points.
+    pub(super) fn has_own_gc(&self) -> bool {
+        self.has_own_gc.load(Ordering::Relaxed)
     }
 
     async fn load_keyspace(
@@ -63,6 +87,7 @@ impl PdClient {
                 return Ok(listed.find(|meta| keyspace_id(meta) == Some(*id)));
             }
         };
+        check_keyspace_name(name)?;
         let request = LoadKeyspaceRequest {
             name: name.to_string(),
             ..Default::default()
@@ -139,7 +164,7 @@ fn has_own_gc(meta: &KeyspaceMeta) -> bool {
 /// Whether a keyspace can be used; `None` if it is being created.
 fn judge(meta: KeyspaceMeta) -> Result<Option<KeyspaceFound>> {
     let id = keyspace_id(&meta).filter(|id| *id <= ID_MAX);
-    let (has_own_gc, state, name) = (has_own_gc(&meta), meta.state(), meta.name);
+    let (state, name) = (meta.state(), meta.name);
     let id = match (id, meta.keyspace) {
         (Some(id), _) => id,
         (None, Some(keyspace_meta::Keyspace::KeyspaceIdentity(_))) => {
@@ -149,18 +174,18 @@ fn judge(meta: KeyspaceMeta) -> Result<Option<KeyspaceFound>> {
         (None, _) => return Err(unusable(&name, "has no valid id")),
     };
     match state {
-        KeyspaceState::Enabled => Ok(Some(KeyspaceFound {
-            id,
-            name,
-            has_own_gc,
-        })),
+        KeyspaceState::Enabled => Ok(Some(KeyspaceFound { id, name })),
         // PD enables it once its regions have been split.
         KeyspaceState::Disabled if meta.state_changed_at == meta.created_at => Ok(None),
         KeyspaceState::Disabled | KeyspaceState::Archived | KeyspaceState::Tombstone => {
-            let why = format!("can't be used: its state is {}", state.as_str_name());
-            Err(unusable(&name, &why))
+            Err(in_state(&name, state))
         }
     }
+}
+
+fn in_state(name: &str, state: KeyspaceState) -> Error {
+    let why = format!("can't be used: its state is {}", state.as_str_name());
+    unusable(name, &why)
 }
 
 fn unusable(name: &str, why: &str) -> Error {

@@ -14,8 +14,13 @@ use crate::base::{Error, Result};
 pub(crate) struct Members {
     /// Zero until a member has responded.
     cluster_id: u64,
-    /// The members: the leader first, then in order of name, beginning with the one that forwards.
+    /// One URL of each member: the leader first, then in order of name, beginning with the one that
+    /// forwards.
     urls: Vec<Arc<str>>,
+    /// All URLs of each member, the leader's first.
+    listed: Vec<Vec<Arc<str>>>,
+    /// The URLs at which a member of this cluster has listed the members, and not failed since.
+    confirmed: BTreeSet<Arc<str>>,
     /// The endpoints that the user gave. They may lead to PD after all known members have moved.
     given: Vec<Arc<str>>,
     /// The learned URLs at which a server has responded, also those of the timestamp microservice.
@@ -50,6 +55,8 @@ impl Members {
             cluster_id: 0,
             given: urls.clone(),
             urls,
+            listed: Vec::new(),
+            confirmed: BTreeSet::new(),
             reached: BTreeSet::new(),
             leader: None,
             forwarder: None,
@@ -85,9 +92,51 @@ impl Members {
         &self.urls
     }
 
-    /// The endpoints that the user gave and that are not among the [`urls`](Self::urls).
+    /// The URLs to try after the [`urls`](Self::urls): the other ones of the members, and then the
+    /// endpoints that the user gave.
     pub(crate) fn fallbacks(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.given.iter().filter(|url| !self.urls.contains(url))
+        let all = self.listed().chain(self.unlisted());
+        all.filter(|url| !self.urls.contains(url))
+    }
+
+    /// All URLs of all members.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.listed.iter().flatten()
+    }
+
+    /// The endpoints that the user gave and that no member advertises.
+    fn unlisted(&self) -> impl Iterator<Item = &Arc<str>> {
+        let is_listed = |url| self.listed().any(|listed| listed == url);
+        self.given.iter().filter(move |url| !is_listed(*url))
+    }
+
+    /// The endpoints that the user gave and that are not known to belong to this cluster.
+    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.unlisted().filter(|url| !self.confirmed.contains(*url))
+    }
+
+    /// An endpoint that the user gave and that belongs to this cluster.
+    pub(crate) fn confirmed_endpoint(&self) -> &Arc<str> {
+        let confirmed = self.given.iter().find(|url| self.confirmed.contains(*url));
+        confirmed.unwrap_or(&self.urls[0])
+    }
+
+    /// The URLs of the leader, if it has several and none is known to work.
+    pub(crate) fn leader_candidates(&self) -> &[Arc<str>] {
+        let is_open = |urls: &&Vec<Arc<str>>| {
+            urls.len() > 1 && !urls.iter().any(|url| self.confirmed.contains(url))
+        };
+        self.listed.first().filter(is_open).map_or(&[], |urls| urls)
+    }
+
+    /// Records that a query of the members has failed at this URL.
+    pub(crate) fn on_failed(&mut self, url: &Arc<str>) {
+        self.confirmed.remove(url);
+    }
+
+    /// Makes the next request look for the leader first.
+    pub(crate) fn forget_leader(&mut self) {
+        (self.leader, self.forwarder) = (None, None);
     }
 
     /// Whether connections to the members are encrypted.
@@ -155,35 +204,43 @@ impl Members {
                 from: from.clone(),
             });
         }
-        let leader = reply.leader.as_ref().and_then(|leader| self.url_of(leader));
-        let Some(leader) = leader else {
+        let leader = reply.leader.as_ref().map(|leader| self.urls_of(leader));
+        let Some(leader) = leader.filter(|urls| !urls.is_empty()) else {
             return Err(Error::pd("GetMembers", "no leader"));
         };
-        let mut others: Vec<Arc<str>> = reply
-            .members
-            .iter()
-            .filter_map(|member| self.url_of(member))
-            .filter(|url| *url != leader)
+        let others = reply.members.iter().map(|member| self.urls_of(member));
+        let mut others: Vec<_> = others
+            .filter(|urls| urls.first().is_some_and(|url| !leader.contains(url)))
             .collect();
         others.sort();
         others.dedup();
-        self.followers.clone_from(&others);
-        self.cluster_id = header.cluster_id;
-        self.urls = std::iter::once(leader.clone()).chain(others).collect();
-        (self.leader, self.forwarder) = (Some(leader), None);
+        self.listed = std::iter::once(leader).chain(others).collect();
+        let mut confirmed = std::mem::take(&mut self.confirmed);
+        confirmed.retain(|url| self.listed().chain(&self.given).any(|known| known == url));
+        confirmed.insert(from.clone());
+        self.confirmed = confirmed;
+        let usable: Vec<_> = self.listed.iter().map(|urls| self.usable(urls)).collect();
+        let urls: Vec<_> = usable.iter().map(|urls| urls[0].clone()).collect();
+        self.followers = usable[1..].concat();
+        (self.leader, self.forwarder) = (urls.first().cloned(), None);
+        (self.cluster_id, self.urls) = (header.cluster_id, urls);
         Ok(())
     }
 
-    /// A member's URL: the first with the client's scheme, or else the first with its scheme
-    /// replaced.
-    fn url_of(&self, member: &pdpb::Member) -> Option<Arc<str>> {
+    /// The one of a member's URLs that is known to work, or else all of them.
+    fn usable<'a>(&self, urls: &'a [Arc<str>]) -> &'a [Arc<str>] {
+        let confirmed = urls.iter().find(|url| self.confirmed.contains(*url));
+        confirmed.map_or(urls, std::slice::from_ref)
+    }
+
+    /// A member's URLs: those with the client's scheme, or else all with their scheme replaced.
+    fn urls_of(&self, member: &pdpb::Member) -> Vec<Arc<str>> {
         let prefix = format!("{}://", self.scheme);
-        let urls = &member.client_urls;
-        let url = urls
-            .iter()
-            .find(|url| url.starts_with(&prefix))
-            .or(urls.first())?;
-        Some(self.with_scheme(url))
+        let matches = |url: &String| url.starts_with(&prefix);
+        let has_match = member.client_urls.iter().any(matches);
+        let urls = member.client_urls.iter();
+        let urls = urls.filter(|url| !has_match || matches(url));
+        urls.map(|url| self.with_scheme(url)).collect()
     }
 
     /// The URL of a server with the scheme that this client uses.
@@ -196,19 +253,6 @@ fn with_scheme(scheme: &str, endpoint: &str) -> Arc<str> {
     let bare = endpoint.trim().trim_end_matches('/');
     let bare = bare.split_once("://").map_or(bare, |(_, rest)| rest);
     format!("{scheme}://{bare}").into()
-}
-
-/// Whether an error message means that the member is not the leader.
-pub(crate) fn means_leader_changed(message: &str) -> bool {
-    [
-        "not leader",
-        "no leader",
-        "is not served",
-        "not primary",
-        "mismatch callee id",
-    ]
-    .iter()
-    .any(|words| message.contains(words))
 }
 
 #[cfg(test)]
@@ -285,6 +329,27 @@ mod tests {
         assert_eq!(unproven, [false, false, true]);
         members.on_reached(&b);
         assert!(!members.was_never_reached(&b));
+    }
+
+    #[test]
+    fn the_url_of_a_member_that_has_responded_is_used() {
+        let mut members = Members::new(["x:1".to_string()], false).unwrap();
+        let [x, a1, a2] = ["http://x:1", "http://a:1", "http://a:2"].map(Arc::<str>::from);
+        let mut listed = reply(7, Some(0));
+        listed.members[0] = member("a", &[&a1, "https://a:3", &a2]);
+        listed.leader = Some(listed.members[0].clone().into());
+        members.learn(&x, &listed).unwrap();
+        assert_eq!(members.leader_candidates(), [a1.clone(), a2.clone()]);
+        assert_eq!(members.fallbacks().collect::<Vec<_>>(), [&a2, &x]);
+        for from in [&a2, &x] {
+            members.learn(from, &listed).unwrap();
+            assert_eq!(urls(&members), [&a2, "http://b:2"]);
+            assert!(members.leader_candidates().is_empty());
+        }
+        members.on_failed(&a2);
+        assert_eq!(members.leader_candidates().len(), 2);
+        members.learn(&a1, &listed).unwrap();
+        assert_eq!(members.leader(), Some(&a1));
     }
 
     #[test]

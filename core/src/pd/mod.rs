@@ -4,12 +4,13 @@
 //! | file | contents |
 //! |---|---|
 //! | `client` | `PdClient`: sends a request, and retries it |
-//! | `discovery`, `members` | finding the leader; the known members |
+//! | `discovery`, `member_queries`, `members` | finding the leader; its requests; the members |
+//! | `access` | a disabled keyspace, and endpoints of another cluster |
 //! | `warm_up` | the requests that spare a new client's first call a round trip |
 //! | `forwarding` | when requests go through another member |
 //! | `errors` | which errors are final, and which are retried |
 //! | `breaker` | the circuit breaker for region lookups |
-//! | `ignored_fields` | requests with a field that some versions ignore |
+//! | `checked`, `path_names` | the application's own requests; names that PD reads as paths |
 //! | `timestamps`, `allocator` | new timestamps; the server that allocates them |
 //! | `external` | the external and the minimum timestamp |
 //! | `region_lookup`, `lookup_batch` | region lookups; their batches |
@@ -22,21 +23,24 @@
 //! A new request also needs a variant in `wire/command`, and an entry in `forwarding` if PD
 //! forwards it.
 
+mod access;
 mod allocator;
 mod breaker;
 #[macro_use]
 mod client;
+mod checked;
 mod discovery;
 mod errors;
 mod external;
 mod forwarding;
 mod gc;
 mod http;
-mod ignored_fields;
 mod keyspaces;
 mod lookup_batch;
 mod lookup_lanes;
+mod member_queries;
 mod members;
+mod path_names;
 mod region_lookup;
 mod resolved;
 mod resource_groups;

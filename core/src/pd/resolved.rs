@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::PdClient;
-use crate::base::{Error, Result, Timestamp};
+use crate::base::{BackoffKind, Error, Result, Timestamp};
 use crate::call::Call;
 use crate::wire::{HttpRequest, HttpResponse};
 
@@ -31,7 +31,14 @@ impl PdClient {
         stores: &[u64],
     ) -> Result<MinResolved> {
         let request = request(call, stores);
-        parse(self.http(call, request).await?)
+        loop {
+            match parse(self.http(call, request.clone()).await?) {
+                Err(error) if error.is_temporary() => {
+                    call.back_off(BackoffKind::PdRpc, error).await?;
+                }
+                parsed => return parsed,
+            }
+        }
     }
 
     /// As [`min_resolved`](Self::min_resolved), with one attempt.

@@ -129,7 +129,6 @@ fn units_are_those_of_the_keyspace() {
         .set(KeyspaceFound {
             id: 7,
             name: "shop".into(),
-            has_own_gc: false,
         })
         .unwrap();
     let mut call = Call::new(&io, &pd.call_options, 40_000);

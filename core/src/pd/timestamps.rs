@@ -19,7 +19,9 @@ use super::allocator::Allocator;
 use super::gc::NULL_KEYSPACE;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::budget;
-use crate::base::{Advertiser, BackoffKind, Error, Instant, Result, Timestamp, Why, boxed};
+use crate::base::{
+    Advertiser, BackoffKind, Error, Instant, Result, Timestamp, TransportError, Why, boxed,
+};
 use crate::call::Call;
 use crate::driver::{Io, TsoGroup, TsoRequest};
 use crate::wire::{Command, Response};
@@ -126,7 +128,14 @@ impl PdClient {
         };
         let granted = call.timestamp(&request, via.as_ref()).await;
         let route = (&request.url, via.as_ref());
-        let granted = granted.map_err(|error| self.failure(error, route, advertiser))?;
+        let granted = granted.map_err(|error| match error {
+            // Also for a readable response with timestamps that went backwards.
+            TransportError::Decode { address, message } => Error::pd(
+                "Tso",
+                format!("unusable response from {address}: {message}"),
+            ),
+            error => self.failure(error, route, advertiser),
+        })?;
         if group.is_none() {
             self.on_response(call, &request.url, via.is_some());
         }

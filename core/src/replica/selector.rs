@@ -280,6 +280,17 @@ impl<'a> Selector<'a> {
         })
     }
 
+    /// The unreachable stores that the next attempt might use otherwise.
+    pub(crate) fn lost_stores(&self) -> impl Iterator<Item = &'a Arc<StoreEntry>> + use<'a> {
+        let (peers, leader) = (self.region.peers(), self.region.leader_index());
+        let peers = match self.attempts == 0 && self.options.read_type == ReplicaRead::Leader {
+            true => &peers[leader..=leader],
+            false => peers,
+        };
+        let stores = peers.iter().map(|peer| &peer.store);
+        stores.filter(|store| store.liveness() != Liveness::Reachable)
+    }
+
     /// The longest deferred backoff, which is due once no replica is left.
     pub(crate) fn longest_deferred(&self) -> Option<DeferredBackoff> {
         self.deferred

@@ -42,4 +42,6 @@ pub(crate) use region_error::{
     Effect, Hint, RegionError, RegionVerdict, ReplicaFlag, RetryDecision, Route, has_store_failed,
     judge, transport_verdict,
 };
-pub(crate) use store::{Engine, Label, Liveness, Probed, ResolveState, StoreEntry, StoreTable};
+pub(crate) use store::{
+    Engine, Label, Liveness, Probed, ResolveState, StoreEntry, StoreMeta, StoreTable,
+};

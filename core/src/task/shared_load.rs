@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, Abortable, Either, select};
 
 use super::singleflight::{Dropped, Flight};
-use crate::base::{Mutex, ProtocolConfig, Why};
+use crate::base::{Error, LastCause, Mutex, ProtocolConfig, Why};
 use crate::driver::Io;
 
 /// The time for which a load may run without a waiter: long enough for its few requests, however
@@ -41,6 +41,7 @@ type LoadResult<V> = Arc<Flight<Option<V>>>;
 struct Load<V> {
     outcome: LoadResult<V>,
     abort: AbortHandle,
+    last_cause: LastCause,
     waiters: usize,
     is_past_grace: bool,
 }
@@ -60,6 +61,20 @@ where
             grace_period: grace_period(config),
             unattended_max,
         })
+    }
+
+    /// The cause of the latest retry of the load of `key`, which the load sets and its waiters
+    /// read. It stays empty if the load is not in flight.
+    pub(crate) fn last_cause(&self, key: &K) -> LastCause {
+        let table = self.table.lock();
+        let load = table.running.get(key);
+        load.map(|it| it.last_cause.clone()).unwrap_or_default()
+    }
+
+    /// The cause of the latest retry of any load in flight.
+    pub(crate) fn any_cause(&self) -> Option<Error> {
+        let table = self.table.lock();
+        table.running.values().find_map(|it| it.last_cause.get())
     }
 
     /// Starts the load of `key` unless it is in flight. The future is a waiter until it is dropped.
@@ -88,6 +103,7 @@ where
                 Load {
                     outcome: Arc::default(),
                     abort,
+                    last_cause: LastCause::default(),
                     waiters: 0,
                     is_past_grace: false,
                 }

@@ -176,7 +176,9 @@ impl HttpResponse {
     ///
     /// # Errors
     ///
-    /// [`Error::Pd`] with the path, the status and the start of the body.
+    /// [`Error::Pd`] with the path, the status and the start of the body. It is
+    /// [temporary](Error::is_temporary) for a rate limit (429), an unavailable server (502 to 504),
+    /// and a brief failure of PD's etcd.
     pub fn error_for_status(self) -> Result<Self> {
         match self.status {
             200..=299 => Ok(self),

@@ -223,6 +223,19 @@ impl PdSupport {
     }
 }
 
+/// Whether the client tries this request on every PD, and has another for one that rejects it.
+pub(crate) fn is_missing_in_8_5(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::QueryRegion(_)
+            | Command::GetGcState(_)
+            | Command::AdvanceTxnSafePoint(_)
+            | Command::AdvanceGcSafePoint(_)
+            | Command::SetGcBarrier(_)
+            | Command::DeleteGcBarrier(_)
+    )
+}
+
 /// The error for a feature that a server lacks.
 pub(crate) fn unsupported(feature: Feature, server: String, version: Option<Arc<str>>) -> Error {
     let of_stores = STORE_FEATURES.iter().find(|row| row.feature == feature);

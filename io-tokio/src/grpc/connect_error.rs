@@ -103,7 +103,7 @@ impl ConnectFailure {
             ),
             _ if is_other_protocol => (
                 ConnectVerdict::Permanent,
-                "the port does not speak plain gRPC: it may be a status port, or require TLS",
+                "the port does not speak plain gRPC: it may belong to a web server, be a status port, or require TLS",
             ),
             // Or it is just stopping, so the attempt is worth repeating.
             (None, ConnectStage::Tls) if is_closed => (

@@ -2,9 +2,12 @@
 
 mod connections;
 mod connector;
+mod endpoints;
+mod idle;
 mod kept_values;
 mod options;
 mod overload;
+mod passing_faults;
 mod pd;
 mod pd_http;
 mod round_trips;
@@ -59,6 +62,15 @@ impl Setup {
     fn store_connections(&self) -> Vec<Connection> {
         self.network.connections(&self.store)
     }
+}
+
+/// Options for a cluster with API v2 and the keyspace `shop`.
+fn with_shop() -> tikv_mock::server::GrpcClusterBuilder {
+    let config = tikv_mock::cluster::Config {
+        api_version: tikv::request::proto::kvrpcpb::ApiVersion::V2,
+        ..Default::default()
+    };
+    GrpcCluster::builder().config(config).keyspaces(["shop"])
 }
 
 fn secs(seconds: u64) -> Duration {

@@ -31,6 +31,25 @@ async fn read_until(stream: &mut Stream, end: &str) -> String {
     request
 }
 
+/// Gives these responses to the next requests, each with status and body.
+fn respond(mut listener: tikv_mock::network::Listener, responses: &[(u16, &str)]) {
+    let text = |(status, body): &(u16, &str)| {
+        format!(
+            "HTTP/1.1 {status} \r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
+    };
+    let responses: Vec<String> = responses.iter().map(text).collect();
+    tokio::spawn(async move {
+        for response in responses {
+            let mut stream = listener.accept().await;
+            read_until(&mut stream, "\r\n\r\n").await;
+            stream.write_all(response.as_bytes()).await.unwrap();
+            let _ = stream.read_to_end(&mut Vec::new()).await;
+        }
+    });
+}
+
 fn post() -> HttpRequest {
     HttpRequest::new("POST", "/pd/api/v1/config?ttl=5").with_body("{}")
 }
@@ -144,4 +163,36 @@ async fn an_http_response_is_not_read_beyond_its_limit() {
         error.to_string().contains("larger than 100 bytes"),
         "{error}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_that_a_follower_has_cut_short_is_a_lost_response() {
+    let cut_short = "{\"count\": [PD:apiutil:ErrRedirect]redirect failed\n";
+    let setup = Setup::new().await;
+    let (pd, listener) = intercepted(&setup).await;
+    respond(listener, &[(200, cut_short), (200, "{}"), (200, cut_short)]);
+    let response = pd.http(HttpRequest::get("/pd/api/v1/regions")).await;
+    assert_eq!(response.unwrap().body, "{}");
+    let error = pd.http(post()).await.unwrap_err();
+    assert!(error.is_undetermined(), "{error}");
+    assert!(error.to_string().contains("in the middle"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_http_refusal_that_passes_is_temporary_or_retried() {
+    let resolved = r#"{"is_real_time": true, "min_resolved_ts": 7}"#;
+    for refusal in [
+        (429, "Too Many Requests\n"),
+        (503, "no service\n"),
+        (500, "\"etcdserver: request timed out\"\n"),
+    ] {
+        let setup = Setup::new().await;
+        let (pd, listener) = intercepted(&setup).await;
+        respond(listener, &[refusal, refusal, (200, resolved)]);
+        let response = pd.http(HttpRequest::get("/pd/api/v1/config")).await;
+        let error = response.unwrap().error_for_status().unwrap_err();
+        assert!(error.is_temporary(), "{error}");
+        let found = pd.min_resolved_timestamp(&[]).await.unwrap();
+        assert_eq!(found.timestamp, Some(7.into()));
+    }
 }

@@ -226,12 +226,14 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// [`Error::Pd`]: PD refused the request. [`Error::Unsupported`]: PD lacks the method, or would
-    /// ignore `AllocID`'s count or the keyspace of a resource group that is changed. Others: PD did
-    /// not respond in time. Some responses have errors of their own, for instance for each loaded
-    /// item of the global configuration; these do not fail the call.
+    /// [`Error::Pd`]: PD refused the request. [`Error::InvalidArgument`]: PD would read a name as
+    /// the path of another entry, such as `a/../b`. [`Error::Unsupported`]: PD lacks the method, or
+    /// would ignore `AllocID`'s count or the keyspace of a resource group that is changed. Others:
+    /// PD did not respond in time. Some responses have errors of their own, for instance for each
+    /// loaded item of the global configuration; these do not fail the call.
     ///
-    /// If a response is lost, the request is sent again, so PD may execute it twice.
+    /// If a response is lost, or PD's etcd fails briefly, the request is sent again, so PD may
+    /// execute it twice.
     ///
     /// # Dropping the future
     ///
@@ -271,7 +273,9 @@ impl Pd {
     /// Harmless.
     pub async fn resource_groups(&self) -> Result<Vec<ResourceGroup>> {
         let run = counted!(self.handle, "resource_groups", LOCATE_MS, |call| {
-            let groups = self.handle.cluster.pd.resource_groups(call).await?;
+            let pd = &self.handle.cluster.pd;
+            pd.confirm_cluster(call).await?;
+            let groups = pd.resource_groups(call).await?;
             Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
         });
         boxed(run).await
@@ -291,7 +295,8 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] if the name is empty or the fill rate is 0.
+    /// [`Error::InvalidArgument`] if the fill rate is 0, or the name is empty or one that PD 8.5
+    /// would read as the path of another entry, such as `a/../b` or `a/`.
     /// [`Error::Unsupported`] in a keyspace, if PD has only the groups of the cluster: use a client
     /// without a keyspace. PD refused the settings, or did not respond in time.
     ///
@@ -320,7 +325,8 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// The name is `default`, or PD did not respond in time. [`Error::Unsupported`] as for
+    /// The name is `default`, or PD did not respond in time. [`Error::Unsupported`], and
+    /// [`Error::InvalidArgument`] for a path, as for
     /// [`put_resource_group`](Self::put_resource_group).
     ///
     /// # Dropping the future

@@ -57,8 +57,8 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// [`Error::Pd`](crate::Error::Pd): PD is configured not to update it, or has no stores yet.
-    /// Others as for [`http`](Self::http).
+    /// [`Error::Pd`](crate::Error::Pd): PD is configured not to update it. Others as for
+    /// [`http`](Self::http).
     ///
     /// # Dropping the future
     ///

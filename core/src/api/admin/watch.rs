@@ -139,6 +139,9 @@ impl Pd {
     /// Watches the keyspaces (client-go: `WatchKeyspaces`). It begins with all of them, and then
     /// returns each one that is created or changed. PD keeps no history of them: of several changes
     /// while the watch has no connection, it returns only the result.
+    ///
+    /// **Keep one such watch**, instead of opening one for each use. PD does not notice that it was
+    /// dropped, and keeps its etcd watch until the next change of a keyspace.
     pub fn watch_keyspaces(&self) -> Watch<KeyspaceInfo> {
         self.watch(KeyspacesPosition::default(), KeyspaceInfo::from_wire)
     }
@@ -147,6 +150,8 @@ impl Pd {
     /// `WatchGCSafePointV2`). `from` is as for [`watch_metadata`](Self::watch_metadata).
     ///
     /// Only PD 8.5 has this watch. On later versions, it ends with [`Error::Unsupported`].
+    /// **Keep one such watch**: as for [`watch_keyspaces`](Self::watch_keyspaces), PD keeps a
+    /// dropped one until the next change.
     ///
     /// # Errors
     ///

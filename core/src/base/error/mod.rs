@@ -11,8 +11,10 @@ mod advertised;
 mod conflict;
 mod escaped;
 mod key_errors;
+mod last_cause;
 pub(crate) mod limit;
 mod message;
+pub(crate) mod pd_texts;
 pub(crate) mod refusal;
 mod unsupported;
 
@@ -25,6 +27,7 @@ pub use self::conflict::{
     AssertionFailed, ConflictReason, Deadlock, Locked, WaitFor, WriteConflict,
 };
 pub use self::escaped::{Escaped, needs_escape};
+pub(crate) use self::last_cause::LastCause;
 pub use self::unsupported::{Feature, Unsupported};
 use super::key::Key;
 use super::time::Timestamp;
@@ -103,15 +106,16 @@ pub enum Error {
     /// region is in a flashback, or the caller has pinned the request to an outdated region epoch.
     /// As the cause of another error, it can be any of TiKV's region errors.
     Region(Box<RegionRefusal>),
-    /// PD returned an error or an unusable response.
+    /// PD returned an error or an unusable response, or the client's keyspace is disabled. It is
+    /// [temporary](Error::is_temporary) if it passes by itself, as a rate limit does.
     Pd {
         /// The name of the request.
         call: &'static str,
         /// PD's error message.
         message: Arc<str>,
     },
-    /// PD belongs to another cluster than when the client connected. The client can't be used any
-    /// more.
+    /// PD belongs to another cluster than when the client connected. Calls fail for as long as
+    /// that is so.
     ClusterIdMismatch {
         /// The cluster of this client.
         expected: u64,
@@ -286,6 +290,7 @@ impl Error {
             Error::Unsupported(unsupported) if unsupported.feature == Feature::CompareAndDelete => {
                 ErrorKind::InvalidArgument
             }
+            Error::Pd { message, .. } if pd_texts::is_passing(message) => ErrorKind::Unavailable,
             Error::Region(refusal) if refusal.error == ENTRY_TOO_LARGE => ErrorKind::TooLarge,
             Error::Unavailable(_)
             | Error::CommitTsLag { .. }

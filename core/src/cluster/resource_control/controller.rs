@@ -37,7 +37,7 @@ pub(crate) struct ResourceGroups {
     client_id: OnceLock<u64>,
     pd: Arc<PdClient>,
     call_options: Arc<CallOptions>,
-    token_requests: Arc<Flights<(), ()>>,
+    token_requests: Arc<Flights<(), bool>>,
     lists: Arc<Loads<(), Result<()>>>,
 }
 
@@ -154,18 +154,21 @@ impl ResourceGroups {
             if let Some(group) = known() {
                 return Ok(group);
             }
-            let listed = call.wait(Why::ResourceGroups, self.list(call.io())).await;
-            listed.map_err(|error| error.or_last(|| self.pd.loss()))??;
+            let (list, last_cause) = (self.list(call.io()), self.lists.last_cause(&()));
+            let listed = call.wait(Why::ResourceGroups, list).await;
+            let cause = || last_cause.get().unwrap_or_else(|| self.pd.loss());
+            listed.map_err(|error| error.or_last(cause))??;
         }
         let missing = || format!("resource group {name:?} does not exist");
         known().ok_or_else(|| Error::invalid_argument(missing()))
     }
 
     /// Loads the groups and costs from PD, once for all concurrent callers.
-    async fn list(self: &Arc<Self>, io: &Io<'_>) -> Result<()> {
+    fn list(self: &Arc<Self>, io: &Io<'_>) -> impl Future<Output = Result<()>> + use<> {
         let groups = self.clone();
         let list = move |io: Arc<Io<'static>>| async move {
-            let mut call = Call::new(&io, &groups.call_options, budget::LOCATE_MS);
+            let call = Call::new(&io, &groups.call_options, budget::LOCATE_MS);
+            let mut call = call.sharing_causes(groups.lists.last_cause(&()));
             let mut costs = Costs::read(&groups.pd.metadata(&mut call, COSTS_KEY).await?);
             costs.counts_all_versions = call.config().next_gen;
             let listed = groups.pd.resource_groups(&mut call).await?;
@@ -186,13 +189,12 @@ impl ResourceGroups {
             }
             Ok(())
         };
-        self.lists
-            .join(io, "list_resource_groups", (), list)
-            .await?
+        let listed = self.lists.join(io, "list_resource_groups", (), list);
+        async { listed.await? }
     }
 
     /// Schedules a report to PD in five seconds, unless one is scheduled. It repeats until all
-    /// consumption is reported.
+    /// consumption is reported, or PD fails.
     fn report(self: &Arc<Self>, io: &Io<'_>) {
         let is_reporting = &self.is_reporting;
         if is_reporting.load(Ordering::Acquire) || is_reporting.swap(true, Ordering::AcqRel) {
@@ -208,23 +210,30 @@ impl ResourceGroups {
             };
             groups.is_reporting.store(false, Ordering::Release);
             // Without a response, the cached state is kept.
-            let _ = groups.request_tokens(&io).await;
+            if groups.request_tokens(&io).await != Ok(true) {
+                return;
+            }
             let deadline = io.now() + grace_period(&groups.call_options.config);
             let call = Call::new(&io, &groups.call_options, budget::UNLIMITED)
                 .with_deadline(Some(deadline));
             let _ = call.wait(Why::ResourceGroups, groups.list(&io)).await;
-            if groups.groups.read().values().any(|it| it.lock().is_used()) {
-                groups.report(&io);
-            }
+            groups.report_if_used(&io);
         });
     }
 
+    /// Schedules a report if any consumption has not been reported yet.
+    pub(crate) fn report_if_used(self: &Arc<Self>, io: &Io<'_>) {
+        if self.groups.read().values().any(|it| it.lock().is_used()) {
+            self.report(io);
+        }
+    }
+
     /// Reports the groups' consumption to PD and gets tokens, once for all concurrent callers.
-    /// Starts at once, and continues if the future is dropped.
+    /// Starts at once, and continues if the future is dropped. Returns `false` if PD has failed.
     fn request_tokens(
         self: &Arc<Self>,
         io: &Io<'_>,
-    ) -> impl Future<Output = Result<(), Dropped>> + use<> {
+    ) -> impl Future<Output = Result<bool, Dropped>> + use<> {
         let groups = self.clone();
         self.token_requests
             .join(io, "acquire_token_buckets", (), move |io| async move {
@@ -236,7 +245,7 @@ impl ResourceGroups {
                 };
                 let requests: Vec<_> = groups.groups.read().iter().filter_map(to_request).collect();
                 if requests.is_empty() {
-                    return;
+                    return true;
                 }
                 let request = TokenBucketsRequest {
                     requests: requests
@@ -263,6 +272,7 @@ impl ResourceGroups {
                         Err(_) => group.on_request_failed(now, &request),
                     }
                 }
+                responses.is_ok()
             })
     }
 }

@@ -25,7 +25,7 @@ use tikv_proto::pdpb;
 pub use self::barrier_list::BarrierInfo;
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
 pub(crate) use self::state::{Advanced, GcAdvance, GcState};
-use super::{KeyspaceFound, PdClient, has_message};
+use super::{PdClient, has_message};
 use crate::backoff::budget;
 use crate::base::{Error, Feature, Result, Timestamp, Why};
 use crate::call::Call;
@@ -54,9 +54,8 @@ impl PdClient {
 
     /// Whether the client is in a keyspace to which the safe point of the cluster applies.
     pub(crate) fn is_in_shared_keyspace(&self) -> bool {
-        let is_exempt =
-            |found: &KeyspaceFound| found.has_own_gc && self.call_options.config.next_gen;
-        self.keyspace.get().is_some_and(|found| !is_exempt(found))
+        let is_exempt = self.has_own_gc() && self.call_options.config.next_gen;
+        self.keyspace.get().is_some() && !is_exempt
     }
 
     async fn gc_state_at(
@@ -73,7 +72,7 @@ impl PdClient {
     }
 
     /// `None` if the member has no `GetGCState`.
-    async fn gc_state_if_supported(
+    pub(super) async fn gc_state_if_supported(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         leader: &Arc<str>,
@@ -103,7 +102,8 @@ impl PdClient {
     pub(crate) async fn plan_gc_round(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<u32>> {
         let is_next_gen = call.config().next_gen;
         if let Some(keyspace) = self.keyspace.get() {
-            return round::check_in_keyspace(keyspace, is_next_gen).map(|()| Vec::new());
+            let checked = round::check_in_keyspace(&keyspace.name, self.has_own_gc(), is_next_gen);
+            return checked.map(|()| Vec::new());
         }
         let mut separate = self.keyspaces_with_own_gc(call).await?;
         if !separate.is_empty() {
@@ -317,9 +317,8 @@ impl PdClient {
     /// The states that apply to the client's keys. Only next-generation stores exempt a keyspace
     /// with its own state from the cluster's.
     fn scopes(&self) -> impl Iterator<Item = Option<pdpb::KeyspaceScope>> + use<> {
-        let has_own_gc = self.keyspace.get().is_some_and(|found| found.has_own_gc);
         let cluster =
-            (has_own_gc && !self.call_options.config.next_gen).then(|| scope(NULL_KEYSPACE));
+            (self.has_own_gc() && !self.call_options.config.next_gen).then(|| scope(NULL_KEYSPACE));
         cluster.into_iter().chain([self.own_scope()])
     }
 }

@@ -7,14 +7,14 @@
 use tikv_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 
 use crate::base::{Error, Feature, Result};
-use crate::pd::{KeyspaceFound, keyspace_id};
+use crate::pd::keyspace_id;
 use crate::wire::support::unsupported;
 
 /// Checks a round in a keyspace. PD itself refuses one in a keyspace that shares the cluster's
 /// state.
-pub(super) fn check_in_keyspace(keyspace: &KeyspaceFound, is_next_gen: bool) -> Result<()> {
-    match keyspace.has_own_gc && !is_next_gen {
-        true => Err(refusal(&keyspace.name)),
+pub(super) fn check_in_keyspace(name: &str, has_own_gc: bool, is_next_gen: bool) -> Result<()> {
+    match has_own_gc && !is_next_gen {
+        true => Err(refusal(name)),
         false => Ok(()),
     }
 }

@@ -27,6 +27,7 @@ use super::state::{Advanced, GcAdvance, GcState};
 use crate::base::{Error, Feature, Result, Timestamp};
 use crate::call::Call;
 use crate::pd::PdClient;
+use crate::pd::path_names::is_clean_path;
 use crate::plant;
 use crate::wire::support::unsupported_by_pd;
 use crate::wire::{Command, EtcdRangeRequest, Response};
@@ -260,12 +261,6 @@ impl ServiceSafePoints<'_> {
     }
 }
 
-/// PD cleans the id as a path: `a//b` is the same barrier as `a/b`, and `..` is the key of the GC
-/// safe point.
-fn is_clean_path(id: &str) -> bool {
-    id.split('/').all(|part| !["", ".", ".."].contains(&part))
-}
-
 /// The safe point in [`SAFE_POINT_KEY`]; zero before the first round.
 fn parse_safe_point(entry: Option<&meta_storagepb::KeyValue>) -> Result<Timestamp> {
     match entry.filter(|entry| !entry.value.is_empty()) {
@@ -302,16 +297,6 @@ mod tests {
             key: key.into(),
             value: value.into(),
             ..Default::default()
-        }
-    }
-
-    #[test]
-    fn an_id_is_clean_if_pd_stores_it_unchanged() {
-        for id in ["a", "a/b", "a.b/..c", "backup at 7", "..@1", "a/@1"] {
-            assert!(is_clean_path(id), "{id}");
-        }
-        for id in ["..", ".", "a//b", "/a", "gc_worker/", "a/../b", "./a"] {
-            assert!(!is_clean_path(id), "{id}");
         }
     }
 

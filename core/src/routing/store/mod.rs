@@ -53,8 +53,6 @@ struct StoreRecord {
     endpoint: Option<Arc<Endpoint>>,
     /// Set while the store is not reachable.
     loss: Option<Loss>,
-    /// Whether a task probes it until it recovers.
-    watched: bool,
 }
 
 /// The start and cause of a store's outage.
@@ -62,6 +60,18 @@ struct StoreRecord {
 struct Loss {
     since: Instant,
     cause: Error,
+    /// The start of the last probe, and the number of probes since the first failure.
+    probed_at: Instant,
+    probes: u32,
+}
+
+/// A probe of an unreachable store that the caller must start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DueProbe {
+    /// The time since the previous one.
+    pub(crate) after: Duration,
+    /// Its number in this outage, from 1.
+    pub(crate) number: u32,
 }
 
 /// The change that a probe caused.
@@ -156,7 +166,6 @@ impl StoreEntry {
                 meta: Arc::default(),
                 endpoint: None,
                 loss: None,
-                watched: false,
             }),
         }
     }
@@ -266,26 +275,46 @@ impl StoreEntry {
             };
         }
         let before = record.loss.take();
-        let since = before.as_ref().map_or(now, |loss| loss.since);
+        let is_new = before.is_none();
+        let times = |loss: &Loss| (loss.since, loss.probed_at, loss.probes);
+        let (since, probed_at, probes) = before.as_ref().map_or((now, now, 0), times);
         // A probe that has no cause keeps the earlier one.
         let cause = cause.or(before.map(|loss| loss.cause));
         let cause = cause.unwrap_or_else(|| self.no_response(&record));
         record.loss = Some(Loss {
             since,
             cause: cause.clone(),
+            probed_at,
+            probes,
         });
-        match record.start_watch() {
+        match is_new {
             true => Probed::Lost(cause),
             false => Probed::Unchanged,
         }
     }
 
-    /// Ends the watch and returns `true`, unless the store is still unreachable and not removed.
-    pub(crate) fn end_watch(&self) -> bool {
-        let mut record = self.record.write();
-        let ended = record.loss.is_none() || record.state == ResolveState::Tombstone;
-        record.watched &= !ended;
-        ended
+    /// Records the start of a probe, if the store is unreachable and had none within `gap`.
+    pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<DueProbe> {
+        plant!(LostStoreUnwatched => None);
+        let is_due = |record: &StoreRecord| {
+            let is_old = |loss: &Loss| now.since(loss.probed_at) >= gap;
+            record.outage().is_some_and(is_old)
+        };
+        // Many requests ask, and few probe.
+        if !is_due(&self.record.read()) {
+            return None;
+        }
+        let mut record = Some(self.record.write()).filter(|record| is_due(record))?;
+        let loss = record.loss.as_mut()?;
+        let after = now.since(std::mem::replace(&mut loss.probed_at, now));
+        loss.probes = loss.probes.wrapping_add(1);
+        let number = loss.probes;
+        Some(DueProbe { after, number })
+    }
+
+    /// The start of the store's outage; `None` if it is reachable or removed.
+    pub(crate) fn lost_since(&self) -> Option<Instant> {
+        self.record.read().outage().map(|loss| loss.since)
     }
 
     /// The error for a request to this store that got no response in time.
@@ -421,10 +450,10 @@ impl StoreEntry {
 }
 
 impl StoreRecord {
-    /// Marks the store as watched. Returns whether the caller must start the task that probes it.
-    fn start_watch(&mut self) -> bool {
-        plant!(LostStoreUnwatched => false);
-        !std::mem::replace(&mut self.watched, true)
+    /// The loss of a store that has to be probed: one that is not removed.
+    fn outage(&self) -> Option<&Loss> {
+        let is_removed = self.state == ResolveState::Tombstone;
+        self.loss.as_ref().filter(|_| !is_removed)
     }
 }
 
@@ -484,7 +513,7 @@ pub(crate) struct StoreTable {
 
 #[derive(Debug, Default)]
 struct Updates {
-    /// Whether PD has listed all stores.
+    /// Whether PD has listed all stores recently.
     is_listed: bool,
 }
 
@@ -543,6 +572,13 @@ impl StoreTable {
         let stores = self.stores.read();
         let known = stores.values().map(|store| store.missing());
         self.missing.store(known.chain(unlisted).collect());
+    }
+
+    /// Assumes, until the next list, that a store of any version may have joined.
+    pub(crate) fn mark_outdated(&self) {
+        let mut updates = self.updates.lock();
+        updates.is_listed = false;
+        self.recompute_missing(&updates);
     }
 
     /// The features that a store lacks. Until PD has listed the stores, all that one may lack.

@@ -178,18 +178,24 @@ fn one_caller_watches_for_the_return_of_a_lost_store() {
     assert_eq!(probe(Liveness::Unknown), lost());
     assert_eq!(probe(Liveness::Unreachable), Probed::Unchanged);
     assert_eq!(store.liveness(), Liveness::Unreachable);
-    assert!(store.loss().is_some() && !store.end_watch());
+    assert!(store.loss().is_some() && store.lost_since() == Some(NOW));
 
     let later = NOW + Duration::from_secs(3);
     let back = store.on_probed(Liveness::Reachable, None, later);
     assert_eq!(back, Probed::Back(Duration::from_secs(3)));
     assert_eq!(store.loss(), None);
-    // Lost again before the watcher has looked: it goes on, and no other begins.
-    assert_eq!(probe(Liveness::Unreachable), Probed::Unchanged);
-    assert!(!store.end_watch());
-    assert_eq!(probe(Liveness::Reachable), Probed::Back(Duration::ZERO));
-    assert!(store.end_watch());
+    assert_eq!(store.lost_since(), None);
     assert_eq!(probe(Liveness::Unreachable), lost());
+}
+
+#[test]
+fn one_caller_probes_a_lost_store_in_each_gap() {
+    let (store, gap) = (StoreEntry::new(1), Duration::from_secs(1));
+    let claim = |at| Some(store.claim_probe(at, gap)?.number);
+    assert_eq!(claim(NOW + gap), None);
+    store.on_probed(Liveness::Unreachable, None, NOW);
+    let claims = [NOW, NOW + gap, NOW + gap, NOW + 2 * gap].map(claim);
+    assert_eq!(claims, [None, Some(1), None, Some(2)]);
 }
 
 #[test]
@@ -225,7 +231,7 @@ fn a_store_that_returns_from_tombstone_is_reachable() {
     let store = stores.get_or_add(1);
     store.on_probed(Liveness::Unreachable, None, NOW);
     stores.resolve(1, None);
-    assert!(store.end_watch());
+    assert_eq!(store.lost_since(), None);
     stores.resolve(1, Some(&up));
     assert_eq!(
         (store.liveness(), store.loss()),

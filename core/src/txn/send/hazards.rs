@@ -14,7 +14,7 @@ use super::ranges::ranges_in;
 use crate::base::{Error, KeyRange, Result, TransportError};
 use crate::dispatch::StoreRequirement;
 use crate::driver::Endpoint;
-use crate::routing::Engine;
+use crate::routing::{Engine, Label, StoreMeta};
 use crate::wire::Command;
 
 /// Refuses a message whose content alone would crash TiKV.
@@ -46,17 +46,22 @@ pub(super) fn check_content(command: &Command, has_keyspace: bool) -> Result<()>
 const NO_WRITE: &str =
     "has a pessimistic lock or a rollback as a mutation; set its `op` to a write or to `Lock`";
 
+/// The label of a store that serves `BatchCoprocessor` although it is not TiFlash, as the stores of
+/// `tikv-mock` do with a plugin.
+const SERVES_BATCH_COPROCESSOR: (&str, &str) = ("batch-coprocessor", "true");
+
 /// Refuses a message that only TiFlash serves, if the store is TiKV. Its handlers for these are
-/// `unimplemented!()`. So is that for `BatchCoprocessor`, which is not refused: programs send it to
-/// the stores of `tikv-mock`, which serve it.
-pub(super) fn check_engine(command: &Command, store: &Endpoint, engine: Engine) -> Result<()> {
-    let needs_tiflash = matches!(
-        command,
+/// `unimplemented!()`.
+pub(super) fn check_engine(command: &Command, store: &Endpoint, meta: &StoreMeta) -> Result<()> {
+    let serves_batches = |it: &Label| (&*it.key, &*it.value) == SERVES_BATCH_COPROCESSOR;
+    let needs_tiflash = match command {
         Command::DispatchMppTask(_)
-            | Command::CancelMppTask(_)
-            | Command::EstablishMppConnection(_)
-    );
-    if needs_tiflash && engine == Engine::Tikv {
+        | Command::CancelMppTask(_)
+        | Command::EstablishMppConnection(_) => true,
+        Command::BatchCoprocessor(_) => !meta.labels.iter().any(serves_batches),
+        _ => false,
+    };
+    if needs_tiflash && meta.engine == Engine::Tikv {
         // As for any server that does not have the method.
         let message = format!(
             "{} would crash TiKV, which this store runs; send it to a store with the label `engine=tiflash`",

@@ -474,8 +474,13 @@ impl Sender {
     /// Checks a request to a store whose address is resolved. Requests to regions get the cluster's
     /// checks with each attempt.
     async fn preflight(&self, call: &Call<'_>, id: u64, to: &Endpoint) -> Result<()> {
-        let engine = self.handle.cluster.stores.table.get_or_add(id).engine();
-        check_engine(&self.command, to, engine)?;
+        let stores = &self.handle.cluster.stores;
+        let check = || check_engine(&self.command, to, &stores.table.get_or_add(id).meta());
+        if check().is_err() {
+            // The labels may have changed. Without PD, the known ones decide.
+            let _ = call.wait(Why::Response, stores.list_once(call.io())).await;
+            check()?;
+        }
         match self.handle.cluster.preflight(call, &self.command) {
             Some(checks) => checks.await,
             None => Ok(()),

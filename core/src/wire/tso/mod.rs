@@ -15,8 +15,9 @@
 //! # Checks
 //!
 //! A repeated or decreasing timestamp silently breaks snapshot isolation. So a batch records the
-//! largest timestamp known when it was sent. If the response is not above it, the batcher fails
-//! permanently ([`TsoError::NotMonotonic`]). A response that matches no batch only ends the stream.
+//! largest timestamp known when it was sent. A response that is not above it
+//! ([`TsoError::NotMonotonic`]), or that matches no batch, ends the stream. The largest timestamp
+//! is kept for the next stream, so requests fail until PD is above it.
 //!
 //! PD serves the requests of a stream in order, also if it forwards them, so a response belongs to
 //! the oldest batch. Batches that overlap are not compared: their callers are concurrent.
@@ -45,7 +46,7 @@ pub struct TsoBatcher<T> {
     spare: VecDeque<TsoWaiter<T>>,
     next_ticket: u64,
     largest: Timestamp,
-    end: Option<TransportError>,
+    is_closed: bool,
 }
 
 /// The limits of a [`TsoBatcher`].
@@ -86,7 +87,7 @@ impl From<u64> for TsoTicket {
     }
 }
 
-/// A rejected request and the error: the batcher is closed, or PD's timestamps went backwards.
+/// A rejected request and the error: the batcher is closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TsoRejected<T>(pub T, pub TransportError);
 
@@ -145,7 +146,7 @@ pub enum TsoError {
         /// The counter.
         logical: i64,
     },
-    /// The timestamps went backwards. The batcher accepts no more requests.
+    /// The timestamps went backwards.
     #[error("PD granted timestamp {first} though {largest} had been given out before")]
     NotMonotonic {
         /// The first timestamp granted.
@@ -167,7 +168,7 @@ impl<T> TsoBatcher<T> {
             spare: VecDeque::new(),
             next_ticket: 0,
             largest: Timestamp::ZERO,
-            end: None,
+            is_closed: false,
         }
     }
 
@@ -197,8 +198,9 @@ impl<T> TsoBatcher<T> {
     ///
     /// Returns `completion`; see [`TsoRejected`].
     pub fn push(&mut self, deadline: Instant, completion: T) -> Result<TsoTicket, TsoRejected<T>> {
-        if let Some(error) = &self.end {
-            return Err(TsoRejected(completion, error.clone()));
+        if self.is_closed {
+            let error = TransportError::Closed { sent: false };
+            return Err(TsoRejected(completion, error));
         }
         let ticket = self.next_ticket;
         self.next_ticket += 1;
@@ -275,8 +277,7 @@ impl<T> TsoBatcher<T> {
     /// # Errors
     ///
     /// The response is invalid. All outstanding requests have failed, and the driver must drop the
-    /// stream. If timestamps [went backwards](TsoError::NotMonotonic), queued requests have failed
-    /// too, and the batcher accepts no more.
+    /// stream. Queued ones use the next stream.
     pub fn on_reply(
         &mut self,
         grant: TsoGrant,
@@ -375,7 +376,7 @@ impl<T> TsoBatcher<T> {
         let unsent = TransportError::Closed { sent: false };
         self.on_broken(&TransportError::Closed { sent: true }, done);
         fail(self.waiting.drain(..), &unsent, done);
-        self.end.get_or_insert(unsent);
+        self.is_closed = true;
     }
 
     fn take_waiters(&mut self, now: Instant, done: &mut Vec<TsoDone<T>>) -> VecDeque<TsoWaiter<T>> {
@@ -404,10 +405,6 @@ impl<T> TsoBatcher<T> {
             message: error.to_string().into(),
         };
         self.on_broken(&failure, done);
-        if matches!(error, TsoError::NotMonotonic { .. }) {
-            fail(self.waiting.drain(..), &failure, done);
-            self.end.get_or_insert(failure);
-        }
     }
 }
 

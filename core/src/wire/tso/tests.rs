@@ -198,13 +198,15 @@ fn an_oracle_that_goes_back_is_never_trusted_again() {
         };
         assert_eq!(result, Err(error));
         let ended = failed(&mut done);
-        assert_eq!(ended.iter().map(|(i, _)| *i).collect::<Vec<_>>(), [0, 1, 2]);
-        let again = batcher.push(FAR, 3);
-        assert_eq!(again, Err(TsoRejected(3, ended[0].1.clone())));
-        // Not even by closing it.
-        batcher.close(&mut done);
-        assert_eq!(batcher.push(FAR, 3), again);
-        assert_eq!(done, []);
+        assert_eq!(ended.iter().map(|(i, _)| *i).collect::<Vec<_>>(), [0, 1]);
+        // The next streams must be above the same timestamp.
+        batcher.poll_batch(NOW, &mut done).unwrap();
+        assert!(batcher.on_reply(grant(7, 7, 1), &mut done).is_err());
+        assert_eq!(failed(&mut done).len(), 1);
+        batcher.push(FAR, 3).unwrap();
+        batcher.poll_batch(NOW, &mut done).unwrap();
+        batcher.on_reply(grant(7, 8, 1), &mut done).unwrap();
+        assert_eq!(granted(&mut done), [(3, (7, 8))]);
     }
 }
 

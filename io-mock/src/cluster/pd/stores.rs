@@ -6,9 +6,9 @@ use tikv_proto::pdpb::{
     ErrorType, GetAllStoresRequest, GetAllStoresResponse, GetStoreRequest, GetStoreResponse,
 };
 
-use crate::cluster::ClusterState;
 use crate::cluster::error::GrpcError;
 use crate::cluster::store::Store;
+use crate::cluster::{ClusterState, Config};
 
 /// A time in PD's format.
 fn nanoseconds(ms: u64) -> i64 {
@@ -17,8 +17,15 @@ fn nanoseconds(ms: u64) -> i64 {
 
 /// The metadata of a store. If it is up, its last heartbeat is the present time. The cluster only
 /// records the time when a store stops.
-fn described(now_ms: u64, store: &Store) -> metapb::Store {
+fn described(now_ms: u64, store: &Store, config: &Config) -> metapb::Store {
     let mut meta = store.meta.clone();
+    // Without this label, clients do not send the request: it would crash TiKV.
+    if config.coprocessor_plugin.is_some() {
+        meta.labels.push(metapb::StoreLabel {
+            key: "batch-coprocessor".into(),
+            value: "true".into(),
+        });
+    }
     if store.up {
         meta.last_heartbeat = nanoseconds(now_ms);
     }
@@ -54,7 +61,7 @@ impl ClusterState {
         };
         Ok(GetStoreResponse {
             header: self.pd.header(),
-            store: Some(Box::new(described(now_ms, store))),
+            store: Some(Box::new(described(now_ms, store, &self.config))),
             ..GetStoreResponse::default()
         })
     }
@@ -75,7 +82,7 @@ impl ClusterState {
                 !request.exclude_tombstone_stores
                     || store.meta.state() != metapb::StoreState::Tombstone
             })
-            .map(|store| described(now_ms, store))
+            .map(|store| described(now_ms, store, &self.config))
             .collect();
         Ok(GetAllStoresResponse {
             header: self.pd.header(),

@@ -4,6 +4,7 @@ mod features;
 mod gc;
 mod gc_status;
 mod keyspace_gc;
+mod path_names;
 mod pd;
 mod store_errors;
 mod upgrades;

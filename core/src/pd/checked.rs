@@ -1,11 +1,12 @@
-//! Requests with a field that some versions of PD ignore. They would report success without
-//! applying the field.
+//! Sends the application's own requests to PD. Refuses those for which PD would report success,
+//! although it ignores a field, misreads a name, or belongs to another cluster.
 
 use std::sync::Arc;
 
 use tikv_proto::resource_manager::{KeyspaceIdValue, ListResourceGroupsRequest};
 
 use super::PdClient;
+use super::path_names::{check_names, refusal_for_8_5};
 use crate::base::{Feature, Result};
 use crate::call::Call;
 use crate::wire::support::unsupported_by_pd;
@@ -17,12 +18,17 @@ impl PdClient {
     /// # Errors
     ///
     /// Also [`Error::Unsupported`](crate::Error::Unsupported), if the leader ignores a field of the
-    /// request.
+    /// request, and [`Error::InvalidArgument`](crate::Error::InvalidArgument) if it would misread a
+    /// name.
     pub(crate) async fn send_checked(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         command: Command,
     ) -> Result<Response> {
+        check_names(&command)?;
+        if lacks_cluster_check(&command) {
+            self.confirm_cluster(call).await?;
+        }
         retry_on_leader!(self, call, |leader| self.send_checked_at(
             call,
             &leader,
@@ -36,6 +42,12 @@ impl PdClient {
         leader: &Arc<str>,
         command: Command,
     ) -> Result<Response> {
+        // PD does not report its version, but 8.5 lacks this method.
+        if let Some(refusal) = refusal_for_8_5(&command)
+            && self.gc_state_if_supported(call, leader).await?.is_none()
+        {
+            return Err(refusal);
+        }
         if let Some(keyspace) = keyspace_of_changed_group(&command) {
             // A PD with groups for each keyspace always lists the group `default`, with its
             // keyspace.
@@ -56,6 +68,23 @@ impl PdClient {
             response => Ok(response),
         }
     }
+}
+
+/// Whether PD serves a request from a client of any cluster.
+fn lacks_cluster_check(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::LoadGlobalConfig(_)
+            | Command::StoreGlobalConfig(_)
+            | Command::GetMetadata(_)
+            | Command::PutMetadata(_)
+            | Command::DeleteMetadata(_)
+            | Command::GetResourceGroup(_)
+            | Command::ListResourceGroups(_)
+            | Command::AddResourceGroup(_)
+            | Command::ModifyResourceGroup(_)
+            | Command::DeleteResourceGroup(_)
+    )
 }
 
 fn keyspace_of_changed_group(command: &Command) -> Option<KeyspaceIdValue> {

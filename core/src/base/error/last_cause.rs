@@ -1,0 +1,22 @@
+//! The latest failure of work that several callers wait for.
+
+use std::sync::Arc;
+
+use super::Error;
+use crate::base::Mutex;
+
+/// The cause of the latest retry of a shared load. A waiter whose deadline passes reports it.
+/// Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LastCause(Arc<Mutex<Option<Error>>>);
+
+impl LastCause {
+    pub(crate) fn set(&self, cause: Error) {
+        *self.0.lock() = Some(cause);
+    }
+
+    /// `None` if the load has not failed yet.
+    pub(crate) fn get(&self) -> Option<Error> {
+        self.0.lock().clone()
+    }
+}

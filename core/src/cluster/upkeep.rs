@@ -1,0 +1,183 @@
+//! The periodic requests of a client to PD, which become rare while it is idle: the list of stores,
+//! and the state of its keyspace. (client-go: `checkAndUpdateStoreHealthStatus`,
+//! `refreshStoreList`, and a call for each store every 15 s)
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::Cluster;
+use crate::backoff::budget;
+use crate::base::{Instant, Why};
+use crate::call::Call;
+use crate::driver::Io;
+use crate::telemetry::metrics::{ClusterState, Measure};
+
+/// The time without a request to a store after which a client is idle, and the least interval
+/// between its store lists from then on.
+const IDLE: Duration = Duration::from_secs(60);
+/// The interval between the checks of the keyspace.
+const KEYSPACE_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay before the one retry of such a check, which may have failed in an election of PD.
+const KEYSPACE_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Whether the client has sent a request to a store since the last round.
+#[derive(Default)]
+pub(super) struct Activity(AtomicBool);
+
+impl Activity {
+    pub(super) fn note(&self) {
+        // A write by each request would move the cache line between the cores.
+        if !self.0.load(Ordering::Relaxed) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
+
+/// The way in which a round lists the stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StoreListing {
+    WithRetries,
+    Once,
+    Skipped,
+}
+
+/// Decides which rounds list the stores.
+struct ListSchedule {
+    used_at: Instant,
+    listed_at: Instant,
+}
+
+impl ListSchedule {
+    fn next(&mut self, now: Instant, was_used: bool) -> StoreListing {
+        if was_used {
+            self.used_at = now;
+        }
+        let listing = match (now.since(self.used_at), now.since(self.listed_at)) {
+            (unused, _) if unused <= IDLE => StoreListing::WithRetries,
+            (_, age) if age >= IDLE => StoreListing::Once,
+            _ => return StoreListing::Skipped,
+        };
+        self.listed_at = now;
+        listing
+    }
+}
+
+impl Cluster {
+    /// Starts the periodic work. It ends when the client is closed or dropped.
+    pub(crate) fn keep_current(self: &Arc<Self>, io: &Io<'_>) {
+        self.keep_stores_current(io);
+        if self.pd.codec().keyspace().is_some() {
+            self.keep_keyspace_current(io);
+        }
+    }
+
+    /// Compares the health of the stores and lists them, so that new addresses and labels are known
+    /// before a request fails.
+    fn keep_stores_current(self: &Arc<Self>, io: &Io<'_>) {
+        self.stores.measure(io, &self.background);
+        let interval = self.call_options.config.stores.refresh_interval;
+        let (cluster, pd) = (Arc::downgrade(self), Arc::downgrade(&self.pd));
+        let client = self.pd.client_id();
+        io.spawn("list_stores", move |io| async move {
+            // Keeps the id from being reused before the last reading.
+            let _pd = pd;
+            let (used_at, listed_at) = (io.now(), io.now());
+            let mut schedule = ListSchedule { used_at, listed_at };
+            loop {
+                io.sleep_until(io.now() + interval, Why::StoreList).await;
+                let Some(cluster) = if_open(&cluster) else {
+                    return io.measure(&Measure::Cluster(&ClusterState {
+                        client,
+                        is_closed: true,
+                        ..Default::default()
+                    }));
+                };
+                let listing = schedule.next(io.now(), cluster.activity.take());
+                cluster.run_round(&io, listing, io.now() + interval).await;
+                cluster.stores.measure(&io, &cluster.background);
+            }
+        });
+    }
+
+    async fn run_round(&self, io: &Io<'_>, listing: StoreListing, deadline: Instant) {
+        let stores = &self.stores;
+        let slow = stores.table.compare_health(io.now());
+        self.regions.sweep_many(io.now());
+        let once = self.call_options.for_one_attempt();
+        let options = match listing {
+            StoreListing::WithRetries => &*self.call_options,
+            StoreListing::Once => &once,
+            // The next request that needs a feature of the stores lists them first.
+            StoreListing::Skipped => return stores.table.mark_outdated(),
+        };
+        for store in slow {
+            stores.request_health_feedback(io, store);
+        }
+        stores.probe_neglected(io);
+        let mut call = Call::new(io, options, budget::UNLIMITED).with_deadline(Some(deadline));
+        // After a failure the next round tries again.
+        if let Ok(listed) = stores.list(&mut call).await {
+            self.resource_groups.report_if_used(io);
+            if io.measures() {
+                stores.probe_disconnected(io, &listed).await;
+            }
+        }
+    }
+
+    fn keep_keyspace_current(self: &Arc<Self>, io: &Io<'_>) {
+        let cluster = Arc::downgrade(self);
+        io.spawn("check_keyspace", move |io| async move {
+            let (mut delay, mut had_response) = (KEYSPACE_INTERVAL, true);
+            loop {
+                let until = io.now() + delay;
+                io.sleep_until(until, Why::StoreList).await;
+                // A timer that ends early means that the driver is closed.
+                let cluster = if_open(&cluster).filter(|_| io.now() >= until);
+                let Some(pd) = cluster.map(|it| it.pd.clone()) else {
+                    return;
+                };
+                let has_response = pd.reload_keyspace(&io).await;
+                delay = match had_response && !has_response {
+                    true => KEYSPACE_RETRY_DELAY,
+                    false => KEYSPACE_INTERVAL,
+                };
+                had_response = has_response;
+            }
+        });
+    }
+}
+
+fn if_open(cluster: &Weak<Cluster>) -> Option<Arc<Cluster>> {
+    cluster.upgrade().filter(|it| !it.background.is_closed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::StoreListing::{Once, Skipped, WithRetries};
+    use super::*;
+
+    #[test]
+    fn an_idle_client_lists_the_stores_once_a_minute() {
+        let (used_at, listed_at) = (Instant::ZERO, Instant::ZERO);
+        let mut schedule = ListSchedule { used_at, listed_at };
+        for (seconds, was_used, expected) in [
+            (10, false, WithRetries),
+            (60, false, WithRetries),
+            (70, false, Skipped),
+            (110, false, Skipped),
+            (120, false, Once),
+            (130, false, Skipped),
+            (140, true, WithRetries),
+            (200, false, WithRetries),
+            (3_600, false, Once),
+        ] {
+            let now = Instant::ZERO + Duration::from_secs(seconds);
+            assert_eq!(schedule.next(now, was_used), expected, "at {seconds} s");
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Queries PD's members for their leader, and chooses the error if none knows it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tikv_proto::pdpb;
+
+use super::client::{MEMBER_TIMEOUT, PdClient, read};
+use super::errors::is_not_pd;
+use super::forwarding::{LeaderRoute, is_unreachable, leader_route};
+use super::members::Members;
+use crate::base::{Error, Result, Why};
+use crate::call::Call;
+use crate::task::until;
+use crate::wire::Command;
+
+/// The time without a response after which a new client also queries its next endpoint.
+const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(100);
+
+impl PdClient {
+    /// Learns the members and the route to their leader. If the leader is unreachable, the member
+    /// that has responded forwards the requests, or else PD counts as lost.
+    pub(super) async fn query_members(&self, call: &Call<'_>) -> Result<()> {
+        let began = call.now().as_nanos();
+        self.queried_at.store(began, Ordering::Relaxed);
+        let next_hops = |it: &Members| (it.leader().cloned(), it.forwarder().cloned());
+        let before = next_hops(&self.members.read());
+        let mut failures = QueryFailures::default();
+        let (from, reply) = self.first_member_list(call, &mut failures).await?;
+        let found = self.find_leader_url(call, (&from, &reply), &mut failures);
+        let found = found.await;
+
+        let mut members = self.members.write();
+        members.learn(&from, &reply)?;
+        if let Some((url, reply)) = &found {
+            members.learn(url, reply)?;
+        }
+        self.cluster_id
+            .store(members.cluster_id(), Ordering::Relaxed);
+        self.confirmed_at.store(began, Ordering::Relaxed);
+        let may_forward = call.config().forwarding;
+        let route = leader_route(members.leader(), &failures.unreachable, may_forward);
+        if let LeaderRoute::Forwarded = route {
+            members.forward_through(&from);
+        }
+        let has_changed = next_hops(&members) != before;
+        drop(members);
+        if has_changed {
+            self.support.reset();
+        }
+        if let LeaderRoute::Lost(cause) = route {
+            self.on_lost(call.io(), cause);
+        }
+        Ok(())
+    }
+
+    /// Queries one member after the other, and then the other URLs that may lead to one.
+    async fn first_member_list(
+        &self,
+        call: &Call<'_>,
+        failures: &mut QueryFailures,
+    ) -> Result<MemberList> {
+        let (members, urls) = {
+            let members = self.members.read();
+            let urls = members.urls().iter().chain(members.fallbacks());
+            (members.urls().len(), urls.cloned().collect::<Vec<_>>())
+        };
+        // The decision to forward needs the result of the leader's query.
+        let overlaps = self.cluster_id() == 0 && !call.config().forwarding;
+        let (mut next, mut queries) = (urls.iter().enumerate(), FuturesUnordered::new());
+        loop {
+            if let Some((index, url)) = next.next() {
+                // PD may be slower than the short timeout, and no other member is left to try.
+                let timeout = match self.is_lost() && index + 1 == members {
+                    true => call.config().pd.timeout,
+                    false => MEMBER_TIMEOUT,
+                };
+                let query = self.usable_member_list(call, url, timeout);
+                queries.push(async move { (url, index < members, query.await) });
+            }
+            let next_at = (overlaps && next.len() > 0).then(|| call.now() + NEXT_ENDPOINT_DELAY);
+            match until(call.io(), next_at, Why::MemberRefresh, queries.next()).await {
+                Ok(Some((url, _, Ok(reply)))) => return Ok((url.clone(), reply)),
+                Err(Error::DeadlineExceeded(_)) => {}
+                Ok(Some((_, _, Err(Error::Closed)))) | Err(_) => return Err(Error::Closed),
+                Ok(Some((url, is_member, Err(error)))) => failures.add(url, error, is_member),
+                Ok(None) => return Err(failures.error()),
+            }
+        }
+    }
+
+    /// Queries all URLs of the leader in `list` at once, if it has several and none is known to
+    /// work. Returns the first response.
+    async fn find_leader_url(
+        &self,
+        call: &Call<'_>,
+        (from, list): (&Arc<str>, &pdpb::GetMembersResponse),
+        failures: &mut QueryFailures,
+    ) -> Option<MemberList> {
+        // Requests keep their route until the new one is complete.
+        let mut members = self.members.read().clone();
+        members.learn(from, list).ok()?;
+        let urls = members.leader_candidates().iter();
+        let urls = urls.filter(|url| !failures.unreachable.iter().any(|(it, _)| it == *url));
+        let query = async |url| (url, self.member_list(call, url, MEMBER_TIMEOUT).await);
+        let mut queries: FuturesUnordered<_> = urls.map(query).collect();
+        while let Some((url, reply)) = queries.next().await {
+            // A private URL may lead to another cluster from here.
+            match reply.and_then(|reply| members.clone().learn(url, &reply).map(|()| reply)) {
+                Ok(reply) => return Some((url.clone(), reply)),
+                Err(error) => failures.add(url, error, false),
+            }
+        }
+        None
+    }
+
+    /// The member list of a server, if it belongs to this cluster and knows a leader.
+    async fn usable_member_list(
+        &self,
+        call: &Call<'_>,
+        url: &Arc<str>,
+        timeout: Duration,
+    ) -> Result<pdpb::GetMembersResponse> {
+        let reply = self.member_list(call, url, timeout).await;
+        let check = |reply| {
+            self.members
+                .read()
+                .clone()
+                .learn(url, &reply)
+                .map(|()| reply)
+        };
+        let reply = reply.and_then(check);
+        reply.inspect_err(|_| self.members.write().on_failed(url))
+    }
+
+    /// Sends `GetMembers` to a server, once.
+    pub(super) async fn member_list(
+        &self,
+        call: &Call<'_>,
+        url: &Arc<str>,
+        timeout: Duration,
+    ) -> Result<pdpb::GetMembersResponse> {
+        let request = Command::from(pdpb::GetMembersRequest {
+            header: Some(self.header(self.cluster_id())),
+        });
+        let deadline = call.now() + timeout.min(call.config().pd.timeout);
+        let sent = self
+            .send(&mut call.split(), url, None, request, deadline)
+            .await;
+        read::<pdpb::GetMembersRequest>(sent?)
+    }
+}
+
+/// A response to `GetMembers`, and the URL of its server.
+type MemberList = (Arc<str>, pdpb::GetMembersResponse);
+
+/// The failed queries of one refresh.
+#[derive(Default)]
+struct QueryFailures {
+    unreachable: Vec<(Arc<str>, Error)>,
+    /// The last error of a server that may be a member of this cluster.
+    of_member: Option<Error>,
+    mismatch: Option<Error>,
+    not_pd: Option<Error>,
+}
+
+impl QueryFailures {
+    fn add(&mut self, url: &Arc<str>, error: Error, is_member: bool) {
+        if is_unreachable(&error) {
+            self.unreachable.push((url.clone(), error.clone()));
+        }
+        match error {
+            Error::ClusterIdMismatch { .. } => self.mismatch = Some(error),
+            // The errors of the members are more useful than those of a URL that may be outdated.
+            _ if !is_member => {}
+            _ if is_not_pd(&error) => self.not_pd = Some(error),
+            _ => self.of_member = Some(error),
+        }
+    }
+
+    /// The most useful error. Another cluster may have got the address of a former member. Its
+    /// error is final, so it counts only if no other member could be one of this cluster.
+    fn error(&self) -> Error {
+        let mut by_priority = [&self.of_member, &self.mismatch, &self.not_pd].into_iter();
+        by_priority.find_map(Option::clone).unwrap_or(Error::Closed)
+    }
+}

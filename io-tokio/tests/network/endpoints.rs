@@ -1,0 +1,178 @@
+//! Several addresses for one member of PD, and addresses that lead to another server.
+
+use tikv::request::proto::meta_storagepb::PutRequest;
+use tikv::{Error, HttpRequest, ResourceGroup};
+use tikv_mock::network::Link;
+
+use super::*;
+
+impl Setup {
+    /// Starts a cluster with the id 4242 on the same network.
+    async fn other_cluster(&self) -> GrpcCluster {
+        let config = tikv_mock::cluster::Config {
+            cluster_id: 4242,
+            ..Default::default()
+        };
+        let builder = GrpcCluster::builder().config(config);
+        builder.network(&self.network).start().await.unwrap()
+    }
+
+    /// Makes the first member of PD advertise these names, all of which lead to it.
+    fn advertise(&self, names: &[&str]) {
+        names.iter().for_each(|it| self.network.alias(it, &self.pd));
+        let urls = names.iter().map(|it| format!("http://{it}")).collect();
+        self.cluster
+            .with(|state, _| state.pd_mut().set_client_urls(0, urls));
+    }
+
+    /// Lets new connections to `name` reach `target`, and breaks the present ones.
+    fn redirect(&self, name: &str, target: impl ToString) {
+        self.network.alias(name, target);
+        self.network.reset(name);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_advertised_url_that_leads_to_the_leader_is_used() {
+    for given in ["public:2379", "balancer:2379"] {
+        for private in ["refuses", "hangs", "is a store", "is another cluster"] {
+            let setup = Setup::new().await;
+            let other = setup.other_cluster().await;
+            setup.advertise(&["private:2379", "public:2379"]);
+            setup.network.alias("balancer:2379", &setup.pd);
+            match private {
+                "refuses" => setup.network.refuse_connects("private:2379"),
+                "hangs" => setup.network.partition("private:2379"),
+                "is a store" => setup.redirect("private:2379", &setup.store),
+                _ => setup.redirect("private:2379", other.pd_address()),
+            }
+            let began = Instant::now();
+            let client = setup.config().connect(given).await.unwrap();
+            client.put("k", "v").await.unwrap();
+            let members = client.pd().http(HttpRequest::get("/pd/api/v1/members"));
+            assert_eq!(members.await.unwrap().status, 200);
+            assert!(began.elapsed() < secs(1), "{given}, {private}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_changes_between_the_urls_of_a_member() {
+    let setup = Setup::with(GrpcCluster::builder().pd_members(1)).await;
+    let names = ["a:2379", "b:2379"];
+    setup.advertise(&names);
+    let client = setup.config().connect(names[0]).await.unwrap();
+    for lost in [names[0], names[1], names[0]] {
+        setup.network.partition(lost);
+        let client = client.with_timeout(secs(10));
+        client.current_timestamp().await.unwrap();
+        setup.network.heal(lost);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn endpoints_of_two_clusters_are_an_error_that_names_both() {
+    let setup = Setup::new().await;
+    let other = setup.other_cluster().await;
+    let (a, b) = (setup.pd.clone(), other.pd_address().to_string());
+    for endpoints in [[&*a, &b, &a], [&b, "down:2379", &a]] {
+        setup.network.partition("down:2379");
+        let error = setup.config().connect(endpoints).await.unwrap_err();
+        assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+        let text = error.to_string();
+        assert!(
+            [&a, &b, "4242"].iter().all(|it| text.contains(it)),
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_response_of_another_cluster_fails_the_calls() {
+    let setup = Setup::new().await;
+    let other = setup.other_cluster().await;
+    let far = other.pd_address().to_string();
+    let link = Link::default().latency(Duration::from_millis(200));
+    setup.network.set_link(&far, link);
+    let raw = setup.config().connect_raw([&*setup.pd, &far]).await;
+    sleep(secs(3)).await;
+    let error = raw.unwrap().put("k", "v").await.unwrap_err().to_string();
+    assert!(error.contains("different clusters"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn connecting_does_not_wait_for_an_endpoint_that_is_down() {
+    let setup = Setup::new().await;
+    setup.network.partition("down:2379");
+    for endpoints in [[&*setup.pd, "down:2379"], ["down:2379", &setup.pd]] {
+        let began = Instant::now();
+        let raw = setup.config().connect_raw(endpoints).await.unwrap();
+        assert!(began.elapsed() < secs(1) * 3 / 4, "{:?}", began.elapsed());
+        sleep(secs(10)).await;
+        raw.put("k", "v").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_advice_for_another_server_fits_the_port() {
+    let setup = Setup::new().await;
+    for (address, advice, wrong) in [
+        ("etcd:2379", "may be etcd", "2379 by default"),
+        ("store:20160", "2379 by default", "etcd"),
+    ] {
+        setup.network.alias(address, &setup.store);
+        let error = setup.config().connect(address).await.unwrap_err();
+        let text = error.to_string();
+        assert!(text.contains(advice) && !text.contains(wrong), "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_server_at_the_address_of_pd_is_a_passing_fault() {
+    let setup = Setup::with(GrpcCluster::builder().pd_members(1)).await;
+    setup.advertise(&["pd:2379"]);
+    let client = setup.config().connect("pd:2379").await.unwrap();
+    let regions = client.with_timeout(secs(5)).regions();
+    setup.redirect("pd:2379", &setup.store);
+    for error in [
+        regions.stores().await.err(),
+        regions.locate("k").await.err(),
+    ] {
+        let error = error.unwrap();
+        assert!(error.is_temporary(), "{error}");
+        assert!(error.to_string().contains("is not PD"), "{error}");
+    }
+    setup.redirect("pd:2379", &setup.pd);
+    regions.locate("k").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_cluster_gets_no_request_that_has_no_cluster_id() {
+    let setup = Setup::with(GrpcCluster::builder().pd_members(1)).await;
+    let other = setup.other_cluster().await;
+    setup.advertise(&["pd:2379"]);
+    let put = PutRequest {
+        key: "/shop/a".into(),
+        ..Default::default()
+    };
+    for call in ["send", "put_resource_group", "resource_groups", "http"] {
+        let pd = setup.config().connect("pd:2379").await.unwrap().pd();
+        let result = async || match call {
+            "send" => pd.send(put.clone()).await.map(drop),
+            "put_resource_group" => pd.put_resource_group(ResourceGroup::new("a", 1)).await,
+            "resource_groups" => pd.resource_groups().await.map(drop),
+            _ => pd
+                .http(HttpRequest::get("/pd/api/v1/members"))
+                .await
+                .map(drop),
+        };
+        setup.redirect("pd:2379", other.pd_address());
+        sleep(secs(4)).await;
+        for _ in 0..2 {
+            let error = result().await.unwrap_err();
+            assert!(matches!(error, Error::ClusterIdMismatch { .. }), "{error}");
+        }
+        setup.redirect("pd:2379", &setup.pd);
+        result().await.unwrap();
+    }
+}
