@@ -4,12 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{ArgPredicate, RangedU64ValueParser};
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
+use tikv::error::Escaped;
 use tikv::{Config, Key, KeyRange, RawClient, Tls, TransactionClient};
 
 use crate::failure::{note, warn};
 use crate::key::{ESCAPES, parse};
+use crate::value_limit::ValueLimit;
 use crate::ycsb::{Distribution, Workload};
 
 /// Reads and writes keys of a TiKV cluster, shows its regions and locks, collects garbage, and measures.
@@ -42,7 +44,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FROM=TO", value_parser = address_pair, value_delimiter = ',', global = true)]
     address_map: Vec<(String, String)>,
     /// How long connecting may take, and each call with its retries.
-    #[arg(long, default_value = "30s", value_parser = humantime::parse_duration, global = true)]
+    #[arg(long, default_value = "30s", value_parser = duration, global = true)]
     pub(crate) timeout: Duration,
     /// The keyspace, for clusters with API version 2.
     #[arg(long, value_name = "NAME", global = true)]
@@ -50,6 +52,9 @@ pub(crate) struct Args {
     /// Use raw data instead of transactions.
     #[arg(long, global = true)]
     pub(crate) raw: bool,
+    /// The largest raw value to write, for a TiKV whose raft-entry-max-size is larger [default: 67108864]
+    #[arg(long, value_name = "BYTES", global = true)]
+    max_value_bytes: Option<usize>,
     /// Print JSON, one value in each line.
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -105,7 +110,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         range: RangeArgs,
         /// Only locks of transactions that began so long ago.
-        #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
+        #[arg(long, default_value = "0s", value_parser = duration)]
         older_than: Duration,
         /// Remove the locks of transactions that have ended or expired.
         #[arg(long)]
@@ -133,7 +138,7 @@ pub(crate) struct PutArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "value")]
     pub(crate) value_file: Option<PathBuf>,
     /// After which time the value disappears, or up to a second earlier. Needs --raw, and TTL enabled in TiKV.
-    #[arg(long, value_parser = humantime::parse_duration)]
+    #[arg(long, value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
 }
 
@@ -142,7 +147,7 @@ pub(crate) struct GcArgs {
     // The default is applied later, since only a retention time that the user has not chosen needs confirmation.
     #[arg(
         long,
-        value_parser = humantime::parse_duration,
+        value_parser = duration,
         help = "How old the versions are that are kept [default: 10m]"
     )]
     pub(crate) keep: Option<Duration>,
@@ -242,9 +247,18 @@ pub(crate) struct BenchArgs {
     pub(crate) distribution: Option<Distribution>,
 }
 
+/// Parses a duration, and warns if it is probably mistyped.
+fn duration(text: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).map_err(|error| Escaped::new(error).to_string())?;
+    if let Some(warning) = tikv::config::duration_warning(text) {
+        warn(Escaped::new(warning));
+    }
+    Ok(time)
+}
+
 /// Parses a duration that can be added to the clock.
 fn bench_time(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let time = duration(text)?;
     match time <= Duration::from_secs(100 * 366 * 24 * 3600) {
         true => Ok(time),
         false => Err("the maximum is 100 years".into()),
@@ -258,6 +272,23 @@ fn address_pair(text: &str) -> Result<(String, String), &'static str> {
     pair.ok_or("write FROM=TO, such as pd0:2379=127.0.0.1:2379")
 }
 
+/// Escapes the arguments that a syntax error repeats.
+fn with_escapes(mut error: clap::Error) -> clap::Error {
+    let escaped = |(kind, value): (ContextKind, &ContextValue)| match value {
+        ContextValue::String(text) => {
+            let escaped = Escaped::new(text).to_string();
+            (escaped != *text).then_some((kind, escaped))
+        }
+        _ => None,
+    };
+    for (kind, text) in error.context().filter_map(escaped).collect::<Vec<_>>() {
+        error.insert(kind, ContextValue::String(text));
+        // A tip repeats the argument between clap's own escape sequences.
+        error.remove(ContextKind::Suggested);
+    }
+    error
+}
+
 impl Args {
     /// Parses the command line, or exits.
     pub(crate) fn from_command_line() -> Self {
@@ -268,7 +299,7 @@ impl Args {
                                path of a file";
                 Args::command().error(ErrorKind::InvalidValue, message).exit()
             }
-            error.exit()
+            with_escapes(error).exit()
         })
     }
 
@@ -276,6 +307,9 @@ impl Args {
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if matches!(self.command, Command::Put(PutArgs { ttl: Some(_), .. })) && !self.raw {
             return Err("`--ttl` needs `--raw`");
+        }
+        if self.max_value_bytes.is_some() && !self.raw {
+            return Err("`--max-value-bytes` needs `--raw`");
         }
         if let Command::Get {
             keys,
@@ -293,6 +327,17 @@ impl Args {
             return Err("`--cert` needs `--ca`");
         }
         Ok(())
+    }
+
+    /// The limit of a value that is written at this key.
+    pub(crate) fn value_limit(&self, key: &Key) -> ValueLimit {
+        match self.raw {
+            true => ValueLimit::raw(self.max_value_bytes),
+            false => ValueLimit::Entry {
+                key: key.clone(),
+                limit: self.config().txn.max_entry_bytes,
+            },
+        }
     }
 
     /// Writes with a new client, and waits for its background work. Ending the process earlier would leave locks.
@@ -344,7 +389,7 @@ impl Args {
                 // The client has accepted the addresses by now, so they contain no secret.
                 note(format_args!(
                     "waiting for PD at {} (`--pd` names another)",
-                    self.pd
+                    Escaped::new(&self.pd)
                 ));
                 connecting.await
             }

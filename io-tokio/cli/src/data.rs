@@ -1,9 +1,11 @@
 //! Reads and writes keys.
 
-use std::io::{self, Read, Write};
+use std::fs::{File, Metadata};
+use std::io::{self, Write};
 use std::path::Path;
 
 use serde_json::json;
+use tikv::error::Escaped;
 use tikv::stats::Stats;
 use tikv::{Key, Scan, Value};
 
@@ -11,6 +13,7 @@ use crate::args::{Args, PutArgs, ScanArgs};
 use crate::failure::{Failure, ignore_closed_pipe, note, of_raw_write};
 use crate::key::word;
 use crate::output::Output;
+use crate::value_limit::ValueLimit;
 
 pub(crate) async fn get(
     args: &Args,
@@ -50,10 +53,11 @@ pub(crate) async fn get(
 pub(crate) async fn put(args: &Args, put: &PutArgs) -> Result<(), Failure> {
     let key = &put.key;
     let value: Value = match &put.value_file {
-        Some(path) => read_value(path)?.into(),
+        Some(path) => read_value(path, &args.value_limit(key))?.into(),
         None => put.value.clone().unwrap_or_default().into_bytes().into(),
     };
     if args.raw {
+        args.value_limit(key).check(value.len() as u64)?;
         let stats = Stats::new();
         let client = args.raw_client().await?.with_stats(&stats);
         let written = match put.ttl {
@@ -68,22 +72,25 @@ pub(crate) async fn put(args: &Args, put: &PutArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn read_value(path: &Path) -> Result<Vec<u8>, String> {
-    if path != Path::new("-") {
-        return std::fs::read(path)
-            .map_err(|error| format!("can't read {}: {error}", path.display()));
+fn read_value(path: &Path, limit: &ValueLimit) -> Result<Vec<u8>, Failure> {
+    if path == Path::new("-") {
+        let read = limit.read(io::stdin());
+        return read.map_err(|error| format!("can't read standard input: {error}"))?;
     }
-    let mut value = Vec::new();
-    match io::stdin().read_to_end(&mut value) {
-        Ok(_) => Ok(value),
-        Err(error) => Err(format!("can't read standard input: {error}")),
+    let failed = |error| format!("can't read {}: {error}", Escaped::new(path.display()));
+    let file = File::open(path).map_err(failed)?;
+    // A pipe or a device has no length, and a file may grow.
+    if let Some(metadata) = file.metadata().ok().filter(Metadata::is_file) {
+        limit.check(metadata.len())?;
     }
+    limit.read(file).map_err(failed)?
 }
 
 fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
     if path != Path::new("-") {
-        return std::fs::write(path, value)
-            .map_err(|error| format!("can't write {}: {error}", path.display()).into());
+        return std::fs::write(path, value).map_err(|error| {
+            format!("can't write {}: {error}", Escaped::new(path.display())).into()
+        });
     }
     // Not by `anstream`, which removes escape sequences.
     let mut out = io::stdout();

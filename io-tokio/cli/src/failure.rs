@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use anstyle::{AnsiColor, Style};
+use tikv::error::Escaped;
 use tikv::stats::Stats;
 
 /// Why a command has failed, as it is printed.
@@ -66,7 +67,7 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
     };
     let message = failure.to_string();
     let hint = hint(&message);
-    note(format_args!("{ERROR}error:{ERROR:#} {message}{hint}"));
+    print(format_args!("{ERROR}error:{ERROR:#} "), message + &hint);
     let is_undetermined = failure.is::<UndeterminedRawWrite>()
         || failure
             .downcast_ref()
@@ -104,12 +105,17 @@ fn hint(message: &str) -> String {
 
 /// Reports a probable mistake that does not change the exit status.
 pub(crate) fn warn(message: impl Display) {
-    note(format_args!("{WARNING}warning:{WARNING:#} {message}"));
+    print(format_args!("{WARNING}warning:{WARNING:#} "), message);
 }
 
-/// Prints a line on standard error. If that fails, the exit status must still be the command's own.
+/// Prints a line on standard error.
 pub(crate) fn note(message: impl Display) {
-    let _ = writeln!(anstream::stderr(), "{message}");
+    print("", message);
+}
+
+/// Escapes the message. If printing fails, the exit status must still be the command's own.
+fn print(label: impl Display, message: impl Display) {
+    let _ = writeln!(anstream::stderr(), "{label}{}", Escaped::whole(message));
 }
 
 /// The exit status after a write that may have been applied. Clap uses 2 for syntax errors.

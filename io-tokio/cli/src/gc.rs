@@ -1,10 +1,11 @@
 //! Runs one round of garbage collection, or shows its state.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
+use tikv::error::Escaped;
 use tikv::gc::{BarrierInfo, GcStatus};
 use tikv::{Timestamp, TransactionClient};
 
@@ -30,7 +31,7 @@ pub(crate) async fn run(args: &Args, out: Output, gc: &GcArgs) -> Result<(), Fai
     progress.finish_and_clear();
     let report = report?;
     let kept = match &report.blocker {
-        Some(blocker) => format!(", kept lower by {blocker}"),
+        Some(blocker) => format!(", kept lower by {}", Escaped::new(blocker)),
         None => String::new(),
     };
     let text = format!(
@@ -65,7 +66,7 @@ async fn confirm(client: &TransactionClient) -> Result<Duration, Failure> {
         humantime::format_duration(KEEP),
     )?;
     let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
+    io::stdin().lock().take(1024).read_line(&mut answer)?;
     if !["y", "yes"].contains(&&*answer.trim().to_lowercase()) {
         return Err("not confirmed; the safe point is unchanged".into());
     }
@@ -98,7 +99,8 @@ pub(crate) async fn status(args: &Args, out: Output) -> Result<(), Failure> {
         };
         let scope = if barrier.is_global { ", global" } else { "" };
         let at = with_age(barrier.at, status.now);
-        line("barrier", format!("{at}  {:?}{scope}, {end}", barrier.name))?;
+        let name = Escaped::new(format!("{:?}", barrier.name));
+        line("barrier", format!("{at}  {name}{scope}, {end}"))?;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 use tikv::KeyRange;
+use tikv::error::Escaped;
 use tikv::regions::{Liveness, Peer, Region, Store, StoreState};
 
 use crate::args::{Args, RangeArgs};
@@ -60,9 +61,9 @@ fn print_store(out: Output, store: &Store, now: SystemTime, long: bool) -> io::R
         .collect();
     let mut text = format!(
         "{}  {:?}  {}",
-        store.address,
+        Escaped::new(&store.address),
         store.engine,
-        labels.join(" ")
+        Escaped::new(labels.join(" "))
     );
     let state = store.state(now);
     let age = store.last_heartbeat;
@@ -80,7 +81,7 @@ fn print_store(out: Output, store: &Store, now: SystemTime, long: bool) -> io::R
         let gap = if labels.is_empty() { "" } else { "  " };
         text += &format!(
             "{gap}{state:?}, {response}, {heartbeat}, version {}",
-            store.version
+            Escaped::new(&store.version)
         );
     }
     let json = json!({

@@ -1,6 +1,7 @@
 //! Keys and values as text. What is printed can be written on a command line again.
 
 use tikv::Key;
+use tikv::error::Escaped;
 
 /// The help on escapes.
 pub(crate) const ESCAPES: &str = r#"Keys and values are text with these escapes. Put them in single quotes in a shell.
@@ -67,7 +68,8 @@ pub(crate) fn parse(text: &str) -> Result<Key, String> {
                     .and_then(|rest| rest.split_once('}'));
                 let (hex, after) = braces.ok_or("write \\u{..}")?;
                 let letter = hexadecimal(hex).and_then(char::from_u32);
-                let letter = letter.ok_or_else(|| format!("\\u{{{hex}}} is no character"))?;
+                let letter = letter
+                    .ok_or_else(|| format!("\\u{{{}}} is no character", Escaped::new(hex)))?;
                 bytes.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
                 letters = after.chars();
             }

@@ -6,6 +6,7 @@
 //! | `key` | keys as text |
 //! | `output` | text with colours, or JSON |
 //! | `failure` | messages on standard error, and exit statuses |
+//! | `value_limit` | the largest value of a write |
 //! | `data` | `get`, `put`, `delete`, `scan` |
 //! | `health` | `stores`, `regions` |
 //! | `cluster` | `locks` |
@@ -22,6 +23,7 @@ mod gc;
 mod health;
 mod key;
 mod output;
+mod value_limit;
 mod ycsb;
 
 use std::process::ExitCode;

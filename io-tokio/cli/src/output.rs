@@ -1,9 +1,11 @@
 //! What commands print: text with colours where the terminal has them and `NO_COLOR` is not set, or JSON.
+//! Both are escaped here, so no text of a server can add a line or control the terminal.
 
 use std::io::{self, Write};
 
 use anstyle::{AnsiColor, Style};
 use serde_json::Value;
+use tikv::error::{Escaped, needs_escape};
 
 /// The style of keys and names.
 const NAME: Style = AnsiColor::Cyan.on_default();
@@ -21,8 +23,9 @@ impl Output {
         rest: impl std::fmt::Display,
         json: &Value,
     ) -> io::Result<()> {
+        let (name, rest) = (Escaped::whole(name), Escaped::whole(rest));
         match self.json {
-            true => writeln!(anstream::stdout(), "{json}"),
+            true => print_json(&json.to_string()),
             false => writeln!(anstream::stdout(), "{NAME}{name}{NAME:#}  {rest}"),
         }
     }
@@ -40,20 +43,30 @@ impl Output {
         }
         let fields = parts.iter().filter_map(Value::as_object).flatten();
         let fields = fields.map(|(name, value)| format!("{}:{value}", Value::from(&**name)));
-        writeln!(
-            anstream::stdout(),
-            "{{{}}}",
-            fields.collect::<Vec<_>>().join(",")
-        )
+        print_json(&format!("{{{}}}", fields.collect::<Vec<_>>().join(",")))
     }
 
     /// Prints one line: only its name, or the JSON.
     pub(crate) fn name(self, name: impl std::fmt::Display, json: &Value) -> io::Result<()> {
+        let name = Escaped::whole(name);
         match self.json {
-            true => writeln!(anstream::stdout(), "{json}"),
+            true => print_json(&json.to_string()),
             false => writeln!(anstream::stdout(), "{NAME}{name}{NAME:#}"),
         }
     }
+}
+
+/// Prints a line of JSON. `serde_json` escapes only the characters below a space. The others can
+/// occur only in strings, whose values JSON's own escapes do not change.
+fn print_json(json: &str) -> io::Result<()> {
+    let mut line = String::with_capacity(json.len());
+    for char in json.chars() {
+        match needs_escape(char) {
+            true => line += &format!("\\u{:04x}", u32::from(char)),
+            false => line.push(char),
+        }
+    }
+    writeln!(anstream::stdout(), "{line}")
 }
 
 /// Adds a field `NAME_str` for each of these fields, with its numbers as strings. Many readers of JSON round numbers

@@ -84,6 +84,8 @@ impl Load {
 }
 
 pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(), Failure> {
+    let limit = args.value_limit(&key(0).into());
+    limit.check(bench.value_bytes as u64)?;
     let client = match args.raw {
         true => Client::Raw(args.raw_client().await?),
         false => Client::Transactions(args.client().await?),

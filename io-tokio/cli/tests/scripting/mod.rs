@@ -1,5 +1,6 @@
 //! The command line in scripts: output that is read again, exit statuses, and input that is probably a mistake.
 
+mod inputs;
 #[cfg(target_os = "linux")]
 mod terminal;
 
