@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::builder::RangedU64ValueParser;
 use clap::{Parser, ValueEnum};
+use tikv_core::error::Escaped;
 use tikv_mock::ServerVersion;
 use tikv_mock::cluster::Config;
 use tikv_mock::server::{GrpcCluster, GrpcClusterBuilder};
@@ -19,7 +21,7 @@ use tikv_proto::kvrpcpb::ApiVersion;
 #[command(version)]
 struct Args {
     /// Number of stores.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = servers())]
     stores: u64,
     /// Number of regions. They split the key space evenly by the first two bytes.
     #[arg(long, default_value_t = 1)]
@@ -28,7 +30,7 @@ struct Args {
     #[arg(long, default_value = "127.0.0.1:0")]
     pd_addr: SocketAddr,
     /// Number of PD's members. The first one leads.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_parser = servers())]
     pd_members: u64,
     /// Storage API version. Default v1, or v2 with a keyspace.
     #[arg(long, value_enum)]
@@ -53,6 +55,11 @@ struct Args {
     server_version: ServerVersion,
 }
 
+/// Parses a number of servers. Each needs a port, which is bound only after all have been created.
+fn servers() -> RangedU64ValueParser {
+    RangedU64ValueParser::new().range(..=u64::from(u16::MAX))
+}
+
 /// The storage API version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Api {
@@ -66,11 +73,15 @@ enum Api {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::try_parse().unwrap_or_else(|error| {
+        // The error repeats arguments, so it is made again from escaped ones.
+        let escaped = std::env::args_os().map(|arg| Escaped::new(arg.display()).to_string());
+        Args::try_parse_from(escaped).err().unwrap_or(error).exit()
+    });
     match serve(args).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("tikv-mock: {error}");
+            eprintln!("tikv-mock: {}", Escaped::new(error));
             ExitCode::FAILURE
         }
     }
