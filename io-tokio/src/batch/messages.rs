@@ -17,12 +17,14 @@ use tonic::{Request, Status};
 use tower_service::Service;
 
 use crate::config::Compression;
-use crate::grpc::connection::Connection;
+use crate::grpc::connection::{Connection, MESSAGE_BYTES_MAX};
 use crate::grpc::raw_codec::{RawCodec, RawMessage};
 use crate::net::status;
 
 /// Before each message: a byte that says whether it is compressed, and four for its length.
 const HEADER_BYTES: usize = 5;
+/// The most memory that is reserved for the part of a message that has not arrived.
+const RESERVED_BYTES_MAX: usize = 16 << 20;
 const NO_STATUS: &str = "the server ended the stream without a gRPC status";
 
 /// The responses of one call. An error says why the call has ended.
@@ -61,7 +63,7 @@ impl Messages {
     pub(crate) async fn next(&mut self) -> Result<Bytes, Arc<str>> {
         loop {
             if let Some(message) = self.splitter.next() {
-                return Ok(payload(message)?);
+                return Ok(payload(message, MESSAGE_BYTES_MAX)?);
             }
             let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await;
             let frame = frame.ok_or(NO_STATUS)?;
@@ -136,7 +138,9 @@ impl Splitter {
                 return None;
             }
             let taken = missing.min(self.chunk.len());
-            self.partial.reserve(missing);
+            if self.partial.capacity() - self.partial.len() < taken {
+                self.partial.reserve(missing.min(RESERVED_BYTES_MAX));
+            }
             self.partial.extend_from_slice(&self.chunk[..taken]);
             self.chunk.advance(taken);
         }
@@ -152,8 +156,9 @@ fn known_len(bytes: &[u8]) -> usize {
     HEADER_BYTES.saturating_add(content as usize)
 }
 
-/// Strips the header, and decompresses the payload if needed.
-fn payload(mut message: Bytes) -> Result<Bytes, String> {
+/// Strips the header, and decompresses the payload if needed, to at most `limit` bytes.
+#[cfg_attr(not(feature = "gzip"), allow(unused_variables))]
+fn payload(mut message: Bytes, limit: usize) -> Result<Bytes, String> {
     let flag = message[0];
     message.advance(HEADER_BYTES);
     match flag {
@@ -162,8 +167,12 @@ fn payload(mut message: Bytes) -> Result<Bytes, String> {
         #[cfg(feature = "gzip")]
         1 => {
             let mut content = Vec::new();
-            let mut gzip = flate2::bufread::GzDecoder::new(&message[..]);
+            let gzip = flate2::bufread::GzDecoder::new(&message[..]);
+            let mut gzip = std::io::Read::take(gzip, (limit as u64).saturating_add(1));
             match std::io::Read::read_to_end(&mut gzip, &mut content) {
+                Ok(len) if len > limit => {
+                    Err(format!("a decompressed message exceeds {limit} bytes"))
+                }
                 Ok(_) => Ok(content.into_boxed_slice().into()),
                 Err(error) => Err(format!("cannot decompress a message: {error}")),
             }
@@ -245,6 +254,16 @@ mod tests {
     }
 
     #[test]
+    fn a_header_alone_reserves_little_memory() {
+        let mut splitter = Splitter {
+            chunk: Bytes::from_static(b"\0\x7f\xff\xff\xffstart"),
+            ..Splitter::default()
+        };
+        assert_eq!(splitter.next(), None);
+        assert!(splitter.partial.capacity() < 2 * RESERVED_BYTES_MAX);
+    }
+
+    #[test]
     fn the_error_says_why_the_stream_ended() {
         let trailers = |headers| Ok(Frame::trailers(headers));
         let reset = std::io::Error::other("connection reset");
@@ -301,6 +320,9 @@ mod tests {
         let bytes = frame.unwrap().unwrap().unwrap().into_data().unwrap();
         assert!(bytes.len() < 1000);
         assert_eq!(read([data(bytes.clone())]).0, [long]);
+        assert!(payload(bytes.clone(), 100_000).is_ok());
+        let too_large = payload(bytes.clone(), 99_999).unwrap_err();
+        assert!(too_large.contains("exceeds 99999 bytes"), "{too_large}");
 
         let (_, reason) = read([data(message(1, &bytes[HEADER_BYTES..bytes.len() - 1]))]);
         assert!(reason.starts_with("cannot decompress"), "{reason}");

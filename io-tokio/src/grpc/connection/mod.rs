@@ -46,6 +46,8 @@ const WINDOW_BYTES_MAX: u32 = 0x7FFF_FFFF;
 /// [`Keepalive`] decides.
 const PING_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 pub(super) const AGENT: &str = concat!("tikv-rust/", env!("CARGO_PKG_VERSION"));
+/// The largest message that gRPC's header can describe. A compressed one may not expand beyond it.
+pub(crate) const MESSAGE_BYTES_MAX: usize = u32::MAX as usize;
 
 /// A handle of a connection.
 #[derive(Clone)]
@@ -111,7 +113,7 @@ impl Connection {
     /// A client for raw messages of any size.
     pub(crate) fn client(&self) -> Grpc<Connection> {
         Grpc::new(self.clone())
-            .max_decoding_message_size(usize::MAX)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(usize::MAX)
     }
 
