@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::str::FromStr;
 
 use tikv_mock::ServerVersion;
-use tikv_mock::sim::{Failure, RunLimits};
+use tikv_mock::sim::{Failure, Fault, Faults, RunLimits};
 use tikv_mock::workload::Workload;
 
 use tikv_core::planted_bug as client;
@@ -90,6 +90,19 @@ impl Mistake {
         }
     }
 
+    /// The faults under which runs look for the mistake. Those that only refuse or disturb requests
+    /// to PD show no other mistake than one of healing, and would change the runs of the table.
+    pub fn faults(self) -> Faults {
+        let of_healing = [
+            Fault::TsoRegression,
+            Fault::TsoRateLimit,
+            Fault::PdHttpRateLimit,
+            Fault::EtcdFailure,
+            Fault::KeyspaceDisabled,
+        ];
+        of_healing.into_iter().fold(Faults::all(), Faults::without)
+    }
+
     /// Does something with a mistake made on this thread.
     ///
     /// # Panics
@@ -128,7 +141,8 @@ impl Mistake {
 
     /// A run of this workload and seed with the mistake made, if it fails.
     pub fn try_run(self, workload: Workload, seed: u64) -> Option<Found> {
-        let run = workload.simulation_on(self.server_version(), seed, &RunLimits::default());
+        let limits = RunLimits::faults(self.faults());
+        let run = workload.simulation_on(self.server_version(), seed, &limits);
         let result = Mistake::with(Some(self), || workload.try_run(run));
         result.err().map(|failure| Found { workload, failure })
     }

@@ -30,36 +30,46 @@ pub fn known() -> Result<Vec<KnownSeed>, String> {
 
 /// Lines of `seed workload [faults] [@version] # why`: the faults that may happen, separated by commas;
 /// without them, all. Without a version, the seed draws versions. Empty lines and comments are skipped.
+///
+/// A line `+ faults` takes these faults from the seeds above it, whose runs they would change.
 fn parse(text: &str) -> Result<Vec<KnownSeed>, String> {
-    let lines = text
-        .lines()
-        .filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
-    lines
-        .map(|line| {
-            let (what, why) = line
-                .split_once('#')
-                .ok_or_else(|| format!("{line:?} does not say why"))?;
-            let (what, version) = match what.split_once('@') {
-                Some((what, version)) => (what, Some(version.trim().parse::<ServerVersion>())),
-                None => (what, None),
-            };
-            let mut words = what.split_whitespace();
-            let (Some(seed), Some(workload), faults, None) =
-                (words.next(), words.next(), words.next(), words.next())
-            else {
-                return Err(format!(
-                    "{line:?} is not `seed workload [faults] [@version] # why`"
-                ));
-            };
-            Ok(KnownSeed {
-                seed: seed.parse().map_err(|error| format!("{seed:?}: {error}"))?,
-                workload: workload.parse()?,
-                faults: faults.map_or(Ok(Faults::all()), str::parse)?,
-                version: version.transpose().map_err(|error| error.to_string())?,
-                why: why.trim().to_owned(),
-            })
-        })
-        .collect()
+    let mut known: Vec<KnownSeed> = Vec::new();
+    for line in text.lines() {
+        if let Some(added) = line.strip_prefix('+') {
+            let added: Faults = added.trim().parse()?;
+            for seed in &mut known {
+                seed.faults = added.iter().fold(seed.faults, Faults::without);
+            }
+        } else if !line.trim().is_empty() && !line.starts_with('#') {
+            known.push(parse_seed(line)?);
+        }
+    }
+    Ok(known)
+}
+
+fn parse_seed(line: &str) -> Result<KnownSeed, String> {
+    let (what, why) = line
+        .split_once('#')
+        .ok_or_else(|| format!("{line:?} does not say why"))?;
+    let (what, version) = match what.split_once('@') {
+        Some((what, version)) => (what, Some(version.trim().parse::<ServerVersion>())),
+        None => (what, None),
+    };
+    let mut words = what.split_whitespace();
+    let (Some(seed), Some(workload), faults, None) =
+        (words.next(), words.next(), words.next(), words.next())
+    else {
+        return Err(format!(
+            "{line:?} is not `seed workload [faults] [@version] # why`"
+        ));
+    };
+    Ok(KnownSeed {
+        seed: seed.parse().map_err(|error| format!("{seed:?}: {error}"))?,
+        workload: workload.parse()?,
+        faults: faults.map_or(Ok(Faults::all()), str::parse)?,
+        version: version.transpose().map_err(|error| error.to_string())?,
+        why: why.trim().to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -69,6 +79,13 @@ mod tests {
     #[test]
     fn the_file_can_be_read() {
         known().unwrap();
+    }
+
+    #[test]
+    fn added_faults_leave_earlier_seeds_alone() {
+        let known = parse("7 bank split,merge # a\n+ merge\n8 bank # b\n").unwrap();
+        assert_eq!(known[0].faults.to_string(), "split");
+        assert_eq!(known[1].faults, Faults::all());
     }
 
     #[test]

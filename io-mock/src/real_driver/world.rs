@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tikv_core::driver::{Instant, TransportError};
 use tikv_core::wire::{Command, Response};
+use tikv_core::{HttpRequest, HttpResponse, Timestamp};
 use tokio::sync::oneshot;
 
 use super::connections::Connections;
@@ -140,6 +141,18 @@ impl Simulator for Peer {
             let now_ms = state.now_ms();
             change(&mut state.cluster, now_ms);
         });
+    }
+
+    fn http(&self, request: &HttpRequest) -> HttpResponse {
+        self.world.change(|state| state.serve_http(request))
+    }
+
+    fn low_timestamp(&self, count: u32) -> Option<Timestamp> {
+        self.world.change(|state| {
+            // The server does not know when the client has sent the request.
+            let floor = *state.faults.seen_timestamps.get(&self.client)?.start();
+            state.low_timestamp(floor, count)
+        })
     }
 
     fn ask(&self, node: Node, command: Command) -> Result<PendingReply, GrpcError> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::wire::{Command, Response};
+use tikv_core::{HttpRequest, HttpResponse, Timestamp};
 use tokio::sync::{oneshot, watch};
 use tonic::Status;
 
@@ -48,6 +49,12 @@ pub(crate) trait Simulator: Send + Sync {
 
     /// Executes a request. It may have to wait.
     fn ask(&self, node: Node, command: Command) -> Result<PendingReply, GrpcError>;
+
+    /// Executes a request to PD's HTTP API.
+    fn http(&self, request: &HttpRequest) -> HttpResponse;
+
+    /// The last timestamp of a batch of `count`, if a fault makes it too low.
+    fn low_timestamp(&self, count: u32) -> Option<Timestamp>;
 }
 
 /// Access to the cluster for the duration of some requests.

@@ -7,11 +7,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tikv_core::driver::Instant;
-use tikv_core::{JoinHandle, KeyRange, RawClient, Result, Runtime, TransactionClient};
+use tikv_core::{JoinHandle, KeyRange, Keyspace, RawClient, Result, Runtime, TransactionClient};
 
 use crate::address_book::Node;
 use crate::check::{self, CheckResult, GroundTruth};
 use crate::cluster::ClusterState;
+use crate::cluster::pd::keyspaces::id_of;
 use crate::cluster::types::StoreId;
 use crate::handle::Cluster;
 use crate::history::Recorder;
@@ -31,6 +32,8 @@ pub struct Sim {
     recorder: Recorder,
     /// Decides which of the application's calls are dropped, and when clients crash.
     rng: Arc<Mutex<SimRng>>,
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) survivors: super::survivors::Survivors,
 }
 
 /// The interval of checks whether faults have ended.
@@ -87,6 +90,8 @@ impl Sim {
             shared,
             recorder,
             rng: Arc::new(Mutex::new(SimRng::stream(seed, "application"))),
+            #[cfg(any(test, feature = "workloads"))]
+            survivors: super::survivors::Survivors::default(),
         }
     }
 
@@ -226,6 +231,18 @@ impl Sim {
     /// write the values that are there, so that they do not disturb the application.
     pub fn allow_competing_writes(&self) {
         self.shared.lock().faults.competing_writes_allowed = true;
+    }
+
+    /// Allows [`Fault::KeyspaceDisabled`] to disable the keyspace of this simulation's clients. By
+    /// default that fault has no effect, since few programs can work without their keyspace.
+    pub fn allow_disabled_keyspace(&self) {
+        let keyspace = self.cluster.client_config().keyspace;
+        let mut state = self.shared.lock();
+        state.faults.keyspace_to_disable = match keyspace {
+            Some(Keyspace::Name(name)) => state.cluster.pd().keyspace_named(&name).map(id_of),
+            Some(Keyspace::Id(id)) => Some(id),
+            _ => None,
+        };
     }
 
     /// When faults end, resets the connections with messages that are lost or still delayed.

@@ -62,6 +62,8 @@ mod seeded_run;
 mod shrink;
 mod simulation;
 pub(crate) mod state;
+#[cfg(any(test, feature = "workloads"))]
+pub(crate) mod survivors;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trace;

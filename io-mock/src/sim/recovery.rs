@@ -6,6 +6,7 @@ use std::time::Duration;
 use tikv_core::{Result, TransactionClient};
 
 use super::context::Sim;
+use super::state::faults::keyspace::ENABLING_NOTICED;
 
 /// The interval of checks whether locks have expired.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -23,6 +24,11 @@ impl Sim {
         let arrived = self.shared.lock().in_flight_until();
         self.sleep(arrived.since(self.now())).await;
         self.shared.lock().reset_stalled_links();
+        let enabled = self.shared.lock().faults.keyspace_changed;
+        if let Some(enabled) = enabled {
+            let noticed = enabled + ENABLING_NOTICED;
+            self.sleep(noticed.since(self.now())).await;
+        }
 
         let before_ms = self.shared.lock().now_ms();
         let limit = self.now() + LOCK_WAIT_MAX;

@@ -11,6 +11,9 @@ use crate::sim::client_id::ClientId;
 use crate::sim::context::Sim;
 use crate::sim::fault_plan::list::Faults;
 use crate::sim::lock_expiry::LockExpiry;
+use crate::sim::runtime::driver::SimDriver;
+use crate::sim::state::Phase;
+use crate::sim::survivors::{AnyClient, Connected};
 
 /// A lock is resolved within so many messages.
 const MESSAGES_TO_RESOLVE: u32 = 8;
@@ -107,6 +110,55 @@ impl Sim {
         writes
             .map(|(key, write)| (key.clone(), write.value.clone()))
             .collect()
+    }
+
+    /// Offers a client for the check that it heals, if it has connected while faults happen.
+    pub(crate) fn offer_survivor(
+        &self,
+        client: AnyClient,
+        driver: &SimDriver,
+        config: &ProtocolConfig,
+    ) {
+        if self.faults_active() {
+            self.survivors.offer(|| Connected {
+                client,
+                driver: driver.clone(),
+                config: config.clone(),
+            });
+        }
+    }
+
+    /// Records that the only client on a driver has returned a timestamp. From now on it can
+    /// detect one that is not above it.
+    pub(crate) fn note_timestamp(&self, client: ClientId, ts: Timestamp) {
+        let seen = &mut self.shared.lock().faults.seen_timestamps;
+        let seen = seen.entry(client).or_insert(ts..=ts);
+        *seen = *seen.start()..=ts.max(*seen.end());
+    }
+
+    /// The end of the faults, or the present if they have not ended.
+    pub(crate) fn faults_ended_at(&self) -> Instant {
+        let state = self.shared.lock();
+        match state.phase {
+            Phase::Recovery(ended) => ended,
+            Phase::BeforeFaults | Phase::Faults => state.now,
+        }
+    }
+
+    /// The time until late messages have arrived, and the scheduled effects of faults are over.
+    pub(crate) fn fault_effects_left(&self) -> Duration {
+        let state = self.shared.lock();
+        state.in_flight_until().since(state.now)
+    }
+
+    /// Whether clients have real drivers and connections.
+    pub(crate) fn has_real_drivers(&self) -> bool {
+        self.shared.lock().network.real_drivers.is_some()
+    }
+
+    /// Changes the state of the keyspace that [may be disabled](Self::allow_disabled_keyspace).
+    pub(crate) fn set_keyspace_enabled(&self, is_enabled: bool) {
+        self.shared.lock().set_keyspace_enabled(is_enabled);
     }
 
     /// The configuration of new clients.

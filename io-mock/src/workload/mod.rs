@@ -8,6 +8,8 @@
 //!   Checks: each result agrees with a model; calls end in time.
 //! - `gc`: collect garbage beside writers, old snapshots and long transactions. Checks: a barrier
 //!   holds; all rules for transactions.
+//! - `healing`: calls of every kind on one client. Checks: its errors are temporary; after the
+//!   faults it does all that a new client does.
 //! - `mixed`: all kinds of reads and writes on few keys. Checks: all rules for transactions.
 //! - `pipelined_load`: large pipelined transactions beside small ones. Checks: all rules for
 //!   transactions.
@@ -41,6 +43,8 @@ pub mod combined;
 mod errors;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod gc;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod healing;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod mixed;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -129,6 +133,7 @@ workloads! {
     Combined = combined, "combined";
     Admin = admin, "admin";
     TxnRegister = txn_register, "txn-register";
+    Healing = healing, "healing";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the
@@ -237,12 +242,17 @@ impl Workload {
             Workload::Admin => admin::configure(run),
             _ => run,
         };
-        run.limits(&limits)
+        let run = run
+            .limits(&limits)
             .without_tokio()
             .start_without_faults()
             .split_keys(self.split_keys())
             .configure(|config| self.configure(config))
-            .replay_command(replay)
+            .replay_command(replay);
+        match self {
+            Workload::Healing => healing::configure(run),
+            _ => run,
+        }
     }
 
     /// The faults that the workload can survive.
@@ -254,6 +264,8 @@ impl Workload {
             Workload::Gc => faults.without(Fault::Gc),
             // The checks know every write and both safe points.
             Workload::Admin => faults.without(Fault::CompetingTxns).without(Fault::Gc),
+            // Its transactions would be too old, which is no passing fault.
+            Workload::Healing => faults.without(Fault::Gc),
             _ => faults,
         }
     }
@@ -284,8 +296,10 @@ impl Workload {
     /// Runs the workload and all checks.
     pub(crate) async fn check(self, sim: Sim) -> CheckResult {
         sim.watch_lock_expiry();
+        healing::keep_survivors(&sim);
         self.work(sim.clone()).await?;
-        sim.check_lock_expiry()
+        sim.check_lock_expiry()?;
+        healing::check_survivors(&sim).await
     }
 
     /// Makes the run of a seed within limits.

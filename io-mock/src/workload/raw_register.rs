@@ -10,6 +10,7 @@ use tikv_core::{Key, RawClient, Result, Value};
 use super::calls::{Caller, call, set};
 use super::under_faults;
 use crate::check::{CheckResult, Violation};
+use crate::sim::survivors::AnyClient;
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver, SimRng};
 
 /// How often a write is repeated once no faults happen any more.
@@ -140,6 +141,9 @@ impl Client {
             let driver = self.sim.driver();
             match self.sim.raw_client_on(&driver).await {
                 Ok(raw) => {
+                    let (survivor, config) =
+                        (AnyClient::Raw(raw.clone()), self.sim.client_config());
+                    self.sim.offer_survivor(survivor, &driver, &config);
                     let raw = match self.swaps {
                         Some(_) => set!(self.sim, raw.with_atomic()),
                         None => raw,

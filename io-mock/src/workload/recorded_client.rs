@@ -16,6 +16,7 @@ use crate::check::{CheckResult, Violation};
 use crate::cluster::key::encode;
 use crate::cluster::version::Feature;
 use crate::history::{Outcome, Query, TxnId};
+use crate::sim::survivors::AnyClient;
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver, SimRng};
 
 /// A client that records its operations for the checkers. After a crash it reconnects as a new
@@ -119,8 +120,10 @@ impl RecordedClient {
             let config = config.inspect(|_| driver.count_failures());
             let config = config.unwrap_or_else(|| self.sim.client_config());
             let (shared, pd) = (self.sim.share(&driver), self.sim.pd_endpoints());
-            match TransactionClient::connect_on(shared, pd, config).await {
+            match TransactionClient::connect_on(shared, pd, config.clone()).await {
                 Ok(client) => {
+                    let survivor = AnyClient::Transactional(client.clone());
+                    self.sim.offer_survivor(survivor, &driver, &config);
                     self.latest = Some(client.snapshot_at(Timestamp::MAX));
                     self.client = Some((driver, client));
                 }
@@ -204,7 +207,9 @@ impl RecordedClient {
         });
         let caller = Caller::new(&self.sim, &driver, self.timeout).given(mode);
         let inner = call!(caller, client.begin_with(options)).await?;
-        self.sim.history().lock().began(id, inner.start_timestamp());
+        let start_ts = inner.start_timestamp();
+        self.sim.history().lock().began(id, start_ts);
+        self.sim.note_timestamp(driver.client_id(), start_ts);
         if inner.mode() == Mode::Pessimistic {
             self.sim.history().lock().mark_pessimistic(id);
         }

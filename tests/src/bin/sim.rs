@@ -51,7 +51,7 @@ struct Options {
     /// Many seeds, `A..B` without B.
     #[arg(long, value_parser = range)]
     seeds: Option<Range<u64>>,
-    /// admin, append, bank, combined, gc, mixed, pipelined-load, queues, raw-register, replica-reads, scans, txn-register or write-skew.
+    /// admin, append, bank, combined, gc, healing, mixed, pipelined-load, queues, raw-register, replica-reads, scans, txn-register or write-skew.
     #[arg(long, default_value_t = Workload::Bank)]
     workload: Workload,
     /// Allow only these faults, by name, separated by commas.
@@ -126,7 +126,7 @@ fn main() -> ExitCode {
                 seed,
                 workload: options.workload,
                 version: options.version(mistake),
-                limits: options.limits(),
+                limits: options.limits(mistake),
             };
             many(&options, mistake, seeds.clone().map(run).collect())
         }
@@ -241,9 +241,10 @@ impl Options {
             .or(mistake.and_then(Mistake::server_version))
     }
 
-    fn limits(&self) -> RunLimits {
+    fn limits(&self, mistake: Option<Mistake>) -> RunLimits {
+        let faults = self.faults.or(mistake.map(Mistake::faults));
         RunLimits {
-            faults: self.faults.unwrap_or_else(Faults::all),
+            faults: faults.unwrap_or_else(Faults::all),
             clients: self.max_clients,
             operations: self.max_operations,
             fault_events: self
@@ -272,7 +273,7 @@ impl Run {
 }
 
 fn one(options: &Options, mistake: Option<Mistake>, seed: u64) -> ExitCode {
-    let (workload, limits) = (options.workload, options.limits());
+    let (workload, limits) = (options.workload, options.limits(mistake));
     let version = options.version(mistake);
     let mut simulation = workload.simulation_on(version, seed, &limits);
     println!("seed {seed} {workload}\n{}", simulation.config());

@@ -86,6 +86,19 @@ const FAULTS: &[(Fault, &[Fault], CoveragePoint)] = &[
     (Fault::Gc, &[], CoveragePoint::GcRan),
     (Fault::TsoServiceChange, &[], CoveragePoint::TsoServiceAsked),
     (Fault::PdLeaderPartition, &[], CoveragePoint::TsoForwarded),
+    (Fault::TsoRegression, &[], CoveragePoint::TsoRegressed),
+    (Fault::TsoRateLimit, &[], CoveragePoint::TsoRateLimited),
+    (
+        Fault::PdHttpRateLimit,
+        &[],
+        CoveragePoint::PdHttpRateLimited,
+    ),
+    (Fault::EtcdFailure, &[], CoveragePoint::EtcdFailed),
+    (
+        Fault::KeyspaceDisabled,
+        &[],
+        CoveragePoint::KeyspaceDisabled,
+    ),
 ];
 
 pub(super) fn every_fault_alone_is_survived_and_covered() {

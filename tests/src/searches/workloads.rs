@@ -39,6 +39,8 @@ pub(super) fn every_workload_survives_every_fault() {
         CoveragePoint::FeatureRefused,
         CoveragePoint::LateBarrierRefused,
         CoveragePoint::TidbCollected,
+        CoveragePoint::PdHttpRateLimited,
+        CoveragePoint::KeyspaceDisabled,
     ] {
         assert!(coverage.has(point), "never reached: {point}");
     }

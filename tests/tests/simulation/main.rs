@@ -105,9 +105,10 @@ fn a_failing_run_is_made_smaller() {
         let run = workload.simulation_on(mistake.server_version(), seed, limits);
         Mistake::with(Some(mistake), || workload.try_run(run)).err()
     };
-    let failure = try_run(&RunLimits::default()).expect("the mistake is found");
+    let limits = RunLimits::faults(mistake.faults());
+    let failure = try_run(&limits).expect("the mistake is found");
     let struck = failure.fault_events.len();
-    let shrunk = sim::shrink(RunLimits::default(), failure, try_run);
+    let shrunk = sim::shrink(limits, failure, try_run);
     let small = &shrunk.failure;
     assert!(
         small.fault_events.len() <= 5 && small.fault_events.len() < struck,

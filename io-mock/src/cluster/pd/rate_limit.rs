@@ -52,7 +52,7 @@ impl Pd {
         };
         let header = self.error_header(ErrorType::Unknown, EXCEEDED_IN_RELEASES);
         let response = match method {
-            "QueryRegion" | "LoadGlobalConfig" => {
+            "Tso" | "QueryRegion" | "LoadGlobalConfig" => {
                 return Err(GrpcError::new(GrpcCode::Unknown, EXCEEDED_IN_RELEASES));
             }
             "StoreGlobalConfig" => {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use hyper::body::Incoming;
 use prost::Message;
 use tikv_core::wire::Command;
+use tikv_proto::pdpb::TsoResponse;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -76,7 +77,8 @@ impl Service for PdServer {
                 async move {
                     // The version can change while a stream is open.
                     server.check_method(&path)?;
-                    server.with(|at| answer(at, body), follower_allowed).await
+                    let response = server.with(|at| answer(at, body), follower_allowed).await?;
+                    Ok(server.low_timestamps(&path, &response).unwrap_or(response))
                 }
             })
             .await;
@@ -108,6 +110,19 @@ impl PdServer {
         }
         let check = |cluster: &mut ClusterState, _| cluster.pd().check_method(self.member, path);
         self.state.with(check).map_err(grpc::status)
+    }
+
+    /// Replaces a response with timestamps, if a fault of the simulator makes them too low.
+    fn low_timestamps(&self, path: &str, response: &Bytes) -> Option<Bytes> {
+        let simulator = self.state.simulator().filter(|_| path == "/pdpb.PD/Tso")?;
+        let mut response = TsoResponse::decode(response.clone()).ok()?;
+        let (low, last) = (
+            simulator.low_timestamp(response.count)?,
+            response.timestamp.as_mut()?,
+        );
+        // The two parts have 46 and 18 bits.
+        (last.physical, last.logical) = (low.physical_ms() as i64, low.logical() as i64);
+        Some(response.encode_to_vec().into())
     }
 
     /// The service of the member with a URL.

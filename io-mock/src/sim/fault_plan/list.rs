@@ -1,8 +1,8 @@
 //! The faults, and how often each happens in a run.
 //!
-//! A real cluster can show each of them. None loses an acknowledged commit, creates two leaders in
-//! one term or makes timestamps go back. Each run enables a random part of the allowed faults with
-//! random intensities, so rare combinations are as likely as common ones (swarm testing).
+//! A real cluster can show each of them. None loses an acknowledged commit or creates two leaders
+//! in one term. Each run enables a random part of the allowed faults with random intensities, so
+//! rare combinations are as likely as common ones (swarm testing).
 
 use std::fmt;
 use std::str::FromStr;
@@ -139,6 +139,17 @@ faults! {
     TsoServiceChange = "TSO service change",
     /// Clients can't reach the leader of PD. The other members can.
     PdLeaderPartition = "PD leader partition",
+    /// One response of PD has timestamps that are not above one that its client has already.
+    TsoRegression = "TSO regression",
+    /// PD refuses a new stream of timestamps because of its rate limit.
+    TsoRateLimit = "TSO rate limit",
+    /// PD's HTTP API rejects requests with the status 429 because of its rate limit.
+    PdHttpRateLimit = "PD HTTP rate limit",
+    /// PD's requests to etcd fail for a while. A write that fails may have been applied.
+    EtcdFailure = "etcd failure",
+    /// The keyspace of the clients is disabled for a while. It needs
+    /// [`Sim::allow_disabled_keyspace`](crate::sim::Sim::allow_disabled_keyspace).
+    KeyspaceDisabled = "keyspace disabled",
 }
 
 impl fmt::Display for Fault {
@@ -342,6 +353,8 @@ fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
         Fault::DropFuture => share(2_000, 150_000),
         Fault::ClientCrash => share(1_000, 60_000),
         Fault::SlowTso => share(5_000, 300_000),
+        Fault::TsoRegression => share(2_000, 100_000),
+        Fault::TsoRateLimit => share(20_000, 400_000),
         Fault::StalePd => share(50_000, 1_000_000),
         Fault::Split | Fault::Merge | Fault::TransferLeader => every(rng, 20, 2_000),
         Fault::ConnectionReset | Fault::LinkPartition | Fault::NoLeader => every(rng, 50, 3_000),
@@ -371,6 +384,7 @@ fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
         | Fault::MultiSplit
         | Fault::ClientPause
         | Fault::PdRateLimit
+        | Fault::PdHttpRateLimit
         | Fault::PdNotBootstrapped
         | Fault::PdUnknownLeaders => every(rng, 300, 6_000),
         Fault::StorePartition
@@ -379,7 +393,8 @@ fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
         | Fault::AddRemoveStore
         | Fault::GracefulShutdown
         | Fault::PdMembershipChange => every(rng, 500, 8_000),
-        Fault::PdLeaderPartition => every(rng, 4_000, 20_000),
+        Fault::EtcdFailure => every(rng, 1_000, 10_000),
+        Fault::PdLeaderPartition | Fault::KeyspaceDisabled => every(rng, 4_000, 20_000),
         // GC also moves the clock.
         Fault::Gc => every(rng, 2_000, 10_000),
     }

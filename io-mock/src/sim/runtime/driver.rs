@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tikv_core::driver::{
     Action, CallResult, Driver, Endpoint, Event, Instant, Measure, Responder, Task, Ticket,
@@ -12,6 +12,7 @@ use crate::request::watch;
 use crate::sim::client_id::ClientId;
 use crate::sim::real_driver::RealDriver;
 use crate::sim::state::Shared;
+use crate::sim::trace::request_tally::RequestTally;
 
 /// Drives one client of a [`Simulation`](crate::sim::Simulation).
 ///
@@ -34,6 +35,8 @@ struct Client {
     real: Option<Arc<RealDriver>>,
     /// The number of calls that metrics have counted as failed, once a workload has turned them on.
     failures: OnceLock<Arc<AtomicU64>>,
+    /// The requests, while a workload counts them.
+    tally: Mutex<Option<RequestTally>>,
 }
 
 impl Drop for Client {
@@ -72,6 +75,7 @@ impl SimDriver {
                 seed,
                 real,
                 failures: OnceLock::new(),
+                tally: Mutex::default(),
             }),
         }
     }
@@ -90,6 +94,23 @@ impl SimDriver {
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn failures(&self) -> Option<Arc<AtomicU64>> {
         self.client.failures.get().cloned()
+    }
+
+    fn tally(&self) -> MutexGuard<'_, Option<RequestTally>> {
+        let tally = self.client.tally.lock();
+        tally.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts the requests from now on.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn start_tally(&self) {
+        *self.tally() = Some(RequestTally::default());
+    }
+
+    /// Stops counting, and returns the requests since [`start_tally`](Self::start_tally).
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn take_tally(&self) -> RequestTally {
+        self.tally().take().unwrap_or_default()
     }
 
     /// The id of the client.
@@ -120,6 +141,9 @@ impl SimDriver {
 
 impl Driver for SimDriver {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
+        if let Some(tally) = &mut *self.tally() {
+            tally.count(&action);
+        }
         if let Some(real) = self.real() {
             return real.start(action, reply);
         }

@@ -619,6 +619,7 @@ impl SimState {
         address: &Arc<str>,
     ) -> Option<Result<Response, TransportError>> {
         self.pd_error_for(node, asked.command, address)
+            .or_else(|| self.etcd_error_for(node, asked.command, address))
             .or_else(|| self.stale_epoch_error(node, asked).map(Ok))
             .or_else(|| self.change_region_under_write(node, asked).map(Ok))
     }

@@ -217,6 +217,18 @@ coverage! {
     TidbCollected = "TiDB collected garbage", rare;
     /// A member of PD forwarded a request for timestamps to the leader.
     TsoForwarded = "timestamps were forwarded", rare;
+    /// PD granted a timestamp that was not above an earlier one.
+    TsoRegressed = "a timestamp went backwards", usual;
+    /// PD refused a stream of timestamps because of its rate limit.
+    TsoRateLimited = "PD refused a stream of timestamps", usual;
+    /// PD's HTTP API returned the status 429.
+    PdHttpRateLimited = "PD limited the rate over HTTP", rare;
+    /// A request to PD failed because etcd did.
+    EtcdFailed = "etcd failed", usual;
+    /// The keyspace of the clients was disabled.
+    KeyspaceDisabled = "a keyspace was disabled", rare;
+    /// A client that had lived through faults did all that a new one did.
+    ClientHealed = "a client healed", usual;
 }
 
 impl fmt::Display for CoveragePoint {

@@ -5,3 +5,4 @@ pub(crate) mod coverage;
 pub(crate) mod describe;
 pub(crate) mod html_timeline;
 pub(crate) mod recorder;
+pub(crate) mod request_tally;

@@ -14,6 +14,7 @@ use tikv_core::{
 use super::Task;
 use super::data::{Data, Layout};
 use crate::check::Violation;
+use crate::sim::survivors::AnyClient;
 use crate::sim::{Sim, SimDriver, SimRng};
 use crate::workload::calls::{Caller, call, set, start};
 use crate::workload::tuning;
@@ -105,7 +106,13 @@ impl Admin {
     pub(super) async fn transactions(&mut self) -> Result<TransactionClient> {
         let client = match self.transactions.clone() {
             Some(client) => client,
-            None => self.connect(self.config.clone()).await?,
+            None => {
+                let client = self.connect(self.config.clone()).await?;
+                let survivor = AnyClient::Transactional(client.clone());
+                self.sim
+                    .offer_survivor(survivor, &self.driver, &self.config);
+                client
+            }
         };
         self.transactions = Some(client.clone());
         Ok(self.limited(&client))
@@ -128,7 +135,11 @@ impl Admin {
             None => {
                 let (driver, pd) = (self.sim.share(&self.driver), self.sim.pd_endpoints());
                 let (caller, config) = (self.connector(), self.config.clone());
-                call!(caller, RawClient::connect_on(driver, pd, config)).await?
+                let raw = call!(caller, RawClient::connect_on(driver, pd, config)).await?;
+                let survivor = AnyClient::Raw(raw.clone());
+                self.sim
+                    .offer_survivor(survivor, &self.driver, &self.config);
+                raw
             }
         };
         self.raw = Some(raw.clone());

@@ -4,8 +4,9 @@
 mod tests;
 
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
+use tikv_core::HttpRequest;
 use tonic::body::Body;
 
 use super::PdServer;
@@ -25,6 +26,17 @@ pub(in crate::server) async fn answer(
         return not_found(StatusCode::PAYLOAD_TOO_LARGE);
     };
     server.faults.wait_until_allowed().await;
+    if let Some(simulator) = server.state.simulator() {
+        let path = head.uri.path_and_query().map_or("", |path| path.as_str());
+        let request = HttpRequest::new(head.method.as_str(), path).with_body(body.to_bytes());
+        let served = simulator.http(&request);
+        let mut response = Response::builder().status(served.status);
+        for (name, value) in served.headers {
+            response = response.header(name, value);
+        }
+        let response = response.body(Body::new(Full::new(served.body)));
+        return response.unwrap_or_else(|_| not_found(StatusCode::INTERNAL_SERVER_ERROR));
+    }
     let answer = server.state.with(|cluster, now_ms| {
         pd_http::answer(cluster, now_ms, head.method, &head.uri, body.to_bytes())
     });

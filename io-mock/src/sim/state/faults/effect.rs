@@ -54,6 +54,8 @@ pub(crate) enum FaultEffect {
     SyncPdFollowers,
     /// PD can be reached again.
     StartPd,
+    /// The keyspace of the clients is enabled again.
+    EnableKeyspace,
     /// A new leader has synchronized its `max_ts` with PD.
     SyncMaxTs(RegionId),
     /// The next step of a competing transaction.

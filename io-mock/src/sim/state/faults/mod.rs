@@ -9,6 +9,9 @@
 //! | [`replica`] | leaders without a majority or in transfer, lagging peers, learners, witnesses |
 //! | [`leader_step_down`] | leaders that step down in the middle of a request |
 //! | [`pd`] | PD's leader, members, timestamps, and what PD knows |
+//! | [`etcd`] | brief failures of PD's storage |
+//! | [`timestamps`] | timestamps that go backwards, refused streams |
+//! | [`keyspace`] | a keyspace that is disabled |
 //! | [`gc`] | garbage collection, flashback |
 //! | [`upgrade`] | versions of stores and PD members, rolling upgrades |
 //! | [`competing_txns`] | transactions of other clients |
@@ -20,7 +23,9 @@
 pub(crate) mod competing_txns;
 mod connection;
 pub(crate) mod effect;
+mod etcd;
 pub(crate) mod gc;
+pub(crate) mod keyspace;
 pub(crate) mod leader_step_down;
 mod pd;
 mod region;
@@ -28,5 +33,6 @@ mod replica;
 mod scheduler;
 pub(crate) mod state;
 mod store;
+mod timestamps;
 mod topology;
 pub(crate) mod upgrade;

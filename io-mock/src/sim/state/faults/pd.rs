@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use tikv_core::driver::TransportError;
 use tikv_core::wire::{Command, Response};
+use tikv_core::{HttpRequest, HttpResponse};
 use tikv_proto::pdpb::{self, ErrorType};
 
 use crate::address_book::Node;
 use crate::cluster::pd::tso::service::TsoService;
 use crate::cluster::region::RegionId;
 use crate::cluster::version::Feature;
-use crate::request;
+use crate::request::{self, pd_http};
 use crate::sim::fault_plan::list::Fault;
 use crate::sim::state::faults::effect::FaultEffect;
 use crate::sim::state::faults::region::HEARTBEAT;
@@ -58,6 +59,14 @@ impl SimState {
             Fault::PdRateLimit => {
                 state.busy_until = now + rng.duration(BUSY);
                 self.log(|| "PD limits the rate of requests".into());
+            }
+            Fault::PdHttpRateLimit => {
+                state.http_busy_until = now + rng.duration(BUSY);
+                self.log(|| "PD limits the rate of HTTP requests".into());
+            }
+            Fault::EtcdFailure => {
+                state.etcd_failing_until = now + rng.duration(BUSY);
+                self.log(|| "PD's etcd fails".into());
             }
             Fault::PdNotBootstrapped => {
                 state.starting_until = now + rng.duration(STARTING);
@@ -248,6 +257,29 @@ impl SimState {
             return Some(Ok(response));
         }
         None
+    }
+
+    /// Executes a request to the HTTP API, unless a fault makes the leader refuse it.
+    pub(crate) fn serve_http(&mut self, request: &HttpRequest) -> HttpResponse {
+        let with = |status, kind: &str, body: String| {
+            HttpResponse::new(status, vec![("content-type".into(), kind.into())], body)
+        };
+        if self.cluster.pd().leader().is_some() {
+            // Only version 1 of the API has a limit. (PD: `rateLimitMiddleware`)
+            if self.now < self.faults.pd.http_busy_until
+                && request.path.starts_with("/pd/api/v1/")
+                && self.fault_events.rng(Fault::PdHttpRateLimit).bool()
+            {
+                self.recorder.hit(CoveragePoint::PdHttpRateLimited);
+                let body = "Too Many Requests\n".to_owned();
+                return with(429, "text/plain; charset=utf-8", body);
+            }
+            if let Some(body) = self.etcd_http_error_for(request) {
+                return with(500, "application/json; charset=UTF-8", body);
+            }
+        }
+        let now_ms = self.now_ms();
+        pd_http::call(&mut self.cluster, now_ms, request)
     }
 
     /// Removes from a response of PD the leaders that it does not know.

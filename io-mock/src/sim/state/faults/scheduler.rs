@@ -94,11 +94,14 @@ impl SimState {
             | Fault::PdLeaderPartition
             | Fault::PdOutage
             | Fault::PdRateLimit
+            | Fault::PdHttpRateLimit
+            | Fault::EtcdFailure
             | Fault::PdNotBootstrapped
             | Fault::PdUnknownLeaders
             | Fault::PdMembershipChange
             | Fault::TsoServiceChange
             | Fault::TsoJump => self.inject_pd_fault(fault),
+            Fault::KeyspaceDisabled => self.inject_disabled_keyspace(),
             Fault::CompetingTxns => self.start_competing_txn(),
             Fault::Flashback => self.start_flashback(),
             Fault::Gc => self.run_gc(),
@@ -110,6 +113,8 @@ impl SimState {
             | Fault::RegionChangeAtRequest
             | Fault::StalePd
             | Fault::SlowTso
+            | Fault::TsoRegression
+            | Fault::TsoRateLimit
             | Fault::DropFuture
             | Fault::ClientCrash
             | Fault::StoreCrashInWrite
@@ -154,6 +159,7 @@ impl SimState {
             FaultEffect::ElectTsoPrimary(server) => self.elect_tso_primary(server),
             FaultEffect::SyncPdFollowers => self.cluster.pd_mut().freeze_followers(false),
             FaultEffect::StartPd => self.start_pd(),
+            FaultEffect::EnableKeyspace => _ = self.set_keyspace_enabled(true),
             FaultEffect::SyncMaxTs(region) => self.sync_max_ts(region),
             FaultEffect::StepCompetingTxn(txn) => self.step_competing_txn(txn),
             FaultEffect::Apply(region) => self.apply_pending_writes(region),
@@ -167,6 +173,7 @@ impl SimState {
         self.repair_stores();
         self.resume_all_clients();
         self.repair_pd();
+        self.set_keyspace_enabled(true);
         self.repair_replicas();
         for store in self.live_stores() {
             self.start_store(store);

@@ -2,9 +2,11 @@
 //! folder change.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tikv_core::Timestamp;
 use tikv_core::driver::{Instant, Reply};
 use tikv_proto::metapb;
 
@@ -34,6 +36,12 @@ pub(crate) struct FaultState {
     /// When each client has last resumed.
     pub(crate) resumed: BTreeMap<ClientId, Instant>,
     pub(crate) pd: PdFaults,
+    /// The first and the last timestamp that a workload has got from each client.
+    pub(crate) seen_timestamps: BTreeMap<ClientId, RangeInclusive<Timestamp>>,
+    /// The id of the keyspace that a fault may disable.
+    pub(crate) keyspace_to_disable: Option<u32>,
+    /// When its state has last changed.
+    pub(crate) keyspace_changed: Option<Instant>,
     pub(crate) competing_txns: Vec<CompetingTxn>,
     /// Whether competing transactions may write new values.
     pub(crate) competing_writes_allowed: bool,
@@ -76,6 +84,10 @@ pub(crate) struct UnappliedSplit {
 pub(crate) struct PdFaults {
     /// Until when PD refuses some requests.
     pub(crate) busy_until: Instant,
+    /// The same for its HTTP API.
+    pub(crate) http_busy_until: Instant,
+    /// Until when most requests to etcd fail.
+    pub(crate) etcd_failing_until: Instant,
     /// Until when PD's leader has not loaded the cluster.
     pub(crate) starting_until: Instant,
     /// Until when PD may not know who leads `leaderless`.

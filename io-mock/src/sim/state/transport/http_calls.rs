@@ -9,7 +9,6 @@ use tikv_core::driver::{HttpCall, Instant, Reply, TransportError};
 use tikv_core::{HttpRequest, HttpResponse};
 
 use crate::address_book::Node;
-use crate::request::pd_http;
 use crate::sim::client_id::ClientId;
 use crate::sim::operations::Waiter;
 use crate::sim::state::transport::network::Delivery;
@@ -67,10 +66,10 @@ impl SimState {
             self.recorder.answered(self.now, waiter.call);
             return self.deliver(waiter, Reply::Http(result.map(Box::new)));
         }
-        let (client, node, now_ms) = (call.client, call.node, self.now_ms());
+        let (client, node) = (call.client, call.node);
         let mut arrives = None;
         if self.network.is_up(node) {
-            let response = pd_http::call(&mut self.cluster, now_ms, &call.request);
+            let response = self.serve_http(&call.request);
             self.recorder.log(self.now, || {
                 let HttpRequest { method, path, .. } = &call.request;
                 format!(

@@ -51,9 +51,22 @@ struct TsoStream {
     /// A frame was lost. Since a stream keeps its order, nothing behind it arrives until the stream
     /// breaks.
     mute: bool,
+    /// Whether PD has accepted the present connection.
+    is_admitted: bool,
+    /// The largest timestamp that the batcher has accepted.
+    largest: Timestamp,
     last_there: Instant,
     last_back: Instant,
     check: Instant,
+}
+
+impl TsoStream {
+    fn disconnect(&mut self) {
+        self.state = State::Down;
+        self.life += 1;
+        (self.mute, self.is_admitted) = (false, false);
+        (self.last_there, self.last_back) = (Instant::ZERO, Instant::ZERO);
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +81,8 @@ struct PendingTimestamp {
     waiter: Waiter,
     stream: usize,
     ticket: TsoTicket,
+    /// A timestamp that the client had before this request.
+    floor: Timestamp,
 }
 
 /// An event of a stream.
@@ -77,11 +92,12 @@ pub(crate) enum TsoEvent {
     Connected { stream: usize, life: u32 },
     /// The connection attempt has failed.
     NotConnected { stream: usize, life: u32 },
-    /// A batch of requests arrives at PD.
+    /// A batch of requests arrives at PD. The client had the timestamp `floor` before all of them.
     Requests {
         stream: usize,
         life: u32,
         count: u32,
+        floor: Timestamp,
     },
     /// Its timestamps arrive at the client; `last` is the largest.
     Grant {
@@ -143,6 +159,8 @@ impl TsoStreams {
                 state: State::Down,
                 life: 0,
                 mute: false,
+                is_admitted: false,
+                largest: Timestamp::ZERO,
                 last_there: Instant::ZERO,
                 last_back: Instant::ZERO,
                 check: Instant::FAR_FUTURE,
@@ -200,6 +218,7 @@ impl SimState {
                     waiter,
                     stream,
                     ticket,
+                    floor: self.seen_timestamp(client),
                 };
                 self.tso_streams.places.insert(place, taken);
                 self.operations
@@ -267,7 +286,8 @@ impl SimState {
                 stream,
                 life,
                 count,
-            } => self.serve_timestamps(stream, life, count),
+                floor,
+            } => self.serve_timestamps(stream, life, count, floor),
             TsoEvent::Grant {
                 stream,
                 life,
@@ -306,7 +326,7 @@ impl SimState {
     }
 
     /// Executes a batch at PD.
-    fn serve_timestamps(&mut self, stream: usize, life: u32, count: u32) {
+    fn serve_timestamps(&mut self, stream: usize, life: u32, count: u32, floor: Timestamp) {
         let Some(open) = self.tso_streams.live(stream, life) else {
             return;
         };
@@ -317,6 +337,7 @@ impl SimState {
         if open.mute {
             return;
         }
+        let is_new = !std::mem::replace(&mut open.is_admitted, true) && request.group.is_none();
         let target = match &open.forward_to {
             None => Some(node),
             Some(url) => self.nodes.find(url),
@@ -324,11 +345,16 @@ impl SimState {
         let Some(target) = target.filter(|target| self.network.is_up(*target)) else {
             return self.end_tso_stream(stream, &broken(&request.url));
         };
+        if is_new && let Some(refusal) = self.tso_stream_refusal(node, &request.url) {
+            self.log(|| format!("{node} refuses a stream of {client}: {refusal}"));
+            return self.end_tso_stream(stream, &refusal);
+        }
         let now_ms = self.now_ms();
         let result = request::timestamp(&mut self.cluster, now_ms, target, &request, count);
         if target != node && result.is_ok() {
             self.recorder.hit(CoveragePoint::TsoForwarded);
         }
+        let result = result.map(|last| self.low_timestamp(floor, count).unwrap_or(last));
         let result = result.map(|last| planted::timestamp(client.0, last));
         self.recorder
             .timestamp(self.now, client, node, count, &result);
@@ -386,8 +412,11 @@ impl SimState {
             count,
             suffix_bits: 0,
         };
-        let taken = open.batcher.on_reply_at(now, grant, &mut done);
-        taken.expect("PD's answers are right and come in order");
+        match open.batcher.on_reply_at(now, grant, &mut done) {
+            Ok(()) => open.largest = open.largest.max(last),
+            // The batcher has failed the requests in flight.
+            Err(_) => open.disconnect(),
+        }
         self.drain_tso_stream(stream, done);
     }
 
@@ -395,10 +424,7 @@ impl SimState {
     fn end_tso_stream(&mut self, stream: usize, error: &TransportError) {
         let mut done = Vec::new();
         if let Some(open) = self.tso_streams.stream(stream) {
-            open.state = State::Down;
-            open.life += 1;
-            open.mute = false;
-            (open.last_there, open.last_back) = (Instant::ZERO, Instant::ZERO);
+            open.disconnect();
             open.batcher.on_broken(error, &mut done);
         }
         self.drain_tso_stream(stream, done);
@@ -456,6 +482,10 @@ impl SimState {
             self.queue.push(at, Event::Tso(event));
         }
         let mut late = Vec::new();
+        // The oldest request has the lowest floor.
+        let mut places = self.tso_streams.places.values();
+        let oldest = places.find(|place| place.stream == stream);
+        let floor = oldest.map_or(Timestamp::ZERO, |place| place.floor);
         while let Some(open) = self.tso_streams.stream(stream)
             && open.state == State::Up
             && let Some(batch) = open.batcher.poll_batch(now, &mut late)
@@ -463,7 +493,7 @@ impl SimState {
             if open.mute {
                 continue;
             }
-            let (life, count) = (open.life, batch.count);
+            let (life, count, floor) = (open.life, batch.count, floor.max(open.largest));
             let tail = &mut open.last_there;
             let (at, event) = match self.network.deliver_on_stream(
                 now,
@@ -478,6 +508,7 @@ impl SimState {
                         stream,
                         life,
                         count,
+                        floor,
                     };
                     (at, event)
                 }
