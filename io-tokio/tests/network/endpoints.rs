@@ -49,7 +49,8 @@ async fn the_advertised_url_that_leads_to_the_leader_is_used() {
             let began = Instant::now();
             let client = setup.config().connect(given).await.unwrap();
             client.put("k", "v").await.unwrap();
-            let members = client.pd().http(HttpRequest::get("/pd/api/v1/members"));
+            let pd = client.pd();
+            let members = pd.http(HttpRequest::get("/pd/api/v1/members"));
             assert_eq!(members.await.unwrap().status, 200);
             assert!(began.elapsed() < secs(1), "{given}, {private}");
         }

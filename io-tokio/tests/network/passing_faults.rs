@@ -157,7 +157,7 @@ async fn a_brief_failure_of_etcd_is_retried_and_a_long_one_is_temporary() {
             });
             let result = match command {
                 "PutMetadata" => client.pd().send(put.clone()).await.map(drop),
-                "SetExternalTimestamp" => client.oracle().set_external_timestamp(now).await,
+                "SetExternalTimestamp" => client.oracle().set_external(now).await,
                 "AllocId" => client
                     .pd()
                     .send(pdpb::AllocIdRequest::default())
