@@ -58,6 +58,10 @@ peers *args:
 dependents check="quick":
     .ci/dependents {{ check }}
 
+# tikv-client 0.4 and the compatibility layer on the same calls and faults; one seed prints its steps
+differential seeds="0..48":
+    TIKV_PEERS_SEEDS={{ seeds }} .ci/peers --nocapture
+
 # The official Go client at work on tikv-mock; needs a Go toolchain
 peers-go *args:
     cargo build --locked -p tikv-mock --features serve --bin tikv-mock
