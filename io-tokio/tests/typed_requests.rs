@@ -95,6 +95,20 @@ async fn a_plan_travels_with_its_context() -> tikv::Result<()> {
 }
 
 #[tokio::test]
+async fn a_store_gets_batch_requests_as_soon_as_it_has_a_plugin() -> tikv::Result<()> {
+    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let client = tikv::connect(cluster.pd_endpoints()).await?;
+    let send = async || {
+        let plan = coprocessor::BatchRequest::default();
+        client.send(plan).to_store(1).stream().try_next().await
+    };
+    assert!(send().await.is_err());
+    cluster.with(|cluster, _| cluster.set_coprocessor_plugin(Some(Echo.into())));
+    assert!(send().await?.is_some());
+    Ok(())
+}
+
+#[tokio::test]
 async fn tiflash_gets_no_batches_and_closing_ends_its_streams() -> tikv::Result<()> {
     let config = Config {
         coprocessor_plugin: Some(Echo.into()),

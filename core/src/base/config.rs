@@ -201,8 +201,8 @@ pub struct StoreConfig {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub liveness_timeout: Duration,
     /// The interval for reloading all stores, with their addresses and labels, from PD. Default 10
-    /// s (client-go: `StoresRefreshInterval`). After a minute without a request to a store, it is
-    /// at least a minute.
+    /// s (client-go: `StoresRefreshInterval`). After two minutes without a request to a store, it
+    /// is at least a minute.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub refresh_interval: Duration,
 }

@@ -13,9 +13,10 @@ use crate::call::Call;
 use crate::driver::Io;
 use crate::telemetry::metrics::{ClusterState, Measure};
 
-/// The time without a request to a store after which a client is idle, and the least interval
-/// between its store lists from then on.
-const IDLE: Duration = Duration::from_secs(60);
+/// The time without a request to a store after which a client is idle.
+const IDLE_AFTER: Duration = Duration::from_secs(120);
+/// The least interval between the store lists of an idle client.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between the checks of the keyspace.
 const KEYSPACE_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay before the one retry of such a check, which may have failed in an election of PD.
@@ -58,8 +59,8 @@ impl ListSchedule {
             self.used_at = now;
         }
         let listing = match (now.since(self.used_at), now.since(self.listed_at)) {
-            (unused, _) if unused <= IDLE => StoreListing::WithRetries,
-            (_, age) if age >= IDLE => StoreListing::Once,
+            (unused, _) if unused <= IDLE_AFTER => StoreListing::WithRetries,
+            (_, age) if age >= IDLE_INTERVAL => StoreListing::Once,
             _ => return StoreListing::Skipped,
         };
         self.listed_at = now;
@@ -167,13 +168,13 @@ mod tests {
         let mut schedule = ListSchedule { used_at, listed_at };
         for (seconds, was_used, expected) in [
             (10, false, WithRetries),
-            (60, false, WithRetries),
-            (70, false, Skipped),
-            (110, false, Skipped),
-            (120, false, Once),
+            (120, false, WithRetries),
             (130, false, Skipped),
-            (140, true, WithRetries),
-            (200, false, WithRetries),
+            (170, false, Skipped),
+            (180, false, Once),
+            (190, false, Skipped),
+            (200, true, WithRetries),
+            (320, false, WithRetries),
             (3_600, false, Once),
         ] {
             let now = Instant::ZERO + Duration::from_secs(seconds);

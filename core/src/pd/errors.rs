@@ -76,6 +76,7 @@ pub(super) fn refusal(error: &Error) -> Option<&Arc<str>> {
 pub(super) fn is_refused(error: &Error) -> bool {
     match error {
         Error::Pd { message, .. } => !is_passing(message),
+        Error::InvalidArgument { .. } => true,
         error => is_final(error),
     }
 }

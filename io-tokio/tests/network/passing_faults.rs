@@ -111,18 +111,23 @@ async fn a_caller_that_waits_for_a_shared_load_gets_its_cause() {
         "cluster is not bootstrapped",
     );
     let broken = (pdpb::ErrorType::Unknown, "the cache is broken");
-    for (commands, (kind, message), expected) in [
-        (["Region", "Store"], no_store, "no TiKV store has joined"),
-        (["Region", "Region"], broken, broken.1),
-        (["GetStore", "GetAllStores"], broken, broken.1),
-        (["GetMetadata", "GetMetadata"], broken, broken.1),
+    for (commands, group, (kind, message), expected) in [
+        (
+            ["Region", "Store"],
+            "",
+            no_store,
+            "no TiKV store has joined",
+        ),
+        (["Region", "Region"], "", broken, broken.1),
+        (["GetStore", "GetAllStores"], "", broken, broken.1),
+        (["GetMetadata", "GetMetadata"], "a", broken, broken.1),
     ] {
         let setup = Setup::new().await;
         setup.cluster.cluster().on_request(move |request| {
             let is_meant = commands.iter().any(|it| request.command.contains(it));
             is_meant.then(|| refusal(request, kind, message))?
         });
-        let client = setup.client().await.with_resource_group("default");
+        let client = setup.client().await.with_resource_group(group);
         let text = client.get("k").await.unwrap_err().to_string();
         assert!(text.contains(expected), "{commands:?}: {text}");
         assert!(!text.contains("no response"), "{commands:?}: {text}");

@@ -489,14 +489,10 @@ fn no_stream_is_opened_at_a_future_timestamp() {
 fn a_batch_coprocessor_request_does_not_reach_tikv() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
-        let send = async || {
-            let batch = coprocessor::BatchRequest::default();
-            let sent = client.send(batch).to_store(1).stream().try_next().await;
-            sent.is_err_and(|error| error.to_string().contains("would crash TiKV"))
-        };
-        assert!(send().await);
-        sim.with_cluster(|cluster, _| cluster.label_store(1, "engine", "tiflash"));
-        assert!(!send().await);
+        let batch = coprocessor::BatchRequest::default();
+        let sent = client.send(batch).to_store(1).stream().try_next().await;
+        let error = sent.unwrap_err();
+        assert!(error.to_string().contains("would crash TiKV"), "{error}");
         Ok(())
     });
 }

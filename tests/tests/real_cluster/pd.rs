@@ -52,6 +52,28 @@ async fn an_unknown_keyspace_is_an_error() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_name_of_a_resource_group_cannot_erase_another() -> Result<()> {
+    let target = Target::new().await;
+    let pd = target.outside_keyspace().await?.pd();
+    pd.put_resource_group(ResourceGroup::new("kept", 100))
+        .await?;
+    // PD shows the loss of stored settings only after an election.
+    let stored = GetRequest {
+        key: "resource_group/".into(),
+        range_end: "resource_group0".into(),
+        ..Default::default()
+    };
+    let before = pd.send(stored.clone()).await?.kvs.len();
+    let deleted = pd.delete_resource_group("a/../kept").await;
+    assert!(
+        matches!(deleted, Ok(()) | Err(Error::InvalidArgument { .. })),
+        "{deleted:?}"
+    );
+    assert_eq!(pd.send(stored).await?.kvs.len(), before);
+    pd.delete_resource_group("kept").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_resource_group_is_stored_and_charged() -> Result<()> {
     let target = Target::new().await;
     let client = target.client().await?;

@@ -31,6 +31,8 @@ async fn read(client: &TransactionClient) -> Result<()> {
 /// The round trips of connecting, and of the first read.
 async fn connect_and_read(sim: &Sim, driver: &SimDriver) -> Result<(u128, u128)> {
     let (client, connecting) = round_trips(sim, sim.client_on(driver)).await;
+    // The tasks of one instant run in random order: let the other responses of this one arrive.
+    sim.sleep(Duration::from_micros(1)).await;
     let (result, reading) = round_trips(sim, read(&client?)).await;
     result.map(|()| (connecting, reading))
 }
