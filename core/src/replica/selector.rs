@@ -491,11 +491,27 @@ impl<'a> Selector<'a> {
                 best.push(index);
             }
         }
+        // A read that avoids the leader has no other replica. A follower may have been added since
+        // the region was loaded, and no error says so: stores check only the version for reads.
+        if !criteria.try_leader && !criteria.prefer_leader && self.has_only_leader() {
+            self.region.set_flag(Flag::DelayedPending);
+        }
         match best.len() {
             0 => None,
             1 => Some(best[0]),
             equals => Some(best[self.ties.draw(equals)]),
         }
+    }
+
+    /// Whether the region has no other replica than its leader, except on removed stores.
+    fn has_only_leader(&self) -> bool {
+        let (leader, mut peers) = (
+            self.region.leader_index(),
+            self.region.peers().iter().enumerate(),
+        );
+        peers.all(|(index, peer)| {
+            index == leader || peer.store.resolve_state() == ResolveState::Tombstone
+        })
     }
 
     fn candidate(&self, index: usize, now: Instant) -> Candidate {

@@ -418,3 +418,35 @@ fn reads_go_back_to_a_replica_whose_store_has_restarted() {
         Ok(())
     });
 }
+
+#[test]
+fn follower_reads_find_a_follower_that_was_added_to_a_region_without_one() {
+    let seen = Requests::default();
+    zones(&seen.clone()).run(async move |sim| {
+        let (leader, follower) = places(&sim);
+        let region = sim.with_cluster(|cluster, now_ms| {
+            let region = region_of(cluster, "a");
+            for store in STORES.into_iter().filter(|store| *store != leader) {
+                assert!(cluster.remove_peer(now_ms, region, store));
+            }
+            cluster.send_region_heartbeat(region);
+            region
+        });
+        let client = sim.client().await?;
+        put(&client, "1").await?;
+        sim.with_cluster(|cluster, now_ms| {
+            let voter = tikv_proto::metapb::PeerRole::Voter;
+            assert_ne!(cluster.add_peer(now_ms, region, follower, voter), 0);
+            cluster.send_region_heartbeat(region);
+        });
+        let latest = client.snapshot_at(Timestamp::MAX);
+        let latest = latest.with_replica_read(ReplicaRead::Follower);
+        assert_eq!(seen.during(read(&latest, "1")).await?, [leader]);
+        for _ in 0..30 {
+            sim.sleep(Duration::from_secs(1)).await;
+            read(&latest, "1").await?;
+        }
+        assert_eq!(seen.during(read(&latest, "1")).await?, [follower]);
+        Ok(())
+    });
+}
