@@ -83,24 +83,28 @@ impl Mistake {
     /// The version on which runs look for the mistake: `master`, or `None` for drawn versions if only a release
     /// shows it.
     pub fn server_version(self) -> Option<ServerVersion> {
-        use client::Bug::{LatestFromOldStore, SharedLockToOldStore, TrustLateBarrier};
+        use client::Bug::{
+            KeepOldPdMethods, LatestFromOldStore, SharedLockToOldStore, TrustLateBarrier,
+        };
         match self.0 {
-            Place::Client(LatestFromOldStore | SharedLockToOldStore | TrustLateBarrier) => None,
+            Place::Client(
+                KeepOldPdMethods | LatestFromOldStore | SharedLockToOldStore | TrustLateBarrier,
+            ) => None,
             Place::Client(_) | Place::ClusterState(_) => Some(ServerVersion::MASTER),
         }
     }
 
-    /// The faults under which runs look for the mistake. Those that only refuse or disturb requests
-    /// to PD show no other mistake than one of healing, and would change the runs of the table.
+    /// The faults under which runs look for the mistake. No mistake needs those that are left
+    /// out, and they would change the runs of the table.
     pub fn faults(self) -> Faults {
-        let of_healing = [
+        let left_out = [
             Fault::TsoRegression,
             Fault::TsoRateLimit,
             Fault::PdHttpRateLimit,
             Fault::EtcdFailure,
             Fault::KeyspaceDisabled,
         ];
-        of_healing.into_iter().fold(Faults::all(), Faults::without)
+        left_out.into_iter().fold(Faults::all(), Faults::without)
     }
 
     /// Does something with a mistake made on this thread.

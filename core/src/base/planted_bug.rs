@@ -220,6 +220,10 @@ planted_bugs! {
     JoinCallsOnOneKey = "join-calls-on-one-key",
     /// Locks a key at the caller's timestamp, although a rollback up to it may still arrive.
     LockBelowLateRollback = "lock-below-late-rollback",
+    /// Queries PD's members only after a failure, and so keeps forwarding its requests.
+    KeepForwarding = "keep-forwarding",
+    /// Remembers for ever that PD lacks a method, even after an upgrade.
+    KeepOldPdMethods = "keep-old-pd-methods",
 }
 
 /// Whether this bug is enabled on the current thread.

@@ -15,6 +15,7 @@ use crate::backoff::budget;
 use crate::base::{Advertiser, Error, Instant, Result, TransportError, Why, boxed};
 use crate::call::Call;
 use crate::driver::Io;
+use crate::plant;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Measure;
 
@@ -124,6 +125,7 @@ impl PdClient {
     /// Refreshes the members periodically. A former leader keeps serving region lookups, and new
     /// members can replace the known ones.
     fn refresh_if_old(self: &Arc<Self>, io: &Io<'_>, now: Instant, is_forwarding: bool) {
+        plant!(KeepForwarding => return);
         let queried_at = Instant::from_nanos(self.queried_at.load(Ordering::Relaxed));
         let max_age = match is_forwarding {
             true => FORWARDING_MAX_AGE,

@@ -210,6 +210,7 @@ impl PdSupport {
 
     /// Assumes all methods again: the leader may have changed, or been upgraded.
     pub(crate) fn reset(&self) {
+        crate::plant!(KeepOldPdMethods => return);
         self.lacks_query_region.store(false, Ordering::Relaxed);
         self.lacks_gc_state.store(false, Ordering::Relaxed);
     }

@@ -14,6 +14,7 @@ use super::errors::{Called, Given};
 use super::refusals::{self, Servers};
 use crate::check::Violation;
 use crate::cluster::version::Feature;
+use crate::sim::state::faults::etcd;
 use crate::sim::{ClientId, CoveragePoint, Sim, SimDriver};
 
 /// Awaits `receiver.method(..)`, which returns a `Result`, for a [`Caller`]. Options of a builder
@@ -140,6 +141,7 @@ impl Caller {
                 }
                 "supported feature refused"
             }
+            _ if is_passing_but_final(error) => "passing fault reported as final",
             _ if call.may_fail_with(error) => return,
             _ => "unexpected error",
         };
@@ -154,6 +156,17 @@ impl Caller {
             let detail = format!("`{receiver}::{name}` counts as {counted} failures: {result}");
             self.sim.report(Violation::new("call miscounted", detail));
         }
+    }
+}
+
+/// Whether an error tells its caller to give up because of a failure of etcd or a rate limit.
+fn is_passing_but_final(error: &Error) -> bool {
+    let mut causes = etcd::CAUSES
+        .iter()
+        .chain(&["rate limit", "Too Many Requests"]);
+    !error.is_temporary() && !error.is_undetermined() && {
+        let text = error.to_string();
+        causes.any(|cause| text.contains(cause))
     }
 }
 

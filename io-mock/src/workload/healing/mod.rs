@@ -181,7 +181,7 @@ fn check_error(sim: &Sim, probe: Probe, error: &Error) -> CheckResult {
 
 fn is_about_keyspace(error: &Error) -> bool {
     let text = error.to_string();
-    text.contains(KEYSPACE) && text.contains("disabled")
+    text.contains(KEYSPACE) && text.contains("DISABLED")
 }
 
 /// Checks that a survivor still notices when its keyspace is disabled, and when it is enabled.
@@ -210,7 +210,7 @@ async fn follows_its_keyspace(sim: &Sim, client: &Connected) -> CheckResult {
     };
     let is_raw = matches!(client.client, AnyClient::Raw(_));
     let refusal = connect(sim, is_raw, client.config.clone()).await.err();
-    if !is_about_keyspace(&error) || refusal.as_ref().map(Error::kind) != Some(error.kind()) {
+    if !is_about_keyspace(&error) || refusal.as_ref() != Some(&error) {
         return wrong(format!(
             "a read fails with {error:?}, `connect` with {refusal:?}"
         ));

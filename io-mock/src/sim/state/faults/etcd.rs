@@ -22,7 +22,7 @@ use crate::sim::trace::coverage::CoveragePoint;
 
 const TIMED_OUT: &str = "etcdserver: request timed out";
 /// The errors of etcd's client.
-const CAUSES: [&str; 3] = [
+pub(crate) const CAUSES: [&str; 3] = [
     TIMED_OUT,
     "etcdserver: leader changed",
     "context deadline exceeded",

@@ -23,7 +23,7 @@
 pub(crate) mod competing_txns;
 mod connection;
 pub(crate) mod effect;
-mod etcd;
+pub(crate) mod etcd;
 pub(crate) mod gc;
 pub(crate) mod keyspace;
 pub(crate) mod leader_step_down;
