@@ -1,7 +1,7 @@
 //! The error type of `tikv-client`, and the mapping of native errors to it.
 
 use tikv::Error as Native;
-use tikv::error::{ConflictReason, TransportError};
+use tikv::error::{ConflictReason, Escaped, TransportError};
 use tikv::request::proto::kvrpcpb::write_conflict::Reason;
 use tonic::{Code, Status};
 
@@ -65,7 +65,7 @@ pub enum Error {
     #[error("cancelled: {0}")]
     Canceled(Native),
     /// A region was not available, or refused the request.
-    #[error("region error: {}", .0.message)]
+    #[error("region error: {}", Escaped::new(&.0.message))]
     RegionError(Box<ProtoRegionError>),
     /// The commit or the atomic write may have taken effect, or may still do so.
     #[error("the outcome is undetermined: {0}")]
@@ -80,7 +80,7 @@ pub enum Error {
     #[error("{0:?}")]
     MultipleKeyErrors(Vec<Error>),
     /// No column family has this name.
-    #[error("there is no column family {0}; use default, lock or write")]
+    #[error("there is no column family {}; use default, lock or write", Escaped::new(.0))]
     ColumnFamilyError(String),
     /// Unused.
     #[error("a task failed: {0}")]
@@ -104,13 +104,13 @@ pub enum Error {
     #[error("invalid version requirement: {0}")]
     InvalidSemver(semver::Error),
     /// TiKV refused a raw request.
-    #[error("{message}")]
+    #[error("{}", Escaped::new(.message))]
     KvError { message: String },
     /// Any other failure, such as one of PD.
-    #[error("{message}")]
+    #[error("{}", Escaped::new(.message))]
     InternalError { message: String },
     /// An argument is invalid.
-    #[error("{0}")]
+    #[error("{}", Escaped::new(.0))]
     StringError(String),
     /// A pessimistic transaction could not lock a key. `success_keys` is always empty.
     #[error("cannot lock a key: {inner}")]
@@ -119,7 +119,7 @@ pub enum Error {
         success_keys: Vec<Vec<u8>>,
     },
     /// PD has no keyspace of this name.
-    #[error("keyspace {0} does not exist")]
+    #[error("keyspace {} does not exist", Escaped::new(.0))]
     KeyspaceNotFound(String),
     /// Unused.
     #[error("transaction {} was not found", .0.start_ts)]

@@ -2,7 +2,7 @@
 //! values, and the tests here and in `client_go` check the union of their scrapes.
 
 #[macro_use]
-mod scene;
+pub(crate) mod scene;
 
 mod admin;
 mod calls;
