@@ -136,3 +136,44 @@ fn an_error_names_the_value_and_the_valid_forms() {
         assert!(error.contains(part), "{error}");
     }
 }
+
+#[test]
+fn a_value_with_a_second_reading_is_kept_and_logged() {
+    let read = |line: &str| toml::from_str::<Config>(line).unwrap();
+    for (doubtful, clear, other_reading) in [
+        ("timeout = '5M'", "timeout = '5months'", "`5m`"),
+        (
+            "pd.timeout = '1h30M'",
+            "pd.timeout = '1h 30months'",
+            "`1h30m`",
+        ),
+        ("txn.max_bytes = '8Mb'", "txn.max_bytes = '8MB'", "bits"),
+    ] {
+        let log = crate::logs::logged_by(|| assert_eq!(read(doubtful), read(clear)));
+        assert!(log.len() == 1 && log[0].contains(other_reading), "{log:?}");
+    }
+}
+
+#[test]
+fn a_batch_far_above_the_limit_is_not_read_to_its_end() {
+    pollster::block_on(async {
+        let cluster = tikv_mock::Cluster::start();
+        let client = cluster.client().await.unwrap();
+        let value = tikv::Value::from(vec![0; 1 << 20]);
+        let batch = || (0..1000_u32).map(|key| (key.to_be_bytes(), &value));
+        let is_too_large = |error| matches!(error, tikv::Error::TransactionTooLarge { .. });
+        for txn in [client.begin().await, client.begin_pessimistic().await] {
+            let (txn, mut pairs) = (txn.unwrap(), batch());
+            assert!(txn.batch_put(&mut pairs).await.is_err_and(is_too_large));
+            assert!(pairs.len() >= 800 && txn.buffer().is_empty());
+            // Only the last value of a key counts.
+            txn.batch_put(batch().map(|(_, value)| ("k", value)))
+                .await
+                .unwrap();
+            txn.rollback().await.unwrap();
+        }
+        let mut pairs = batch();
+        assert!(client.batch_put(&mut pairs).await.is_err_and(is_too_large));
+        assert!(pairs.len() >= 800);
+    });
+}

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::transaction_client::TransactionClient;
 use crate::base::{Committed, Key, Result, Value};
 use crate::call::counted;
+use crate::txn::buffer::{MemBuffer, collect_batch};
 
 /// Reads and writes in one call. The calls on each key are linearizable, also together with
 /// transactions: each takes effect at one moment between its start and its return.
@@ -158,11 +159,16 @@ impl TransactionClient {
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Committed> {
         let write = |(key, value): (K, V)| (key.into(), Some(value.into()));
-        let writes: Vec<_> = pairs.into_iter().map(write).collect();
-        if writes.is_empty() {
-            let nothing = Ok(Committed::default());
-            return counted!(self.handle, "batch_put", UNLIMITED, |_| nothing).await;
-        }
-        self.write_blindly("batch_put", &writes, false).await
+        let writes = collect_batch(pairs.into_iter().map(write), |writes| {
+            let (mut empty, limits) = (MemBuffer::new(), &self.handle.call_options.config.txn);
+            empty.set_limits(limits.max_entry_bytes, limits.max_bytes);
+            empty.check_batch_start(writes)
+        });
+        let unsent = match writes {
+            Ok(writes) if writes.is_empty() => Ok(Committed::default()),
+            Ok(writes) => return self.write_blindly("batch_put", &writes, false).await,
+            Err(error) => Err(error),
+        };
+        counted!(self.handle, "batch_put", UNLIMITED, |_| unsent).await
     }
 }

@@ -509,7 +509,8 @@ impl Transaction {
     /// # Errors
     ///
     /// As [`put`](Self::put). After an error none of the values is written, unless the error comes
-    /// from a [`memory_hook`](TransactionOptions::memory_hook).
+    /// from a [`memory_hook`](TransactionOptions::memory_hook). A batch far above `txn.max_bytes`
+    /// is not read to its end, and the error has the size up to there.
     ///
     /// # Dropping the future
     ///
@@ -519,7 +520,7 @@ impl Transaction {
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<()> {
         let write = |(key, value): (K, V)| (key.into(), Some(value.into()));
-        let writes: Vec<_> = pairs.into_iter().map(write).collect();
+        let writes = self.collect_batch(pairs.into_iter().map(write))?;
         self.write(&writes, false).await
     }
 
@@ -566,7 +567,7 @@ impl Transaction {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<()> {
-        let writes: Vec<_> = keys.into_iter().map(|key| (key.into(), None)).collect();
+        let writes = self.collect_batch(keys.into_iter().map(|key| (key.into(), None)))?;
         self.write(&writes, false).await
     }
 

@@ -10,7 +10,7 @@ use super::{Mode, Transaction};
 use crate::base::{Error, Key, Result, boxed};
 use crate::commit::pipelined::Pipeline;
 use crate::txn::buffer::merge::Overlay;
-use crate::txn::buffer::{FlagOp, KeyWrite, MemBuffer};
+use crate::txn::buffer::{FlagOp, KeyWrite, MemBuffer, collect_batch};
 
 impl Transaction {
     /// Buffers writes. With `is_insert`, there is one, whose key must not exist.
@@ -23,6 +23,18 @@ impl Transaction {
         let result = stored.and_then(|()| self.check_memory());
         self.errors().note(&result, false);
         result
+    }
+
+    /// Collects a batch until it is too large. The buffer is not locked while the iterator runs.
+    pub(super) fn collect_batch(
+        &self,
+        batch: impl Iterator<Item = KeyWrite>,
+    ) -> Result<Vec<KeyWrite>> {
+        collect_batch(batch, |writes| {
+            let checked = self.buffer().check_batch_start(writes);
+            self.errors().note(&checked, false);
+            checked
+        })
     }
 
     fn send_write<'a>(&'a self, writes: &'a [KeyWrite], insert: bool) -> BoxFuture<'a, Result<()>> {

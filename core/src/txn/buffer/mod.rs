@@ -56,8 +56,8 @@ pub use flags::{Assertion, FlagOp, KeyFlags};
 pub use iter::{Buffered, Cursor, Entry, Handle, Iter, Write};
 pub use stages::{Checkpoint, History, StageEntries, StageHandle};
 pub(crate) use undos::UndoMark;
-pub(crate) use write::KeyWrite;
 pub use write::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
+pub(crate) use write::{KeyWrite, collect_batch};
 
 use crate::base::{Error, Key, Result};
 use crate::plant;

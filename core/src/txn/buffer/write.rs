@@ -19,6 +19,29 @@ pub const VALUE_SIZE_MAX: usize = (128 << 20) - 20;
 /// A key with its new value, or with `None` for a deletion.
 pub(crate) type KeyWrite = (Key, Option<Value>);
 
+/// Collects a batch, whose iterator may copy or generate far more than a transaction can hold. Each
+/// time that a large batch has doubled, `check` gets the writes so far, and may refuse them.
+pub(crate) fn collect_batch(
+    batch: impl Iterator<Item = KeyWrite>,
+    check: impl Fn(&[KeyWrite]) -> Result<()>,
+) -> Result<Vec<KeyWrite>> {
+    let mut writes = Vec::with_capacity(batch.size_hint().0.min(1 << 16));
+    let (mut bytes, mut next_check) = (0, 16 << 20);
+    for write in batch {
+        bytes = write_len(&write).saturating_add(bytes);
+        writes.push(write);
+        if bytes > next_check {
+            check(&writes)?;
+            next_check = bytes.saturating_mul(2);
+        }
+    }
+    Ok(writes)
+}
+
+fn write_len((key, value): &KeyWrite) -> usize {
+    key.len() + value.as_ref().map_or(0, |value| value.len())
+}
+
 impl MemBuffer {
     /// Sets the maximum size in bytes of one entry and of all entries together; zero means no limit
     /// (client-go: `SetEntrySizeLimit`).
@@ -170,6 +193,16 @@ impl MemBuffer {
         }
         let len = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.len());
         self.check_total(writes.iter().map(|(key, value)| (&**key, len(value))))
+    }
+
+    /// As [`check_writes`](Self::check_writes) for the start of a batch, if that alone is too
+    /// large. Otherwise its later writes may still free enough of the buffer.
+    pub(crate) fn check_batch_start(&self, writes: &[KeyWrite]) -> Result<()> {
+        let bytes = writes.iter().map(write_len).fold(0, usize::saturating_add);
+        match bytes > self.total_limit {
+            true => self.check_writes(writes),
+            false => Ok(()),
+        }
     }
 
     /// Stores all writes, or none after an error. Large values are shared.
