@@ -33,6 +33,8 @@ use crate::wire::{Command, Response};
 const BATCH_KEYS: usize = 512;
 /// The size in bytes at which a batch of pairs is full (client-go: `rawBatchPutSize`).
 const BATCH_BYTES: usize = 16 * 1024;
+/// The size in bytes at which a large batch of keys is full.
+const LARGE_BATCH_BYTES: usize = 1 << 20;
 /// The maximum number of rows in one scan request (client-go: `MaxRawKVScanLimit`).
 const PAGE_MAX: u32 = 10_240;
 
@@ -125,6 +127,8 @@ pub(crate) struct RawOptions {
     pub(crate) column_family: ColumnFamily,
     /// Whether writes are atomic with respect to compare-and-swap.
     pub(crate) atomic: bool,
+    /// Whether batches of keys are cut by their size, not by their number.
+    pub(crate) has_large_batches: bool,
 }
 
 /// The subject of the requests of a raw call that spans regions.
@@ -318,10 +322,11 @@ impl Raw<'_> {
         keys: &[Key],
     ) -> Result<Vec<Option<Bytes>>> {
         let found = Mutex::new(vec![None; keys.len()]);
+        let (weight, limit) = self.key_batches();
         let work = KeyWork {
             items: keys,
             key: key_of,
-            weight: |_: &Key| 1,
+            weight,
             options: SendOptions::new(RequestKind::Scan),
             request: |keys: Vec<&Key>| kvrpcpb::RawBatchGetRequest {
                 keys: to_bytes(keys),
@@ -341,7 +346,7 @@ impl Raw<'_> {
                 Ok(())
             },
         };
-        self.in_batches(call, &work, keys.len(), BATCH_KEYS).await?;
+        self.in_batches(call, &work, keys.len(), limit).await?;
         Ok(found.into_inner())
     }
 
@@ -375,11 +380,11 @@ impl Raw<'_> {
     pub(crate) async fn batch_delete(&self, call: &mut Call<'_>, keys: Vec<Key>) -> Result<()> {
         keys.iter()
             .try_for_each(|key| check_key(call.config(), key))?;
-        let keys = sorted_keys(keys);
+        let (keys, (weight, limit)) = (sorted_keys(keys), self.key_batches());
         let work = KeyWork {
             items: &keys,
             key: key_of,
-            weight: |_: &Key| 1,
+            weight,
             options: self.write_options(),
             request: |keys: Vec<&Key>| kvrpcpb::RawBatchDeleteRequest {
                 keys: to_bytes(keys),
@@ -390,8 +395,16 @@ impl Raw<'_> {
             on_response: |_, response: kvrpcpb::RawBatchDeleteResponse| refused(&response.error),
         };
         let _queued = self.admit(keys.iter().map(|key| key.len()).sum())?;
-        let done = self.in_batches(call, &work, keys.len(), BATCH_KEYS).await;
+        let done = self.in_batches(call, &work, keys.len(), limit).await;
         done.map_err(|failed| self.write_failed(failed))
+    }
+
+    /// The weight of a key, and the weight at which a batch of keys is full.
+    fn key_batches(&self) -> (fn(&Key) -> usize, usize) {
+        match self.options.has_large_batches {
+            true => (|key| key.len(), LARGE_BATCH_BYTES),
+            false => (|_| 1, BATCH_KEYS),
+        }
     }
 
     /// Sends the batches, several at a time. The first error stops those that have not been sent.
@@ -508,6 +521,19 @@ pub(crate) struct Pair {
 }
 
 impl Pair {
+    /// Fails if the time to live is zero.
+    pub(crate) fn new(key: Key, value: Value, ttl: Ttl) -> Result<Self> {
+        let ttl_secs = match ttl {
+            Ttl::Never => 0,
+            Ttl::In(ttl) => whole_seconds(ttl)?,
+        };
+        Ok(Pair {
+            key,
+            value,
+            ttl_secs,
+        })
+    }
+
     fn to_message(&self) -> kvrpcpb::KvPair {
         kvrpcpb::KvPair {
             key: self.key.as_bytes().clone(),

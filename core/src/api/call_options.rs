@@ -62,6 +62,16 @@ macro_rules! call_options {
             /// again after a conflict, but returns these errors, also for a live lock.
             with_retries set_retries retries
             (on: bool) call_options => call_options.retries = on;
+            /// a limit on the time for which each request is retried, from its first failure on.
+            /// It also limits each wait for work that calls share, such as a region lookup.
+            ///
+            /// Unlike a timeout, it never ends a call whose requests succeed, however many it
+            /// needs. At the limit, a call fails as it does without
+            /// [retries](crate::TransactionClient::with_retries), or with
+            /// [`Error::DeadlineExceeded`](crate::Error::DeadlineExceeded) if it was waiting. The
+            /// backoff budget still applies, and background work is not affected.
+            with_retry_timeout set_retry_timeout retry_timeout
+            (limit: std::time::Duration) call_options => call_options.retry_timeout = Some(limit);
 
             /// an additional [`Interceptor`](crate::interceptor::Interceptor) of its requests. It
             /// is the innermost: it sees requests after the existing interceptors, and responses

@@ -3,6 +3,9 @@
 //! Each range is a scan of its own. TiKV's `RawBatchScan` is not used: it applies the limit within
 //! one region, and returns the rows of all ranges in one list, which is ambiguous if they overlap.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 
@@ -75,19 +78,22 @@ impl RawClient {
         boxed(counted!(self.handle, "raw_batch_scan", UNLIMITED, |_| {
             let (client, config) = (self.for_steps(), &self.handle.call_options.config);
             let mut found = vec![Vec::new(); ranges.len()];
-            let is_alone = ranges.len() == 1;
+            // The unfinished scans share the concurrency, so that it bounds all their requests.
+            let (concurrency, mut left) = (RawWork::Ranges.concurrency(config), ranges.len());
+            let share_of =
+                |left: usize| u32::try_from(concurrency / left.max(1)).unwrap_or(u32::MAX);
+            let share = Arc::new(AtomicU32::new(share_of(left)));
+            let of_scans = share.clone();
             let scan = move |(index, range): (usize, KeyRange)| {
-                // One request for each range, so that the concurrency bounds the requests.
-                let scan = client.scan(range).limit(limit);
-                let scan = if is_alone { scan } else { scan.prefetch(0) };
+                let scan = client.scan(range).limit(limit).sharing(of_scans.clone());
                 let scan = if keys_only { scan.keys_only() } else { scan };
                 scan.into_vec().map_ok(move |rows| (index, rows))
             };
             let ranges = stream::iter(ranges.into_iter().enumerate().map(Ok));
-            let mut scans =
-                run_parts(config, RawWork::Ranges.concurrency(config), ranges, scan).boxed();
+            let mut scans = run_parts(config, concurrency, ranges, scan).boxed();
             while let Some((index, rows)) = scans.try_next().await? {
-                found[index] = rows;
+                (found[index], left) = (rows, left - 1);
+                share.store(share_of(left), Relaxed);
             }
             Ok(found)
         }))

@@ -113,6 +113,15 @@ impl RawClient {
         client
     }
 
+    /// Returns a client whose [`batch_get`](Self::batch_get) and
+    /// [`batch_delete`](Self::batch_delete) send up to 1 MiB of keys in one request, instead of 512
+    /// keys. TiKV reads or deletes the keys of one request at one point in time.
+    pub fn with_large_batches(&self) -> Self {
+        let mut client = self.clone();
+        client.options.has_large_batches = true;
+        client
+    }
+
     /// Returns a client whose calls fail if they take longer than `timeout`.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         self.with(|call_options| call_options.timeout = Some(timeout))
@@ -298,13 +307,25 @@ impl RawClient {
         &self,
         rows: impl IntoIterator<Item = (K, V, Duration)>,
     ) -> Result<()> {
-        let pair = |(key, value, ttl): (K, V, Duration)| {
-            Ok(Pair {
-                key: key.into(),
-                value: value.into(),
-                ttl_secs: whole_seconds(ttl)?,
-            })
-        };
+        let pair = |(key, value, ttl): (K, V, _)| Pair::new(key.into(), value.into(), Ttl::In(ttl));
+        self.put_pairs(rows.into_iter().map(pair).collect()).await
+    }
+
+    /// Writes like [`batch_put_with_ttl`](Self::batch_put_with_ttl), but some values may
+    /// [never](Ttl::Never) expire. Both kinds share their requests.
+    ///
+    /// # Errors
+    ///
+    /// As [`batch_put_with_ttl`](Self::batch_put_with_ttl).
+    ///
+    /// # Dropping the future
+    ///
+    /// Each value may or may not be written.
+    pub async fn batch_put_with_expiry<K: Into<Key>, V: Into<Value>>(
+        &self,
+        rows: impl IntoIterator<Item = (K, V, Ttl)>,
+    ) -> Result<()> {
+        let pair = |(key, value, ttl): (K, V, _)| Pair::new(key.into(), value.into(), ttl);
         self.put_pairs(rows.into_iter().map(pair).collect()).await
     }
 

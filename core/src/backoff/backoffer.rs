@@ -213,6 +213,12 @@ impl Backoffer {
         self.history.as_ref().map_or(0, |h| h.failures)
     }
 
+    /// The end of the retry timeout. The first failure sets it to `end`.
+    pub(crate) fn retries_until(&mut self, end: Instant) -> Instant {
+        let history = self.history.get_or_insert_default();
+        *history.retries_until.get_or_insert(end)
+    }
+
     pub(crate) fn is_past_deadline(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
@@ -295,6 +301,8 @@ pub(super) struct BackoffHistory {
     pub(super) total: Duration,
     pub(super) excluded: Duration,
     failures: u32,
+    /// The end of the retry timeout, which begins with the first failure.
+    retries_until: Option<Instant>,
     /// The most recent failures, oldest first.
     causes: SmallVec<[Cause; CAUSES_KEPT]>,
     /// The last lock that was waited for.

@@ -128,7 +128,12 @@ impl<'a> Call<'a> {
 
     /// The next step of this call, with the same deadline and a backoff budget of its own.
     pub(crate) fn step(&self, budget_ms: u32) -> Self {
-        let step = Call::new(self.io, self.call_options, budget_ms).with_deadline(self.deadline());
+        self.step_with(self.call_options, budget_ms)
+    }
+
+    /// As [`step`](Self::step), with other options.
+    pub(crate) fn step_with(&self, call_options: &'a CallOptions, budget_ms: u32) -> Self {
+        let step = Call::new(self.io, call_options, budget_ms).with_deadline(self.deadline());
         Call {
             is_background: self.is_background,
             stage: self.stage,
@@ -408,9 +413,11 @@ impl<'a> Call<'a> {
     ) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
             let (io, now) = (self.io, self.now());
-            if !self.may_back_off() && !is_requested_wait(kind) {
+            let left = self.retry_time_left(kind, &cause, now);
+            if left == Some(Duration::ZERO) {
                 return Err(self.backoff.give_up(kind, cause, now));
             }
+            let cap = cap.into_iter().chain(left).min();
             io.expect_wait(is_lock_wait(kind));
             let target = cause.region_and_store();
             let random = self.call_options.random();
@@ -434,6 +441,28 @@ impl<'a> Call<'a> {
         })
     }
 
+    /// The time for which the options still allow retries after `cause`; `None` for no limit.
+    fn retry_time_left(
+        &mut self,
+        kind: BackoffKind,
+        cause: &Error,
+        now: Instant,
+    ) -> Option<Duration> {
+        if self.is_background || is_requested_wait(kind) {
+            return None;
+        } else if !self.call_options.retries {
+            return Some(Duration::ZERO);
+        }
+        let mut limit = self.call_options.retry_timeout?;
+        if let Error::Transport(failure) = cause
+            && let TransportError::Deadline { .. } = failure.error
+        {
+            // The failure began when the request was sent.
+            limit = limit.saturating_sub(self.config().requests.timeout);
+        }
+        Some(self.backoff.retries_until(now + limit).since(now))
+    }
+
     /// The time that the call has spent in backoffs of this kind.
     pub(crate) fn backed_off(&self, kind: BackoffKind) -> Duration {
         self.backoff.waited_for(kind)
@@ -449,10 +478,16 @@ impl<'a> Call<'a> {
         !self.backoff.is_exhausted(gave_up.reason)
     }
 
-    /// Waits for a future, such as shared work, until the call's deadline. Fails if the deadline
-    /// has passed, or the driver was closed.
+    /// Waits for a future, such as shared work, until the call's deadline or for its retry timeout.
+    /// Fails if that has passed, or the driver was closed.
     pub(crate) async fn wait<F: Future>(&self, waiting_for: Why, future: F) -> Result<F::Output> {
-        let ended = until(self.io, self.deadline(), waiting_for, future).await;
+        let limit = self
+            .call_options
+            .retry_timeout
+            .filter(|_| !self.is_background);
+        let limit = limit.map(|limit| self.now() + limit);
+        let deadline = self.deadline().into_iter().chain(limit).min();
+        let ended = until(self.io, deadline, waiting_for, future).await;
         ended.map_err(|error| match error {
             Error::DeadlineExceeded(_) => self.deadline_exceeded(waiting_for, None),
             error => error,

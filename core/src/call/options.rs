@@ -11,6 +11,7 @@ use tikv_proto::kvrpcpb;
 use super::observe::Observers;
 use super::source::RequestSource;
 use crate::base::{Counted, Gauge, Instant, Priority, ProtocolConfig, Random};
+use crate::driver::Io;
 use crate::replica::ReadOptions;
 use crate::telemetry::stats::StatsReport;
 
@@ -27,6 +28,8 @@ pub(crate) struct CallOptions {
     pub(crate) until: Option<Instant>,
     /// Whether calls back off and retry, instead of failing.
     pub(crate) retries: bool,
+    /// The time for which a request is retried, and a call waits for other work.
+    pub(crate) retry_timeout: Option<Duration>,
     /// Whether calls fail at the lock of another transaction, instead of resolving it.
     pub(crate) fails_on_locks: bool,
     /// The limit of a writer's backoffs for the locks of live transactions.
@@ -90,6 +93,7 @@ impl CallOptions {
             timeout: None,
             until: None,
             retries: true,
+            retry_timeout: None,
             fails_on_locks: false,
             commit_lock_timeout: None,
             heartbeats: true,
@@ -112,6 +116,12 @@ impl CallOptions {
         let transact = transact.filter(|it| !it.is_lifted.load(Ordering::Relaxed));
         let limits = own.into_iter().chain(self.until);
         limits.chain(transact.map(|it| it.until)).min()
+    }
+
+    /// The deadline of a wait for other work that a call begins now.
+    pub(crate) fn wait_deadline(&self, io: &Io<'_>) -> Option<Instant> {
+        let limit = self.retry_timeout.map(|limit| io.now() + limit);
+        self.deadline(io.began()).into_iter().chain(limit).min()
     }
 
     /// Counts a call of the application as pending until the result is dropped.

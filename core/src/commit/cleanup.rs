@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb::{self, BatchRollbackResponse, CommitResponse};
 
 use super::flushed::FlushedLocks;
 use crate::backoff::budget;
-use crate::base::{Key, Result, Timestamp};
+use crate::base::{Key, Result, Timestamp, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::dispatch::{
@@ -21,12 +22,12 @@ use crate::telemetry::metrics::TxnMeasure;
 use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::verdict::TxnOutcome;
+use crate::txn::removals::{Removals, Unlock};
 use crate::txn::unattended;
 
 /// The remaining locks of a transaction.
 pub(super) struct RemainingLocks {
     pub(super) cluster: Arc<Cluster>,
-    pub(super) call_options: Arc<CallOptions>,
     pub(super) start_ts: Timestamp,
     pub(super) primary: Key,
     /// Sorted.
@@ -34,42 +35,52 @@ pub(super) struct RemainingLocks {
     /// The locks of a pipelined transaction, instead of `keys`.
     pub(super) flushed: Option<FlushedLocks>,
     pub(super) outcome: TxnOutcome,
-    /// Delays the removal of locks that late requests have taken.
-    pub(super) _late_rollback_permit: Option<QueuePermit>,
 }
 
 impl RemainingLocks {
-    pub(super) fn spawn(self, io: &Io<'_>) {
-        let label = match self.outcome {
-            TxnOutcome::Committed(_) => "commit_secondaries",
-            TxnOutcome::RolledBack => "roll_back",
+    /// Until the task ends, the permit delays the removal of locks that late requests have taken.
+    pub(super) fn spawn(
+        self,
+        io: &Io<'_>,
+        call_options: Arc<CallOptions>,
+        removals: Arc<Removals>,
+        late_rollback_permit: Option<QueuePermit>,
+    ) {
+        let (label, pending) = match self.outcome {
+            TxnOutcome::Committed(_) => ("commit_secondaries", None),
+            TxnOutcome::RolledBack => ("roll_back", Some(removals.begin())),
         };
-        let running = self.cluster.background.enter();
+        let (running, locks) = (self.cluster.background.enter(), Arc::new(self));
         io.spawn(label, move |io| async move {
-            let _running = running;
-            let work = std::pin::pin!(self.run(&io));
-            let removed = unattended::limit(&io, &self.cluster, work).await;
-            let removed = removed.and_then(|removed| removed);
+            let (_held, cluster) = ((running, removals, late_rollback_permit), &locks.cluster);
+            let removed = match pending {
+                Some(pending) => {
+                    boxed(pending.run(&io, cluster, &call_options, locks.clone())).await
+                }
+                None => {
+                    let call = Call::new(&io, &call_options, budget::COMMIT_SECONDARIES_MS);
+                    let work = std::pin::pin!(locks.run(call.in_background()));
+                    let committed = unattended::limit(&io, cluster, work).await;
+                    committed.and_then(|committed| committed)
+                }
+            };
             if removed.is_err() {
-                let is_committed = self.outcome != TxnOutcome::RolledBack;
+                let is_committed = locks.outcome != TxnOutcome::RolledBack;
                 io.note(TxnMeasure::CleanupFailed { is_committed });
             }
-            io.report_cleanup(self.start_ts, removed);
+            io.report_cleanup(locks.start_ts, removed);
         });
     }
 
     /// Sends all batches concurrently, and an error stops only its own batch. The exception is a
     /// rollback's primary batch: it goes first, and its error stops the others.
-    async fn run(&self, io: &Io<'_>) -> Result<()> {
-        let (cluster, config) = (&self.cluster, &self.call_options.config.txn);
+    async fn run(&self, mut call: Call<'_>) -> Result<()> {
+        let (io, cluster, config) = (call.io(), &self.cluster, &call.config().txn);
         if let Some(locks) = &self.flushed {
-            return locks
-                .end(io, cluster, &self.call_options, self.outcome)
-                .await;
+            return locks.end(&call, cluster, self.outcome).await;
         }
         let mut policy = FanOutPolicy::of_writes(config);
         policy.continue_on_error = true;
-        let call = |budget| Call::new(io, &self.call_options, budget).in_background();
         let all = (0..self.keys.len()).collect();
         let removed = match self.outcome {
             TxnOutcome::Committed(commit_ts) => {
@@ -87,7 +98,6 @@ impl RemainingLocks {
                         check_outcome_applied(io, self.start_ts, self.outcome, reply.error)
                     },
                 };
-                let mut call = call(budget::COMMIT_SECONDARIES_MS);
                 fan_out(cluster, &mut call, &work, all, policy).await
             }
             TxnOutcome::RolledBack => {
@@ -106,11 +116,16 @@ impl RemainingLocks {
                     },
                     on_response: |_, reply: BatchRollbackResponse| check_key_error(reply.error),
                 };
-                let mut call = call(budget::CLEANUP_MS);
                 fan_out(cluster, &mut call, &work, all, policy).await
             }
         };
         Ok(removed?)
+    }
+}
+
+impl Unlock for RemainingLocks {
+    fn unlock<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<()>> {
+        boxed(self.run(call))
     }
 }
 

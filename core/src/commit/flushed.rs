@@ -9,10 +9,9 @@ use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
 use crate::base::{KeyRange, Result, Timestamp};
-use crate::call::{Call, CallOptions};
+use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{RegionPart, RequestKind, SendOptions, run_parts, send_to};
-use crate::driver::Io;
 use crate::routing::CachedRegion;
 use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::lock::broadcast::broadcast;
@@ -46,9 +45,8 @@ impl FlushedLocks {
     /// Locks may be left. Other transactions resolve them.
     pub(crate) async fn end(
         &self,
-        io: &Io<'_>,
+        call: &Call<'_>,
         cluster: &Arc<Cluster>,
-        call_options: &CallOptions,
         ending: TxnOutcome,
     ) -> Result<()> {
         let status = |is_completed| kvrpcpb::TxnStatus {
@@ -58,42 +56,41 @@ impl FlushedLocks {
             rolled_back: ending == TxnOutcome::RolledBack,
             is_completed,
         };
-        broadcast(io, cluster, Duration::ZERO, status(false));
-        let labelled = call_options.or_source(REQUEST_SOURCE);
-        self.end_all(io, cluster, &labelled, ending).await?;
-        broadcast(io, cluster, GRACE, status(true));
+        broadcast(call.io(), cluster, Duration::ZERO, status(false));
+        let labelled = call.options().or_source(REQUEST_SOURCE);
+        let step = call.step_with(&labelled, budget::UNLIMITED);
+        self.end_all(&step, cluster, ending).await?;
+        broadcast(call.io(), cluster, GRACE, status(true));
         Ok(())
     }
 
     async fn end_all(
         &self,
-        io: &Io<'_>,
+        call: &Call<'_>,
         cluster: &Arc<Cluster>,
-        call_options: &CallOptions,
         ending: TxnOutcome,
     ) -> Result<()> {
-        if let Some(progress) = io.task_progress() {
+        if let Some(progress) = call.io().task_progress() {
             progress.expect_slow_requests();
         }
-        let mut call = Call::new(io, call_options, budget::LOCATE_MS).in_background();
+        let mut step = call.step(budget::LOCATE_MS);
         let ranges = std::slice::from_ref(&self.range);
-        let regions = cluster.regions.locate_ranges(&mut call, ranges).await?;
+        let regions = cluster.regions.locate_ranges(&mut step, ranges).await?;
         let parts = stream::iter(RegionPart::cut(ranges.to_vec(), &regions)).map(Ok);
-        let work = |part| self.end_part(io, cluster, call_options, ending, part);
-        let ended = run_parts(&call_options.config, self.concurrency, parts, work);
+        let work = |part| self.end_part(call, cluster, ending, part);
+        let ended = run_parts(call.config(), self.concurrency, parts, work);
         ended.try_collect().await
     }
 
     /// Resolves the locks in a part. Its requests share one backoff budget.
     async fn end_part(
         &self,
-        io: &Io<'_>,
+        call: &Call<'_>,
         cluster: &Arc<Cluster>,
-        call_options: &CallOptions,
         ending: TxnOutcome,
         mut part: RegionPart,
     ) -> Result<()> {
-        let mut call = Call::new(io, call_options, budget::COMMIT_SECONDARIES_MS).in_background();
+        let (io, mut call) = (call.io(), call.step(budget::COMMIT_SECONDARIES_MS));
         let options = SendOptions::new(RequestKind::Write);
         while let Some(at) = part.next_key() {
             let request = |_: &CachedRegion| resolve_request(self.start_ts, ending, Vec::new());

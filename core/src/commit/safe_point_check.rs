@@ -6,7 +6,6 @@
 //! So a prewrite that may commit is checked again if it is a resend or its transaction is old.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
@@ -14,13 +13,7 @@ use crate::backoff::budget;
 use crate::base::{Error, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
-use crate::txn::safe_point::SafePoint;
-
-/// A younger transaction may send a prewrite even if PD does not respond. GC waits 100 s after
-/// advancing the safe point, which leaves 40 s for the prewrite to reach TiKV.
-const AGE_WITHOUT_PD_MAX: Duration = Duration::from_secs(60);
-/// The time for which such a transaction waits for PD.
-const PD_TIMEOUT: Duration = Duration::from_millis(250);
+use crate::txn::safe_point::{AGE_WITHOUT_PD_MAX, CheckFor, PD_TIMEOUT, SafePoint};
 
 /// The safe point check of one transaction.
 pub(super) struct SafePointCheck {
@@ -35,7 +28,10 @@ impl SafePointCheck {
     /// prewrite succeeds although other keys are rolled back.
     pub(super) async fn run(&self, call: &Call<'_>) -> Result<()> {
         let (start_ts, below) = (self.start_ts, self.start_ts.previous());
-        match self.safe_point.check(call, &self.cluster, below).await {
+        let checked = self
+            .safe_point
+            .check(call, &self.cluster, below, CheckFor::Commit);
+        match checked.await {
             Err(Error::SnapshotTooOld { safe_point, .. }) => Err(Error::SnapshotTooOld {
                 start_ts,
                 safe_point,

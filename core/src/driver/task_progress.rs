@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use smallvec::SmallVec;
 
-use crate::base::{Instant, Mutex};
+use crate::base::{Error, Instant, Mutex};
 
 /// The progress of a task. Nothing is recorded before [`start`](Self::start).
 #[derive(Default)]
@@ -16,6 +16,8 @@ pub(crate) struct TaskProgress {
     state: Mutex<ProgressState>,
     /// Shared with the call that waits for the task, if metrics are collected.
     pub(super) expects_wait: OnceLock<Arc<AtomicBool>>,
+    /// If set, it receives the cause of each backoff.
+    pub(crate) last_cause: OnceLock<Arc<Mutex<Option<Error>>>>,
 }
 
 #[derive(Clone, Default)]

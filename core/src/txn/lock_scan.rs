@@ -36,8 +36,10 @@ pub(crate) struct LockScanner {
     pub(crate) only_async_commits: bool,
     /// The most regions that are read at once, after some without locks.
     pub(crate) regions_max: usize,
-    /// The number of regions without locks in a row.
-    empty: usize,
+    /// Whether one call takes all locks, so that regions with locks can be read ahead, too.
+    is_one_call: bool,
+    /// The number of regions in a row that did not end a page.
+    passed: usize,
     found: VecDeque<TxnLock>,
 }
 
@@ -47,7 +49,8 @@ impl LockScanner {
         LockScanner {
             // Further requests would take the slots of other calls, which then fail.
             regions_max: slots.map_or(PARTS_MAX as usize, |_| 1),
-            empty: 0,
+            is_one_call: false,
+            passed: 0,
             handle,
             resolver,
             cursor: ScanCursor::new(range, false, true),
@@ -66,13 +69,24 @@ impl LockScanner {
         Ok(self.found.pop_front())
     }
 
-    /// Reads up to the first region that has locks. Later responses are dropped, so that no lock is
-    /// from before the call that returns it. Returns the bound that it has used for `before`.
+    /// Returns all remaining locks.
+    pub(crate) async fn collect(mut self) -> Result<Vec<TxnLock>> {
+        self.is_one_call = true;
+        let mut locks = Vec::new();
+        while let Some(lock) = self.next().await? {
+            locks.push(lock);
+        }
+        Ok(locks)
+    }
+
+    /// Reads up to the first region that has locks, or a page of them if one call takes all. Later
+    /// responses are dropped, so that no lock is from before the call that returns it. Returns the
+    /// bound that it has used for `before`.
     fn read_page(&mut self, before: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(counted!(self.handle, "scan_locks", READ_MS, |call| {
             let (cluster, oracle) = (&self.handle.cluster, &self.handle.cluster.oracle);
             let before = match before {
-                Some(before) if oracle.has_reached(before) => before,
+                Some(before) if oracle.has_reached(before.previous()) => before,
                 before => {
                     // TiKV crashes if it is sent a timestamp that PD has not granted yet.
                     let now = oracle.timestamp(call).await?;
@@ -81,7 +95,7 @@ impl LockScanner {
             };
             let max_version = before.as_u64().saturating_sub(1);
             self.cursor.list_ahead(cluster, call).await;
-            let count = self.empty.clamp(1, self.regions_max);
+            let count = self.passed.clamp(1, self.regions_max);
             let (mut reads, mut next) = (FuturesOrdered::new(), self.cursor.clone());
             while reads.len() < count && !next.done {
                 let part = next.cached_part(cluster, call.now());
@@ -98,14 +112,17 @@ impl LockScanner {
                 }
                 let is_full = resume_after.is_some();
                 self.cursor.advance(&part, resume_after, is_full);
-                if locks.is_empty() {
-                    self.empty += 1;
-                    continue;
-                }
+                let is_empty = locks.is_empty();
                 let is_wanted = |lock: &TxnLock| lock.use_async_commit || !self.only_async_commits;
                 let found = locks.into_iter().flat_map(TxnLock::expand);
                 self.found.extend(found.filter(is_wanted));
-                self.empty = 0;
+                let has_room =
+                    self.is_one_call && !is_full && self.found.len() < PAGE_SIZE as usize;
+                if is_empty || has_room {
+                    self.passed += 1;
+                    continue;
+                }
+                self.passed = 0;
                 break;
             }
             Ok(before)
@@ -115,7 +132,7 @@ impl LockScanner {
     /// Resolves the remaining locks, page by page, and returns their number.
     pub(crate) async fn resolve_all(mut self, rolls_back_open: bool) -> Result<u64> {
         let handle = self.handle.clone();
-        self.handle = handle.for_steps();
+        (self.handle, self.is_one_call) = (handle.for_steps(), true);
         let run = counted!(handle, "resolve_locks", UNLIMITED, |_| {
             let mut count = 0;
             while let Some(first) = self.next().await? {

@@ -16,6 +16,7 @@
 //! | `gc` | garbage collection |
 //! | `send` | requests that the application has built |
 //! | `timestamps` | the start timestamps of transactions, snapshots and GC rounds |
+//! | `removals` | the removal of the locks that a transaction has given up |
 //! | `unattended` | limits for work without a caller |
 
 pub mod buffer;
@@ -25,6 +26,7 @@ pub(crate) mod key_error;
 pub(crate) mod lock;
 pub(crate) mod lock_scan;
 pub(crate) mod pessimistic;
+pub(crate) mod removals;
 pub(crate) mod resolver;
 pub(crate) mod safe_point;
 pub(crate) mod send;

@@ -24,6 +24,21 @@ const FRESH: Duration = Duration::from_secs(1);
 /// The maximum age while PD does not respond. GC waits longer than that
 /// (client-go: `gcSafePointCacheInterval`, less a margin for clocks).
 const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
+/// A younger version needs no response from PD. A safe point is never in the future, and GC waits
+/// 100 s after advancing it, so nothing that a version needs is removed in its first 100 s. The
+/// rest of that time is a margin for clocks, and for a prewrite to reach TiKV.
+pub(crate) const AGE_WITHOUT_PD_MAX: Duration = Duration::from_secs(60);
+/// The time for which such a version waits for PD.
+pub(crate) const PD_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The work that relies on a check.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum CheckFor {
+    /// A read that has its response.
+    Read,
+    /// Requests that are yet to be sent, and may be delayed for any time.
+    Commit,
+}
 
 /// The safe point of one client's cluster.
 #[derive(Default)]
@@ -63,6 +78,7 @@ impl SafePoint {
         call: &Call<'_>,
         cluster: &Arc<Cluster>,
         version: Timestamp,
+        purpose: CheckFor,
     ) -> Result<Instant> {
         let now = call.now();
         let age = cluster.oracle.age_of(version, now);
@@ -75,18 +91,8 @@ impl SafePoint {
         }
         let mut known = *self.known.lock();
         if !known.is_fresh(now, FRESH) {
-            // If the last request to PD failed, use an older value instead of waiting for PD again.
-            let deadline = match known.failed && known.is_fresh(now, FRESH_WITHOUT_PD) {
-                true => Some(now),
-                false => call.deadline(),
-            };
-            let loaded = boxed(self.load(call.io(), cluster, deadline)).await;
-            known = *self.known.lock();
-            if loaded.is_err() && !known.is_fresh(call.now(), FRESH_WITHOUT_PD) {
-                // Another caller may have sent the request long ago.
-                boxed(self.load_with_retries(call, cluster)).await?;
-                known = *self.known.lock();
-            }
+            let is_young = purpose == CheckFor::Read && age <= AGE_WITHOUT_PD_MAX;
+            known = boxed(self.refresh(call, cluster, is_young)).await?;
         }
         match is_too_old(version, known.safe_point) {
             true => Err(Error::SnapshotTooOld {
@@ -95,6 +101,37 @@ impl SafePoint {
             }),
             false => Ok(known.at.map_or(now, |at| at + FRESH)),
         }
+    }
+
+    /// Loads the safe point. If PD fails, returns the cached one where that is safe.
+    ///
+    /// That holds for a read whose version `is_young` after its response has arrived, since GC has
+    /// removed nothing that it needed: see [`AGE_WITHOUT_PD_MAX`]. PD is still asked briefly, which
+    /// also detects a collector that does not wait.
+    async fn refresh(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        cluster: &Arc<Cluster>,
+        is_young: bool,
+    ) -> Result<CachedSafePoint> {
+        let (now, known) = (call.now(), *self.known.lock());
+        if known.failed && (is_young || known.is_fresh(now, FRESH_WITHOUT_PD)) {
+            // The last request has failed, so start another without waiting for it.
+            let _ = self.load(call.io(), cluster, Some(now)).await;
+            return Ok(*self.known.lock());
+        }
+        let limit = is_young.then(|| now + PD_TIMEOUT);
+        let deadline = call.deadline().into_iter().chain(limit).min();
+        let loaded = self.load(call.io(), cluster, deadline).await;
+        if loaded.is_err() && !self.known.lock().is_fresh(call.now(), FRESH_WITHOUT_PD) {
+            // Another caller may have sent the request long ago.
+            let call = call.split().with_deadline(deadline);
+            match self.load_with_retries(&call, cluster).await {
+                Err(error) if is_young && error.is_temporary() => {}
+                loaded => loaded?,
+            }
+        }
+        Ok(*self.known.lock())
     }
 
     /// Loads the safe point, and retries long enough to cover a PD leader election.

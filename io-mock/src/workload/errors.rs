@@ -108,7 +108,7 @@ impl Called {
 
     fn may_conflict(self) -> bool {
         match (self.receiver, self.name) {
-            ("Transaction", "rollback") => false,
+            ("Transaction", "rollback" | "rollback_checked" | "wait_for_release") => false,
             // A pipelined transaction reports the error of a flush with its next call.
             ("Transaction", name) => !READS.contains(&name) || self.given == Given::Pipelined,
             ("LockKeys" | "ScanForUpdate", _) => true,

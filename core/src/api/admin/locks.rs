@@ -415,6 +415,20 @@ impl LockScan {
     pub async fn try_next(&mut self) -> Result<Option<Lock>> {
         Ok(self.scanner.next().await?.map(Lock))
     }
+
+    /// Collects all locks. It reads up to 16 regions at once, even if they have locks.
+    ///
+    /// # Errors
+    ///
+    /// As [`try_next`](Self::try_next).
+    ///
+    /// # Dropping the future
+    ///
+    /// Ends the scan.
+    pub async fn into_vec(self) -> Result<Vec<Lock>> {
+        let locks = self.scanner.collect().await?;
+        Ok(locks.into_iter().map(Lock).collect())
+    }
 }
 
 /// Removes the locks on a range, from [`Locks::resolve`]: commits those of committed transactions,

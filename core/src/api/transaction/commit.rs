@@ -1,7 +1,8 @@
 //! Ends a transaction: `commit` and `rollback`. The protocol itself is in `crate::commit`.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
@@ -100,11 +101,13 @@ impl Transaction {
             let input = self.commit_input(io, purpose, until).await;
             std::mem::forget(roll_back);
             // From here on the commit owns the locks. Without a commit they are released.
-            match input {
+            let ended = match input {
                 Ok(Some(input)) => {
                     // Only optimistic transactions wait here, which have no locks yet.
-                    let latched = self.latch(io, &input).await?;
-                    commit(io, input, latched).await
+                    match self.latch(io, &input).await {
+                        Ok(latched) => commit(io, input, latched).await,
+                        Err(error) => Err(error),
+                    }
                 }
                 Ok(None) => {
                     self.inner.roll_back_later();
@@ -115,7 +118,15 @@ impl Transaction {
                     self.inner.roll_back(io).await;
                     Err(error)
                 }
+            };
+            let has_failed = |error: &Error| !error.is_undetermined();
+            if ended
+                .as_ref()
+                .map_or_else(has_failed, |it| it.commit_ts.is_none())
+            {
+                self.inner.is_rolled_back.store(true, Ordering::Release);
             }
+            ended
         }))
     }
 
@@ -155,12 +166,11 @@ impl Transaction {
             None => None,
         };
         let locks = self.inner.written.locks();
-        let deadline = call_options.deadline(io.began());
         let turn = match locks {
             Some(locks) => {
                 // Stops the lock calls that wait for other transactions.
                 self.lock().close();
-                let turn = locks.enter(io, deadline).await?;
+                let turn = locks.enter(io, call_options.wait_deadline(io)).await?;
                 locks.end_statement(io, &call_options).await?;
                 Some(turn)
             }
@@ -227,6 +237,7 @@ impl Transaction {
             cluster: self.inner.shared.cluster.clone(),
             resolver: services.resolver.clone(),
             safe_point: services.safe_point.clone(),
+            removals: self.inner.removals.clone(),
             start_ts: self.start_timestamp(),
             assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,
@@ -249,7 +260,8 @@ impl Transaction {
     /// Discards the writes, and waits until the transaction's locks are removed.
     ///
     /// The wait ends at the transaction's timeout, or after `txn.lock_ttl` without progress. Locks
-    /// that cannot be removed expire.
+    /// that cannot be removed expire, and are no error:
+    /// [`rollback_checked`](Self::rollback_checked) reports them.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -278,6 +290,88 @@ impl Transaction {
         rollback.await
     }
 
+    /// Rolls back like [`rollback`](Self::rollback), but succeeds only if all locks of the
+    /// transaction are removed.
+    ///
+    /// It can be repeated, and sends the requests that have failed again. It can also follow
+    /// `rollback`, or a commit that has failed and is not [undetermined](Error::is_undetermined).
+    /// Only a lock request that has timed out can still take a lock later, which is removed when
+    /// its response arrives.
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// txn.put("order/7", "paid").await?;
+    /// if let Err(error) = txn.rollback_checked().await {
+    ///     eprintln!("order 7 may be locked until the lock expires: {error}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::TransactionEnded`]: the transaction is committed, or may be;
+    /// - [`Error::InvalidArgument`]: `transact` manages it;
+    /// - any other: it is rolled back, but a lock may have stayed. The call has reached the
+    ///   transaction's timeout or the [limit of its retries](Self::set_retries), or the removal has
+    ///   made no progress for `txn.lock_ttl`. Until that time, it continues in the background.
+    ///
+    /// # Dropping the future
+    ///
+    /// The rollback continues in the background while it makes progress.
+    pub async fn rollback_checked(&self) -> Result<()> {
+        let rollback = counted!(self.inner.driver, "rollback", |io| {
+            let (call_options, caller) = (self.options(), Arc::new(()));
+            match self.mark_ended(io) {
+                Ok(()) => self.inner.spawn_rollback(Arc::downgrade(&caller)),
+                Err(_) if self.inner.is_rolled_back.load(Ordering::Acquire) => {}
+                Err(error) => return Err(error),
+            }
+            let call = Call::new(io, &call_options, budget::UNLIMITED);
+            self.inner.removals.wait(&call).await
+        });
+        boxed(rollback).await
+    }
+
+    /// Waits until the locks that the transaction has given up are removed, such as those that a
+    /// failed lock call had taken. Sends the removals that have failed before again. The
+    /// transaction stays open, and keeps its other locks.
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// if txn.lock_keys(["seat/1", "seat/2"]).no_wait().await.is_err() {
+    ///     txn.wait_for_release(std::time::Duration::from_secs(1)).await?;
+    ///     // This transaction holds neither seat.
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// A lock may have stayed, as for [`rollback_checked`](Self::rollback_checked). The wait ends
+    /// after `timeout`, or at the transaction's timeout if that is shorter.
+    ///
+    /// # Dropping the future
+    ///
+    /// Removals in the background continue.
+    pub async fn wait_for_release(&self, timeout: Duration) -> Result<()> {
+        let wait = counted!(self.inner.driver, "rollback", |io| {
+            let call_options = self.options();
+            let call = Call::new(io, &call_options, budget::UNLIMITED);
+            let deadline = call
+                .deadline()
+                .into_iter()
+                .chain([io.began() + timeout])
+                .min();
+            self.inner
+                .removals
+                .wait(&call.with_deadline(deadline))
+                .await
+        });
+        boxed(wait).await
+    }
+
     /// Ends the transaction if it is open, even if `transact` manages it. Its locks are removed in
     /// the background.
     pub(crate) fn abandon(&self) {
@@ -293,7 +387,9 @@ impl TransactionInner {
     fn roll_back<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, ()> {
         boxed(async move {
             let call_options = self.call_options.lock().clone();
-            if let Some(removal) = self.written.roll_back(&call_options) {
+            let removal = self.written.roll_back(&call_options);
+            self.is_rolled_back.store(true, Ordering::Release);
+            if let Some(removal) = removal {
                 let caller = Arc::new(());
                 let waiting = Arc::downgrade(&caller);
                 let removed = detached(io, "rollback", move |io| {
@@ -310,8 +406,19 @@ impl TransactionInner {
 
     /// Removes the locks in the background, unless a commit or a rollback already does so.
     pub(super) fn roll_back_later(&self) {
+        self.spawn_rollback(Weak::new());
+    }
+
+    /// As [`roll_back_later`](Self::roll_back_later). `caller` is alive while a call waits for it.
+    fn spawn_rollback(&self, caller: Weak<()>) {
         if let Some(removal) = self.written.roll_back(&self.call_options.lock()) {
-            spawn(&self.driver, "rollback", removal);
+            spawn(&self.driver, "rollback", move |io| {
+                if let Some(progress) = io.task_progress() {
+                    progress.set_caller(caller);
+                }
+                removal(io)
+            });
         }
+        self.is_rolled_back.store(true, Ordering::Release);
     }
 }

@@ -48,7 +48,8 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// # Errors
 ///
 /// After an error, the locks that this call took are removed in the background, and the transaction
-/// may continue. They stay if only the read of a value that was locked before has failed.
+/// may continue; [`Transaction::wait_for_release`] waits for that. They stay if only the read of a
+/// value that was locked before has failed.
 ///
 /// - [`Error::Locked`]: another transaction held a lock for longer than this call may wait;
 /// - [`Error::Deadlock`]: the lock holder waits for this transaction; the error contains the cycle.

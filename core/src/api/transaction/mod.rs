@@ -7,7 +7,7 @@
 //! | `getters` | the current values of those options |
 //! | `call` | the count and the deadline of one call |
 //! | `reads`, `writes` | the steps that its reads and its writes share |
-//! | `commit` | `commit` and `rollback` |
+//! | `commit` | `commit`, `rollback`, and the wait for the removal of locks |
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
 //! | `locking` | the steps that those share |
 //! | `candidates`, `skip_locked` | the keys that `scan_for_update` tries or skips |
@@ -51,6 +51,7 @@ use crate::commit::CommitAfter;
 use crate::dispatch::ClientHandle;
 use crate::driver::Driver;
 use crate::txn::buffer::{Checkpoint, MemBuffer};
+use crate::txn::removals::Removals;
 use crate::txn::snapshot::{ReadValue, ValueRequest};
 
 /// A transaction (client-go: `KVTxn`).
@@ -107,7 +108,7 @@ use crate::txn::snapshot::{ReadValue, ValueRequest};
 /// clone is dropped. A [`LockKeys`](crate::LockKeys), a [`ScanForUpdate`](crate::ScanForUpdate) and
 /// a [`FairLocking`] each hold a clone. Without a commit, its locks are removed in the background.
 /// If the driver ends with it, they stay until they expire; await [`rollback`](Self::rollback) in
-/// that case.
+/// that case, or set [`keep_driver`](TransactionOptions::keep_driver).
 ///
 /// After the end, each clone, scan and snapshot returns the correct result or fails with
 /// [`Error::TransactionEnded`], regardless of timing:
@@ -145,7 +146,10 @@ struct TransactionInner {
     options: Mutex<TransactionOptions>,
     written: WrittenState,
     commit_after: Mutex<CommitAfter>,
+    removals: Arc<Removals>,
     ended: AtomicBool,
+    /// Whether it has ended without a commit, and `removals` has the removal of all its locks.
+    is_rolled_back: AtomicBool,
     errors: Arc<CallErrors>,
 }
 
@@ -191,7 +195,9 @@ impl Transaction {
         buffer.set_key_limit(codec.key_len_max(config.requests.max_key_bytes));
         let (reads, began) = (shared.reads(start_ts), driver.now());
         let buffer = Arc::new(Mutex::new(buffer));
-        let written = WrittenState::begin(&shared, &options, &reads, &buffer, began);
+        let removals = Removals::new(options.keeps_driver.then(|| driver.clone()));
+        let written =
+            WrittenState::begin(&shared, &options, &reads, &buffer, removals.clone(), began);
         let inner = TransactionInner {
             written,
             began,
@@ -204,7 +210,9 @@ impl Transaction {
             call_options: Mutex::new(call_options),
             options: Mutex::new(options),
             commit_after: Mutex::default(),
+            removals,
             ended: AtomicBool::new(false),
+            is_rolled_back: AtomicBool::new(false),
             errors: Arc::default(),
         };
         Transaction {

@@ -43,6 +43,7 @@ pub struct TransactionOptions {
     pub(super) fail_on_locks: bool,
     commit_lock_timeout: Option<Duration>,
     omits_heartbeats: bool,
+    pub(super) keeps_driver: bool,
     /// `None` for that of the client, as for `txn_source`.
     disk_full: Option<DiskFullPolicy>,
     txn_source: Option<u64>,
@@ -276,6 +277,17 @@ impl TransactionOptions {
     /// them. Default on. It cannot be off for pipelined transactions.
     pub fn heartbeats(mut self, on: bool) -> Self {
         self.omits_heartbeats = !on;
+        self
+    }
+
+    /// Sets whether the transaction's background work keeps the driver running after the last
+    /// client is dropped: the commit of its secondary keys, and the removal of its locks. Default
+    /// off: that work stops, and other transactions have to resolve the locks.
+    ///
+    /// The work still stops after `txn.lock_ttl` without progress, and when the driver is closed or
+    /// its runtime ends. Before a process exits, use [`close`](crate::TransactionClient::close).
+    pub fn keep_driver(mut self, on: bool) -> Self {
+        self.keeps_driver = on;
         self
     }
 

@@ -16,6 +16,7 @@ use crate::commit::pipelined::{Pipeline, WriteTotals};
 use crate::driver::Io;
 use crate::txn::buffer::MemBuffer;
 use crate::txn::pessimistic::TxnLocks;
+use crate::txn::removals::Removals;
 use crate::txn::snapshot::SnapshotReader;
 use crate::txn::unattended::Abandoned;
 
@@ -38,6 +39,7 @@ impl WrittenState {
         options: &TransactionOptions,
         reads: &SnapshotReader,
         buffer: &Arc<Mutex<MemBuffer>>,
+        removals: Arc<Removals>,
         began: Instant,
     ) -> Self {
         let (cluster, resolver) = (&shared.cluster, &shared.read_services.resolver);
@@ -46,7 +48,7 @@ impl WrittenState {
             Mode::Optimistic => WrittenState::Nothing,
             Mode::Pessimistic => {
                 let services = shared.read_services.clone();
-                let locks = TxnLocks::new(services, buffer.clone(), start_ts, began);
+                let locks = TxnLocks::new(services, buffer.clone(), removals, start_ts, began);
                 WrittenState::Locks(Arc::new(locks))
             }
             Mode::Pipelined => {
@@ -55,6 +57,7 @@ impl WrittenState {
                 WrittenState::Pipeline(Arc::new(Pipeline {
                     cluster: cluster.clone(),
                     resolver: resolver.clone(),
+                    removals,
                     buffer: buffer.clone(),
                     start_ts,
                     began,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Error, TransportError};
+use super::{Error, RequestFailure, TransportError};
 
 /// The kind of server that has advertised an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,14 @@ impl fmt::Display for Advertiser {
             "PD advertises this address: if the server is up, set {option} to an address that this client can \
              reach, or map it with Config::grpc.address_map"
         )
+    }
+}
+
+impl RequestFailure {
+    /// Whether the connection to an address from PD has failed, and the client has never reached
+    /// it. The server may be advertising a wrong address.
+    pub fn was_never_reached(&self) -> bool {
+        self.advertiser.is_some()
     }
 }
 

@@ -45,6 +45,7 @@ use crate::txn::debug_info::report_rejected_commit;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
 use crate::txn::lock::ttl::lock_ttl_ms;
 use crate::txn::lock::verdict::TxnOutcome;
+use crate::txn::removals::Removals;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::SnapshotReader;
@@ -57,6 +58,7 @@ pub(crate) struct CommitInput {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) resolver: Arc<LockResolver>,
     pub(crate) safe_point: Arc<SafePoint>,
+    pub(crate) removals: Arc<Removals>,
     pub(crate) start_ts: Timestamp,
     pub(crate) call_options: Arc<CallOptions>,
     /// The mutations to commit; only the primary if all were flushed.
@@ -136,6 +138,8 @@ pub(crate) async fn commit(
     if !input.is_pessimistic() && input.flushed.is_none() {
         background.admit_transaction()?;
     }
+    // The task may start its rollback after the caller has an error.
+    let pending = input.removals.begin();
     let running = background.begin().ok_or(Error::Closed)?;
     let queued = background.queue(input.mutations.size());
     let start_ts = input.start_ts;
@@ -157,6 +161,7 @@ pub(crate) async fn commit(
     let mut work = pin!(detached(io, "commit", move |io| async move {
         let (_running, _queued) = (running, queued);
         let ended = committer.execute_within_limits(&io).await;
+        pending.end();
         let mode = ended.as_ref().ok().map(|committed| committed.mode);
         let call = Call::new(&io, &committer.input.call_options, budget::UNLIMITED);
         if committer.input.purpose == Purpose::Commit {
@@ -653,15 +658,19 @@ impl Committer {
         }
         let cleanup = RemainingLocks {
             cluster: self.input.cluster.clone(),
-            call_options: self.input.call_options.clone(),
             start_ts: self.start_ts,
             primary: mutations.primary_key(),
             keys,
             flushed: self.input.flushed.clone(),
             outcome,
-            _late_rollback_permit: self.input.late_rollback_permit.lock().take(),
         };
-        cleanup.spawn(io);
+        let (input, permit) = (&self.input, self.input.late_rollback_permit.lock().take());
+        cleanup.spawn(
+            io,
+            input.call_options.clone(),
+            input.removals.clone(),
+            permit,
+        );
     }
 }
 

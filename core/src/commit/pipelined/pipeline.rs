@@ -32,6 +32,7 @@ use crate::txn::buffer::MemBuffer;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, lost_locks};
 use crate::txn::lock::verdict::TxnOutcome;
+use crate::txn::removals::{Removals, Unlock};
 use crate::txn::resolver::LockResolver;
 use crate::txn::snapshot::ValueCache;
 use crate::txn::unattended::{self, Abandoned};
@@ -40,6 +41,7 @@ use crate::txn::unattended::{self, Abandoned};
 pub(crate) struct Pipeline {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) resolver: Arc<LockResolver>,
+    pub(crate) removals: Arc<Removals>,
     /// The writes whose flush has not begun.
     pub(crate) buffer: Arc<Mutex<MemBuffer>>,
     pub(crate) start_ts: Timestamp,
@@ -470,7 +472,7 @@ impl Pipeline {
         }
         self.abandoned.set();
         let (pipeline, running) = (self.clone(), self.cluster.background.enter());
-        let turn = self.key_queues.enter(Key::EMPTY);
+        let (turn, pending) = (self.key_queues.enter(Key::EMPTY), self.removals.begin());
         Some(move |io| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
@@ -481,38 +483,17 @@ impl Pipeline {
                     (flushed, progress.failure.is_some())
                 };
                 let Some(Flushed { primary, locks }) = flushed else {
-                    return;
+                    return pending.end();
                 };
-                let primary_rolled_back = async {
-                    if has_failed {
-                        pipeline
-                            .roll_back_primary(&io, &call_options, primary.key)
-                            .await;
-                    }
-                };
-                let ending = TxnOutcome::RolledBack;
-                let removed = locks.end(&io, &pipeline.cluster, &call_options, ending);
-                let both = pin!(join(primary_rolled_back, removed));
-                let removed = unattended::limit(&io, &pipeline.cluster, both).await;
-                io.report_cleanup(locks.start_ts, removed.and_then(|((), removed)| removed));
+                let rollback = Arc::new(FlushRollback {
+                    cluster: pipeline.cluster.clone(),
+                    locks,
+                    primary: has_failed.then_some(primary.key),
+                });
+                let removed = pending.run(&io, &pipeline.cluster, &call_options, rollback);
+                io.report_cleanup(pipeline.start_ts, removed.await);
             })
         })
-    }
-
-    /// Writes a rollback record, whether the primary is locked or not. Requests of a failed flush
-    /// that are still in flight then cannot lock it, so others need not wait for their locks.
-    async fn roll_back_primary(&self, io: &Io<'_>, call_options: &CallOptions, primary: Bytes) {
-        let mut call = Call::new(io, call_options, budget::CLEANUP_MS).in_background();
-        let request = |_: &CachedRegion| kvrpcpb::BatchRollbackRequest {
-            start_version: self.start_ts.as_u64(),
-            keys: vec![primary.clone()],
-            ..Default::default()
-        };
-        let key = Key::from(primary.clone());
-        let options = SendOptions::new(RequestKind::Write);
-        // If this rollback fails, a late lock expires by its TTL.
-        let key = LookupKey::At(&key);
-        let _ = send_to(&self.cluster, &mut call, key, &options, request).await;
     }
 
     fn hand_over(&self, progress: &mut FlushProgress) -> Option<Flushed> {
@@ -569,6 +550,43 @@ impl RunningFlush {
                 removal(io).await;
             }
         });
+    }
+}
+
+/// The removal of all flushed locks.
+struct FlushRollback {
+    cluster: Arc<Cluster>,
+    locks: FlushedLocks,
+    /// The primary, if a flush has failed.
+    primary: Option<Bytes>,
+}
+
+impl FlushRollback {
+    /// Writes a rollback record, whether the primary is locked or not. Requests of a failed flush
+    /// that are still in flight then cannot lock it, so others need not wait for their locks.
+    async fn roll_back_primary(&self, mut call: Call<'_>) {
+        let Some(primary) = &self.primary else {
+            return;
+        };
+        let request = |_: &CachedRegion| kvrpcpb::BatchRollbackRequest {
+            start_version: self.locks.start_ts.as_u64(),
+            keys: vec![primary.clone()],
+            ..Default::default()
+        };
+        let key = Key::from(primary.clone());
+        let options = SendOptions::new(RequestKind::Write);
+        // If this rollback fails, a late lock expires by its TTL.
+        let key = LookupKey::At(&key);
+        let _ = send_to(&self.cluster, &mut call, key, &options, request).await;
+    }
+}
+
+impl Unlock for FlushRollback {
+    fn unlock<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<()>> {
+        boxed(async move {
+            let removed = self.locks.end(&call, &self.cluster, TxnOutcome::RolledBack);
+            join(self.roll_back_primary(call.split()), removed).await.1
+        })
     }
 }
 

@@ -63,11 +63,12 @@ impl TxnLocks {
         }
         self.pass_late_rollbacks();
         let (locks, running) = (self.clone(), self.cluster().background.enter());
+        let pending = self.removals.begin();
         spawn(driver, "pessimistic_rollback", move |io| async move {
             let _running = running;
             turn.wait_exclusive().await;
             let release = locks.with(|table, buffer| table.end_attempt(buffer, Ending::Cancel));
-            locks.remove(&io, &call_options, release).await;
+            locks.remove(&io, &call_options, release, pending).await;
         });
     }
 

@@ -1,7 +1,6 @@
 //! `TxnLocks`: holds the [`LockTable`] of a transaction, orders the calls that change it, and sends
 //! what its events require: timestamp requests, heartbeats and rollbacks.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -26,9 +25,9 @@ use crate::task::{KeyQueues, until};
 use crate::txn::buffer::MemBuffer;
 use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock, send_one};
 use crate::txn::lock::ttl::millis;
+use crate::txn::removals::{PendingRemoval, Removals, Unlock};
 use crate::txn::resolver::rolled_back;
 use crate::txn::snapshot::ReadServices;
-use crate::txn::unattended;
 
 /// The longest wait for the timestamp that limits a rollback.
 const ROLLBACK_TS_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -42,6 +41,7 @@ pub(crate) struct TxnLocks {
     pub(super) began: Instant,
     /// Orders the calls that take or remove locks, and the commit.
     pub(super) turns: Arc<Turns>,
+    pub(super) removals: Arc<Removals>,
     table: Mutex<LockTable>,
     /// The queue in which the locks of late requests wait for the commit to end. Set by the first
     /// late request.
@@ -53,6 +53,7 @@ impl TxnLocks {
     pub(crate) fn new(
         services: Arc<ReadServices>,
         buffer: Arc<Mutex<MemBuffer>>,
+        removals: Arc<Removals>,
         start_ts: Timestamp,
         began: Instant,
     ) -> Self {
@@ -64,6 +65,7 @@ impl TxnLocks {
             start_ts,
             began,
             turns: Arc::default(),
+            removals,
             table: Mutex::new(table),
             after_commit: OnceLock::new(),
         }
@@ -118,7 +120,7 @@ impl TxnLocks {
         call_options: &CallOptions,
         keys: Vec<Key>,
     ) -> Result<Turn> {
-        let (config, deadline) = (&call_options.config, call_options.deadline(io.began()));
+        let (config, deadline) = (&call_options.config, call_options.wait_deadline(io));
         let keys_max = concurrency(config, config.txn.commit_concurrency);
         let mut turn = self.turns.enter();
         // The call that chooses the primary has an exclusive turn until it has locked or unset it.
@@ -152,13 +154,13 @@ impl TxnLocks {
             return None;
         }
         let (locks, running) = (self.clone(), self.cluster().background.enter());
-        let turn = self.turns.enter();
+        let (turn, pending) = (self.turns.enter(), self.removals.begin());
         Some(move |io| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
                 turn.wait_exclusive().await;
                 let release = locks.with(|table, buffer| table.release_all(buffer));
-                locks.remove(&io, &call_options, release).await;
+                locks.remove(&io, &call_options, release, pending).await;
             })
         })
     }
@@ -185,50 +187,41 @@ impl TxnLocks {
         release: Release,
     ) -> impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<> {
         let (locks, call_options) = (self.clone(), call_options.clone());
-        let running = self.cluster().background.enter();
+        let (running, pending) = (self.cluster().background.enter(), self.removals.begin());
         move |io| {
             boxed(async move {
                 let _held = (running, turn);
-                locks.remove(&io, &call_options, release).await;
+                locks.remove(&io, &call_options, release, pending).await;
             })
         }
     }
 
     /// Removes locks. After a failure, other transactions resolve them once they have expired.
     /// Unless the transaction has ended, the caller holds a turn for the keys.
-    pub(super) async fn remove(&self, io: &Io<'_>, call_options: &CallOptions, release: Release) {
+    pub(super) async fn remove(
+        &self,
+        io: &Io<'_>,
+        call_options: &CallOptions,
+        release: Release,
+        pending: PendingRemoval,
+    ) {
         let (keys, has_ended) = (release.keys, self.table().has_ended());
         let up_to = match release.up_to {
-            _ if keys.is_empty() => return,
+            _ if keys.is_empty() => return pending.end(),
             Some(known) => known,
             None if has_ended => Timestamp::MAX,
             None => boxed(self.above_all_locks(io, call_options)).await,
         };
-        let mut call = Call::new(io, call_options, budget::CLEANUP_MS).in_background();
-        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
-        policy.continue_on_error = true;
-        let is_repeated = AtomicBool::new(false);
-        let work = KeyWork {
-            items: &keys,
-            key: key_of,
-            weight: |key| key.len(),
-            options: SendOptions::new(RequestKind::Write),
-            request: |keys: Vec<&Key>| kvrpcpb::PessimisticRollbackRequest {
-                start_version: self.start_ts.as_u64(),
-                for_update_ts: up_to.as_u64(),
-                keys: to_bytes(keys),
-                ..Default::default()
-            },
-            on_response: |sent: KeyRequest, response| {
-                is_repeated.fetch_or(sent.is_retry, Ordering::Relaxed);
-                rolled_back(response)
-            },
-        };
-        let all = (0..keys.len()).collect();
-        let removal = pin!(fan_out(self.cluster(), &mut call, &work, all, policy));
-        let removed = unattended::limit(io, self.cluster(), removal).await;
-        let removed = removed.and_then(|removed| Ok(removed?));
-        if !has_ended && (removed.is_err() || is_repeated.load(Ordering::Relaxed)) {
+        let rollback = Arc::new(LockRollback {
+            cluster: self.cluster().clone(),
+            start_ts: self.start_ts,
+            keys,
+            up_to,
+            is_repeated: AtomicBool::new(false),
+        });
+        let removed = pending.run(io, self.cluster(), call_options, rollback.clone());
+        let removed = removed.await;
+        if !has_ended && (removed.is_err() || rollback.is_repeated.load(Ordering::Relaxed)) {
             self.table().on_late_rollback(up_to);
         }
         io.report_cleanup(self.start_ts, removed);
@@ -262,7 +255,8 @@ impl TxnLocks {
             queue.enter(Key::EMPTY).wait().await;
         }
         let release = self.with(|table, buffer| table.on_late_response(buffer, keys));
-        self.remove(io, call_options, release).await;
+        self.remove(io, call_options, release, self.removals.begin())
+            .await;
     }
 
     /// Raises the `for_update_ts` above the rollbacks that may still arrive, without a request.
@@ -356,5 +350,47 @@ impl TxnLocks {
             max_life: call_options.config.txn.max_lock_ttl,
             margin: call_options.config.txn.lock_ttl / 2,
         }
+    }
+}
+
+/// The removal of pessimistic locks up to a `for_update_ts`. After a failure, later locks have a
+/// higher one, so it is safe to send it again.
+struct LockRollback {
+    cluster: Arc<Cluster>,
+    start_ts: Timestamp,
+    /// Sorted.
+    keys: Vec<Key>,
+    up_to: Timestamp,
+    /// Whether a copy of a request may still arrive.
+    is_repeated: AtomicBool,
+}
+
+impl Unlock for LockRollback {
+    fn unlock<'a>(&'a self, mut call: Call<'a>) -> BoxFuture<'a, Result<()>> {
+        boxed(async move {
+            let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+            policy.continue_on_error = true;
+            let work = KeyWork {
+                items: &self.keys,
+                key: key_of,
+                weight: |key| key.len(),
+                options: SendOptions::new(RequestKind::Write),
+                request: |keys: Vec<&Key>| kvrpcpb::PessimisticRollbackRequest {
+                    start_version: self.start_ts.as_u64(),
+                    for_update_ts: self.up_to.as_u64(),
+                    keys: to_bytes(keys),
+                    ..Default::default()
+                },
+                on_response: |sent: KeyRequest, response| {
+                    self.is_repeated.fetch_or(sent.is_retry, Ordering::Relaxed);
+                    rolled_back(response)
+                },
+            };
+            let all = (0..self.keys.len()).collect();
+            let removed = fan_out(&self.cluster, &mut call, &work, all, policy).await;
+            self.is_repeated
+                .fetch_or(removed.is_err(), Ordering::Relaxed);
+            Ok(removed?)
+        })
     }
 }

@@ -11,7 +11,7 @@ use crate::driver::Io;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::resolver::{LockResolver, Resolved};
-use crate::txn::safe_point::SafePoint;
+use crate::txn::safe_point::{CheckFor, SafePoint};
 
 /// The time that a locking scan waits for an async commit, counted from its prewrite. Such a commit
 /// may have returned to its caller already, and a healthy one removes its locks within this time.
@@ -57,7 +57,8 @@ impl ReadServices {
         call: &Call<'_>,
         version: Timestamp,
     ) -> impl Future<Output = Result<Instant>> {
-        self.safe_point.check(call, &self.cluster, version)
+        self.safe_point
+            .check(call, &self.cluster, version, CheckFor::Read)
     }
 
     /// Resolves the locks that blocked a read, and backs off unless a retry can succeed at once.

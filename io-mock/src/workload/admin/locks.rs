@@ -148,6 +148,10 @@ async fn meet(
             ("txn.lock_timeout", TransactionOptions::pessimistic(), wait)
         }
     };
+    let options = set!(sim, options.keep_driver(sim.is_fault_free()));
+    if kind == 3 && sim.is_fault_free() {
+        release(admin, client, key).await?;
+    }
     let txn = call!(caller, client.begin_with(options)).await?;
     let (began, writer) = (sim.now(), caller.given(txn.mode()));
     let mut ended = call!(writer, txn.put(key, "blocked")).await;
@@ -166,6 +170,28 @@ async fn meet(
     admin.require(is_right && !is_late, || {
         format!("a write with `{name}` may wait for {wait:?}, and gave {ended:?} after {took:?}")
     });
+    Ok(())
+}
+
+/// Gives up a lock by a call that fails at the `held` key, and another by a rollback.
+async fn release(admin: &mut Admin, client: &TransactionClient, held: &Key) -> Result<()> {
+    let (sim, caller) = (admin.sim.clone(), admin.caller());
+    let txn = call!(caller, client.begin_pessimistic()).await?;
+    let own_locks = || {
+        let locks = sim.held_locks().into_iter();
+        locks.filter(|lock| lock.1 == txn.start_timestamp()).count()
+    };
+    call!(caller, txn.lock_keys([held.next()])).await?;
+    let both = [held.clone(), held.next().next()];
+    let refused = call!(caller, txn.lock_keys(both).no_wait()).await;
+    call!(caller, txn.wait_for_release(Duration::MAX)).await?;
+    admin.expect(
+        "the locks after `wait_for_release`",
+        own_locks(),
+        if refused.is_ok() { 3 } else { 1 },
+    );
+    call!(caller, txn.rollback_checked()).await?;
+    admin.expect("the locks after `rollback_checked`", own_locks(), 0);
     Ok(())
 }
 
@@ -238,9 +264,11 @@ async fn scan(admin: &Admin, client: &TransactionClient, start_ts: Timestamp) ->
     );
     if admin.is_tuned {
         scan = set!(admin.sim, scan.started_before(start_ts.next()));
-    }
-    while let Some(lock) = call!(caller, scan.try_next()).await? {
-        found.push(lock);
+        found = call!(caller, scan.into_vec()).await?;
+    } else {
+        while let Some(lock) = call!(caller, scan.try_next()).await? {
+            found.push(lock);
+        }
     }
     found.retain(|lock| lock.held_by() == start_ts);
     Ok(found)

@@ -47,6 +47,7 @@ pub(super) struct Common {
     tag: Bytes,
     weight: NonZeroU32,
     retries: bool,
+    retry_timeout: Duration,
     stats: Stats,
     /// The check of the options that only this kind of handle has.
     has_own: fn(&Context) -> bool,
@@ -63,6 +64,7 @@ macro_rules! with_common {
         let handle = set!(sim, handle.with_trace(it.trace()).with_stats(&it.stats));
         let handle = set!(sim, handle.with_backoff_weight(it.weight));
         let handle = set!(sim, handle.with_retries(it.retries));
+        let handle = set!(sim, handle.with_retry_timeout(it.retry_timeout));
         set!(sim, handle.with_interceptor(it.clone()))
     }};
 }
@@ -79,6 +81,7 @@ impl Common {
             tag: admin.rng.next_u64().to_string().into(),
             weight: NonZeroU32::MIN.saturating_add(admin.rng.below(2) as u32),
             retries: !may_fail || admin.rng.bool(),
+            retry_timeout: Duration::from_secs(if may_fail { 3 } else { 3_600 }),
             stats: Stats::new(),
             has_own,
         }
@@ -107,6 +110,7 @@ impl Common {
         set!(sim, txn.set_stats(&self.stats));
         set!(sim, txn.set_backoff_weight(self.weight));
         set!(sim, txn.set_retries(self.retries));
+        set!(sim, txn.set_retry_timeout(self.retry_timeout));
         set!(sim, txn.set_interceptor(self.clone()));
     }
 
@@ -118,6 +122,7 @@ impl Common {
         let request = set!(sim, request.resource_tag(self.tag.clone()));
         let request = set!(sim, request.trace(self.trace()).stats(&self.stats));
         let request = set!(sim, request.backoff_weight(self.weight));
+        let request = set!(sim, request.retry_timeout(self.retry_timeout));
         set!(sim, request.retries(self.retries).interceptor(self.clone()))
     }
 

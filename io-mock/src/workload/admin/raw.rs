@@ -13,7 +13,7 @@ use tikv_proto::kvrpcpb::{RawChecksumRequest, RawGetRequest};
 use super::client::Admin;
 use super::data::{Layout, Table};
 use super::snapshots::scan_rows;
-use crate::workload::calls::{call, start};
+use crate::workload::calls::{call, set, start};
 
 /// The values of a client that have not expired, with the second at which they do; 0 for never.
 type Rows = BTreeMap<Key, (Bytes, u64)>;
@@ -159,10 +159,19 @@ pub(super) async fn write(admin: &mut Admin) -> Result<()> {
     match kind {
         0..3 if has_ttl => call!(caller, raw.put_with_ttl(key, value, ttl)).await?,
         0..3 => call!(caller, raw.put(key, value)).await?,
-        3..6 if has_ttl => call!(caller, raw.batch_put_with_ttl(rows)).await?,
-        3..6 => {
+        3 | 4 if has_ttl => call!(caller, raw.batch_put_with_ttl(rows)).await?,
+        5 => {
+            let ttl = |ttl| if has_ttl { Ttl::In(ttl) } else { Ttl::Never };
+            let rows = Vec::from_iter(rows.into_iter().map(|row| (row.0, row.1, ttl(row.2))));
+            call!(caller, raw.batch_put_with_expiry(rows)).await?;
+        }
+        3 | 4 => {
             let pairs: Vec<(Key, Bytes)> = rows.into_iter().map(|row| (row.0, row.1)).collect();
             call!(caller, raw.batch_put(pairs)).await?;
+        }
+        6 if has_ttl => {
+            let raw = set!(admin.sim, raw.with_large_batches());
+            call!(caller, raw.batch_delete(keys)).await?;
         }
         6 => call!(caller, raw.batch_delete(keys)).await?,
         _ => call!(caller, raw.delete_range(range)).await?,

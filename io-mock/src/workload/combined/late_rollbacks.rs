@@ -72,6 +72,10 @@ pub(super) async fn run(sim: &Sim) -> CheckResult {
     sim.cluster().on_request(|_| None);
     let longest = *lock(&arrived);
     sim.sleep(longest + Duration::from_secs(1)).await;
+    // It sends the rollbacks that have failed again, which must spare the newer locks.
+    let (txn, caller) = (locker.txn.clone(), &locker.caller);
+    call!(caller, txn.wait_for_release(DELAY_MAX)).await?;
+    drop(txn);
     locker.check()?;
     locker.end().await?;
     holder.rollback().await?;

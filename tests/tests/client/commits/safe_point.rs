@@ -76,6 +76,32 @@ fn old_snapshots_are_read_while_pd_is_away() {
 }
 
 #[test]
+fn only_a_young_snapshot_is_read_without_any_safe_point() {
+    for (seconds, hangs) in [(2, false), (59, true), (61, false), (61, true)] {
+        calm(&[]).run(async move |sim| {
+            let client = sim.client().await?.with_timeout(Duration::from_secs(5));
+            let snapshot = client.snapshot().await?;
+            snapshot.get("a").await?;
+            let _outage = (!hangs).then(|| sim.cluster().stop_pd());
+            for member in (0..sim.pd_endpoints().len()).filter(|_| hangs) {
+                sim.partition_pd_from_clients(member, Duration::from_secs(90));
+            }
+            sim.sleep(Duration::from_secs(seconds)).await;
+            let (began, read) = (sim.now(), snapshot.get("b").await);
+            let took = sim.now() - began;
+            match seconds {
+                ..60 => assert!(
+                    read.is_ok() && took < Duration::from_millis(300),
+                    "{took:?}"
+                ),
+                _ => assert!(read.unwrap_err().is_temporary()),
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn the_first_load_of_the_safe_point_waits_for_an_election_of_pd() {
     for commits in [false, true] {
         calm(&[]).run(async |sim| {

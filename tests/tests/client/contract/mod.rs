@@ -6,6 +6,7 @@ mod end;
 mod in_flight;
 mod late_rollbacks;
 mod random_calls;
+mod removals;
 mod scans;
 mod several_keys;
 

@@ -20,7 +20,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -76,6 +76,8 @@ pub struct Scan {
     timer: ScanTimer,
     rows: ScanRows,
     fetcher: Fetcher,
+    /// The number of regions that it may read at once, if it shares a limit with other scans.
+    share: Option<Arc<AtomicU32>>,
     /// Whether the stream has returned an error that would only be repeated.
     has_failed: bool,
     /// Set while a call waits.
@@ -116,6 +118,7 @@ impl Scan {
                 parts: [].into(),
                 unreturned_error: None,
             },
+            share: None,
             has_failed: false,
             pending: None,
         };
@@ -125,6 +128,12 @@ impl Scan {
     /// Makes the first requests small, if so many rows will probably be enough.
     pub(crate) fn expecting(mut self, rows: usize) -> Self {
         self.plan.expected = rows;
+        self
+    }
+
+    /// Limits the regions that it reads at once to a number that may grow while it runs.
+    pub(crate) fn sharing(mut self, share: Arc<AtomicU32>) -> Self {
+        self.share = Some(share);
         self
     }
 
@@ -163,12 +172,13 @@ impl Scan {
     /// Reads up to `pages` pages ahead in the background, while the caller processes rows. By
     /// default a page is fetched when the last row of the previous page has been taken.
     ///
-    /// Any value but 0 also reads up to 16 small regions at once, unless the [`limit`](Self::limit)
-    /// is 256 or less. That is the default in [`into_vec`](Self::into_vec), [`count`](Self::count)
-    /// and scans of a fixed snapshot, unless [`page_size`](Self::page_size) or
-    /// `stores.max_in_flight` is set. In other scans (raw, read-committed, or at `Timestamp::MAX`),
-    /// rows that are read ahead miss later writes. After empty regions any scan reads ahead,
-    /// unless `pages` is 0, or unset while `max_in_flight` is set.
+    /// Any value but 0 also reads up to 16 small regions at once; with a [`limit`](Self::limit) of
+    /// 256 or less, only after the first eight. That is the default in
+    /// [`into_vec`](Self::into_vec), [`count`](Self::count) and scans of a fixed snapshot, unless
+    /// [`page_size`](Self::page_size) or `stores.max_in_flight` is set. In other scans (raw,
+    /// read-committed, or at `Timestamp::MAX`), rows that are read ahead miss later writes. After
+    /// empty regions any scan reads ahead, unless `pages` is 0, or unset while `max_in_flight` is
+    /// set.
     ///
     /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is
     /// at most one page ahead. A page whose prefetch fails is fetched again when its rows are
@@ -402,7 +412,12 @@ impl Scan {
             }
             let (options, now) = (&fetcher.call_options, fetcher.driver.now());
             let deadline = self.timer.on_request(options, now);
-            let requests = self.plan.next(missing);
+            let mut requests = self.plan.next(missing);
+            match self.share.as_ref().map(|share| share.load(Relaxed)) {
+                Some(0 | 1) => requests.parts = 0,
+                Some(share) => requests.parts = requests.parts.min(share),
+                None => {}
+            }
             // Later calls may take the parts, so each has a whole timeout.
             let of_parts = options.deadline(now).filter(|_| !self.plan.is_one_call);
             fetcher.look_ahead(&self.cursor, requests, of_parts.or(deadline));

@@ -6,6 +6,8 @@ use crate::dispatch::PARTS_MAX;
 
 /// A part may request this many rows even after empty regions.
 const PART_ROWS_MIN: u32 = 8;
+/// A scan with a small limit reads ahead once it has passed this many regions.
+const SPARSE_REGIONS: u32 = 8;
 
 /// The sizes of the regions that a scan has passed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -16,6 +18,8 @@ struct RegionSizes {
     recent: u32,
     /// The rows so far of the current region.
     current: u32,
+    /// The number of all regions.
+    passed: u32,
 }
 
 impl RegionSizes {
@@ -24,6 +28,7 @@ impl RegionSizes {
         let rows = u32::try_from(rows).unwrap_or(u32::MAX);
         self.current = self.current.saturating_add(rows);
         if ends_region {
+            self.passed = self.passed.saturating_add(1);
             let earlier = self.recent.min(budget / 4) * 3 / 4;
             self.recent = std::mem::take(&mut self.current).max(earlier);
             self.small = match self.part_rows(budget) <= budget / 2 {
@@ -152,8 +157,9 @@ impl ScanPlan {
             _ if is_empty && size.is_fixed() => rows.max(PARTS_MAX),
             _ if is_empty => rows,
             // Its last rows may be in the next region, so further requests would be wasted.
-            // Or they would return deleted rows that the scan can step over.
-            _ if size.has_small_limit() || self.last.has_skipped == Some(true) => 0,
+            _ if size.has_small_limit() && self.regions.passed < SPARSE_REGIONS => 0,
+            // They would return deleted rows that the scan can step over.
+            _ if self.last.has_skipped == Some(true) => 0,
             (None, _) if size.is_fixed() || !self.keeps_parts() => 0,
             _ => rows.min(saturate(left)),
         }
@@ -233,7 +239,7 @@ mod tests {
         let (empty, small) = (&[0; 20][..], &[1; 20][..]);
         let changes: [(fn(&mut ScanPlan), _); 6] = [
             (|_| (), [16, 16]),
-            (|plan| plan.page_size.set_limit(100), [16, 0]),
+            (|plan| plan.page_size.set_limit(100), [16, 12]),
             (|plan| plan.page_size.set(4), [16, 0]),
             (|plan| plan.is_repeatable = false, [16, 0]),
             (|plan| plan.pages_ahead = Some(0), [0, 0]),
@@ -244,6 +250,7 @@ mod tests {
             assert_eq!(parts, expected, "{index}");
         }
         assert_eq!(after(&[0], 1, |_| ()).parts, 0);
+        assert_eq!(after(&small[..9], 100, |_| ()).parts, 0);
         assert_eq!(after(empty, 1, |_| ()).part_rows, 1);
     }
 

@@ -1,0 +1,194 @@
+//! Tracks the removal of the locks that one transaction has given up, so that a caller can wait for
+//! it, learn that it has failed, and repeat it.
+//!
+//! Each removal runs in the background, within the limits of `unattended`.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use futures_util::future::BoxFuture;
+
+use super::unattended;
+use crate::backoff::budget;
+use crate::base::{Error, Mutex, Result, Why};
+use crate::call::{Call, CallOptions};
+use crate::cluster::Cluster;
+use crate::driver::{Driver, Io};
+use crate::task::until;
+
+/// The requests that remove some locks. They may be sent again at any later time, even while an
+/// earlier attempt runs.
+pub(crate) trait Unlock: Send + Sync {
+    fn unlock<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<()>>;
+}
+
+/// The removals of one transaction. All its tasks that take, commit or remove locks refer to it.
+pub(crate) struct Removals {
+    state: Mutex<RemovalState>,
+    /// The cause of the last backoff of any removal.
+    last_cause: Arc<Mutex<Option<Error>>>,
+    /// Keeps the driver, and so those tasks, running until the last of them has ended.
+    _driver: Option<Arc<dyn Driver>>,
+}
+
+#[derive(Default)]
+struct RemovalState {
+    pending: usize,
+    /// The removals whose locks may have stayed.
+    failed: Vec<FailedRemoval>,
+    /// The number of removals that have ever failed.
+    failures: u64,
+    /// Whether a task was dropped before its end, as by a driver that closes.
+    was_stopped: bool,
+    waiting: Vec<Waker>,
+}
+
+#[derive(Clone)]
+struct FailedRemoval {
+    work: Arc<dyn Unlock>,
+    error: Error,
+    /// The value of `failures` before it failed.
+    number: u64,
+}
+
+/// A removal that has no result yet, or a task that may start one. Callers wait for it.
+pub(crate) struct PendingRemoval {
+    removals: Arc<Removals>,
+    has_ended: bool,
+}
+
+impl Removals {
+    pub(crate) fn new(kept_driver: Option<Arc<dyn Driver>>) -> Arc<Self> {
+        Arc::new(Removals {
+            state: Mutex::default(),
+            last_cause: Arc::default(),
+            _driver: kept_driver,
+        })
+    }
+
+    /// To be called before the task is spawned, so that no caller misses it.
+    pub(crate) fn begin(self: &Arc<Self>) -> PendingRemoval {
+        self.state.lock().pending += 1;
+        PendingRemoval {
+            removals: self.clone(),
+            has_ended: false,
+        }
+    }
+
+    /// Waits for the pending removals, and repeats those that had failed before.
+    ///
+    /// # Errors
+    ///
+    /// A lock may have stayed.
+    pub(crate) async fn wait(&self, call: &Call<'_>) -> Result<()> {
+        let earlier = self.state.lock().failures;
+        let idle = until(call.io(), call.deadline(), Why::Response, self.idle()).await;
+        let failed = idle.map_err(|error| self.with_cause(error))??;
+        if let Some(new) = failed.iter().find(|it| it.number >= earlier) {
+            return Err(new.error.clone());
+        }
+        for FailedRemoval { work, .. } in failed {
+            let removed = work.unlock(call.step(budget::CLEANUP_MS)).await;
+            self.record(&work, &removed);
+            removed?;
+        }
+        Ok(())
+    }
+
+    /// Returns the failed removals, once none is pending.
+    fn idle(&self) -> impl Future<Output = Result<Vec<FailedRemoval>>> {
+        poll_fn(|cx| {
+            let mut state = self.state.lock();
+            if state.was_stopped {
+                return Poll::Ready(Err(Error::Closed));
+            } else if state.pending == 0 {
+                return Poll::Ready(Ok(state.failed.clone()));
+            }
+            if !state.waiting.iter().any(|it| it.will_wake(cx.waker())) {
+                state.waiting.push(cx.waker().clone());
+            }
+            Poll::Pending
+        })
+    }
+
+    fn record(&self, work: &Arc<dyn Unlock>, result: &Result<()>) {
+        let mut state = self.state.lock();
+        let is_same = |it: &FailedRemoval| Arc::ptr_eq(&it.work, work);
+        match result {
+            Ok(()) => state.failed.retain(|it| !is_same(it)),
+            Err(_) if state.failed.iter().any(is_same) => {}
+            Err(error) => {
+                let failed = FailedRemoval {
+                    work: work.clone(),
+                    error: error.clone(),
+                    number: state.failures,
+                };
+                state.failed.push(failed);
+                state.failures += 1;
+            }
+        }
+    }
+
+    /// Names the last failure in the error of a deadline.
+    fn with_cause(&self, error: Error) -> Error {
+        match self.last_cause.lock().clone() {
+            Some(cause) => error.or_last(|| cause),
+            None => error,
+        }
+    }
+}
+
+impl PendingRemoval {
+    /// Ends it without a request.
+    pub(crate) fn end(mut self) {
+        self.has_ended = true;
+    }
+
+    /// Removes the locks, in a background task. If the options limit retries, callers get the
+    /// result at that limit, and the removal continues without them.
+    pub(crate) async fn run(
+        self,
+        io: &Io<'_>,
+        cluster: &Cluster,
+        call_options: &CallOptions,
+        work: Arc<dyn Unlock>,
+    ) -> Result<()> {
+        let (removals, mut pending) = (self.removals.clone(), Some(self));
+        if let Some(progress) = io.task_progress() {
+            let _ = progress.last_cause.set(removals.last_cause.clone());
+        }
+        let mut report = |result: &Result<()>| {
+            removals.record(&work, result);
+            pending.take().into_iter().for_each(Self::end);
+        };
+        let removed = {
+            let attempts = pin!(async {
+                let call = || Call::new(io, call_options, budget::CLEANUP_MS);
+                if !call_options.retries || call_options.retry_timeout.is_some() {
+                    match work.unlock(call().with_deadline(None)).await {
+                        Ok(()) => return Ok(()),
+                        failed => report(&failed),
+                    }
+                }
+                work.unlock(call().in_background()).await
+            });
+            unattended::limit(io, cluster, attempts).await
+        };
+        let removed = removed.unwrap_or_else(|stopped| Err(removals.with_cause(stopped)));
+        report(&removed);
+        removed
+    }
+}
+
+impl Drop for PendingRemoval {
+    fn drop(&mut self) {
+        let mut state = self.removals.state.lock();
+        state.pending -= 1;
+        state.was_stopped |= !self.has_ended;
+        let waiting = std::mem::take(&mut state.waiting);
+        drop(state);
+        waiting.into_iter().for_each(Waker::wake);
+    }
+}

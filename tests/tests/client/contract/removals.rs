@@ -1,0 +1,121 @@
+//! The removal of a transaction's locks: its result, its repetition and its end.
+
+use std::sync::Arc;
+
+use tikv_core::{Error, TransactionOptions};
+use tikv_mock::Failure;
+use tikv_mock::sim::Sim;
+
+use super::{SECOND, with_old};
+use crate::{calm, lock_on, two_phase};
+
+fn refuse_removals(sim: &Sim) {
+    sim.cluster().on_request(|request| {
+        let removes = request.command.ends_with("Rollback") || request.command == "ResolveLock";
+        removes.then_some(Failure::NotLeader)
+    });
+}
+
+#[test]
+fn a_checked_rollback_fails_until_the_locks_are_gone() {
+    for options in [
+        TransactionOptions::pessimistic(),
+        TransactionOptions::pipelined(),
+    ] {
+        calm(&[]).run(async |sim| {
+            let txn = with_old(&sim, &[])
+                .await?
+                .begin_with(options.clone())
+                .await?;
+            txn.put("a", "new").await?;
+            txn.flush().await?;
+            refuse_removals(&sim);
+            txn.set_timeout(SECOND);
+            let error = txn.rollback_checked().await.unwrap_err();
+            assert!(
+                error.is_temporary() && error.to_string().contains("not_leader"),
+                "{error}"
+            );
+            // The background work has given up by then.
+            sim.sleep(120 * SECOND).await;
+            txn.rollback_checked().await.unwrap_err();
+            sim.cluster().on_request(|_| None);
+            assert!(lock_on(&sim, "a").is_some());
+            txn.rollback_checked().await?;
+            assert!(lock_on(&sim, "a").is_none());
+            Ok(txn.rollback_checked().await?)
+        });
+    }
+}
+
+#[test]
+fn a_checked_rollback_follows_only_a_commit_that_has_failed() {
+    for outcome in ["committed", "conflict", "undetermined"] {
+        calm(&["b"]).run(async move |sim| {
+            let txn = with_old(&sim, &[]).await?.begin_with(two_phase()).await?;
+            txn.batch_put([("a", "new"), ("c", "new")]).await?;
+            txn.set_retries(false);
+            if outcome == "conflict" {
+                sim.cluster().put("c", "other");
+            }
+            sim.cluster()
+                .on_request(move |request| match request.command {
+                    "BatchRollback" => Some(Failure::Delay(SECOND)),
+                    "Commit" if outcome == "undetermined" => Some(Failure::LoseReply),
+                    _ => None,
+                });
+            assert_eq!(txn.clone().commit().await.is_ok(), outcome == "committed");
+            let result = txn.rollback_checked().await;
+            match outcome {
+                "conflict" => assert!(result.is_ok() && lock_on(&sim, "a").is_none()),
+                _ => assert_eq!(result, Err(Error::TransactionEnded)),
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_repeated_release_spares_a_key_that_was_locked_again() {
+    calm(&["c"]).run(async |sim| {
+        let client = with_old(&sim, &[]).await?;
+        let (holder, txn) = (
+            client.begin_pessimistic().await?,
+            client.begin_pessimistic().await?,
+        );
+        holder.lock_keys(["c"]).await?;
+        txn.lock_keys(["primary"]).await?;
+        refuse_removals(&sim);
+        txn.lock_keys(["a", "b", "c"]).no_wait().await.unwrap_err();
+        txn.wait_for_release(60 * SECOND).await.unwrap_err();
+        sim.cluster().on_request(|_| None);
+        txn.lock_keys(["a"]).await?;
+        txn.wait_for_release(SECOND).await?;
+        assert_eq!(
+            ["a", "b"].map(|key| lock_on(&sim, key).is_some()),
+            [true, false]
+        );
+        txn.commit().await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn work_that_keeps_the_driver_ends_without_progress() {
+    for keeps in [false, true] {
+        calm(&[]).run(async move |sim| {
+            let client = with_old(&sim, &[]).await?;
+            let options = TransactionOptions::pessimistic().keep_driver(keeps);
+            let txn = client.begin_with(options).await?;
+            txn.put("a", "new").await?;
+            refuse_removals(&sim);
+            let driver = Arc::downgrade(&client.driver());
+            drop((txn, client));
+            sim.sleep(19 * SECOND).await;
+            assert_eq!(driver.strong_count() > 0, keeps);
+            sim.sleep(2 * SECOND).await;
+            assert_eq!(driver.strong_count(), 0);
+            Ok(())
+        });
+    }
+}
