@@ -1,5 +1,5 @@
 //! Schedules of retries. The native client has its own delays, so a schedule only sets for how
-//! long a call may retry.
+//! long each request is retried.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;

@@ -17,8 +17,8 @@ pub struct Config {
     pub cert_path: Option<PathBuf>,
     /// The PEM file of the client's private key.
     pub key_path: Option<PathBuf>,
-    /// The timeout of one request, from 10 ms to a day. Default 2 s. A call may take as long as all
-    /// attempts and delays of its [`Backoff`](crate::Backoff) together.
+    /// The timeout of one request, from 10 ms to a day. Default 2 s. A request is retried for as
+    /// long as all attempts and delays of its [`Backoff`](crate::Backoff) could take together.
     pub timeout: Duration,
     /// Ignored: responses may have any size.
     pub grpc_max_decoding_message_size: usize,

@@ -1,7 +1,7 @@
 //! The error type of `tikv-client`, and the mapping of native errors to it.
 
 use tikv::Error as Native;
-use tikv::error::{ConflictReason, Escaped, TransportError};
+use tikv::error::{BackoffKind, ConflictReason, Escaped, TransportError, Why};
 use tikv::request::proto::kvrpcpb::write_conflict::Reason;
 use tonic::{Code, Status};
 
@@ -52,10 +52,10 @@ pub enum Error {
     /// Unused.
     #[error("a channel was closed: {0}")]
     Channel(#[from] tokio::sync::oneshot::error::RecvError),
-    /// No connection could be made. It has the native error.
+    /// A store has never been reached. It has the native error.
     #[error("cannot connect: {0}")]
     Grpc(#[source] Native),
-    /// A request failed or timed out.
+    /// A request to a store failed or timed out.
     #[error("a request failed: {0}")]
     GrpcAPI(#[from] Status),
     /// Unused.
@@ -70,10 +70,10 @@ pub enum Error {
     /// The commit or the atomic write may have taken effect, or may still do so.
     #[error("the outcome is undetermined: {0}")]
     UndeterminedError(Box<Error>),
-    /// TiKV's error for one key.
+    /// TiKV's error for one key, such as its refusal to commit the primary.
     #[error("{0:?}")]
     KeyError(Box<ProtoKeyError>),
-    /// The errors of a raw write of many keys, or of a heartbeat.
+    /// The errors of a raw write of many keys, a rollback, a heartbeat or a clean-up of locks.
     #[error("{0:?}")]
     ExtractedErrors(Vec<Error>),
     /// The errors in a response, such as the write conflict of a commit.
@@ -158,6 +158,9 @@ impl From<Native> for Error {
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Call {
     Txn,
+    Commit,
+    /// A call that removes or extends locks.
+    Upkeep,
     /// A call of a pessimistic transaction that locks keys.
     Lock,
     Raw,
@@ -175,7 +178,12 @@ impl Call {
                 false => error.abort = text.clone(),
             }
             fill(&mut error);
-            Error::MultipleKeyErrors(vec![error.into()])
+            match self {
+                // Only the commit of a key fails with this error of TiKV, never a prewrite.
+                Call::Commit if error.retryable.contains("TxnLockNotFound") => error.into(),
+                Call::Upkeep => Error::ExtractedErrors(vec![error.into()]),
+                _ => Error::MultipleKeyErrors(vec![error.into()]),
+            }
         };
         let region_error = |name, text| ProtoRegionError::named(name, text).into();
         let error = match cause(&native) {
@@ -183,6 +191,7 @@ impl Call {
                 return Error::UndeterminedError(Box::new(Status::unknown(text).into()));
             }
             Native::TransactionEnded => return Error::OperationAfterCommitError,
+            cause if is_of_pd(cause) => return Error::InternalError { message: text },
             Native::KeyspaceNotFound { name } => Error::KeyspaceNotFound(name.to_string()),
             Native::InvalidArgument { .. } => Error::StringError(text),
             Native::Aborted { .. } | Native::KeyTooLarge { .. } if self == Call::Raw => {
@@ -207,6 +216,7 @@ impl Call {
             }),
             Native::Deadlock(deadlock) => key_error(&|error| {
                 let (lock_ts, lock_key) = (deadlock.held_by.into(), deadlock.key.to_vec());
+                error.retryable.clear();
                 error.deadlock = Some(proto::Deadlock { lock_ts, lock_key });
             }),
             // Programs search the text for TiKV's name of the error.
@@ -226,7 +236,9 @@ impl Call {
                 region_error("raft_entry_too_large", text)
             }
             Native::Transport(failure) => match failure.error {
-                TransportError::Address { .. } | TransportError::Connect { .. } => {
+                TransportError::Address { .. } => Error::Grpc(native.clone()),
+                // `tikv-client` keeps a channel that has once connected, and gets a status from it.
+                TransportError::Connect { .. } if failure.was_never_reached() => {
                     Error::Grpc(native.clone())
                 }
                 TransportError::Status { code, .. } => {
@@ -243,8 +255,33 @@ impl Call {
                 inner: Box::new(error),
                 success_keys: Vec::new(),
             },
-            Call::Txn | Call::Raw | Call::RawBatchWrite => error,
+            _ => error,
         }
+    }
+}
+
+/// Maps the error of a call that only PD responds to.
+pub(crate) fn pd_error(native: Native) -> Error {
+    match cause(&native) {
+        Native::DeadlineExceeded(_) => Error::InternalError {
+            message: native.to_string(),
+        },
+        _ => native.into(),
+    }
+}
+
+/// Whether PD has failed. `tikv-client` reports that in one way, and never wraps it.
+fn is_of_pd(cause: &Native) -> bool {
+    match cause {
+        Native::Pd { .. } => true,
+        Native::Transport(failure) => failure.store.is_none(),
+        Native::DeadlineExceeded(exceeded) => {
+            matches!(
+                exceeded.waiting_for,
+                Why::Backoff(BackoffKind::PdRpc) | Why::MemberRefresh
+            )
+        }
+        _ => false,
     }
 }
 

@@ -1,6 +1,5 @@
 //! The client of the raw API, which has no transactions.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
@@ -9,16 +8,14 @@ use tikv::request::proto::kvrpcpb;
 
 use crate::backoff::{Backoff, DEFAULT_REGION_BACKOFF};
 use crate::config::{Config, DEFAULT_TIMEOUT};
-use crate::error::{Call, Error, Result};
+use crate::error::{Call, Error, Result, pd_error};
 use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned, pair};
 use crate::proto::Region;
 use crate::range::{BoundRange, native_range};
-use crate::request::backoff_weight;
+use crate::request::{backoff_weight, retry_timeout};
 use crate::scan;
 
 const MAX_SCAN_LIMIT: u32 = 10_240;
-/// A batch of more keys may need many requests in sequence, so it has no deadline as a whole.
-const SMALL_BATCH: usize = 1024;
 
 /// A column family of TiKV. See the warning at [`tikv::ColumnFamily`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -72,8 +69,8 @@ impl fmt::Display for ColumnFamily {
 #[derive(Clone, Debug)]
 pub struct Client {
     native: tikv::RawClient,
-    /// The same, with the deadline that follows from `backoff`.
-    with_timeout: tikv::RawClient,
+    /// The same, with the retries of `backoff` and the batches of `tikv-client`.
+    tuned: tikv::RawClient,
     request_timeout: Duration,
     backoff: Backoff,
     is_atomic: bool,
@@ -92,7 +89,11 @@ macro_rules! scans {
         $(#[$doc])*
         pub async fn $name(&self, range: impl Into<BoundRange>, limit: u32) -> Result<Vec<$Row>> {
             check_limit(limit)?;
-            let scan = self.with_timeout.scan(native_range(range))$(.$reverse())?;
+            let mut scan = self.tuned.scan(native_range(range))$(.$reverse())?;
+            if limit > scan::ONE_PAGE_ROWS {
+                // Raw pages share no snapshot, so a region must not take several.
+                scan = scan.page_size(limit);
+            }
             scan::$read(scan, limit).await.map_err(raw_error)
         }
     )*};
@@ -112,20 +113,22 @@ impl Client {
         #[cfg(feature = "sim")]
         if let Some((cluster, native)) = config.simulated() {
             let (driver, endpoints) = (cluster.driver(), cluster.pd_endpoints());
-            let native = tikv::RawClient::connect_on(driver, endpoints, native).await?;
+            let native = tikv::RawClient::connect_on(driver, endpoints, native)
+                .await
+                .map_err(pd_error)?;
             return Ok(Self::wrap(native, config.request_timeout()));
         }
         let (native, endpoints) = config.native(pd_endpoints);
-        let native = native.connect_raw(endpoints).await?;
+        let native = native.connect_raw(endpoints).await.map_err(pd_error)?;
         Ok(Self::wrap(native, config.request_timeout()))
     }
 
     fn wrap(native: tikv::RawClient, request_timeout: Duration) -> Self {
         let backoff = DEFAULT_REGION_BACKOFF;
-        let with_timeout = native.with_timeout(backoff.duration(request_timeout));
+        let tuned = tune(&native, &backoff, request_timeout);
         Self {
             native,
-            with_timeout,
+            tuned,
             request_timeout,
             backoff,
             is_atomic: false,
@@ -143,10 +146,10 @@ impl Client {
     }
 
     fn with_native(&self, native: tikv::RawClient, backoff: Backoff) -> Self {
-        let with_timeout = native.with_timeout(backoff.duration(self.request_timeout));
+        let tuned = tune(&native, &backoff, self.request_timeout);
         Self {
             native,
-            with_timeout,
+            tuned,
             backoff,
             ..*self
         }
@@ -162,7 +165,7 @@ impl Client {
     /// Returns a client whose calls retry for as long as this schedule could take.
     #[must_use]
     pub fn with_backoff(&self, backoff: Backoff) -> Self {
-        let weight = backoff_weight(backoff.duration(self.request_timeout));
+        let weight = backoff_weight(retry_timeout(&backoff, self.request_timeout));
         let native = self.native.with_retries(backoff.retries_left() > 0);
         self.with_native(native.with_backoff_weight(weight), backoff)
     }
@@ -180,7 +183,7 @@ impl Client {
 
     /// Reads the value of a key.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Value>> {
-        let value = self.with_timeout.get(native_key(key)).await;
+        let value = self.tuned.get(native_key(key)).await;
         value.map(owned).map_err(raw_error)
     }
 
@@ -190,13 +193,13 @@ impl Client {
         keys: impl IntoIterator<Item = impl Into<Key>>,
     ) -> Result<Vec<KvPair>> {
         let keys = native_keys(keys);
-        let values = self.for_batch(keys.len()).batch_get(&keys).await;
+        let values = self.tuned.batch_get(&keys).await;
         Ok(found(&keys, values.map_err(raw_error)?))
     }
 
     /// Returns the seconds until a key expires: zero if it never does, `None` if it has no value.
     pub async fn get_key_ttl_secs(&self, key: impl Into<Key>) -> Result<Option<u64>> {
-        let ttl = self.with_timeout.ttl(native_key(key)).await;
+        let ttl = self.tuned.ttl(native_key(key)).await;
         Ok(ttl.map_err(raw_error)?.map(|ttl| match ttl {
             tikv::Ttl::Never => 0,
             tikv::Ttl::In(time) => time.as_secs(),
@@ -205,7 +208,7 @@ impl Client {
 
     /// Writes a value.
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        let write = self.with_timeout.put(native_key(key), value.into());
+        let write = self.tuned.put(native_key(key), value.into());
         write.await.map_err(raw_error)
     }
 
@@ -220,7 +223,7 @@ impl Client {
             return self.put(key, value).await;
         }
         let (key, ttl) = (native_key(key), Duration::from_secs(ttl_secs));
-        let write = self.with_timeout.put_with_ttl(key, value.into(), ttl);
+        let write = self.tuned.put_with_ttl(key, value.into(), ttl);
         write.await.map_err(raw_error)
     }
 
@@ -230,7 +233,7 @@ impl Client {
         pairs: impl IntoIterator<Item = impl Into<KvPair>>,
     ) -> Result<()> {
         let pairs: Vec<(Key, Value)> = pairs.into_iter().map(|pair| pair.into().into()).collect();
-        let write = self.for_batch(pairs.len()).batch_put(pairs);
+        let write = self.tuned.batch_put(pairs);
         write.await.map_err(batch_error)
     }
 
@@ -241,30 +244,23 @@ impl Client {
         pairs: impl IntoIterator<Item = impl Into<KvPair>>,
         ttls: impl IntoIterator<Item = u64>,
     ) -> Result<()> {
-        // The last write of a key must win, also across the two calls.
-        let rows: Option<BTreeMap<_, _>> = {
-            let mut ttls = ttls.into_iter().map(Duration::from_secs);
-            let row = |KvPair(key, value)| Some((key, (value, ttls.next()?)));
+        let rows: Option<Vec<_>> = {
+            let mut ttls = ttls.into_iter().map(|secs| match secs {
+                0 => tikv::Ttl::Never,
+                _ => tikv::Ttl::In(Duration::from_secs(secs)),
+            });
+            let row = |KvPair(key, value)| Some((key, value, ttls.next()?));
             pairs.into_iter().map(Into::into).map(row).collect()
         };
         let rows =
             rows.ok_or_else(|| Error::StringError("there are fewer TTLs than pairs".into()))?;
-        let client = self.for_batch(rows.len());
-        let (mut expiring, mut lasting) = (Vec::new(), Vec::new());
-        for (key, (value, ttl)) in rows {
-            match ttl.is_zero() {
-                true => lasting.push((key, value)),
-                false => expiring.push((key, value, ttl)),
-            }
-        }
-        let write = client.batch_put_with_ttl(expiring);
-        write.await.map_err(batch_error)?;
-        client.batch_put(lasting).await.map_err(batch_error)
+        let write = self.tuned.batch_put_with_expiry(rows);
+        write.await.map_err(batch_error)
     }
 
     /// Deletes a key, whether or not it exists.
     pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
-        let write = self.with_timeout.delete(native_key(key));
+        let write = self.tuned.delete(native_key(key));
         write.await.map_err(raw_error)
     }
 
@@ -272,7 +268,7 @@ impl Client {
     pub async fn batch_delete(&self, keys: impl IntoIterator<Item = impl Into<Key>>) -> Result<()> {
         self.require_atomic(false)?;
         let keys = native_keys(keys);
-        let write = self.for_batch(keys.len()).batch_delete(keys);
+        let write = self.tuned.batch_delete(keys);
         write.await.map_err(batch_error)
     }
 
@@ -280,7 +276,7 @@ impl Client {
     /// [`Error::UnsupportedMode`] if the client is atomic.
     pub async fn delete_range(&self, range: impl Into<BoundRange>) -> Result<()> {
         self.require_atomic(false)?;
-        let write = self.native.delete_range(native_range(range));
+        let write = self.tuned.delete_range(native_range(range));
         write.await.map_err(batch_error)
     }
 
@@ -302,7 +298,7 @@ impl Client {
         each_limit: u32,
     ) -> Result<Vec<KvPair>> {
         let (ranges, limit) = (native_ranges(ranges), check_limit(each_limit)?);
-        let lists = self.for_batch(ranges.len()).batch_scan(ranges, limit).await;
+        let lists = self.tuned.batch_scan(ranges, limit).await;
         let rows = lists.map_err(raw_error)?.into_iter().flatten();
         Ok(rows.map(|row| pair(row.key(), row.value())).collect())
     }
@@ -314,7 +310,7 @@ impl Client {
         each_limit: u32,
     ) -> Result<Vec<Key>> {
         let (ranges, limit) = (native_ranges(ranges), check_limit(each_limit)?);
-        let lists = self.for_batch(ranges.len()).batch_scan_keys(ranges, limit);
+        let lists = self.tuned.batch_scan_keys(ranges, limit);
         let keys = lists.await.map_err(raw_error)?.into_iter().flatten();
         Ok(keys.map(|key| Key(key.to_vec())).collect())
     }
@@ -330,7 +326,7 @@ impl Client {
     ) -> Result<(Option<Value>, bool)> {
         self.require_atomic(true)?;
         let (key, previous, value) = (native_key(key), previous_value.into(), new_value.into());
-        let swap = self.with_timeout.compare_and_swap(key, previous, value);
+        let swap = self.tuned.compare_and_swap(key, previous, value);
         let swap = swap.await.map_err(raw_error)?;
         Ok((owned(swap.previous), swap.swapped))
     }
@@ -351,7 +347,7 @@ impl Client {
             ..Default::default()
         };
         semver::VersionReq::parse(&request.copr_version_req)?;
-        let request = self.with_timeout.send(request);
+        let request = self.tuned.send(request);
         let request = request.over_with(native_ranges(ranges), move |region, parts| {
             request_builder(region.into(), key_ranges(parts))
         });
@@ -367,14 +363,6 @@ impl Client {
         Ok(responses)
     }
 
-    fn for_batch(&self, items: usize) -> &tikv::RawClient {
-        if items <= SMALL_BATCH {
-            &self.with_timeout
-        } else {
-            &self.native
-        }
-    }
-
     fn require_atomic(&self, is_atomic: bool) -> Result<()> {
         if self.is_atomic == is_atomic {
             Ok(())
@@ -382,6 +370,11 @@ impl Client {
             Err(Error::UnsupportedMode)
         }
     }
+}
+
+fn tune(native: &tikv::RawClient, backoff: &Backoff, request_timeout: Duration) -> tikv::RawClient {
+    let limit = retry_timeout(backoff, request_timeout);
+    native.with_retry_timeout(limit).with_large_batches()
 }
 
 fn native_ranges(ranges: impl IntoIterator<Item = impl Into<BoundRange>>) -> Vec<tikv::KeyRange> {

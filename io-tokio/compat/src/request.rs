@@ -40,6 +40,15 @@ impl RetryOptions {
     }
 }
 
+/// The native retry timeout for a schedule. It also limits each wait for shared work, which may
+/// take a few requests even if the schedule allows no retry.
+pub(crate) fn retry_timeout(schedule: &Backoff, request_timeout: Duration) -> Duration {
+    match schedule.retries_left() {
+        0 => request_timeout.saturating_mul(3),
+        _ => schedule.duration(request_timeout),
+    }
+}
+
 /// The weight with which no native backoff budget ends before `timeout`. The smallest one is 15 s,
 /// and the native default of the weight is 2.
 pub(crate) fn backoff_weight(timeout: Duration) -> NonZeroU32 {

@@ -80,7 +80,7 @@ fn each_native_error_has_its_variant_and_keeps_its_text() {
     // The last column: whether the variant has a place for the text.
     for (native, expected, has_text) in [
         (conflict.clone(), "[conflict+retryable]", true),
-        (deadlock, "[deadlock+retryable]", true),
+        (deadlock, "[deadlock]", false),
         (
             Native::KeyExists { key: "k".into() },
             "[already_exist]",

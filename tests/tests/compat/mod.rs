@@ -2,13 +2,20 @@
 
 mod clients;
 mod errors;
+mod faults;
+mod locks;
 mod raw;
 mod simulated;
 mod transactions;
 mod types;
 
-use tikv_client::{Error, Key, KvPair, ProtoKeyError, TransactionClient};
-use tikv_mock::Cluster;
+use std::time::Duration;
+
+use tikv_client::{CheckLevel, Error, Key, KvPair, ProtoKeyError, Transaction};
+use tikv_client::{TransactionClient, TransactionOptions};
+use tikv_mock::{Cluster, Failure};
+
+const SECOND: Duration = Duration::from_secs(1);
 
 fn key(text: &str) -> Key {
     text.to_owned().into()
@@ -52,4 +59,14 @@ fn lock_error(error: Error) -> Error {
         Error::PessimisticLockError { inner, .. } => *inner,
         other => panic!("{other:?} has another wrapping"),
     }
+}
+
+/// Without the drop check, so that a failed assertion is the only panic.
+async fn begin(client: &TransactionClient, options: TransactionOptions) -> Transaction {
+    let options = options.drop_check(CheckLevel::None);
+    client.begin_with_options(options).await.unwrap()
+}
+
+fn fail_each(tikv: &Cluster, command: &'static str, failure: Failure) {
+    tikv.on_request(move |it| (it.command == command).then(|| failure.clone()));
 }

@@ -61,7 +61,13 @@ async fn teller(number: usize) -> Vec<(Key, Option<bool>)> {
         let outcome = match write_transfer(&mut txn, number + done, &receipt).await {
             Ok(()) => Some(true),
             Err(Error::UndeterminedError(_)) => None,
-            Err(_) => txn.rollback().await.map(|()| Some(false)).unwrap(),
+            // A rollback that leaves a lock fails, but nothing is committed.
+            Err(_) => match txn.rollback().await {
+                Err(error @ (Error::UndeterminedError(_) | Error::OperationAfterCommitError)) => {
+                    panic!("{error}")
+                }
+                _ => Some(false),
+            },
         };
         done += usize::from(outcome == Some(true));
         outcomes.push((receipt, outcome));

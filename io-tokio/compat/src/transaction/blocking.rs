@@ -7,7 +7,7 @@ use super::options::TransactionOptions;
 use super::reads::Snapshot;
 use super::txn::{Mutation, Transaction};
 use crate::config::Config;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, pd_error};
 use crate::kv::{Key, KvPair, Value};
 use crate::proto::ProtoLockInfo;
 use crate::range::BoundRange;
@@ -93,7 +93,7 @@ impl SyncTransactionClient {
     pub fn new_with_config<S: Into<String>>(pd_endpoints: Vec<S>, config: Config) -> Result<Self> {
         check_thread()?;
         let (native, endpoints) = config.native(pd_endpoints);
-        let native = native.connect_blocking(endpoints)?;
+        let native = native.connect_blocking(endpoints).map_err(pd_error)?;
         Ok(Self(Client::wrap(native, config.request_timeout())))
     }
 

@@ -9,14 +9,14 @@ use super::reads::Snapshot;
 use super::txn::Transaction;
 use crate::backoff::Backoff;
 use crate::config::{Config, DEFAULT_TIMEOUT};
-use crate::error::Result;
+use crate::error::{Call, Result, pd_error};
 use crate::proto::ProtoLockInfo;
 use crate::range::{BoundRange, native_range};
 use crate::request::backoff_weight;
 use crate::request::plan::CleanupLocksResult;
 use crate::timestamp::Timestamp;
 
-/// The number of locks that [`Client::resolve_locks`] resolves within one timeout.
+/// The number of locks that [`Client::resolve_locks`] resolves with one native call.
 const LOCKS_PER_CALL: usize = 1024;
 
 /// The options of [`Client::cleanup_locks`].
@@ -41,11 +41,11 @@ impl Default for ResolveLocksOptions {
 #[derive(Clone, Debug)]
 pub struct Client {
     native: tikv::TransactionClient,
-    /// The same, with `call_timeout`.
-    with_timeout: Arc<tikv::TransactionClient>,
+    /// The same, with `retry_timeout`.
+    tuned: Arc<tikv::TransactionClient>,
     request_timeout: Duration,
-    /// The timeout of a call with the default retry options.
-    call_timeout: Duration,
+    /// The native retry timeout for the default retry options.
+    retry_timeout: Duration,
 }
 
 impl From<tikv::TransactionClient> for Client {
@@ -69,22 +69,24 @@ impl Client {
         #[cfg(feature = "sim")]
         if let Some((cluster, native)) = config.simulated() {
             let (driver, endpoints) = (cluster.driver(), cluster.pd_endpoints());
-            let native = tikv::TransactionClient::connect_on(driver, endpoints, native).await?;
+            let native = tikv::TransactionClient::connect_on(driver, endpoints, native)
+                .await
+                .map_err(pd_error)?;
             return Ok(Self::wrap(native, config.request_timeout()));
         }
         let (native, endpoints) = config.native(pd_endpoints);
-        let native = native.connect(endpoints).await?;
+        let native = native.connect(endpoints).await.map_err(pd_error)?;
         Ok(Self::wrap(native, config.request_timeout()))
     }
 
     pub(super) fn wrap(native: tikv::TransactionClient, request_timeout: Duration) -> Self {
-        let call_timeout = TransactionOptions::default().call_timeout(request_timeout);
-        let with_timeout = Arc::new(native.with_timeout(call_timeout));
+        let retry_timeout = TransactionOptions::default().retry_timeout(request_timeout);
+        let tuned = Arc::new(native.with_retry_timeout(retry_timeout));
         Self {
             native,
-            with_timeout,
+            tuned,
             request_timeout,
-            call_timeout,
+            retry_timeout,
         }
     }
 
@@ -112,27 +114,33 @@ impl Client {
 
     /// Begins a transaction with these options.
     pub async fn begin_with_options(&self, options: TransactionOptions) -> Result<Transaction> {
-        let native = self.with_timeout.begin_with(options.native()).await?;
+        let native = self.tuned.begin_with(options.native()).await;
+        let native = native.map_err(pd_error)?;
         // Only TiKV limits the size of entries and transactions.
         native.buffer().set_limits(0, 0);
-        let timeout = options.call_timeout(self.request_timeout);
-        if timeout != self.call_timeout {
-            native.set_timeout(timeout);
+        let timeout = options.retry_timeout(self.request_timeout);
+        if timeout != self.retry_timeout {
+            native.set_retry_timeout(timeout);
             native.set_backoff_weight(backoff_weight(timeout));
         }
         if options.retries.region_backoff.retries_left() == 0 {
             native.set_retries(false);
         }
-        let client = self.with_timeout.clone();
-        Ok(Transaction::new(native, client, options, timeout))
+        let client = self.tuned.clone();
+        Ok(Transaction::new(
+            native,
+            client,
+            options,
+            self.request_timeout,
+        ))
     }
 
     /// Returns a view of the data at `timestamp`. Of the options, only those for retries apply.
     pub fn snapshot(&self, timestamp: Timestamp, options: TransactionOptions) -> Snapshot {
-        let mut native = self.with_timeout.snapshot_at((&timestamp).into());
-        let timeout = options.call_timeout(self.request_timeout);
-        if timeout != self.call_timeout {
-            native = native.with_timeout(timeout);
+        let mut native = self.tuned.snapshot_at((&timestamp).into());
+        let timeout = options.retry_timeout(self.request_timeout);
+        if timeout != self.retry_timeout {
+            native = native.with_retry_timeout(timeout);
             native = native.with_backoff_weight(backoff_weight(timeout));
         }
         if options.retries.region_backoff.retries_left() == 0 {
@@ -146,7 +154,8 @@ impl Client {
 
     /// Fetches a new timestamp from PD.
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
-        Ok(self.with_timeout.current_timestamp().await?.into())
+        let now = self.tuned.current_timestamp().await;
+        now.map(Into::into).map_err(pd_error)
     }
 
     /// Ends all transactions that began before `safepoint`, and lets TiKV remove the versions that
@@ -157,7 +166,7 @@ impl Client {
     /// point: otherwise their reads could miss values, and their commits could miss conflicts.
     pub async fn gc(&self, safepoint: Timestamp) -> Result<bool> {
         let wanted = tikv::Timestamp::from(&safepoint);
-        let round = self.with_timeout.gc().run_to(wanted).all_keyspaces();
+        let round = self.tuned.gc().run_to(wanted).all_keyspaces();
         match round.await {
             Err(tikv::Error::SnapshotTooOld { .. }) => Ok(false),
             report => Ok(report?.safe_point == wanted),
@@ -173,12 +182,13 @@ impl Client {
         options: ResolveLocksOptions,
     ) -> Result<CleanupLocksResult> {
         let before = tikv::Timestamp::from(safepoint).next();
-        let resolve = self.with_timeout.locks().resolve(native_range(range));
+        let resolve = self.tuned.locks().resolve(native_range(range));
         let mut resolve = resolve.started_before(before).roll_back_open();
         if options.async_commit_only {
             resolve = resolve.only_async_commits();
         }
-        Ok(CleanupLocksResult::of(resolve.await? as usize))
+        let resolved = resolve.await.map_err(|error| Call::Upkeep.error(error))?;
+        Ok(CleanupLocksResult::of(resolved as usize))
     }
 
     /// Returns all locks in a range of transactions that began at or before `safepoint`. The batch
@@ -189,13 +199,9 @@ impl Client {
         range: impl Into<BoundRange>,
         _batch_size: u32,
     ) -> Result<Vec<ProtoLockInfo>> {
-        let scan = self.with_timeout.locks().scan(native_range(range));
-        let mut scan = scan.started_before(tikv::Timestamp::from(safepoint).next());
-        let mut locks = Vec::new();
-        while let Some(lock) = scan.try_next().await? {
-            locks.push(ProtoLockInfo::from(&lock));
-        }
-        Ok(locks)
+        let scan = self.tuned.locks().scan(native_range(range));
+        let scan = scan.started_before(tikv::Timestamp::from(safepoint).next());
+        Ok(scan.into_vec().await?.iter().map(Into::into).collect())
     }
 
     /// Removes those of the locks whose transactions have ended or expired, and tries the others
@@ -206,7 +212,7 @@ impl Client {
         _timestamp: Timestamp,
         mut backoff: Backoff,
     ) -> Result<Vec<ProtoLockInfo>> {
-        let resolver = self.with_timeout.locks();
+        let resolver = self.tuned.locks();
         loop {
             let mut live = BTreeSet::new();
             for page in locks.chunks(LOCKS_PER_CALL) {
@@ -224,7 +230,8 @@ impl Client {
     /// Removes all versions of all keys in a range, outside of any transaction. **With an empty
     /// end, that is every key from its start on.** See [`tikv::gc::Gc::unsafe_destroy_range`].
     pub async fn unsafe_destroy_range(&self, range: impl Into<BoundRange>) -> Result<()> {
-        let gc = self.with_timeout.gc();
-        Ok(gc.unsafe_destroy_range(native_range(range)).await?)
+        let gc = self.tuned.gc();
+        let destroyed = gc.unsafe_destroy_range(native_range(range)).await;
+        destroyed.map_err(|error| Call::Raw.error(error))
     }
 }

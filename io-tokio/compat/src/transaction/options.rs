@@ -6,7 +6,7 @@ use tikv::TransactionOptions as Native;
 
 use crate::backoff::Backoff;
 use crate::config::setters;
-use crate::request::RetryOptions;
+use crate::request::{RetryOptions, retry_timeout};
 
 /// The time for which TiKV lets one lock request wait, by default.
 const LOCK_REQUEST_WAIT: Duration = Duration::from_secs(1);
@@ -111,7 +111,8 @@ impl TransactionOptions {
             true => Native::pessimistic().lock_timeout(self.lock_timeout()),
             false => Native::optimistic().commit_lock_timeout(locks.duration(Duration::ZERO)),
         };
-        let native = native.fail_on_locks(locks.is_none());
+        // The tasks of `tikv-client` keep its connections, too.
+        let native = native.fail_on_locks(locks.is_none()).keep_driver(true);
         let native = native.heartbeats(self.heartbeats.is_auto_heartbeat());
         // An optimistic transaction of `tikv-client` takes no timestamp before these commits, and
         // programs depend on it: writes to a key that nobody has read then succeed if they commit
@@ -127,9 +128,9 @@ impl TransactionOptions {
         }
     }
 
-    /// The timeout of a call: enough for all retries after failures, or for all lock waits.
-    pub(super) fn call_timeout(&self, request_timeout: Duration) -> Duration {
-        let failures = self.retries.region_backoff.duration(request_timeout);
+    /// The native retry timeout: enough for all retries after failures, or for all lock waits.
+    pub(super) fn retry_timeout(&self, request_timeout: Duration) -> Duration {
+        let failures = retry_timeout(&self.retries.region_backoff, request_timeout);
         failures.max(self.lock_timeout().saturating_add(request_timeout))
     }
 }

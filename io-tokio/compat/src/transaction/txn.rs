@@ -4,20 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::vec::IntoIter;
 
+use tikv::ErrorKind;
 use tikv::buffer::merge::Overlay;
 use tikv::error::Undetermined;
 
 use super::options::{CheckLevel, TransactionOptions};
 use super::reads::reads;
-use crate::error::{Call, Error, Result};
+use crate::error::{Call, Error, Result, pd_error};
 use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned};
 use crate::proto::{ProtoKeyError, TxnNotFound};
 use crate::range::{BoundRange, native_range};
 use crate::scan;
 use crate::timestamp::Timestamp;
-
-/// A commit gets the timeout of a call once more for each this many bytes.
-const BYTES_PER_TIMEOUT: u64 = 1 << 20;
 
 /// A write of [`Transaction::batch_mutate`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,13 +39,14 @@ impl Mutation {
 /// It must end with [`commit`](Self::commit) or [`rollback`](Self::rollback), unless it is
 /// read-only: by default, [dropping](CheckLevel) it earlier panics. Calls after its end fail with
 /// [`Error::OperationAfterCommitError`]. In a pessimistic one, each write first locks its key, and
-/// fails with [`Error::PessimisticLockError`] if it cannot.
+/// fails with [`Error::PessimisticLockError`] if it cannot. A call on several keys releases the
+/// others before it fails; if they span regions, the error for a key is not wrapped.
 #[derive(Debug)]
 pub struct Transaction {
     native: tikv::Transaction,
     client: Arc<tikv::TransactionClient>,
     options: TransactionOptions,
-    call_timeout: Duration,
+    request_timeout: Duration,
     state: State,
 }
 
@@ -57,8 +56,10 @@ enum State {
     /// The commit is running, or its future was dropped.
     Committing,
     CommitFailed(tikv::Error),
-    /// The commit had nothing to write, or the future of the rollback was dropped.
+    /// The commit had nothing to write.
     Discarded,
+    /// A rollback is running, has failed, or its future was dropped.
+    RollingBack,
     Ended,
 }
 
@@ -67,13 +68,13 @@ impl Transaction {
         native: tikv::Transaction,
         client: Arc<tikv::TransactionClient>,
         options: TransactionOptions,
-        call_timeout: Duration,
+        request_timeout: Duration,
     ) -> Self {
         Self {
             native,
             client,
             options,
-            call_timeout,
+            request_timeout,
             state: State::Open,
         }
     }
@@ -100,7 +101,8 @@ impl Transaction {
     /// Fetches a new timestamp from PD, as in SurrealDB's fork of `tikv-client`.
     pub async fn current_timestamp(&mut self) -> Result<Timestamp> {
         self.ensure_open()?;
-        Ok(self.client.current_timestamp().await?.into())
+        let now = self.client.current_timestamp().await;
+        now.map(Into::into).map_err(pd_error)
     }
 
     /// Reads a key and protects it against other writers. A pessimistic transaction locks it and
@@ -128,7 +130,7 @@ impl Transaction {
         }
         let keys = native_keys(keys);
         let values = self.ensure_open()?.batch_get_for_update(&keys).await;
-        Ok(found(&keys, self.map_lock_error(values)?))
+        Ok(found(&keys, self.end_batch_lock(&keys, values).await?))
     }
 
     /// Protects keys against other writers, without writing them.
@@ -136,8 +138,9 @@ impl Transaction {
         &mut self,
         keys: impl IntoIterator<Item = impl Into<Key>>,
     ) -> Result<()> {
-        let locked = self.ensure_open()?.lock_keys(native_keys(keys)).await;
-        self.map_lock_error(locked).map(drop)
+        let keys = native_keys(keys);
+        let locked = self.ensure_open()?.lock_keys(&keys).await;
+        self.end_batch_lock(&keys, locked).await.map(drop)
     }
 
     /// Writes a value.
@@ -181,9 +184,9 @@ impl Transaction {
         let mutations: Vec<_> = mutations.into_iter().collect();
         let native = self.ensure_open()?;
         if self.options.is_pessimistic() {
-            let keys = mutations.iter().map(|mutation| mutation.key().0.as_slice());
-            let locking = native.lock_keys(keys);
-            self.map_lock_error(locking.await)?;
+            let keys = native_keys(mutations.iter().map(|mutation| mutation.key().clone()));
+            let locked = native.lock_keys(&keys).await;
+            self.end_batch_lock(&keys, locked).await?;
         }
         let before = native.savepoint();
         for mutation in mutations {
@@ -207,28 +210,29 @@ impl Transaction {
     pub async fn commit(&mut self) -> Result<Option<Timestamp>> {
         self.check_can_end()?;
         match &self.state {
-            State::CommitFailed(error) => return Err(error.clone().into()),
+            State::CommitFailed(error) => return Err(Call::Commit.error(error.clone())),
             State::Discarded if self.native.key_count() == 0 => return Ok(None),
             _ => self.ensure_open()?,
         };
         self.state = State::Committing;
-        self.set_commit_timeouts();
         let committed = self.native.clone().commit().await.map(|it| it.commit_ts);
         self.state = match &committed {
             Ok(Some(_)) => State::Ended,
             Ok(None) => State::Discarded,
             Err(error) => State::CommitFailed(error.clone()),
         };
-        Ok(committed?.map(Into::into))
+        let committed = committed.map_err(|error| Call::Commit.error(error))?;
+        Ok(committed.map(Into::into))
     }
 
-    /// Discards the writes, and removes the locks. It also succeeds after a failed commit, but
-    /// returns [`Error::UndeterminedError`] if that may have taken effect.
+    /// Discards the writes, and waits until the locks are removed, also those of a failed commit.
+    /// Returns [`Error::UndeterminedError`] if that may have taken effect. After any other error a
+    /// lock may have stayed, and the call can be repeated.
     pub async fn rollback(&mut self) -> Result<()> {
         self.check_can_end()?;
-        if let State::Open = std::mem::replace(&mut self.state, State::Discarded) {
-            self.native.clone().rollback().await?;
-        }
+        self.state = State::RollingBack;
+        let removed = self.native.rollback_checked().await;
+        removed.map_err(|error| Call::Upkeep.error(error))?;
         self.state = State::Ended;
         Ok(())
     }
@@ -237,7 +241,8 @@ impl Transaction {
     /// from the start timestamp.
     pub async fn send_heart_beat(&mut self) -> Result<u64> {
         let native = self.ensure_open()?;
-        if let Some(ttl) = native.send_heartbeat().await? {
+        let sent = native.send_heartbeat().await;
+        if let Some(ttl) = sent.map_err(|error| Call::Upkeep.error(error))? {
             return Ok(ttl.as_millis() as u64);
         }
         let buffer = native.buffer();
@@ -270,16 +275,32 @@ impl Transaction {
                 Err(tikv::Error::Undetermined(outcome.into()).into())
             }
             State::CommitFailed(error) if error.is_undetermined() => Err(error.clone().into()),
-            State::Open | State::CommitFailed(_) | State::Discarded => Ok(()),
+            State::Open | State::CommitFailed(_) | State::Discarded | State::RollingBack => Ok(()),
         }
     }
 
-    fn set_commit_timeouts(&self) {
-        let timeouts = u32::try_from(1 + self.native.size() / BYTES_PER_TIMEOUT);
-        if let Ok(timeouts @ 2..) = timeouts {
-            self.native
-                .set_timeout(self.call_timeout.saturating_mul(timeouts));
+    /// Maps the result of a call that locks many keys. If it has failed, waits until the locks that
+    /// it took are removed.
+    async fn end_batch_lock<T>(&self, keys: &[tikv::Key], result: tikv::Result<T>) -> Result<T> {
+        let error = match result {
+            Err(error) if keys.len() > 1 && self.options.is_pessimistic() => error,
+            result => return self.map_lock_error(result),
+        };
+        if !matches!(
+            error.kind(),
+            ErrorKind::Conflict | ErrorKind::Constraint | ErrorKind::LockTimeout
+        ) {
+            // The region that has failed the call will hardly confirm a removal. The others need
+            // one request, and the first error says more than a second one.
+            let _ = self.native.wait_for_release(self.request_timeout).await;
+            return Err(Call::Lock.error(error));
         }
+        let region = self.client.regions().cached(&keys[0]);
+        let spans_regions = region.is_some_and(|it| !keys.iter().all(|key| it.range.contains(key)));
+        let released = self.native.wait_for_release(Duration::MAX).await;
+        released.map_err(|error| Call::Upkeep.error(error))?;
+        // `tikv-client` does not wrap the error if it has released the keys of other regions.
+        Err(if spans_regions { Call::Txn } else { Call::Lock }.error(error))
     }
 
     /// Maps the result of a call that takes locks if the transaction is pessimistic.
