@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `region_loader` | locating regions, from the cache or from PD |
+//! | `region_groups` | grouping keys by region |
 //! | `region_listing` | loading the next regions of a scan |
 //! | `region_refresh` | reloading all regions of a range |
 //! | `region_scan` | a page of PD's regions, without gaps |
@@ -21,6 +22,7 @@ mod background;
 mod features;
 mod oracle;
 mod preflight;
+mod region_groups;
 mod region_listing;
 mod region_loader;
 mod region_refresh;

@@ -1,23 +1,15 @@
 //! The reasons for which a connected client must not use the stores: its keyspace is disabled, or
-//! its endpoints belong to several clusters. TiKV knows neither.
+//! its endpoints belong to several clusters. TiKV knows neither; `access_checks` asks PD.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
-use super::PdClient;
-use crate::backoff::budget;
-use crate::base::{Error, Instant, Mutex, Result, Why};
-use crate::call::Call;
-use crate::driver::Io;
-use crate::task::{Flight, Flights, until};
+use crate::base::{Error, Instant, Mutex, Result};
+use crate::task::Flights;
 
 /// The age at which a call checks a disabled keyspace again.
 const DISABLED_MAX_AGE: Duration = Duration::from_secs(1);
-/// The time for which `connect` waits for other endpoints, beyond twice that of the first response.
-const ENDPOINTS_GRACE: Duration = Duration::from_millis(200);
 
 /// The refusals that apply to a client.
 #[derive(Default)]
@@ -25,7 +17,7 @@ pub(super) struct Access {
     /// Whether `refusals` has any. Requests read it without the lock.
     is_refused: AtomicBool,
     refusals: Mutex<AccessRefusals>,
-    keyspace_checks: Arc<Flights<(), bool>>,
+    pub(super) keyspace_checks: Arc<Flights<(), bool>>,
 }
 
 #[derive(Default)]
@@ -37,6 +29,32 @@ struct AccessRefusals {
 }
 
 impl Access {
+    /// Whether [`check`](Self::check) may fail.
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
+    }
+
+    /// Whether the keyspace was disabled, and may have been enabled since.
+    pub(super) fn is_outdated(&self, now: Instant) -> bool {
+        let refusals = self.refusals.lock();
+        let is_old = |at| now.since(at) >= DISABLED_MAX_AGE;
+        refusals.keyspace.is_some() && refusals.checked_at.is_none_or(is_old)
+    }
+
+    /// Records the result of a check that began at `at`. Without a response, the last state holds.
+    pub(super) fn on_keyspace_checked(&self, at: Instant, refusal: Result<Option<Error>>) {
+        self.change(|refusals| {
+            refusals.checked_at = Some(at);
+            if let Ok(refusal) = refusal {
+                refusals.keyspace = refusal;
+            }
+        });
+    }
+
+    pub(super) fn on_other_cluster(&self, error: Error) {
+        self.change(|refusals| refusals.endpoints = Some(error));
+    }
+
     fn change(&self, change: impl FnOnce(&mut AccessRefusals)) {
         let mut refusals = self.refusals.lock();
         change(&mut refusals);
@@ -44,99 +62,10 @@ impl Access {
         self.is_refused.store(is_refused, Ordering::Relaxed);
     }
 
-    fn check(&self) -> Result<()> {
+    /// Returns the refusal, if there is one.
+    pub(super) fn check(&self) -> Result<()> {
         let refusals = self.refusals.lock();
         let refusal = refusals.endpoints.as_ref().or(refusals.keyspace.as_ref());
         refusal.cloned().map_or(Ok(()), Err)
-    }
-}
-
-impl PdClient {
-    /// Whether [`check_access`](Self::check_access) may fail.
-    pub(crate) fn may_lack_access(&self) -> bool {
-        self.access.is_refused.load(Ordering::Relaxed)
-    }
-
-    /// Checks that the client may use the stores. A disabled keyspace is loaded again first, unless
-    /// that has just been done.
-    pub(crate) async fn check_access(self: &Arc<Self>, call: &Call<'_>) -> Result<()> {
-        let is_outdated = {
-            let refusals = self.access.refusals.lock();
-            let is_old = |at| call.now().since(at) >= DISABLED_MAX_AGE;
-            refusals.keyspace.is_some() && refusals.checked_at.is_none_or(is_old)
-        };
-        if is_outdated {
-            // Without a response, the last state holds.
-            let _ = call
-                .wait(Why::Response, self.reload_keyspace(call.io()))
-                .await;
-        }
-        self.access.check()
-    }
-
-    /// Loads the state of the client's keyspace with one request, which concurrent callers share.
-    /// Returns whether PD has responded.
-    pub(crate) async fn reload_keyspace(self: &Arc<Self>, io: &Io<'_>) -> bool {
-        let pd = self.clone();
-        let check = async move |io: Io<'static>| {
-            let options = pd.call_options.for_one_attempt();
-            let mut call = Call::new(&io, &options, budget::LOCATE_MS);
-            let loaded = pd.keyspace_refusal(&mut call).await;
-            let has_responded = loaded.is_ok();
-            pd.access.change(|refusals| {
-                refusals.checked_at = Some(io.began());
-                if let Ok(refusal) = loaded {
-                    refusals.keyspace = refusal;
-                }
-            });
-            has_responded
-        };
-        let checks = &self.access.keyspace_checks;
-        checks.join(io, "load_keyspace", (), check).await == Ok(true)
-    }
-
-    /// Checks that the endpoints which no member advertises belong to the same cluster. It waits
-    /// little longer than `round_trip`, since they may be down. A later response fails the calls
-    /// instead.
-    pub(crate) async fn check_endpoints(
-        self: &Arc<Self>,
-        io: &Io<'_>,
-        round_trip: Duration,
-    ) -> Result<()> {
-        let (own, others) = {
-            let members = self.members.read();
-            let others: Vec<_> = members.unconfirmed().cloned().collect();
-            (members.confirmed_endpoint().clone(), others)
-        };
-        if others.is_empty() {
-            return Ok(());
-        }
-        let (pd, checks) = (self.clone(), Arc::<Flight<()>>::default());
-        checks.run(io, "check_endpoints", async move |io| {
-            let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
-            join_all(others.iter().map(|url| pd.check_endpoint(&call, &own, url))).await;
-        });
-        let deadline = io.now() + (2 * round_trip).min(self.call_options.config.pd.timeout);
-        let _ = until(
-            io,
-            Some(deadline + ENDPOINTS_GRACE),
-            Why::Connect,
-            checks.wait(),
-        )
-        .await;
-        self.access.check()
-    }
-
-    async fn check_endpoint(&self, call: &Call<'_>, own: &str, url: &Arc<str>) {
-        let reply = self.member_list(call, url, call.config().pd.timeout).await;
-        let header = reply.ok().and_then(|reply| reply.header);
-        let (expected, got) = (self.cluster_id(), header.map_or(0, |it| it.cluster_id));
-        if got != 0 && got != expected {
-            let error = Error::invalid_argument(format!(
-                "the PD endpoints belong to different clusters: {own} to cluster {expected}, and \
-                 {url} to cluster {got}; pass the members of one"
-            ));
-            self.access.change(|it| it.endpoints = Some(error));
-        }
     }
 }

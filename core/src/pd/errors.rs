@@ -42,12 +42,16 @@ pub(crate) fn is_not_pd(error: &Error) -> bool {
 /// The error for a server that has rejected `GetMembers` as unimplemented.
 pub(super) fn not_pd(address: &Arc<str>, rejection: &TransportError) -> TransportError {
     let candidates = match address.ends_with(":2379") {
-        true => "it may be etcd, which has the same default port, or a proxy without a route to PD",
+        true => "it may be etcd, which has the same default port, a web server or a proxy",
         false => "PD listens on port 2379 by default, a TiKV store on 20160",
+    };
+    let detail = match rejection {
+        TransportError::Status { message, .. } if !message.is_empty() => format!(" ({message})"),
+        _ => String::new(),
     };
     TransportError::Address {
         address: address.clone(),
-        message: format!("the server is not PD ({rejection}); {candidates}").into(),
+        message: format!("the server is not PD{detail}; {candidates}").into(),
     }
 }
 

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `client` | `PdClient`: sends a request, and retries it |
 //! | `discovery`, `member_queries`, `members` | finding the leader; its requests; the members |
-//! | `access` | a disabled keyspace, and endpoints of another cluster |
+//! | `access`, `access_checks` | a disabled keyspace, and endpoints of another cluster |
 //! | `warm_up` | the requests that spare a new client's first call a round trip |
 //! | `forwarding` | when requests go through another member |
 //! | `errors` | which errors are final, and which are retried |
@@ -24,6 +24,7 @@
 //! forwards it.
 
 mod access;
+mod access_checks;
 mod allocator;
 mod breaker;
 #[macro_use]

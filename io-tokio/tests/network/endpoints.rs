@@ -1,5 +1,8 @@
 //! Several addresses for one member of PD, and addresses that lead to another server.
 
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tikv::request::proto::meta_storagepb::PutRequest;
 use tikv::{Error, HttpRequest, ResourceGroup};
 use tikv_mock::network::Link;
@@ -125,6 +128,39 @@ async fn the_advice_for_another_server_fits_the_port() {
         let error = setup.config().connect(address).await.unwrap_err();
         let text = error.to_string();
         assert!(text.contains(advice) && !text.contains(wrong), "{text}");
+    }
+}
+
+/// The address of a server that returns a page for each request over HTTP/2.
+fn web_server(network: &Network, status: u16) -> String {
+    let mut listener = crate::common::simulated::listen_on(network);
+    let address = listener.address().to_string();
+    let page = service_fn(move |_| {
+        let response = http::Response::builder().status(status);
+        let response = response.header("content-type", "text/html");
+        std::future::ready(response.body(String::from("<html>It works</html>")))
+    });
+    tokio::spawn(async move {
+        loop {
+            let stream = TokioIo::new(listener.accept().await);
+            tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, page));
+        }
+    });
+    address
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_page_of_a_web_server_is_not_read_as_a_message() {
+    let network = Network::new();
+    for (status, expected) in [(404, "is not PD"), (200, "text/html"), (403, "403")] {
+        let address = web_server(&network, status);
+        crate::common::simulated::remove_latency(&network, &address);
+        let error = config_on(&network).connect(address).await.unwrap_err();
+        let text = error.to_string();
+        assert!(
+            text.contains(expected) && !text.contains("compression"),
+            "{text}"
+        );
     }
 }
 

@@ -15,8 +15,8 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_core::future::BoxFuture;
-use http::header::USER_AGENT;
-use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use http::header::{CONTENT_TYPE, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
 use http_body::Frame;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -163,6 +163,11 @@ impl Service<Request<Body>> for Connection {
             match call.0.sender.try_send_request(request).await {
                 Ok(mut response) => {
                     remove_details(response.headers_mut());
+                    // tonic would read an error page as a message. Without one, it maps the status.
+                    if response.status() != StatusCode::OK {
+                        return Ok(response.map(|_| Body::empty()));
+                    }
+                    check_content_type(response.headers())?;
                     Ok(response.map(|body| Body::new(ResponseBody { body, call })))
                 }
                 // hyper returns a request that it has not begun to send.
@@ -210,6 +215,16 @@ impl http_body::Body for ResponseBody {
             remove_details(trailers);
         }
         Poll::Ready(frame)
+    }
+}
+
+/// Refuses the page of a web server.
+fn check_content_type(headers: &HeaderMap) -> Result<(), String> {
+    match headers.get(CONTENT_TYPE) {
+        Some(kind) if !kind.as_bytes().starts_with(b"application/grpc") => Err(format!(
+            "the response is {kind:?}, not gRPC; the server may be a web server or a proxy"
+        )),
+        Some(_) | None => Ok(()),
     }
 }
 

@@ -1,0 +1,75 @@
+//! Groups keys by their regions, and loads the missing ones in batches. (client-go:
+//! `GroupKeysByRegion`)
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::region_loader::{LookupKey, RegionLoader};
+use crate::base::{Instant, Key, KeyRange, Result};
+use crate::call::Call;
+use crate::routing::CachedRegion;
+
+/// The most keys whose regions are requested at once. Several may be in one region.
+const KEYS_PER_SCAN: usize = 1024;
+/// The most keys that are searched for those. Otherwise all would be searched after each load.
+const KEYS_PER_SEARCH: usize = 16 * KEYS_PER_SCAN;
+
+impl RegionLoader {
+    /// Groups sorted keys by region: each region with the indexes of its keys.
+    pub(crate) async fn group<K: AsRef<[u8]>>(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        keys: &[K],
+    ) -> Result<SmallVec<[(Arc<CachedRegion>, Range<usize>); 1]>> {
+        let mut groups = SmallVec::new();
+        // Before index `searched`, no region was missing.
+        let (mut done, mut searched) = (0, 0);
+        loop {
+            let cached = self.cache.group(&keys[done..], call.now());
+            for (region, indexes) in cached.groups {
+                groups.push((region, indexes.start + done..indexes.end + done));
+            }
+            let Some(missing) = cached.missing else {
+                return Ok(groups);
+            };
+            done += missing;
+            // The first missing region is a shared load; those of the other keys are loaded in one
+            // batch.
+            let key = Key::from(keys[done].as_ref());
+            let region = self.locate(call, LookupKey::At(&key)).await?;
+            let held = keys[done..].iter();
+            let end = done + held.take_while(|key| region.contains(key.as_ref())).count();
+            groups.push((region, done..end));
+            done = end;
+            // A region that is due for a reload leads here, too, even if none is missing.
+            if done >= searched {
+                let end = keys.len().min(done + KEYS_PER_SEARCH);
+                let missing = self.missing(&keys[done..end], call.now());
+                if missing.is_empty() {
+                    searched = end;
+                }
+                self.load_ranges(call, missing).await?;
+            }
+        }
+    }
+
+    /// One range for each key without a valid cached region, or for an even sample of
+    /// [`KEYS_PER_SCAN`] of them.
+    fn missing<K: AsRef<[u8]>>(&self, keys: &[K], now: Instant) -> Vec<KeyRange> {
+        // A region that is due for a reload is used until then.
+        let is_missing = |key: &&K| match self.cache.covering(key.as_ref()) {
+            Some(region) => !region.is_valid(now),
+            None => true,
+        };
+        let missing: Vec<&K> = keys.iter().filter(is_missing).collect();
+        let step = missing.len().div_ceil(KEYS_PER_SCAN).max(1);
+        let range = |key: &K| {
+            let key = Key::from(key.as_ref());
+            let end = key.next();
+            KeyRange::new(key, Some(end))
+        };
+        missing.into_iter().step_by(step).map(range).collect()
+    }
+}

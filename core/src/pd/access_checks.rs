@@ -1,0 +1,96 @@
+//! Asks PD for the state of the client's keyspace, and its endpoints for their cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::PdClient;
+use crate::backoff::budget;
+use crate::base::{Error, Result, Why};
+use crate::call::Call;
+use crate::driver::Io;
+use crate::task::{Flight, until};
+
+/// The time for which `connect` waits for other endpoints, beyond twice that of the first response.
+const ENDPOINTS_GRACE: Duration = Duration::from_millis(200);
+
+impl PdClient {
+    /// Whether [`check_access`](Self::check_access) may fail.
+    pub(crate) fn may_lack_access(&self) -> bool {
+        self.access.is_refused()
+    }
+
+    /// Checks that the client may use the stores. A disabled keyspace is loaded again first, unless
+    /// that has just been done.
+    pub(crate) async fn check_access(self: &Arc<Self>, call: &Call<'_>) -> Result<()> {
+        if self.access.is_outdated(call.now()) {
+            // Without a response, the last state holds.
+            let _ = call
+                .wait(Why::Response, self.reload_keyspace(call.io()))
+                .await;
+        }
+        self.access.check()
+    }
+
+    /// Loads the state of the client's keyspace with one request, which concurrent callers share.
+    /// Returns whether PD has responded.
+    pub(crate) async fn reload_keyspace(self: &Arc<Self>, io: &Io<'_>) -> bool {
+        let pd = self.clone();
+        let check = async move |io: Io<'static>| {
+            let options = pd.call_options.for_one_attempt();
+            let mut call = Call::new(&io, &options, budget::LOCATE_MS);
+            let loaded = pd.keyspace_refusal(&mut call).await;
+            let has_responded = loaded.is_ok();
+            pd.access.on_keyspace_checked(io.began(), loaded);
+            has_responded
+        };
+        let checks = &self.access.keyspace_checks;
+        checks.join(io, "load_keyspace", (), check).await == Ok(true)
+    }
+
+    /// Checks that the endpoints which no member advertises belong to the same cluster. It waits
+    /// little longer than `round_trip`, since they may be down. A later response fails the calls
+    /// instead.
+    pub(crate) async fn check_endpoints(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        round_trip: Duration,
+    ) -> Result<()> {
+        let (own, others) = {
+            let members = self.members.read();
+            let others: Vec<_> = members.unconfirmed().cloned().collect();
+            (members.confirmed_endpoint().clone(), others)
+        };
+        if others.is_empty() {
+            return Ok(());
+        }
+        let (pd, checks) = (self.clone(), Arc::<Flight<()>>::default());
+        checks.run(io, "check_endpoints", async move |io| {
+            let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
+            join_all(others.iter().map(|url| pd.check_endpoint(&call, &own, url))).await;
+        });
+        let deadline = io.now() + (2 * round_trip).min(self.call_options.config.pd.timeout);
+        let _ = until(
+            io,
+            Some(deadline + ENDPOINTS_GRACE),
+            Why::Connect,
+            checks.wait(),
+        )
+        .await;
+        self.access.check()
+    }
+
+    async fn check_endpoint(&self, call: &Call<'_>, own: &str, url: &Arc<str>) {
+        let reply = self.member_list(call, url, call.config().pd.timeout).await;
+        let header = reply.ok().and_then(|reply| reply.header);
+        let (expected, got) = (self.cluster_id(), header.map_or(0, |it| it.cluster_id));
+        if got != 0 && got != expected {
+            let error = Error::invalid_argument(format!(
+                "the PD endpoints belong to different clusters: {own} to cluster {expected}, and \
+                 {url} to cluster {got}; pass the members of one"
+            ));
+            self.access.on_other_cluster(error);
+        }
+    }
+}
