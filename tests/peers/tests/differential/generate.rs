@@ -278,16 +278,21 @@ impl Script {
         let read = self.any_read(!self.open[index].has_inserted);
         self.open[index].has_scanned |= read.starts_with("scan");
         let call = format!("{} {read}", self.open[index].name);
-        // `tikv-client` always retries a `get`.
-        let may_fail = self.has_retries || read.starts_with("batch");
-        self.call(call, if may_fail { ALL_FAULTS } else { &[] });
+        // The caches decide whether there is a request that could fail.
+        self.call(call, if self.has_retries { ALL_FAULTS } else { &[] });
     }
 
     fn snapshot(&mut self, index: usize) {
         let at = ["now", "start", &self.open[index].name.clone()].map(String::from);
-        step!(self, "snapshot s {}", at[self.below(3)]);
-        let read = self.any_read(true);
-        self.call_with_retries(format!("s {read}"));
+        let (at, read) = (&at[self.below(3)], self.any_read(true));
+        // `tikv-client` always retries a `get`.
+        if self.has_retries || !read.starts_with("batch") {
+            step!(self, "snapshot s {at}");
+            self.call_with_retries(format!("s {read}"));
+        } else {
+            step!(self, "snapshot s {at} none");
+            self.call(format!("s {read}"), ALL_FAULTS);
+        }
     }
 
     fn call_with_retries(&mut self, call: String) {
