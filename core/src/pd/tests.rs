@@ -181,7 +181,7 @@ fn zero_is_no_minimal_timestamp() {
 
 #[test]
 fn a_method_that_pd_does_not_have_is_no_temporary_failure() {
-    let driver = TestDriver::idle();
+    let driver = TestDriver::new(|_| Response::GetMembers(members(7, "http://pd:2")));
     for method in ["GetGcState", "GetMetadata", "GetGcSafePoint"] {
         driver.leave_unimplemented(method);
     }

@@ -172,7 +172,14 @@ impl SafePoint {
                 });
                 let mut known = this.known.lock();
                 known.failed = loaded.is_err();
-                known.safe_point = loaded?.txn_safe_point.max(known.safe_point);
+                let loaded = loaded?.txn_safe_point;
+                // On PD 8.5 a collector can overwrite a higher value for a moment. But one in the
+                // future was a mistake, and must not outlast its correction.
+                let is_in_future = cluster.oracle.age_of(known.safe_point, at).is_zero();
+                known.safe_point = match is_in_future {
+                    true => loaded,
+                    false => loaded.max(known.safe_point),
+                };
                 known.at = Some(at);
                 this.last
                     .store(known.safe_point.as_u64(), Ordering::Relaxed);

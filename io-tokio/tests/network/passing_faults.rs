@@ -6,7 +6,7 @@ use prost::Message;
 use tikv::request::proto::keyspacepb::KeyspaceState;
 use tikv::request::proto::{meta_storagepb, pdpb};
 use tikv::{TransactionClient, TransactionOptions};
-use tikv_mock::{Failure, RequestInfo};
+use tikv_mock::{Cluster, Failure, RequestInfo};
 
 use super::*;
 
@@ -122,12 +122,13 @@ async fn a_caller_that_waits_for_a_shared_load_gets_its_cause() {
         (["GetStore", "GetAllStores"], "", broken, broken.1),
         (["GetMetadata", "GetMetadata"], "a", broken, broken.1),
     ] {
-        let setup = Setup::new().await;
-        setup.cluster.cluster().on_request(move |request| {
+        let cluster = Cluster::start();
+        cluster.on_request(move |request| {
             let is_meant = commands.iter().any(|it| request.command.contains(it));
             is_meant.then(|| refusal(request, kind, message))?
         });
-        let client = setup.client().await.with_resource_group(group);
+        let client = cluster.client().await.unwrap().with_timeout(secs(3));
+        let client = client.with_resource_group(group);
         let text = client.get("k").await.unwrap_err().to_string();
         assert!(text.contains(expected), "{commands:?}: {text}");
         assert!(!text.contains("no response"), "{commands:?}: {text}");
@@ -173,5 +174,22 @@ async fn a_brief_failure_of_etcd_is_retried_and_a_long_one_is_temporary() {
             let found = result.as_ref().err().map(|error| error.is_temporary());
             assert_eq!(found, is_temporary, "{command}, {message}: {result:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_safe_point_in_the_future_is_forgotten_once_it_is_corrected() {
+    let setup = Setup::with(GrpcCluster::builder().server_version("8.5.7")).await;
+    let client = setup.client().await;
+    let snapshot = client.snapshot().await.unwrap();
+    for (safe_point, is_readable) in [(1_u64 << 62, false), (1, true)] {
+        let put = meta_storagepb::PutRequest {
+            key: "/tidb/store/gcworker/saved_safe_point".into(),
+            value: safe_point.to_string().into(),
+            ..Default::default()
+        };
+        client.pd().send(put).await.unwrap();
+        sleep(secs(2)).await;
+        assert_eq!(snapshot.get("k").await.is_ok(), is_readable);
     }
 }
