@@ -9,6 +9,9 @@ use crate::call::Call;
 use crate::pd::PdClient;
 use crate::telemetry::metrics::AdminMeasure;
 
+/// The most by which PD may fall behind the newest timestamp for calls to wait until it passes it.
+const LAG_MS_MAX: u64 = 30_000;
+
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
     pd: Arc<PdClient>,
@@ -46,10 +49,10 @@ impl TimestampSource {
             match self.pd.timestamp(call).await? {
                 ts if ts > before => break ts,
                 // Drivers compare only the timestamps of one server.
-                ts => {
-                    call.back_off(BackoffKind::PdRpc, went_back(ts, before))
-                        .await?
-                }
+                ts => match went_back(ts, before) {
+                    cause @ Error::Pd { .. } => call.back_off(BackoffKind::PdRpc, cause).await?,
+                    error => return Err(error),
+                },
             }
         };
         // Another caller of the same batch may have recorded a newer one, and then the lock is not
@@ -133,7 +136,11 @@ impl TimestampSource {
     }
 }
 
+/// The cause of a retry, or the error of the call if PD is too far behind to wait for it.
 fn went_back(ts: Timestamp, before: Timestamp) -> Error {
     let message = format!("PD granted timestamp {ts} although it had granted {before} before");
-    Error::pd("Tso", message)
+    match before.physical_ms() - ts.physical_ms() <= LAG_MS_MAX {
+        true => Error::pd("Tso", message),
+        false => Error::protocol(message),
+    }
 }
