@@ -205,6 +205,8 @@ pub(crate) fn merge(cluster: &mut ClusterState, now_ms: u64, key: &Key) -> bool 
     let start = cluster
         .region(region)
         .map(|region| region.meta.start_key.clone());
+    // The empty start of the first region is not the empty end of the last.
+    let start = start.filter(|start| !start.is_empty());
     let is_before = |other: &&Region| Some(&other.meta.end_key) == start.as_ref();
     let before = cluster.regions().iter().find(is_before);
     let before = before.map(|before| before.meta.id);
@@ -297,6 +299,7 @@ mod tests {
         assert_ne!(moved, before);
         cluster.restart_leader_of("m");
         assert_ne!(leads("m"), moved);
+        assert!(!cluster.merge_at("a"), "no region is before the first");
         assert!(cluster.merge_at("m"));
         assert_eq!(region("a"), region("m"));
         assert!(!cluster.merge_at("m"), "there is one region");

@@ -35,6 +35,10 @@ impl SimState {
         waiter: Waiter,
         http: HttpCall<'_>,
     ) {
+        if let Some(timeline) = &mut self.recorder.timeline {
+            let text = format!("{} {}", http.request.method, http.request.path);
+            timeline.sends(self.now, client, node, waiter, text, None);
+        }
         let mut call = PendingHttp {
             client,
             node,
@@ -77,6 +81,9 @@ impl SimState {
                     response.status
                 )
             });
+            if let Some(timeline) = &mut self.recorder.timeline {
+                timeline.on_http_served(self.now, waiter, response.status);
+            }
             call.result = Some(Ok(response));
             let events = &mut self.fault_events;
             arrives = self.network.reply(self.now, client, node, events);

@@ -87,7 +87,8 @@ impl HtmlTimeline {
         self.sends(now, client, node, waiter, TIMESTAMP.to_owned(), None);
     }
 
-    fn sends(
+    /// A client sends a request with this description.
+    pub(crate) fn sends(
         &mut self,
         now: Instant,
         client: ClientId,
@@ -139,6 +140,13 @@ impl HtmlTimeline {
         }
     }
 
+    /// PD has served a request to its HTTP API.
+    pub(crate) fn on_http_served(&mut self, now: Instant, waiter: Waiter, status: u16) {
+        if let Some(&exchange) = self.waiting.get(&waiter) {
+            self.exchanges[exchange].served = Some((self.row(now), status.to_string()));
+        }
+    }
+
     /// PD has handed out `count` timestamps.
     pub(crate) fn on_timestamp(
         &mut self,
@@ -163,7 +171,9 @@ impl HtmlTimeline {
             return;
         };
         let failure = match reply {
-            Reply::Response(Err(error)) | Reply::Timestamp(Err(error)) => Some(error.to_string()),
+            Reply::Response(Err(error))
+            | Reply::Timestamp(Err(error))
+            | Reply::Http(Err(error)) => Some(error.to_string()),
             _ => None,
         };
         let row = self.row(now);
