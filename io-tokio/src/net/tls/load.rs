@@ -52,7 +52,7 @@ fn identity(chain: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<Certifi
     let (certificates, keys) = (chain.read(Role::Certificate)?, key.read(Role::Key)?);
     pem::identity(&certificates, &keys, provider).map_err(|problem| match problem {
         IdentityProblem::Chain(problem) => chain.explain(Role::Certificate, &problem),
-        IdentityProblem::Key(Problem::OtherKey) => format!(
+        IdentityProblem::Key(Problem::KeyMismatch) => format!(
             "the keys differ; check that {} belongs to the certificate ({chain:?})",
             key.name(Role::Key)
         ),

@@ -72,10 +72,10 @@ pub enum Problem {
     /// No certificate can be an authority.
     #[error("has no valid certificate: {0}")]
     NoAuthority(Skipped),
-    /// The owner's certificate is not the first of its chain.
+    /// The end-entity certificate is not the first of its chain.
     #[error("is in the wrong order: the key belongs to {0}; put it first, before its issuers")]
     Order(Position),
-    /// rustls can't parse the owner's certificate.
+    /// rustls can't parse the end-entity certificate.
     #[error(
         "is not valid ({0}); it must be of X.509 version 3, which `openssl x509 -req` makes with `-extfile`"
     )]
@@ -88,7 +88,7 @@ pub enum Problem {
     InvalidKey(String),
     /// The key is that of another certificate.
     #[error("does not belong to the certificate")]
-    OtherKey,
+    KeyMismatch,
 }
 
 /// Reads a file.
@@ -220,7 +220,7 @@ pub fn identity(
         (Some(problem), _) => Key(problem),
         (None, Some(index)) => Chain(Problem::Order(sections[index].position)),
         (None, None) if loaded.is_empty() => Key(Problem::NoKey),
-        (None, None) => Key(Problem::OtherKey),
+        (None, None) => Key(Problem::KeyMismatch),
     })
 }
 

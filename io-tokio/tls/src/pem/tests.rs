@@ -216,7 +216,7 @@ fn an_identity_has_its_whole_chain_and_the_key_that_fits() {
             Ok(1),
         ),
         (format!("{own}{issuer}"), format!("{other}{key}"), Ok(2)),
-        (own.clone(), other.clone(), Err(Key(Problem::OtherKey))),
+        (own.clone(), other.clone(), Err(Key(Problem::KeyMismatch))),
         (own.clone(), own.clone(), Err(Key(Problem::NoKey))),
         (own.clone(), headers, Err(Key(Problem::Encrypted))),
         (

@@ -35,7 +35,7 @@ pub fn ring() -> CryptoProvider {
         cipher_suites: tls13.chain(tls12).collect(),
         kx_groups: exchange::GROUPS.iter().map(|it| it as _).collect(),
         signature_verification_algorithms: WebPkiSupportedAlgorithms {
-            all: webpki::ALL_VERIFICATION_ALGS,
+            all: ALGORITHMS,
             mapping: VERIFIERS,
         },
         secure_random: &Random,
@@ -58,6 +58,24 @@ static TLS12: [Tls12CipherSuite; 6] = [
     tls12(TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, RSA, &AES_256, &SHA384),
     tls12(TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, RSA, &AES_128, &SHA256),
     tls12(TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256, RSA, &CHACHA20, &SHA256),
+];
+
+/// For certificates. webpki's own list depends on the features that the application turns on.
+static ALGORITHMS: &[&dyn SignatureVerificationAlgorithm] = &[
+    verify::ECDSA_P256_SHA256,
+    verify::ECDSA_P256_SHA384,
+    verify::ECDSA_P384_SHA256,
+    verify::ECDSA_P384_SHA384,
+    verify::ED25519,
+    verify::RSA_PSS_2048_8192_SHA256_LEGACY_KEY,
+    verify::RSA_PSS_2048_8192_SHA384_LEGACY_KEY,
+    verify::RSA_PSS_2048_8192_SHA512_LEGACY_KEY,
+    verify::RSA_PKCS1_2048_8192_SHA256,
+    verify::RSA_PKCS1_2048_8192_SHA384,
+    verify::RSA_PKCS1_2048_8192_SHA512,
+    verify::RSA_PKCS1_2048_8192_SHA256_ABSENT_PARAMS,
+    verify::RSA_PKCS1_2048_8192_SHA384_ABSENT_PARAMS,
+    verify::RSA_PKCS1_2048_8192_SHA512_ABSENT_PARAMS,
 ];
 
 /// TLS 1.3 uses only the first algorithm of a scheme. In TLS 1.2, a scheme names no curve.

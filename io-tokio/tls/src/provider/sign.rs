@@ -9,6 +9,7 @@ use rustls::crypto::KeyProvider;
 use rustls::pki_types::{AlgorithmIdentifier, PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
 use rustls::sign::{Signer, SigningKey};
 use rustls::{Error, SignatureAlgorithm};
+use zeroize::Zeroizing;
 
 use crate::der::{self, BIT_STRING, SEQUENCE};
 
@@ -42,8 +43,9 @@ pub(super) struct Loader;
 
 impl KeyProvider for Loader {
     fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
+        let key = Zeroizing::new(key);
         let bytes = key.secret_der();
-        let pair = match key {
+        let pair = match *key {
             PrivateKeyDer::Pkcs1(_) => RsaKeyPair::from_der(bytes).ok().map(Pair::Rsa),
             PrivateKeyDer::Sec1(_) => [alg_id::ECDSA_P256, alg_id::ECDSA_P384]
                 .into_iter()
@@ -57,12 +59,12 @@ impl KeyProvider for Loader {
 }
 
 /// Wraps a key in a `PrivateKeyInfo` (RFC 5208), the only form in which ring reads ECDSA keys.
-fn to_pkcs8(algorithm: AlgorithmIdentifier, key: &[u8]) -> Vec<u8> {
+fn to_pkcs8(algorithm: AlgorithmIdentifier, key: &[u8]) -> Zeroizing<Vec<u8>> {
     const VERSION_0: &[u8] = &[0x02, 1, 0];
     const OCTET_STRING: u8 = 0x04;
     let algorithm = der::encode(SEQUENCE, &[&algorithm]);
-    let key = der::encode(OCTET_STRING, &[key]);
-    der::encode(SEQUENCE, &[VERSION_0, &algorithm, &key])
+    let key = Zeroizing::new(der::encode(OCTET_STRING, &[key]));
+    der::encode(SEQUENCE, &[VERSION_0, &algorithm, &key]).into()
 }
 
 /// ring's `Debug` shows only the public key.

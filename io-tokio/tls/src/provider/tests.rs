@@ -121,8 +121,9 @@ fn the_algorithms_and_limits_are_those_of_rustls() {
         });
         let suites: Vec<_> = suites.collect();
         let groups: Vec<_> = provider.kx_groups.iter().map(|it| it.name()).collect();
-        let verifiers = provider.signature_verification_algorithms.mapping;
-        format!("{suites:?} {groups:?} {verifiers:?}")
+        let verifiers = provider.signature_verification_algorithms;
+        let (all, mapping) = (verifiers.all, verifiers.mapping);
+        format!("{suites:?} {groups:?} {all:?} {mapping:?}")
     };
     assert_eq!(describe(ours()), describe(theirs()));
 }
