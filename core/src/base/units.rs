@@ -13,7 +13,7 @@ use super::unit_warnings::{duration_warning, size_warning};
 ///
 /// Units have any letter case. As in TiKV's own configuration, `K`, `KB` and `KiB` all mean 1024
 /// bytes. A fraction of a byte is rounded down. Binary formats have a plain `T`. With the feature
-/// `tracing`, a text with a second reading, such as `"100Mb"`, causes a warning in the log.
+/// `tracing`, an ambiguous text, such as `"100Mb"`, causes a warning in the log.
 ///
 /// ```
 /// #[derive(serde::Deserialize)]
@@ -139,7 +139,13 @@ impl Visitor<'_> for DurationVisitor {
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Duration, E> {
         let duration = parse_duration(text).inspect(|_| log(duration_warning(text)));
-        duration.ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
+        duration.ok_or_else(|| match humantime::parse_duration(&text.to_lowercase()) {
+            Ok(_) => E::invalid_value(
+                Unexpected::Str(text),
+                &"`m` for minutes or `months`, not `M`",
+            ),
+            Err(_) => E::invalid_value(Unexpected::Str(text), &self),
+        })
     }
 }
 

@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{ArgPredicate, RangedU64ValueParser};
+use clap::builder::ArgPredicate;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
+use serde_json::Value;
+use tikv::config::{deserialize_duration, deserialize_size};
 use tikv::error::Escaped;
 use tikv::{Config, Key, KeyRange, RawClient, Tls, TransactionClient};
 
@@ -53,7 +55,7 @@ pub(crate) struct Args {
     #[arg(long, global = true)]
     pub(crate) raw: bool,
     /// The largest raw value to write, for a TiKV whose raft-entry-max-size is larger [default: 67108864]
-    #[arg(long, value_name = "BYTES", global = true)]
+    #[arg(long, value_name = "BYTES", value_parser = size, global = true)]
     max_value_bytes: Option<usize>,
     /// Print JSON, one value in each line.
     #[arg(long, global = true)]
@@ -231,7 +233,7 @@ pub(crate) struct BenchArgs {
         long,
         default_value_t = 64,
         default_value_if("workload", ArgPredicate::IsPresent, "1000"),
-        value_parser = RangedU64ValueParser::<usize>::new().range(..=1 << 30)
+        value_parser = value_size
     )]
     pub(crate) value_bytes: usize,
     /// Run a core workload of YCSB on --keys records.
@@ -249,11 +251,24 @@ pub(crate) struct BenchArgs {
 
 /// Parses a duration, and warns if it is probably mistyped.
 fn duration(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| Escaped::new(error).to_string())?;
+    // Files also accept capital letters, but humantime has the more exact errors.
+    let time = humantime::parse_duration(text).or_else(|error| {
+        deserialize_duration(Value::from(text)).map_err(|_| Escaped::new(error).to_string())
+    })?;
     if let Some(warning) = tikv::config::duration_warning(text) {
         warn(Escaped::new(warning));
     }
     Ok(time)
+}
+
+/// Parses a size as in a configuration file.
+fn size(text: &str) -> Result<usize, String> {
+    deserialize_size(Value::from(text)).map_err(|error| Escaped::new(error).to_string())
+}
+
+fn value_size(text: &str) -> Result<usize, String> {
+    let size = Some(size(text)?).filter(|size| *size <= 1 << 30);
+    size.ok_or_else(|| "the maximum is 1 GiB".into())
 }
 
 /// Parses a duration that can be added to the clock.
@@ -307,6 +322,9 @@ impl Args {
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if matches!(self.command, Command::Put(PutArgs { ttl: Some(_), .. })) && !self.raw {
             return Err("`--ttl` needs `--raw`");
+        }
+        if self.timeout.is_zero() {
+            return Err("`--timeout` must be longer than zero");
         }
         if self.max_value_bytes.is_some() && !self.raw {
             return Err("`--max-value-bytes` needs `--raw`");

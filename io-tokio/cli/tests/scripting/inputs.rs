@@ -130,3 +130,19 @@ async fn bench_refuses_a_value_before_it_connects() {
         tikv(&cluster, &line).await.reports(1, "is too large");
     }
 }
+
+#[tokio::test]
+async fn durations_and_sizes_are_read_as_in_files() {
+    let cluster = start().await;
+    let line = "put k v --raw --timeout 5S --max-value-bytes 1MiB";
+    tikv(&cluster, line).await.ok();
+    for (line, expected) in [
+        ("get k --timeout 0", "`--timeout` must be longer"),
+        ("get k --timeout 5x", "unknown time unit"),
+        ("bench --value-bytes 2GiB", "the maximum is 1 GiB"),
+        ("bench --value-bytes 1,5K", "a size such as"),
+    ] {
+        let error = tikv(&cluster, line).await.error;
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+}
