@@ -198,3 +198,12 @@ async fn the_server_version_is_a_flag() {
     assert_eq!(refused.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("not a server version"));
 }
+
+#[tokio::test]
+async fn the_cluster_id_can_be_chosen() {
+    let mock = Mock::start(&["--cluster-id", "7"]);
+    let mut pd = PdClient::new(mock.channel().await);
+    let members = pd.get_members(pdpb::GetMembersRequest::default()).await;
+    let members = members.unwrap().into_inner();
+    assert_eq!(members.header.unwrap().cluster_id, 7);
+}

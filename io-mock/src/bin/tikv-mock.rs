@@ -32,6 +32,10 @@ struct Args {
     /// Number of PD's members. The first one leads.
     #[arg(long, default_value_t = 1, value_parser = servers())]
     pd_members: u64,
+    /// The id by which clients distinguish this cluster from others.
+    #[arg(long, value_name = "ID", default_value_t = Config::default().cluster_id,
+        value_parser = clap::value_parser!(u64).range(1..))]
+    cluster_id: u64,
     /// Storage API version. Default v1, or v2 with a keyspace.
     #[arg(long, value_enum)]
     api_version: Option<Api>,
@@ -99,6 +103,7 @@ fn builder(args: &Args) -> io::Result<GrpcClusterBuilder> {
     };
     let config = Config {
         api_version,
+        cluster_id: args.cluster_id,
         stores: args.stores.max(1),
         pd_members: args.pd_members.max(1),
         ..Config::default()

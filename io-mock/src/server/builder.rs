@@ -90,7 +90,8 @@ impl GrpcClusterBuilder {
         self
     }
 
-    /// Creates these keyspaces, besides the default one.
+    /// Creates these keyspaces, besides the default one. Clients can use them only if the
+    /// [`config`](Self::config) has API version 2.
     pub fn keyspaces<N: Into<String>>(mut self, names: impl IntoIterator<Item = N>) -> Self {
         self.keyspaces.extend(names.into_iter().map(Into::into));
         self
