@@ -318,6 +318,31 @@ async fn lost_stores_are_named_by_errors_and_in_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_log_says_when_the_keyspace_is_disabled_and_enabled() {
+    use tikv::request::proto::keyspacepb::KeyspaceState::{Disabled, Enabled};
+
+    let (network, log) = (Network::new(), &*LOG);
+    let builder = tikv_mock::server::GrpcCluster::builder().keyspaces(["logged"]);
+    let cluster = builder.network(&network).start().await.unwrap();
+    let address = format!("{}?keyspace=logged", cluster.pd_address());
+    let _client = config_on(&network).connect(address).await.unwrap();
+    for (to, expected) in [
+        (Disabled, ["WARN", "keyspace logged can't be used"]),
+        (Enabled, ["INFO", "keyspace is available again"]),
+    ] {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!(!log.has(&expected));
+        cluster.with(|state, now| {
+            let found = state.pd().keyspaces().find(|(_, it)| it.name == "logged");
+            let id = found.unwrap().0;
+            assert!(state.pd_mut().set_keyspace_state(now, id, to).is_ok());
+        });
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert!(log.has(&expected), "{to:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_target_selects_a_category_of_trace_events() {
     let (network, log) = (Network::new(), &*LOG);
     let cluster = serve_on(&network).await;

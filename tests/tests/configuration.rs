@@ -138,7 +138,13 @@ fn an_error_names_the_value_and_the_valid_forms() {
 }
 
 #[test]
-fn a_value_with_a_second_reading_is_kept_and_logged() {
+fn a_capital_m_among_capital_units_is_refused_with_its_readings() {
+    let error = toml::from_str::<Config>("timeout = '1H30M'").unwrap_err();
+    assert!(error.to_string().contains("`m` for minutes"), "{error}");
+}
+
+#[test]
+fn an_ambiguous_value_is_kept_and_logged() {
     let read = |line: &str| toml::from_str::<Config>(line).unwrap();
     for (doubtful, clear, other_reading) in [
         ("timeout = '5M'", "timeout = '5months'", "`5m`"),

@@ -63,10 +63,11 @@ macro_rules! call_options {
             with_retries set_retries retries
             (on: bool) call_options => call_options.retries = on;
             /// a limit on the time for which each request is retried, from its first failure on.
-            /// It also limits each wait for work that calls share, such as a region lookup.
+            /// It also limits each wait for work that calls share, such as a region lookup, even
+            /// if no request has failed.
             ///
-            /// Unlike a timeout, it never ends a call whose requests succeed, however many it
-            /// needs. At the limit, a call fails as it does without
+            /// Unlike a timeout, it does not limit the number of successful requests that a call
+            /// makes. At the limit, a call fails as it does without
             /// [retries](crate::TransactionClient::with_retries), or with
             /// [`Error::DeadlineExceeded`](crate::Error::DeadlineExceeded) if it was waiting. The
             /// backoff budget still applies, and background work is not affected.

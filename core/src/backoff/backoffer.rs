@@ -213,10 +213,29 @@ impl Backoffer {
         self.history.as_ref().map_or(0, |h| h.failures)
     }
 
-    /// The end of the retry timeout. The first failure sets it to `end`.
-    pub(crate) fn retries_until(&mut self, end: Instant) -> Instant {
+    /// The end of the retry timeout for locks, or for other failures. The first one sets it to
+    /// `end`.
+    pub(crate) fn retries_until(&mut self, is_lock: bool, end: Instant) -> Instant {
         let history = self.history.get_or_insert_default();
-        *history.retries_until.get_or_insert(end)
+        match is_lock {
+            true => *history.lock_retries_until.get_or_insert(end),
+            false => *history.retries_until.get_or_insert(end),
+        }
+    }
+
+    /// Lets the next failure other than a lock set the end of its retry timeout.
+    pub(crate) fn restart_retry_timeout(&mut self) {
+        if let Some(history) = &mut self.history {
+            history.retries_until = None;
+        }
+    }
+
+    pub(crate) fn extend_retry_timeout(&mut self, by: Duration) {
+        if let Some(history) = &mut self.history {
+            for end in [&mut history.retries_until, &mut history.lock_retries_until] {
+                *end = end.map(|end| end + by);
+            }
+        }
     }
 
     pub(crate) fn is_past_deadline(&self, now: Instant) -> bool {
@@ -303,6 +322,8 @@ pub(super) struct BackoffHistory {
     failures: u32,
     /// The end of the retry timeout, which begins with the first failure.
     retries_until: Option<Instant>,
+    /// The same for locks.
+    lock_retries_until: Option<Instant>,
     /// The most recent failures, oldest first.
     causes: SmallVec<[Cause; CAUSES_KEPT]>,
     /// The last lock that was waited for.

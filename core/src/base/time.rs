@@ -45,6 +45,11 @@ impl Instant {
     }
 }
 
+/// The earlier of two limits; `None` is no limit.
+pub(crate) fn earliest<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+    one.into_iter().chain(other).min()
+}
+
 impl Add<Duration> for Instant {
     type Output = Instant;
     #[inline]

@@ -26,7 +26,7 @@ use futures_util::future::{BoxFuture, Either};
 use crate::backoff::{Backoffer, is_requested_wait};
 use crate::base::{
     BackoffKind, Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError,
-    Unavailable, Why, boxed,
+    Unavailable, Why, boxed, earliest,
 };
 use crate::driver::io::{Perform, stream_reply, timestamp_reply};
 use crate::driver::{Action, Io, Reply, ResponseStream, Rpc, TsoRequest};
@@ -417,7 +417,7 @@ impl<'a> Call<'a> {
             if left == Some(Duration::ZERO) {
                 return Err(self.backoff.give_up(kind, cause, now));
             }
-            let cap = cap.into_iter().chain(left).min();
+            let cap = earliest(cap, left);
             io.expect_wait(is_lock_wait(kind));
             let target = cause.region_and_store();
             let random = self.call_options.random();
@@ -460,7 +460,20 @@ impl<'a> Call<'a> {
             // The failure began when the request was sent.
             limit = limit.saturating_sub(self.config().requests.timeout);
         }
-        Some(self.backoff.retries_until(now + limit).since(now))
+        let until = self.backoff.retries_until(is_lock_wait(kind), now + limit);
+        Some(until.since(now))
+    }
+
+    /// Notes that a request was served, so a later failure has the whole retry timeout again. That
+    /// for locks goes on, since each attempt that meets a lock is served.
+    pub(crate) fn on_served(&mut self) {
+        self.backoff.restart_retry_timeout();
+    }
+
+    /// Leaves the time since `queued_at` out of the retry timeout.
+    pub(crate) fn on_dequeued(&mut self, queued_at: Instant) {
+        let queued = self.now().since(queued_at);
+        self.backoff.extend_retry_timeout(queued);
     }
 
     /// The time that the call has spent in backoffs of this kind.
@@ -486,7 +499,7 @@ impl<'a> Call<'a> {
             .retry_timeout
             .filter(|_| !self.is_background);
         let limit = limit.map(|limit| self.now() + limit);
-        let deadline = self.deadline().into_iter().chain(limit).min();
+        let deadline = earliest(self.deadline(), limit);
         let ended = until(self.io, deadline, waiting_for, future).await;
         ended.map_err(|error| match error {
             Error::DeadlineExceeded(_) => self.deadline_exceeded(waiting_for, None),

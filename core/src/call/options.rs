@@ -10,7 +10,7 @@ use tikv_proto::kvrpcpb;
 
 use super::observe::Observers;
 use super::source::RequestSource;
-use crate::base::{Counted, Gauge, Instant, Priority, ProtocolConfig, Random};
+use crate::base::{Counted, Gauge, Instant, Priority, ProtocolConfig, Random, earliest};
 use crate::driver::Io;
 use crate::replica::ReadOptions;
 use crate::telemetry::stats::StatsReport;
@@ -121,7 +121,7 @@ impl CallOptions {
     /// The deadline of a wait for other work that a call begins now.
     pub(crate) fn wait_deadline(&self, io: &Io<'_>) -> Option<Instant> {
         let limit = self.retry_timeout.map(|limit| io.now() + limit);
-        self.deadline(io.began()).into_iter().chain(limit).min()
+        earliest(self.deadline(io.began()), limit)
     }
 
     /// Counts a call of the application as pending until the result is dropped.

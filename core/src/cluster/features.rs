@@ -9,11 +9,12 @@ use futures_util::future::BoxFuture;
 
 use super::StoreMonitor;
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Feature, Instant, Result, Why, boxed};
+use crate::base::{BackoffKind, Feature, Instant, Result, Why, boxed, earliest};
 use crate::call::Call;
 use crate::driver::Io;
-use crate::pd::is_final;
+use crate::pd::{BRIEF_PD_TIMEOUT, is_final};
 use crate::plant;
+use crate::task::until;
 use crate::wire::Command;
 
 impl StoreMonitor {
@@ -63,6 +64,12 @@ impl StoreMonitor {
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let (mut call, began) = (call.step(budget::LOCATE_MS), call.now());
+            if self.table.is_outdated() {
+                self.renew_list(&call).await;
+                if !self.table.missing().contains(feature) {
+                    return Ok(());
+                }
+            }
             loop {
                 let listed = call.wait(Why::Response, self.list_once(call.io())).await;
                 match listed.map_err(|error| error.or_last(|| self.pd.loss()))? {
@@ -77,6 +84,20 @@ impl StoreMonitor {
                 }
             }
         })
+    }
+
+    /// Lists the stores after the client has been idle. Calls in cached regions must not depend on
+    /// PD, so the old list applies if it does not respond at once.
+    async fn renew_list(self: &Arc<Self>, call: &Call<'_>) {
+        let deadline = earliest(call.deadline(), Some(call.now() + BRIEF_PD_TIMEOUT));
+        let _ = until(
+            call.io(),
+            deadline,
+            Why::Response,
+            self.list_once(call.io()),
+        )
+        .await;
+        self.table.accept_outdated();
     }
 
     /// Lists the stores with one request, which concurrent callers share. Returns when it was sent.

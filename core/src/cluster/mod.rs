@@ -8,7 +8,7 @@
 //! | `region_refresh` | reloading all regions of a range |
 //! | `region_scan` | a page of PD's regions, without gaps |
 //! | `store_monitor`, `store_probes` | resolving stores; probing them |
-//! | `upkeep` | the periodic requests to PD |
+//! | `periodic` | the periodic requests to PD |
 //! | `features` | the check that all stores have a feature |
 //! | `preflight` | the checks before each request to a store |
 //! | `oracle` | timestamps, and estimates of PD's clock |
@@ -21,6 +21,7 @@
 mod background;
 mod features;
 mod oracle;
+mod periodic;
 mod preflight;
 mod region_groups;
 mod region_listing;
@@ -33,7 +34,6 @@ mod store_monitor;
 mod store_probes;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -65,7 +65,7 @@ pub(crate) struct Cluster {
     pub(crate) late_requests: Gauge,
     /// Whether a store has confirmed that it supports TTLs for raw values.
     pub(crate) supports_ttl: AtomicBool,
-    activity: upkeep::Activity,
+    activity: periodic::Activity,
 }
 
 impl Cluster {
@@ -85,7 +85,7 @@ impl Cluster {
             background: Arc::new(Background::new(&call_options.config)),
             late_requests: Gauge::default(),
             supports_ttl: AtomicBool::new(false),
-            activity: upkeep::Activity::default(),
+            activity: periodic::Activity::default(),
             pd,
             stores,
             call_options,

@@ -4,13 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp};
+use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::pd::PdClient;
 use crate::telemetry::metrics::AdminMeasure;
 
-/// The most by which PD may fall behind the newest timestamp for calls to wait until it passes it.
+/// The largest regression of timestamps that calls wait out.
 const LAG_MS_MAX: u64 = 30_000;
+/// The retries after a larger one, which may be limited to a few responses.
+const FAR_RETRIES_MAX: u32 = 10;
+/// The longest backoff before these.
+const FAR_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
@@ -44,15 +48,13 @@ impl TimestampSource {
     /// PD did not grant one above all earlier ones in time. A lower one is never returned: a read
     /// at it could miss a commit.
     pub(crate) async fn timestamp(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+        let mut far_retries = 0;
         let ts = loop {
             let before = self.newest();
             match self.pd.timestamp(call).await? {
                 ts if ts > before => break ts,
                 // Drivers compare only the timestamps of one server.
-                ts => match went_back(ts, before) {
-                    cause @ Error::Pd { .. } => call.back_off(BackoffKind::PdRpc, cause).await?,
-                    error => return Err(error),
-                },
+                ts => boxed(back_off_from(call, ts, before, &mut far_retries)).await?,
             }
         };
         // Another caller of the same batch may have recorded a newer one, and then the lock is not
@@ -136,11 +138,23 @@ impl TimestampSource {
     }
 }
 
-/// The cause of a retry, or the error of the call if PD is too far behind to wait for it.
-fn went_back(ts: Timestamp, before: Timestamp) -> Error {
-    let message = format!("PD granted timestamp {ts} although it had granted {before} before");
-    match before.physical_ms() - ts.physical_ms() <= LAG_MS_MAX {
-        true => Error::pd("Tso", message),
-        false => Error::protocol(message),
+/// Backs off after PD has granted `ts` although it had granted `before`. Fails soon if it stays too
+/// far behind to wait for it.
+async fn back_off_from(
+    call: &mut Call<'_>,
+    ts: Timestamp,
+    before: Timestamp,
+    far_retries: &mut u32,
+) -> Result<()> {
+    let lag_ms = before.physical_ms() - ts.physical_ms();
+    let message = format!(
+        "PD granted timestamp {ts} although it had granted {before} before; it is {lag_ms} ms behind"
+    );
+    let is_far = lag_ms > LAG_MS_MAX;
+    *far_retries += u32::from(is_far);
+    if *far_retries > FAR_RETRIES_MAX {
+        return Err(Error::protocol(message));
     }
+    let (cap, cause) = (is_far.then_some(FAR_BACKOFF_MAX), Error::pd("Tso", message));
+    call.back_off_at_most(cap, BackoffKind::PdRpc, cause).await
 }

@@ -20,8 +20,7 @@ impl Cluster {
     ) -> Option<BoxFuture<'a, Result<()>>> {
         self.activity.note();
         // Locks that were taken must not stay.
-        let ends_locks = command.ignores_limit() && !matches!(command, Command::PessimisticLock(_));
-        let may_lack_access = self.pd.may_lack_access() && !ends_locks;
+        let may_lack_access = self.pd.may_lack_access() && !command.maintains_locks();
         let exact = command.exactly_checked_timestamp();
         let ahead = exact.filter(|ts| self.pd.may_be_ahead_of_stores(*ts));
         if !may_lack_access && ahead.is_none() && self.stores.unconfirmed_feature(command).is_none()

@@ -1,5 +1,5 @@
 //! Checks the liveness of stores. An unreachable one is probed until it recovers: every second
-//! while calls need it, and otherwise ever more seldom. (client-go: `Store.requestLiveness`,
+//! while calls need it, and otherwise with backoff. (client-go: `Store.requestLiveness`,
 //! `startHealthCheckLoopIfNeeded`)
 
 use std::collections::BTreeSet;
@@ -15,7 +15,9 @@ use crate::backoff::budget;
 use crate::base::{Error, TransportError, Why};
 use crate::call::Call;
 use crate::driver::{Io, Rpc};
+use crate::pd::BRIEF_PD_TIMEOUT;
 use crate::routing::{Liveness, Probed, ResolveState, StoreEntry};
+use crate::task::{Flight, until};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::{Command, HealthCheckRequest, Response, ServingStatus};
@@ -49,16 +51,26 @@ impl StoreMonitor {
         let Some(due) = store.claim_probe(call.now(), PROBE_DELAY_NEEDED) else {
             return;
         };
-        self.recheck(call.io(), store, due.number);
-        let probe = self.probe(call.io(), store);
-        if !call.may_back_off() && due.after > 2 * PROBE_DELAY_NEEDED {
+        if due.after <= 2 * PROBE_DELAY_NEEDED {
+            self.recheck(call.io(), store, due.number);
+            return drop(self.probe(call.io(), store));
+        }
+        let (stores, store, done) = (self.clone(), store.clone(), Arc::<Flight<()>>::default());
+        done.run(call.io(), "find_store", async move |io| {
+            // It may have come back at another address.
+            let deadline = Some(io.now() + BRIEF_PD_TIMEOUT);
+            let resolved = stores.resolve(&io, vec![store.id()]);
+            let _ = until(&io, deadline, Why::Response, resolved).await;
+            stores.probe(&io, &store).await;
+        });
+        if !call.may_back_off() {
             // The request reports a deadline that has passed.
-            let _ = call.wait(Why::StoreProbe, probe).await;
+            let _ = call.wait(Why::StoreProbe, done.wait()).await;
         }
     }
 
     /// Probes the unreachable stores that no call has needed lately, in the background.
-    pub(super) fn probe_neglected(self: &Arc<Self>, io: &Io<'_>) {
+    pub(super) fn probe_unused(self: &Arc<Self>, io: &Io<'_>) {
         for store in self.table.all() {
             if store.claim_probe(io.now(), PROBE_DELAY_IN_USE).is_some() {
                 drop(self.probe(io, &store));

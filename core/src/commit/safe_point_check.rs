@@ -10,10 +10,11 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use crate::backoff::budget;
-use crate::base::{Error, Instant, Result, Timestamp, boxed};
+use crate::base::{Error, Instant, Result, Timestamp, boxed, earliest};
 use crate::call::Call;
 use crate::cluster::Cluster;
-use crate::txn::safe_point::{AGE_WITHOUT_PD_MAX, CheckFor, PD_TIMEOUT, SafePoint};
+use crate::pd::BRIEF_PD_TIMEOUT;
+use crate::txn::safe_point::{AGE_WITHOUT_PD_MAX, CheckFor, SafePoint};
 
 /// The safe point check of one transaction.
 pub(super) struct SafePointCheck {
@@ -51,7 +52,7 @@ impl SafePointCheck {
             if self.is_old(now) {
                 return self.run(call).await;
             }
-            let deadline = call.deadline().into_iter().chain([now + PD_TIMEOUT]).min();
+            let deadline = earliest(call.deadline(), Some(now + BRIEF_PD_TIMEOUT));
             let call = call.step(budget::UNLIMITED).with_deadline(deadline);
             match self.run(&call).await {
                 Err(error @ Error::SnapshotTooOld { .. }) => Err(error),

@@ -19,7 +19,7 @@ use super::concurrency::concurrency;
 use super::to_key::Failed;
 use super::to_region::{Relocate, SendOptions, SendOutcome, send};
 use crate::base::config::TxnConfig;
-use crate::base::{Error, Key, Result, Why, boxed};
+use crate::base::{Error, Instant, Key, Result, Why, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::plant;
@@ -98,6 +98,8 @@ pub(crate) struct Batch<S> {
     pub(crate) is_retry: bool,
     /// Whether a request without a response may have been executed.
     may_be_applied: bool,
+    /// The time at which it was queued again after a region error.
+    requeued_at: Option<Instant>,
     pub(crate) state: S,
 }
 
@@ -256,6 +258,7 @@ impl<W: BatchWork> FanOut<'_, W> {
                     region_items: Some(of_region.len()),
                     is_retry: false,
                     may_be_applied: false,
+                    requeued_at: None,
                     state: W::State::default(),
                 });
             }
@@ -269,6 +272,9 @@ impl<W: BatchWork> FanOut<'_, W> {
         mut call: Call<'c>,
         mut batch: Batch<W::State>,
     ) -> (Call<'c>, Result<Vec<Batch<W::State>>, Failed>) {
+        if let Some(at) = batch.requeued_at {
+            call.on_dequeued(at);
+        }
         let ended = self.send(&mut call, &mut batch).await;
         let ended = ended.map_err(|error| Failed {
             error,
@@ -324,6 +330,7 @@ impl<W: BatchWork> FanOut<'_, W> {
         let range = batch.region.range();
         let is_same = moved.iter().all(|one| one.region.range() == range);
         for one in &mut moved {
+            one.requeued_at = Some(call.now());
             one.is_retry = batch.is_retry;
             one.may_be_applied = batch.may_be_applied;
             one.region_items = batch.region_items.filter(|_| is_same);

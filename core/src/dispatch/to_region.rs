@@ -337,7 +337,10 @@ impl<'a> Attempts<'a> {
             }
             let failure = match self.attempt(call, &target, command, now).await? {
                 Ok(mut response) => match self.accept(call, &target, command, &mut response) {
-                    Ok(()) => return Ok(SendOutcome::Response(response)),
+                    Ok(()) => {
+                        call.on_served();
+                        return Ok(SendOutcome::Response(response));
+                    }
                     Err(failure) => failure,
                 },
                 Err(error) => AttemptFailure::Transport(error),

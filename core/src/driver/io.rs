@@ -346,7 +346,7 @@ impl<'d> Io<'d> {
     /// Reports a retry after a backoff of length `pause`.
     pub(crate) fn report_retry(&self, kind: BackoffKind, pause: Duration, cause: &Error) {
         if let Some(last) = self.task_progress().and_then(|it| it.last_cause.get()) {
-            *last.lock() = Some(cause.clone());
+            last.set(cause.clone());
         }
         self.report(&Event::Retry {
             call: self.label,

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use smallvec::SmallVec;
 
-use crate::base::{Error, Instant, Mutex};
+use crate::base::{Instant, LastCause, Mutex};
 
 /// The progress of a task. Nothing is recorded before [`start`](Self::start).
 #[derive(Default)]
@@ -17,7 +17,7 @@ pub(crate) struct TaskProgress {
     /// Shared with the call that waits for the task, if metrics are collected.
     pub(super) expects_wait: OnceLock<Arc<AtomicBool>>,
     /// If set, it receives the cause of each backoff.
-    pub(crate) last_cause: OnceLock<Arc<Mutex<Option<Error>>>>,
+    pub(crate) last_cause: OnceLock<LastCause>,
 }
 
 #[derive(Clone, Default)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::base::{Error, Instant, Mutex, Result};
 use crate::task::Flights;
+use crate::telemetry::event::Event;
 
 /// The age at which a call checks a disabled keyspace again.
 const DISABLED_MAX_AGE: Duration = Duration::from_secs(1);
@@ -42,24 +43,33 @@ impl Access {
     }
 
     /// Records the result of a check that began at `at`. Without a response, the last state holds.
-    pub(super) fn on_keyspace_checked(&self, at: Instant, refusal: Result<Option<Error>>) {
+    /// Returns the event of a change.
+    pub(super) fn on_keyspace_checked(
+        &self,
+        at: Instant,
+        refusal: Result<Option<Error>>,
+    ) -> Option<Event> {
         self.change(|refusals| {
             refusals.checked_at = Some(at);
-            if let Ok(refusal) = refusal {
-                refusals.keyspace = refusal;
+            let before = std::mem::replace(&mut refusals.keyspace, refusal.ok()?);
+            match (before, refusals.keyspace.clone()) {
+                (None, Some(cause)) => Some(Event::KeyspaceUnavailable { cause }),
+                (Some(_), None) => Some(Event::KeyspaceAvailable),
+                _ => None,
             }
-        });
+        })
     }
 
     pub(super) fn on_other_cluster(&self, error: Error) {
         self.change(|refusals| refusals.endpoints = Some(error));
     }
 
-    fn change(&self, change: impl FnOnce(&mut AccessRefusals)) {
+    fn change<T>(&self, change: impl FnOnce(&mut AccessRefusals) -> T) -> T {
         let mut refusals = self.refusals.lock();
-        change(&mut refusals);
+        let result = change(&mut refusals);
         let is_refused = refusals.endpoints.is_some() || refusals.keyspace.is_some();
         self.is_refused.store(is_refused, Ordering::Relaxed);
+        result
     }
 
     /// Returns the refusal, if there is one.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::PdClient;
+use super::client::MEMBER_TIMEOUT;
 use crate::backoff::budget;
 use crate::base::{Error, Result, Why};
 use crate::call::Call;
@@ -42,7 +43,9 @@ impl PdClient {
             let mut call = Call::new(&io, &options, budget::LOCATE_MS);
             let loaded = pd.keyspace_refusal(&mut call).await;
             let has_responded = loaded.is_ok();
-            pd.access.on_keyspace_checked(io.began(), loaded);
+            if let Some(event) = pd.access.on_keyspace_checked(io.began(), loaded) {
+                io.report(&event);
+            }
             has_responded
         };
         let checks = &self.access.keyspace_checks;
@@ -52,15 +55,19 @@ impl PdClient {
     /// Checks that the endpoints which no member advertises belong to the same cluster. It waits
     /// little longer than `round_trip`, since they may be down. A later response fails the calls
     /// instead.
+    ///
+    /// An endpoint before the one that has responded gets the full timeout of a member: if it is
+    /// only slow, the first writes would go to another cluster than the first of the list.
     pub(crate) async fn check_endpoints(
         self: &Arc<Self>,
         io: &Io<'_>,
         round_trip: Duration,
     ) -> Result<()> {
-        let (own, others) = {
+        let (own, others, has_skipped) = {
             let members = self.members.read();
             let others: Vec<_> = members.unconfirmed().cloned().collect();
-            (members.confirmed_endpoint().clone(), others)
+            let own = members.confirmed_endpoint().clone();
+            (own, others, members.has_skipped_endpoint())
         };
         if others.is_empty() {
             return Ok(());
@@ -71,21 +78,17 @@ impl PdClient {
             join_all(others.iter().map(|url| pd.check_endpoint(&call, &own, url))).await;
         });
         let deadline = io.now() + (2 * round_trip).min(self.call_options.config.pd.timeout);
-        let _ = until(
-            io,
-            Some(deadline + ENDPOINTS_GRACE),
-            Why::Connect,
-            checks.wait(),
-        )
-        .await;
+        let deadline = match has_skipped {
+            true => (deadline + ENDPOINTS_GRACE).max(io.began() + MEMBER_TIMEOUT),
+            false => deadline + ENDPOINTS_GRACE,
+        };
+        let _ = until(io, Some(deadline), Why::Connect, checks.wait()).await;
         self.access.check()
     }
 
     async fn check_endpoint(&self, call: &Call<'_>, own: &str, url: &Arc<str>) {
-        let reply = self.member_list(call, url, call.config().pd.timeout).await;
-        let header = reply.ok().and_then(|reply| reply.header);
-        let (expected, got) = (self.cluster_id(), header.map_or(0, |it| it.cluster_id));
-        if got != 0 && got != expected {
+        let queried = self.query_cluster(call, url).await;
+        if let Err(Error::ClusterIdMismatch { expected, got, .. }) = queried {
             let error = Error::invalid_argument(format!(
                 "the PD endpoints belong to different clusters: {own} to cluster {expected}, and \
                  {url} to cluster {got}; pass the members of one"

@@ -26,9 +26,6 @@ impl PdClient {
         command: Command,
     ) -> Result<Response> {
         check_names(&command)?;
-        if lacks_cluster_check(&command) {
-            self.confirm_cluster(call).await?;
-        }
         retry_on_leader!(self, call, |leader| self.send_checked_at(
             call,
             &leader,
@@ -42,6 +39,7 @@ impl PdClient {
         leader: &Arc<str>,
         command: Command,
     ) -> Result<Response> {
+        self.confirm_cluster_for(call, leader, &command).await?;
         // PD does not report its version, but 8.5 lacks this method.
         if let Some(refusal) = refusal_for_8_5(&command)
             && self.gc_state_if_supported(call, leader).await?.is_none()
@@ -68,23 +66,6 @@ impl PdClient {
             response => Ok(response),
         }
     }
-}
-
-/// Whether PD serves a request from a client of any cluster.
-fn lacks_cluster_check(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::LoadGlobalConfig(_)
-            | Command::StoreGlobalConfig(_)
-            | Command::GetMetadata(_)
-            | Command::PutMetadata(_)
-            | Command::DeleteMetadata(_)
-            | Command::GetResourceGroup(_)
-            | Command::ListResourceGroups(_)
-            | Command::AddResourceGroup(_)
-            | Command::ModifyResourceGroup(_)
-            | Command::DeleteResourceGroup(_)
-    )
 }
 
 fn keyspace_of_changed_group(command: &Command) -> Option<KeyspaceIdValue> {

@@ -10,6 +10,7 @@ use tikv_proto::pdpb;
 use super::access::Access;
 use super::allocator::Timestamps;
 use super::breaker::{Breaker, is_overload};
+use super::confirmation::Confirmation;
 use super::errors::{
     is_final, is_not_pd, is_unimplemented, not_pd, of_header, refusal, with_rate_limit_as_status,
 };
@@ -30,6 +31,8 @@ use crate::wire::{Command, PdRequest, Response};
 
 /// The timeout of a request for which another member can be tried.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for which a call waits for a response that it can do without.
+pub(crate) const BRIEF_PD_TIMEOUT: Duration = Duration::from_millis(250);
 /// The value of `lost_since` while PD is available.
 pub(super) const NOT_LOST: u64 = 0;
 
@@ -64,8 +67,7 @@ pub(crate) struct PdClient {
     pub(super) refreshes: Arc<Flights<(), Result<()>>>,
     /// The time of the last query of the members, in nanoseconds on the driver's clock.
     pub(super) queried_at: AtomicU64,
-    /// The start of the last query that has confirmed the cluster id, on the same clock.
-    pub(super) confirmed_at: AtomicU64,
+    pub(super) confirmation: Confirmation,
     pub(super) access: Access,
     pub(super) queries: Queries,
     pub(super) follower_queries: Queries,
@@ -108,7 +110,7 @@ impl PdClient {
             loss: Mutex::default(),
             refreshes: Arc::default(),
             queried_at: AtomicU64::new(0),
-            confirmed_at: AtomicU64::new(0),
+            confirmation: Confirmation::default(),
             access: Access::default(),
             queries: Queries::default(),
             follower_queries: Queries::default(),

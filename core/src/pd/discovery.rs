@@ -24,8 +24,6 @@ use crate::telemetry::metrics::Measure;
 const MEMBERS_MAX_AGE: Duration = Duration::from_secs(60);
 /// The same while requests are forwarded: the leader may be reachable again.
 const FORWARDING_MAX_AGE: Duration = Duration::from_secs(2);
-/// No cluster is replaced by another within this time.
-const CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(3);
 
 impl PdClient {
     /// Queries the members for the leader. Concurrent callers share one refresh.
@@ -142,22 +140,6 @@ impl PdClient {
             // If it fails, the next request to PD finds out, too.
             let _ = pd.refresh(&io).await;
         });
-    }
-
-    /// Checks that PD still belongs to the client's cluster, before a request whose cluster id PD
-    /// does not check: over HTTP, and for metadata and resource groups.
-    pub(crate) async fn confirm_cluster(self: &Arc<Self>, call: &Call<'_>) -> Result<()> {
-        let confirmed_at = Instant::from_nanos(self.confirmed_at.load(Ordering::Relaxed));
-        if call.now() < confirmed_at + CONFIRMATION_MAX_AGE {
-            return Ok(());
-        }
-        match self.refresh_for(call).await {
-            Err(error @ (Error::ClusterIdMismatch { .. } | Error::DeadlineExceeded(_))) => {
-                Err(error)
-            }
-            // The request has retries of its own.
-            Ok(()) | Err(_) => Ok(()),
-        }
     }
 
     /// The server that forwards requests to the leader, if this client can't reach that.

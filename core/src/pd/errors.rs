@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tikv_proto::pdpb;
 
-use crate::base::error::pd_texts::{NO_STORE, is_passing};
+use crate::base::error::pd_texts::{NO_STORE, is_transient};
 use crate::base::grpc_code::{INVALID_ARGUMENT, RESOURCE_EXHAUSTED, UNKNOWN};
 use crate::base::{Error, TransportError};
 use crate::wire::Response;
@@ -79,7 +79,7 @@ pub(super) fn refusal(error: &Error) -> Option<&Arc<str>> {
 /// Whether PD's leader has refused a request, or trying again can't help for another reason.
 pub(super) fn is_refused(error: &Error) -> bool {
     match error {
-        Error::Pd { message, .. } => !is_passing(message),
+        Error::Pd { message, .. } => !is_transient(message),
         Error::InvalidArgument { .. } => true,
         error => is_final(error),
     }

@@ -54,7 +54,6 @@ impl PdClient {
         request: HttpRequest,
     ) -> Result<HttpResponse> {
         let (request, mut timeouts) = (self.prepare(request)?, 0);
-        self.confirm_cluster(call).await?;
         loop {
             let failure = match self.attempt_http(call, &request).await {
                 Ok(response) => return within_limit(&request, response.of(&request)),
@@ -111,6 +110,7 @@ impl PdClient {
     ) -> Result<HttpResponse, HttpFailure> {
         let (leader, via) = (self.leader(call).await?, self.forwarder());
         let url = via.as_ref().unwrap_or(&leader);
+        self.confirm_cluster(call, url).await?;
         let timeout = request.attempt_timeout.min(TIMEOUT_MAX);
         let deadline = call.request_deadline(call.now(), timeout)?;
         call.count_attempt();

@@ -11,6 +11,7 @@ use tikv_proto::keyspacepb::{
 
 use super::path_names::check_keyspace_name;
 use super::{KeyspaceFound, PdClient, has_message, is_final};
+use crate::base::error::pd_texts::IN_STATE;
 use crate::base::keyspace::ID_MAX;
 use crate::base::{BackoffKind, Error, Keyspace, Result};
 use crate::call::Call;
@@ -184,7 +185,7 @@ fn judge(meta: KeyspaceMeta) -> Result<Option<KeyspaceFound>> {
 }
 
 fn in_state(name: &str, state: KeyspaceState) -> Error {
-    let why = format!("can't be used: its state is {}", state.as_str_name());
+    let why = format!("{IN_STATE}{}", state.as_str_name());
     unusable(name, &why)
 }
 

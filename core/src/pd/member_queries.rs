@@ -24,8 +24,8 @@ impl PdClient {
     /// Learns the members and the route to their leader. If the leader is unreachable, the member
     /// that has responded forwards the requests, or else PD counts as lost.
     pub(super) async fn query_members(&self, call: &Call<'_>) -> Result<()> {
-        let began = call.now().as_nanos();
-        self.queried_at.store(began, Ordering::Relaxed);
+        let began = call.now();
+        self.queried_at.store(began.as_nanos(), Ordering::Relaxed);
         let next_hops = |it: &Members| (it.leader().cloned(), it.forwarder().cloned());
         let before = next_hops(&self.members.read());
         let mut failures = QueryFailures::default();
@@ -40,7 +40,8 @@ impl PdClient {
         }
         self.cluster_id
             .store(members.cluster_id(), Ordering::Relaxed);
-        self.confirmed_at.store(began, Ordering::Relaxed);
+        let responder = found.as_ref().map_or(&from, |(url, _)| url);
+        self.confirmation.record(responder.clone(), began);
         let may_forward = call.config().forwarding;
         let route = leader_route(members.leader(), &failures.unreachable, may_forward);
         if let LeaderRoute::Forwarded = route {

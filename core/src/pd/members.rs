@@ -115,6 +115,11 @@ impl Members {
         self.unlisted().filter(|url| !self.confirmed.contains(*url))
     }
 
+    /// Whether one of those comes before all endpoints that belong to this cluster.
+    pub(crate) fn has_skipped_endpoint(&self) -> bool {
+        self.unconfirmed().next() == self.given.first()
+    }
+
     /// An endpoint that the user gave and that belongs to this cluster.
     pub(crate) fn confirmed_endpoint(&self) -> &Arc<str> {
         let confirmed = self.given.iter().find(|url| self.confirmed.contains(*url));

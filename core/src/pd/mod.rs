@@ -6,6 +6,7 @@
 //! | `client` | `PdClient`: sends a request, and retries it |
 //! | `discovery`, `member_queries`, `members` | finding the leader; its requests; the members |
 //! | `access`, `access_checks` | a disabled keyspace, and endpoints of another cluster |
+//! | `confirmation`, `confirmation_checks` | a server's cluster, for requests without its id |
 //! | `warm_up` | the requests that spare a new client's first call a round trip |
 //! | `forwarding` | when requests go through another member |
 //! | `errors` | which errors are final, and which are retried |
@@ -30,6 +31,8 @@ mod breaker;
 #[macro_use]
 mod client;
 mod checked;
+mod confirmation;
+mod confirmation_checks;
 mod discovery;
 mod errors;
 mod external;
@@ -55,7 +58,7 @@ mod warm_up;
 mod watch;
 mod watcher;
 
-pub(crate) use client::{KeyspaceFound, PdClient, read};
+pub(crate) use client::{BRIEF_PD_TIMEOUT, KeyspaceFound, PdClient, read};
 use errors::{has_message, is_unimplemented};
 pub(crate) use errors::{is_final, is_lasting_refusal, is_not_pd};
 pub use gc::BarrierInfo;

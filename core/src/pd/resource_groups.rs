@@ -10,7 +10,7 @@ use tikv_proto::resource_manager::{
     keyspace_id_value,
 };
 
-use super::{PdClient, has_message};
+use super::{PdClient, has_message, read};
 use crate::base::{Error, Result};
 use crate::call::Call;
 use crate::wire::Command;
@@ -31,11 +31,24 @@ impl PdClient {
         self: &Arc<Self>,
         call: &mut Call<'_>,
     ) -> Result<Vec<ResourceGroup>> {
-        let request = ListResourceGroupsRequest {
+        Ok(self.request(call, self.list_request()).await?.groups)
+    }
+
+    /// As [`resource_groups`](Self::resource_groups), after a check of PD's cluster. The periodic
+    /// refresh does without, since it would double its requests.
+    pub(crate) async fn checked_resource_groups(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+    ) -> Result<Vec<ResourceGroup>> {
+        let response = self.send_checked(call, self.list_request().into()).await?;
+        Ok(read::<ListResourceGroupsRequest>(response)?.groups)
+    }
+
+    fn list_request(&self) -> ListResourceGroupsRequest {
+        ListResourceGroupsRequest {
             keyspace_id: self.groups_of(),
             ..Default::default()
-        };
-        Ok(self.request(call, request).await?.groups)
+        }
     }
 
     /// Changes a group, or adds it.

@@ -171,11 +171,13 @@ impl PdClient {
     /// Opens the stream of a watch. It has no deadline, because PD accepts a watch only with its
     /// first response.
     async fn open_watch(
-        &self,
+        self: &Arc<Self>,
         io: &Io<'_>,
         leader: Arc<str>,
         mut command: Command,
     ) -> Result<BoxStream<'static, Result<Response>>> {
+        let call = Call::new(io, &self.call_options, budget::UNLIMITED);
+        self.confirm_cluster_for(&call, &leader, &command).await?;
         command.set_header(&self.header(self.cluster_id()));
         let (endpoint, path) = (Endpoint::pd(leader.clone()), command.path());
         let method = path.rsplit('/').next().unwrap_or(path);

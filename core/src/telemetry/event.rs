@@ -151,6 +151,13 @@ pub enum Event {
     /// A step of a call, in a [category](crate::driver::Driver::traces) that the driver wants.
     /// Level: trace.
     Trace(TraceEvent),
+    /// The client's keyspace is disabled or gone, so its reads and writes fail. Level: warning.
+    KeyspaceUnavailable {
+        /// The error of these calls.
+        cause: Error,
+    },
+    /// The client's keyspace is enabled again. Level: information.
+    KeyspaceAvailable,
 }
 
 /// The duration from which a call is reported as slow.

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 
 use super::unattended;
 use crate::backoff::budget;
-use crate::base::{Error, Mutex, Result, Why};
+use crate::base::{Error, LastCause, Mutex, Result, Why};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::driver::{Driver, Io};
@@ -28,7 +28,7 @@ pub(crate) trait Unlock: Send + Sync {
 pub(crate) struct Removals {
     state: Mutex<RemovalState>,
     /// The cause of the last backoff of any removal.
-    last_cause: Arc<Mutex<Option<Error>>>,
+    last_cause: LastCause,
     /// Keeps the driver, and so those tasks, running until the last of them has ended.
     _driver: Option<Arc<dyn Driver>>,
 }
@@ -63,7 +63,7 @@ impl Removals {
     pub(crate) fn new(kept_driver: Option<Arc<dyn Driver>>) -> Arc<Self> {
         Arc::new(Removals {
             state: Mutex::default(),
-            last_cause: Arc::default(),
+            last_cause: LastCause::default(),
             _driver: kept_driver,
         })
     }
@@ -133,7 +133,7 @@ impl Removals {
 
     /// Names the last failure in the error of a deadline.
     fn with_cause(&self, error: Error) -> Error {
-        match self.last_cause.lock().clone() {
+        match self.last_cause.get() {
             Some(cause) => error.or_last(|| cause),
             None => error,
         }

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, Why, boxed};
+use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, Why, boxed, earliest};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::Io;
-use crate::pd::is_lasting_refusal;
+use crate::pd::{BRIEF_PD_TIMEOUT, is_lasting_refusal};
 use crate::plant;
 use crate::task::{Flights, until};
 use crate::telemetry::metrics::AdminMeasure;
@@ -28,8 +28,8 @@ const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
 /// 100 s after advancing it, so nothing that a version needs is removed in its first 100 s. The
 /// rest of that time is a margin for clocks, and for a prewrite to reach TiKV.
 pub(crate) const AGE_WITHOUT_PD_MAX: Duration = Duration::from_secs(60);
-/// The time for which such a version waits for PD.
-pub(crate) const PD_TIMEOUT: Duration = Duration::from_millis(250);
+/// The time after a failure of PD in which such a version does not wait for it at all.
+const FAILURE_MAX_AGE: Duration = Duration::from_secs(5);
 
 /// The work that relies on a check.
 #[derive(Clone, Copy, PartialEq)]
@@ -56,13 +56,21 @@ struct CachedSafePoint {
     safe_point: Timestamp,
     /// The time of the request to PD.
     at: Option<Instant>,
-    /// Whether a later request to PD has failed.
-    failed: bool,
+    /// The time at which a later request to PD has failed.
+    failed_at: Option<Instant>,
 }
 
 impl CachedSafePoint {
     fn is_fresh(self, now: Instant, enough: Duration) -> bool {
         self.at.is_some_and(|at| now.since(at) <= enough)
+    }
+
+    /// Whether a check does not wait for PD, because the last request has failed.
+    fn skips_pd(self, now: Instant, is_young: bool) -> bool {
+        self.failed_at.is_some_and(|at| match is_young {
+            true => now.since(at) <= FAILURE_MAX_AGE,
+            false => self.is_fresh(now, FRESH_WITHOUT_PD),
+        })
     }
 }
 
@@ -115,13 +123,13 @@ impl SafePoint {
         is_young: bool,
     ) -> Result<CachedSafePoint> {
         let (now, known) = (call.now(), *self.known.lock());
-        if known.failed && (is_young || known.is_fresh(now, FRESH_WITHOUT_PD)) {
-            // The last request has failed, so start another without waiting for it.
+        if known.skips_pd(now, is_young) {
+            // Starts another request without waiting for it.
             let _ = self.load(call.io(), cluster, Some(now)).await;
             return Ok(*self.known.lock());
         }
-        let limit = is_young.then(|| now + PD_TIMEOUT);
-        let deadline = call.deadline().into_iter().chain(limit).min();
+        let limit = is_young.then(|| now + BRIEF_PD_TIMEOUT);
+        let deadline = earliest(call.deadline(), limit);
         let loaded = self.load(call.io(), cluster, deadline).await;
         if loaded.is_err() && !self.known.lock().is_fresh(call.now(), FRESH_WITHOUT_PD) {
             // Another caller may have sent the request long ago.
@@ -171,7 +179,7 @@ impl SafePoint {
                     is_compatible: cluster.pd.lacks_gc_state(),
                 });
                 let mut known = this.known.lock();
-                known.failed = loaded.is_err();
+                known.failed_at = loaded.is_err().then(|| io.now());
                 let loaded = loaded?.txn_safe_point;
                 // On PD 8.5 a collector can overwrite a higher value for a moment. But one in the
                 // future was a mistake, and must not outlast its correction.

@@ -160,7 +160,7 @@ pub(crate) enum Call {
     Txn,
     Commit,
     /// A call that removes or extends locks.
-    Upkeep,
+    LockMaintenance,
     /// A call of a pessimistic transaction that locks keys.
     Lock,
     Raw,
@@ -181,7 +181,7 @@ impl Call {
             match self {
                 // Only the commit of a key fails with this error of TiKV, never a prewrite.
                 Call::Commit if error.retryable.contains("TxnLockNotFound") => error.into(),
-                Call::Upkeep => Error::ExtractedErrors(vec![error.into()]),
+                Call::LockMaintenance => Error::ExtractedErrors(vec![error.into()]),
                 _ => Error::MultipleKeyErrors(vec![error.into()]),
             }
         };

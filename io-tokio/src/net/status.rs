@@ -110,6 +110,9 @@ const NO_STATUS: [&str; 3] = [
     "Unexpected EOF decoding stream",
 ];
 
+/// The advice for a response that is not gRPC.
+pub(crate) const NOT_GRPC_HINT: &str = "the server may be a web server or a proxy";
+
 /// Whether the status was made in this process. A server's has no source.
 fn is_local_error(status: &Status) -> bool {
     let is_missing = |start: &&str| status.message().starts_with(start);
@@ -126,6 +129,9 @@ fn text(status: &Status) -> Arc<str> {
     match status.source() {
         Some(source) => cause(source),
         None if status.message().is_empty() => Arc::from(status.code().description()),
+        None if status.message().contains("mapped from HTTP status") => {
+            format!("{}; {NOT_GRPC_HINT}", status.message()).into()
+        }
         None => Arc::from(status.message()),
     }
 }

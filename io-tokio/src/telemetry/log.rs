@@ -106,6 +106,10 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
             let leader = Escaped::new(leader);
             info!(target: "tikv", %leader, ?after, "PD is available again");
         }
+        Event::KeyspaceUnavailable { cause } => {
+            warn!(target: "tikv", %cause, "keyspace is unavailable");
+        }
+        Event::KeyspaceAvailable => info!(target: "tikv", "keyspace is available again"),
         Event::GcSafePoint {
             safe_point,
             collected,

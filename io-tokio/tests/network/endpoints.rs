@@ -1,5 +1,6 @@
 //! Several addresses for one member of PD, and addresses that lead to another server.
 
+use futures_util::StreamExt;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -92,6 +93,17 @@ async fn endpoints_of_two_clusters_are_an_error_that_names_both() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_first_endpoint_is_compared_before_any_write() {
+    let setup = Setup::new().await;
+    let near = setup.other_cluster().await;
+    let link = Link::default().latency(Duration::from_millis(100));
+    setup.network.set_link(&setup.pd, link);
+    let endpoints = [setup.pd.clone(), near.pd_address().to_string()];
+    let error = setup.config().connect_raw(endpoints).await.unwrap_err();
+    assert!(error.to_string().contains("different clusters"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_late_response_of_another_cluster_fails_the_calls() {
     let setup = Setup::new().await;
     let other = setup.other_cluster().await;
@@ -106,12 +118,22 @@ async fn a_late_response_of_another_cluster_fails_the_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn connecting_does_not_wait_for_an_endpoint_that_is_down() {
-    let setup = Setup::new().await;
+    let setup = Setup::with(GrpcCluster::builder().pd_members(3)).await;
+    let member = setup.cluster.pd_endpoints().pop().unwrap();
+    let member = member.trim_start_matches("http://");
+    setup.network.partition(member);
     setup.network.partition("down:2379");
-    for endpoints in [[&*setup.pd, "down:2379"], ["down:2379", &setup.pd]] {
+    for (endpoints, limit_ms) in [
+        ([&*setup.pd, member], 100),
+        ([member, &setup.pd], 200),
+        ([&setup.pd, "down:2379"], 400),
+        // It may be a slow member of another cluster.
+        (["down:2379", &setup.pd], 1_100),
+    ] {
         let began = Instant::now();
         let raw = setup.config().connect_raw(endpoints).await.unwrap();
-        assert!(began.elapsed() < secs(1) * 3 / 4, "{:?}", began.elapsed());
+        let took = began.elapsed();
+        assert!(took.as_millis() < limit_ms, "{endpoints:?}: {took:?}");
         sleep(secs(10)).await;
         raw.put("k", "v").await.unwrap();
     }
@@ -152,7 +174,11 @@ fn web_server(network: &Network, status: u16) -> String {
 #[tokio::test(start_paused = true)]
 async fn the_page_of_a_web_server_is_not_read_as_a_message() {
     let network = Network::new();
-    for (status, expected) in [(404, "is not PD"), (200, "text/html"), (403, "403")] {
+    for (status, expected) in [
+        (404, "is not PD"),
+        (200, "text/html"),
+        (403, "403; the server may be a web server"),
+    ] {
         let address = web_server(&network, status);
         crate::common::simulated::remove_latency(&network, &address);
         let error = config_on(&network).connect(address).await.unwrap_err();
@@ -183,33 +209,72 @@ async fn another_server_at_the_address_of_pd_is_a_passing_fault() {
     regions.locate("k").await.unwrap();
 }
 
-#[tokio::test(start_paused = true)]
-async fn another_cluster_gets_no_request_that_has_no_cluster_id() {
-    let setup = Setup::with(GrpcCluster::builder().pd_members(1)).await;
-    let other = setup.other_cluster().await;
-    setup.advertise(&["pd:2379"]);
+/// Makes a call whose cluster id PD does not check.
+async fn unchecked_call(pd: &tikv::Pd, call: &str) -> tikv::Result<()> {
     let put = PutRequest {
         key: "/shop/a".into(),
         ..Default::default()
     };
-    for call in ["send", "put_resource_group", "resource_groups", "http"] {
-        let pd = setup.config().connect("pd:2379").await.unwrap().pd();
-        let result = async || match call {
-            "send" => pd.send(put.clone()).await.map(drop),
-            "put_resource_group" => pd.put_resource_group(ResourceGroup::new("a", 1)).await,
-            "resource_groups" => pd.resource_groups().await.map(drop),
-            _ => pd
-                .http(HttpRequest::get("/pd/api/v1/members"))
-                .await
-                .map(drop),
-        };
-        setup.redirect("pd:2379", other.pd_address());
-        sleep(secs(4)).await;
-        for _ in 0..2 {
-            let error = result().await.unwrap_err();
-            assert!(matches!(error, Error::ClusterIdMismatch { .. }), "{error}");
-        }
-        setup.redirect("pd:2379", &setup.pd);
-        result().await.unwrap();
+    let members = HttpRequest::get("/pd/api/v1/members");
+    match call {
+        "send" => pd.send(put).await.map(drop),
+        "put_resource_group" => pd.put_resource_group(ResourceGroup::new("a", 1)).await,
+        "resource_groups" => pd.resource_groups().await.map(drop),
+        _ => pd.http(members).await.map(drop),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_cluster_gets_no_request_that_has_no_cluster_id() {
+    for (members, given) in [(1, "pd:2379"), (1, "tunnel:2379"), (3, "pd:2379")] {
+        let setup = Setup::with(GrpcCluster::builder().pd_members(members)).await;
+        let other = setup.other_cluster().await;
+        setup.advertise(&["pd:2379"]);
+        setup.network.alias("tunnel:2379", &setup.pd);
+        for call in ["send", "put_resource_group", "resource_groups", "http"] {
+            let pd = setup.config().connect(given).await.unwrap().pd();
+            setup.redirect("pd:2379", other.pd_address());
+            sleep(secs(4)).await;
+            for _ in 0..2 {
+                let error = unchecked_call(&pd, call).await.unwrap_err();
+                assert!(matches!(error, Error::ClusterIdMismatch { .. }), "{error}");
+            }
+            setup.redirect("pd:2379", &setup.pd);
+            unchecked_call(&pd, call).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_url_of_another_cluster_does_not_replace_one_that_is_down() {
+    let setup = Setup::with(GrpcCluster::builder().pd_members(3)).await;
+    let other = setup.other_cluster().await;
+    setup.advertise(&["private:2379", "public:2379"]);
+    setup.redirect("private:2379", other.pd_address());
+    for call in ["send", "put_resource_group", "resource_groups", "http"] {
+        let client = setup.config().connect("public:2379").await.unwrap();
+        let pd = client.with_timeout(secs(10)).pd();
+        setup.network.partition("public:2379");
+        sleep(secs(4)).await;
+        unchecked_call(&pd, call).await.unwrap_err();
+        setup.network.heal("public:2379");
+        unchecked_call(&pd, call).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_does_not_begin_at_another_cluster() {
+    let setup = Setup::with(GrpcCluster::builder().pd_members(1)).await;
+    let other = setup.other_cluster().await;
+    setup.advertise(&["pd:2379"]);
+    let pd = setup.config().connect("pd:2379").await.unwrap().pd();
+    setup.redirect("pd:2379", other.pd_address());
+    sleep(secs(4)).await;
+    let began = Instant::now();
+    let error = match pd.watch_metadata("/a".."/b", Some(1)).await {
+        Ok(mut watch) => watch.next().await.unwrap().unwrap_err(),
+        Err(error) => error,
+    };
+    assert!(matches!(error, Error::ClusterIdMismatch { .. }), "{error}");
+    assert!(began.elapsed() < secs(1));
 }

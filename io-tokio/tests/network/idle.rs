@@ -98,3 +98,38 @@ async fn the_first_call_after_a_long_outage_finds_the_store() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_first_call_after_a_long_outage_finds_a_store_that_has_moved() {
+    for retries in [true, false] {
+        let setup = Setup::new().await;
+        setup.network.alias("old:20160", &setup.store);
+        setup.network.alias("new:20160", &setup.store);
+        setup.cluster.advertise_store(1, "old:20160");
+        let raw = setup.raw(setup.config()).await.with_timeout(secs(1));
+        setup.network.refuse_connects("old:20160");
+        setup.network.reset("old:20160");
+        raw.get("k").await.unwrap_err();
+        sleep(secs(605)).await;
+        setup.cluster.advertise_store(1, "new:20160");
+        sleep(secs(11)).await;
+        raw.with_retries(retries).get("k").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_client_uses_the_features_of_stores_without_pd() {
+    for hangs in [false, true] {
+        let setup = Setup::with(GrpcCluster::builder().pd_members(1)).await;
+        let raw = setup.raw(setup.config()).await;
+        let raw = raw.with_atomic().with_timeout(secs(1));
+        raw.put("lock", "mine").await.unwrap();
+        sleep(secs(150)).await;
+        match hangs {
+            true => setup.network.partition(&setup.pd),
+            false => setup.cluster.stop_pd().await,
+        }
+        raw.compare_and_delete("lock", "mine").await.unwrap();
+        assert_eq!(raw.get("lock").await, Ok(None));
+    }
+}

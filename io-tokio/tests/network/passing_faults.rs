@@ -61,7 +61,7 @@ async fn timestamps_resume_once_pd_is_above_the_highest() {
             let error = client.current_timestamp().await.unwrap_err();
             let text = error.to_string();
             assert!(
-                error.is_temporary() && text.contains("PD granted"),
+                error.is_temporary() && text.contains("PD granted") && text.contains("ms behind"),
                 "{text}"
             );
             assert!(!text.contains("decode"), "{text}");
@@ -85,6 +85,7 @@ async fn calls_fail_while_the_keyspace_is_disabled() {
     sleep(secs(61)).await;
 
     let refused = setup.config().connect(&address).await.unwrap_err();
+    assert!(refused.is_keyspace_disabled(), "{refused}");
     for result in [
         raw.put("k", "v").await,
         raw.get("k").await.map(drop),
@@ -150,6 +151,11 @@ async fn a_brief_failure_of_etcd_is_retried_and_a_long_one_is_temporary() {
         for (message, failures, is_temporary) in [
             ("etcdserver: request timed out", 2, None),
             ("[PD:etcd:ErrEtcdKVGet]context deadline exceeded", 2, None),
+            (
+                "[PD:tso:ErrGenerateTimestamp]generate timestamp failed",
+                2,
+                None,
+            ),
             ("etcdserver: leader changed", usize::MAX, Some(true)),
             ("etcdserver: request is too large", usize::MAX, Some(false)),
         ] {

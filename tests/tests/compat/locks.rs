@@ -161,3 +161,23 @@ fn a_blocking_rollback_fails_while_a_lock_stays() -> Result<()> {
     tikv.assert_no_locks();
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_removal_for_an_earlier_call_does_not_hide_a_conflict() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut holder = begin(&client, Options::new_pessimistic()).await;
+    holder.put(key("a2"), "2").await?;
+    let mut txn = begin(&client, Options::new_pessimistic().no_resolve_locks()).await;
+    txn.put(key("a"), "2").await?;
+    tikv.on_request(|it| {
+        let hangs = it.store.is_some() && it.keys().contains(&"c".into());
+        hangs.then_some(Failure::Delay(1_000 * SECOND))
+    });
+    txn.put(key("c"), "2").await.unwrap_err();
+    sleep(30 * SECOND).await;
+    let error = txn.lock_keys([key("a1"), key("a2")]).await.unwrap_err();
+    let cause = lock_error(error);
+    assert!(matches!(cause, Error::ResolveLockError(_)), "{cause:?}");
+    assert_eq!(locked(&client).await?, "a a2");
+    Ok(())
+}

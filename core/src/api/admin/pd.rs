@@ -273,9 +273,7 @@ impl Pd {
     /// Harmless.
     pub async fn resource_groups(&self) -> Result<Vec<ResourceGroup>> {
         let run = counted!(self.handle, "resource_groups", LOCATE_MS, |call| {
-            let pd = &self.handle.cluster.pd;
-            pd.confirm_cluster(call).await?;
-            let groups = pd.resource_groups(call).await?;
+            let groups = self.handle.cluster.pd.checked_resource_groups(call).await?;
             Ok(groups.into_iter().map(ResourceGroup::from_wire).collect())
         });
         boxed(run).await

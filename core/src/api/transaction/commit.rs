@@ -9,7 +9,9 @@ use futures_util::future::BoxFuture;
 use super::read_options::writes_after_inexact_reads;
 use super::{Mode, Transaction, TransactionInner};
 use crate::backoff::budget;
-use crate::base::{Committed, Error, Instant, Mutex, OnDrop, Result, Timestamp, Why, boxed};
+use crate::base::{
+    Committed, Error, Instant, Mutex, OnDrop, Result, Timestamp, Why, boxed, earliest,
+};
 use crate::call::{Call, counted};
 use crate::commit::latch::Latched;
 use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit, measure};
@@ -334,7 +336,7 @@ impl Transaction {
     }
 
     /// Waits until the locks that the transaction has given up are removed, such as those that a
-    /// failed lock call had taken. Sends the removals that have failed before again. The
+    /// failed or dropped lock call had taken. Sends the removals that have failed before again. The
     /// transaction stays open, and keeps its other locks.
     ///
     /// ```
@@ -359,11 +361,7 @@ impl Transaction {
         let wait = counted!(self.inner.driver, "rollback", |io| {
             let call_options = self.options();
             let call = Call::new(io, &call_options, budget::UNLIMITED);
-            let deadline = call
-                .deadline()
-                .into_iter()
-                .chain([io.began() + timeout])
-                .min();
+            let deadline = earliest(call.deadline(), Some(io.began() + timeout));
             self.inner
                 .removals
                 .wait(&call.with_deadline(deadline))

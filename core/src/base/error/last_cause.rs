@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Error;
 use crate::base::Mutex;
 
-/// The cause of the latest retry of a shared load. A waiter whose deadline passes reports it.
+/// The cause of the latest retry of shared work. A waiter whose deadline passes reports it.
 /// Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LastCause(Arc<Mutex<Option<Error>>>);
@@ -15,7 +15,7 @@ impl LastCause {
         *self.0.lock() = Some(cause);
     }
 
-    /// `None` if the load has not failed yet.
+    /// `None` if the work has not failed yet.
     pub(crate) fn get(&self) -> Option<Error> {
         self.0.lock().clone()
     }

@@ -290,7 +290,7 @@ impl Error {
             Error::Unsupported(unsupported) if unsupported.feature == Feature::CompareAndDelete => {
                 ErrorKind::InvalidArgument
             }
-            Error::Pd { message, .. } if pd_texts::is_passing(message) => ErrorKind::Unavailable,
+            Error::Pd { message, .. } if pd_texts::is_transient(message) => ErrorKind::Unavailable,
             Error::Region(refusal) if refusal.error == ENTRY_TOO_LARGE => ErrorKind::TooLarge,
             Error::Unavailable(_)
             | Error::CommitTsLag { .. }

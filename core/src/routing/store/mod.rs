@@ -515,6 +515,8 @@ pub(crate) struct StoreTable {
 struct Updates {
     /// Whether PD has listed all stores recently.
     is_listed: bool,
+    /// Whether it has done so earlier, but not recently.
+    is_outdated: bool,
 }
 
 impl StoreTable {
@@ -577,7 +579,18 @@ impl StoreTable {
     /// Assumes, until the next list, that a store of any version may have joined.
     pub(crate) fn mark_outdated(&self) {
         let mut updates = self.updates.lock();
-        updates.is_listed = false;
+        updates.is_outdated |= std::mem::take(&mut updates.is_listed);
+        self.recompute_missing(&updates);
+    }
+
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.updates.lock().is_outdated
+    }
+
+    /// Relies on an outdated list again, as a client does whenever PD fails to list the stores.
+    pub(crate) fn accept_outdated(&self) {
+        let mut updates = self.updates.lock();
+        updates.is_listed |= std::mem::take(&mut updates.is_outdated);
         self.recompute_missing(&updates);
     }
 
@@ -606,7 +619,7 @@ impl StoreTable {
             }
             self.apply(store.id, Some(store));
         }
-        updates.is_listed = true;
+        (updates.is_listed, updates.is_outdated) = (true, false);
         self.recompute_missing(&updates);
         drop(updates);
         let listed: BTreeSet<u64> = listed.iter().map(|store| store.id).collect();

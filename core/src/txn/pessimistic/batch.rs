@@ -18,6 +18,7 @@ use crate::driver::Io;
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
+use crate::txn::removals::PendingRemoval;
 use crate::txn::unattended::Abandoned;
 
 /// TiKV normally waits before it reports a blocker. If responses repeatedly arrive sooner than
@@ -50,9 +51,38 @@ pub(super) struct LockCall {
     /// The keys that its requests may have locked.
     pub(super) sent_keys: SentItems,
     pub(super) late: LateRequests,
+    pub(super) task: Mutex<LockTask>,
+}
+
+/// The state of a call's task, for those who wait for the removal of locks.
+#[derive(Default)]
+pub(super) enum LockTask {
+    #[default]
+    Awaited,
+    /// Its caller has left, so it may still give up locks.
+    Abandoned(PendingRemoval),
+    Ended,
 }
 
 impl LockCall {
+    /// Cancels the call once its caller has stopped waiting.
+    pub(super) fn abandon(&self) {
+        self.cancel();
+        self.abandoned.set();
+        let mut task = self.task.lock();
+        if matches!(*task, LockTask::Awaited) {
+            *task = LockTask::Abandoned(self.locks.removals.begin());
+        }
+    }
+
+    /// Notes that the task has begun all removals that it needs.
+    pub(super) fn on_task_ended(&self) {
+        let before = std::mem::replace(&mut *self.task.lock(), LockTask::Ended);
+        if let LockTask::Abandoned(pending) = before {
+            pending.end();
+        }
+    }
+
     pub(super) fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Release);
     }

@@ -1,11 +1,12 @@
 //! `TxnLocks`: holds the [`LockTable`] of a transaction, orders the calls that change it, and sends
 //! what its events require: timestamp requests, heartbeats and rollbacks.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, select};
 use tikv_proto::kvrpcpb;
 
 use super::table::{HandedOver, LockTable, Release};
@@ -21,7 +22,7 @@ use crate::dispatch::{
     to_bytes,
 };
 use crate::driver::Io;
-use crate::task::{KeyQueues, until};
+use crate::task::{Flight, KeyQueues, until};
 use crate::txn::buffer::MemBuffer;
 use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock, send_one};
 use crate::txn::lock::ttl::millis;
@@ -46,6 +47,11 @@ pub(crate) struct TxnLocks {
     /// The queue in which the locks of late requests wait for the commit to end. Set by the first
     /// late request.
     pub(super) after_commit: OnceLock<Arc<KeyQueues>>,
+    /// Set by the rollback. Removals then end their turns, which only later lock calls would need:
+    /// one that hangs must not keep the other keys locked.
+    rolled_back: Flight<()>,
+    /// The queue in which the rollback waits for those removals to end. Set by the first one.
+    removing: OnceLock<Arc<KeyQueues>>,
 }
 
 impl TxnLocks {
@@ -68,6 +74,8 @@ impl TxnLocks {
             removals,
             table: Mutex::new(table),
             after_commit: OnceLock::new(),
+            rolled_back: Flight::default(),
+            removing: OnceLock::new(),
         }
     }
 
@@ -155,12 +163,16 @@ impl TxnLocks {
         }
         let (locks, running) = (self.clone(), self.cluster().background.enter());
         let (turn, pending) = (self.turns.enter(), self.removals.begin());
+        self.rolled_back.set(());
         Some(move |io| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
                 turn.wait_exclusive().await;
                 let release = locks.with(|table, buffer| table.release_all(buffer));
                 locks.remove(&io, &call_options, release, pending).await;
+                if let Some(queue) = locks.removing.get() {
+                    queue.enter(Key::EMPTY).wait().await;
+                }
             })
         })
     }
@@ -188,10 +200,18 @@ impl TxnLocks {
     ) -> impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<> {
         let (locks, call_options) = (self.clone(), call_options.clone());
         let (running, pending) = (self.cluster().background.enter(), self.removals.begin());
+        let queue = self.removing.get_or_init(Arc::default);
+        let permit = turn.as_ref().map(|_| queue.enter(Key::EMPTY));
         move |io| {
             boxed(async move {
-                let _held = (running, turn);
-                locks.remove(&io, &call_options, release, pending).await;
+                let _held = (running, permit);
+                let removed = pin!(locks.remove(&io, &call_options, release, pending));
+                let rolled_back = pin!(locks.rolled_back.wait());
+                let first = select(removed, rolled_back).await;
+                drop(turn);
+                if let Either::Right((_, removed)) = first {
+                    removed.await;
+                }
             })
         }
     }

@@ -119,6 +119,7 @@ impl TxnLocks {
             abandoned: Default::default(),
             sent_keys: SentItems::none_of(count),
             late: LateRequests::new(config.txn.lock_ttl, cluster.late_requests.clone()),
+            task: Mutex::default(),
         });
         // Only a statement sets `read_ts`.
         let note = |kind, keys| {
@@ -128,14 +129,12 @@ impl TxnLocks {
         };
         note("new", count);
         let caller = call.clone();
-        // Cancels the call when its caller stops waiting.
-        let _cancel = OnDrop(|| {
-            caller.cancel();
-            caller.abandoned.set();
-        });
+        let _abandon = OnDrop(|| caller.abandon());
         let locked = detached(io, "lock_keys", move |io| async move {
             let (_running, _queued) = (running, queued);
-            call.run(&io, turn).await
+            let result = call.run(&io, turn).await;
+            call.on_task_ended();
+            result
         });
         locked.await??;
         let results = caller.progress.lock().results(&caller.wanted);

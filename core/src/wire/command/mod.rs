@@ -529,10 +529,14 @@ impl Command {
     /// extends or removes locks that others wait for. Under a limit, waiters would block lock
     /// holders, and deadlocks would go undetected.
     pub(crate) const fn ignores_limit(&self) -> bool {
+        self.maintains_locks() || matches!(self, Command::PessimisticLock(_))
+    }
+
+    /// Whether the request keeps alive, checks or removes locks that exist.
+    pub(crate) const fn maintains_locks(&self) -> bool {
         matches!(
             self,
-            Command::PessimisticLock(_)
-                | Command::Commit(_)
+            Command::Commit(_)
                 | Command::BatchRollback(_)
                 | Command::PessimisticRollback(_)
                 | Command::ResolveLock(_)

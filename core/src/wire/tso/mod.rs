@@ -147,7 +147,10 @@ pub enum TsoError {
         logical: i64,
     },
     /// The timestamps went backwards.
-    #[error("PD granted timestamp {first} though {largest} had been given out before")]
+    #[error(
+        "PD granted timestamp {first} though {largest} had been given out before; it is {} ms behind",
+        largest.physical_ms().saturating_sub(first.physical_ms())
+    )]
     NotMonotonic {
         /// The first timestamp granted.
         first: Timestamp,

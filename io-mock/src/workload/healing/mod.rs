@@ -180,8 +180,7 @@ fn check_error(sim: &Sim, probe: Probe, error: &Error) -> CheckResult {
 }
 
 fn is_about_keyspace(error: &Error) -> bool {
-    let text = error.to_string();
-    text.contains(KEYSPACE) && text.contains("DISABLED")
+    error.is_keyspace_disabled() && error.to_string().contains(KEYSPACE)
 }
 
 /// Checks that a survivor still notices when its keyspace is disabled, and when it is enabled.

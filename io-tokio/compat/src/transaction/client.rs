@@ -187,7 +187,9 @@ impl Client {
         if options.async_commit_only {
             resolve = resolve.only_async_commits();
         }
-        let resolved = resolve.await.map_err(|error| Call::Upkeep.error(error))?;
+        let resolved = resolve
+            .await
+            .map_err(|error| Call::LockMaintenance.error(error))?;
         Ok(CleanupLocksResult::of(resolved as usize))
     }
 

@@ -1,6 +1,7 @@
 //! Transactions, with the life cycle that they have in `tikv-client`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use std::vec::IntoIter;
 
@@ -48,6 +49,8 @@ pub struct Transaction {
     options: TransactionOptions,
     request_timeout: Duration,
     state: State,
+    /// Whether a region has failed a lock call, so that the removal of its locks may hang.
+    may_removal_hang: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -76,6 +79,7 @@ impl Transaction {
             options,
             request_timeout,
             state: State::Open,
+            may_removal_hang: AtomicBool::new(false),
         }
     }
 
@@ -232,7 +236,7 @@ impl Transaction {
         self.check_can_end()?;
         self.state = State::RollingBack;
         let removed = self.native.rollback_checked().await;
-        removed.map_err(|error| Call::Upkeep.error(error))?;
+        removed.map_err(|error| Call::LockMaintenance.error(error))?;
         self.state = State::Ended;
         Ok(())
     }
@@ -242,7 +246,7 @@ impl Transaction {
     pub async fn send_heart_beat(&mut self) -> Result<u64> {
         let native = self.ensure_open()?;
         let sent = native.send_heartbeat().await;
-        if let Some(ttl) = sent.map_err(|error| Call::Upkeep.error(error))? {
+        if let Some(ttl) = sent.map_err(|error| Call::LockMaintenance.error(error))? {
             return Ok(ttl.as_millis() as u64);
         }
         let buffer = native.buffer();
@@ -286,19 +290,22 @@ impl Transaction {
             Err(error) if keys.len() > 1 && self.options.is_pessimistic() => error,
             result => return self.map_lock_error(result),
         };
-        if !matches!(
-            error.kind(),
-            ErrorKind::Conflict | ErrorKind::Constraint | ErrorKind::LockTimeout
-        ) {
+        if !is_about_key(&error) {
             // The region that has failed the call will hardly confirm a removal. The others need
             // one request, and the first error says more than a second one.
             let _ = self.native.wait_for_release(self.request_timeout).await;
-            return Err(Call::Lock.error(error));
+            return self.map_lock_error(Err(error));
         }
         let region = self.client.regions().cached(&keys[0]);
         let spans_regions = region.is_some_and(|it| !keys.iter().all(|key| it.range.contains(key)));
-        let released = self.native.wait_for_release(Duration::MAX).await;
-        released.map_err(|error| Call::Upkeep.error(error))?;
+        if self.may_removal_hang.load(Relaxed) {
+            // The wait includes that removal, whose failure is not this call's.
+            let released = self.native.wait_for_release(self.request_timeout).await;
+            self.may_removal_hang.store(released.is_err(), Relaxed);
+        } else if let Err(error) = self.native.wait_for_release(Duration::MAX).await {
+            self.may_removal_hang.store(true, Relaxed);
+            return Err(Call::LockMaintenance.error(error));
+        }
         // `tikv-client` does not wrap the error if it has released the keys of other regions.
         Err(if spans_regions { Call::Txn } else { Call::Lock }.error(error))
     }
@@ -306,10 +313,22 @@ impl Transaction {
     /// Maps the result of a call that takes locks if the transaction is pessimistic.
     fn map_lock_error<T>(&self, result: tikv::Result<T>) -> Result<T> {
         result.map_err(|error| match self.options.is_pessimistic() {
-            true => Call::Lock.error(error),
+            true => {
+                self.may_removal_hang
+                    .fetch_or(!is_about_key(&error), Relaxed);
+                Call::Lock.error(error)
+            }
             false => error.into(),
         })
     }
+}
+
+/// Whether a store has refused a key, as opposed to a failure of its region.
+fn is_about_key(error: &tikv::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::Conflict | ErrorKind::Constraint | ErrorKind::LockTimeout
+    )
 }
 
 impl Drop for Transaction {

@@ -33,7 +33,7 @@ use self::transport::Transport;
 use crate::config::GrpcConfig;
 use crate::net::connector::BoxStream;
 use crate::net::status;
-use crate::net::status::NotSent;
+use crate::net::status::{NOT_GRPC_HINT, NotSent};
 use crate::runtime::tasks::Tasks;
 
 /// The largest HTTP/2 frame that a server may send. With the default of 16 KiB, a page of a scan
@@ -222,7 +222,7 @@ impl http_body::Body for ResponseBody {
 fn check_content_type(headers: &HeaderMap) -> Result<(), String> {
     match headers.get(CONTENT_TYPE) {
         Some(kind) if !kind.as_bytes().starts_with(b"application/grpc") => Err(format!(
-            "the response is {kind:?}, not gRPC; the server may be a web server or a proxy"
+            "the response is {kind:?}, not gRPC; {NOT_GRPC_HINT}"
         )),
         Some(_) | None => Ok(()),
     }

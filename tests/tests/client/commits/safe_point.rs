@@ -102,6 +102,30 @@ fn only_a_young_snapshot_is_read_without_any_safe_point() {
 }
 
 #[test]
+fn a_young_snapshot_is_checked_again_after_an_outage_of_pd() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let before = client.snapshot().await?;
+        before.get("a").await?;
+        let outage = sim.cluster().stop_pd();
+        sim.sleep(Duration::from_secs(2)).await;
+        before.get("b").await?;
+        sim.sleep(Duration::from_secs(2)).await;
+        drop(outage);
+        sim.sleep(Duration::from_secs(200)).await;
+        let snapshot = client.snapshot().await?;
+        sim.sleep(Duration::from_secs(30)).await;
+        collect_garbage(&sim, client.current_timestamp().await?);
+        let read = snapshot.get("a").await;
+        assert!(
+            matches!(read, Err(Error::SnapshotTooOld { .. })),
+            "{read:?}"
+        );
+        Ok(())
+    });
+}
+
+#[test]
 fn the_first_load_of_the_safe_point_waits_for_an_election_of_pd() {
     for commits in [false, true] {
         calm(&[]).run(async |sim| {

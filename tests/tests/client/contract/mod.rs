@@ -7,6 +7,7 @@ mod in_flight;
 mod late_rollbacks;
 mod random_calls;
 mod removals;
+mod retry_timeout;
 mod scans;
 mod several_keys;
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join;
 use tikv_core::{Error, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
@@ -96,6 +97,45 @@ fn a_repeated_release_spares_a_key_that_was_locked_again() {
             [true, false]
         );
         txn.commit().await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn the_wait_for_a_release_includes_a_dropped_lock_call() {
+    calm(&["c"]).run(async |sim| {
+        let client = with_old(&sim, &[]).await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["c"]).await?;
+        let txn = client.begin_pessimistic().await?;
+        let lock = txn.lock_keys(["a", "c"]).into_future();
+        assert!(sim.within(SECOND / 10, lock).await.is_none());
+        assert!(lock_on(&sim, "a").is_some());
+        txn.wait_for_release(10 * SECOND).await?;
+        assert!(lock_on(&sim, "a").is_none());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_removal_that_hangs_delays_a_rollback_but_not_its_other_keys() {
+    calm(&["c"]).run(async |sim| {
+        let txn = with_old(&sim, &[]).await?.begin_pessimistic().await?;
+        txn.put("a", "new").await?;
+        sim.cluster().on_request(|request| match request.command {
+            "PessimisticLock" => Some(Failure::LoseReply),
+            _ => request
+                .keys()
+                .contains(&"c".into())
+                .then_some(Failure::Delay(5 * SECOND)),
+        });
+        txn.set_retries(false);
+        txn.put("c", "new").await.unwrap_err();
+        let held = || ["a", "c"].map(|key| lock_on(&sim, key).is_some());
+        let rollback = async { (txn.rollback().await, held()) };
+        let meanwhile = async { (sim.sleep(SECOND).await, held()).1 };
+        let seen = join(meanwhile, rollback).await;
+        assert_eq!(seen, ([false, true], (Ok(()), [false, false])));
         Ok(())
     });
 }

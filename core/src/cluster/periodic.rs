@@ -119,7 +119,7 @@ impl Cluster {
         for store in slow {
             stores.request_health_feedback(io, store);
         }
-        stores.probe_neglected(io);
+        stores.probe_unused(io);
         let mut call = Call::new(io, options, budget::UNLIMITED).with_deadline(Some(deadline));
         // After a failure the next round tries again.
         if let Ok(listed) = stores.list(&mut call).await {

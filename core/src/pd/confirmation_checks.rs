@@ -1,0 +1,95 @@
+//! Checks the cluster of a server before it gets a request whose cluster id PD does not check: over
+//! HTTP, and for metadata, global configuration and resource groups.
+
+use std::sync::Arc;
+
+use super::PdClient;
+use super::errors::of_header;
+use super::forwarding::is_forwarded;
+use crate::backoff::budget;
+use crate::base::{Error, Result, Why};
+use crate::call::Call;
+use crate::wire::Command;
+
+impl PdClient {
+    /// Checks the cluster of the server that gets `command` for `leader`, unless PD does.
+    pub(super) async fn confirm_cluster_for(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        leader: &Arc<str>,
+        command: &Command,
+    ) -> Result<()> {
+        if !lacks_cluster_check(command) {
+            return Ok(());
+        }
+        let via = self.forwarder().filter(|_| is_forwarded(command));
+        self.confirm_cluster(call, via.as_ref().unwrap_or(leader))
+            .await
+    }
+
+    /// Checks that the server at `url` belongs to the client's cluster. After a failure, this looks
+    /// up the leader again before it returns.
+    pub(super) async fn confirm_cluster(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        url: &Arc<str>,
+    ) -> Result<()> {
+        if self.confirmation.holds_for(url, call.now()) {
+            return Ok(());
+        }
+        let (pd, of) = (self.clone(), url.clone());
+        let queries = &self.confirmation.queries;
+        let query = queries.join(call.io(), "confirm_cluster", url.clone(), async move |io| {
+            let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
+            pd.query_cluster(&call, &of).await?;
+            pd.confirmation.record(of, io.began());
+            Ok(())
+        });
+        let queried = call.wait(Why::MemberRefresh, query).await;
+        let Err(error) = queried.map_err(|error| error.or_last(|| self.loss()))?? else {
+            return Ok(());
+        };
+        let is_refreshed = self.refresh_for(call).await.is_ok();
+        let next_hop = self.forwarder().or_else(|| self.known_leader());
+        match error {
+            // The next attempt has another route.
+            Error::ClusterIdMismatch { .. } if is_refreshed && next_hop.as_ref() != Some(url) => {
+                Err(Error::pd("GetMembers", format!("not leader: {error}")))
+            }
+            error => Err(error),
+        }
+    }
+
+    /// Compares the cluster id of a server with the client's.
+    pub(super) async fn query_cluster(&self, call: &Call<'_>, url: &Arc<str>) -> Result<()> {
+        let reply = self.member_list(call, url, call.config().pd.timeout).await;
+        let header = reply?.header.unwrap_or_default();
+        match (self.cluster_id(), header.cluster_id) {
+            (_, 0) => Err(of_header("GetMembers", &header.error.unwrap_or_default())),
+            (expected, got) if got == expected => Ok(()),
+            (expected, got) => Err(Error::ClusterIdMismatch {
+                expected,
+                got,
+                from: url.clone(),
+            }),
+        }
+    }
+}
+
+/// Whether PD serves a request from a client of any cluster.
+fn lacks_cluster_check(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::LoadGlobalConfig(_)
+            | Command::StoreGlobalConfig(_)
+            | Command::GetMetadata(_)
+            | Command::PutMetadata(_)
+            | Command::DeleteMetadata(_)
+            | Command::WatchMetadata(_)
+            | Command::GetResourceGroup(_)
+            | Command::ListResourceGroups(_)
+            | Command::AddResourceGroup(_)
+            | Command::ModifyResourceGroup(_)
+            | Command::DeleteResourceGroup(_)
+    )
+}

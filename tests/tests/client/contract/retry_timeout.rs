@@ -1,0 +1,52 @@
+//! The retry timeout limits the retries of one request, and not the call that makes it.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use futures_util::future::join;
+use tikv_core::TransactionOptions;
+use tikv_mock::Failure;
+
+use super::{SECOND, with_old};
+use crate::{calm, client_with};
+
+#[test]
+fn it_begins_again_after_a_response() {
+    calm(&[]).run(async |sim| {
+        let client = with_old(&sim, &[]).await?.with_retry_timeout(2 * SECOND);
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["k"]).await?;
+        let options = TransactionOptions::pessimistic().lock_timeout(30 * SECOND);
+        let txn = client.begin_with(options).await?;
+        sim.cluster().fail_next("k", Failure::ServerIsBusy);
+        let meanwhile = async {
+            sim.sleep(5 * SECOND).await;
+            sim.cluster().fail_next("k", Failure::ServerIsBusy);
+            sim.sleep(4 * SECOND).await;
+            holder.rollback().await
+        };
+        let (locked, released) = join(txn.lock_keys(["k"]).into_future(), meanwhile).await;
+        Ok(locked.and(released)?)
+    });
+}
+
+#[test]
+fn it_stops_while_a_batch_is_queued() {
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    calm(&keys[1..]).run(async move |sim| {
+        let client = client_with(&sim, |config| config.txn.commit_concurrency = 1).await?;
+        let txn = client.with_retry_timeout(2 * SECOND).begin().await?;
+        txn.batch_put(keys.map(|key| (key, "new"))).await?;
+        let attempts = AtomicU32::new(0);
+        sim.cluster()
+            .on_request(move |request| match request.command {
+                "Prewrite" if request.keys()[0] == "b".into() => {
+                    (attempts.fetch_add(1, Ordering::Relaxed) < 2)
+                        .then_some(Failure::RegionNotFound)
+                }
+                "Prewrite" => Some(Failure::Delay(SECOND)),
+                _ => None,
+            });
+        txn.commit().await?;
+        Ok(())
+    });
+}
