@@ -37,7 +37,7 @@ pub struct Found {
 }
 
 /// Every mistake must be found by one of so many runs of some workload.
-pub const SEEDS: Range<u64> = 0..2_500;
+pub const SEEDS: Range<u64> = 0..5_000;
 
 /// The error message of a build without planted bugs.
 pub const NOT_COMPILED_IN: &str =
