@@ -470,10 +470,9 @@ impl<'a> Call<'a> {
         self.backoff.restart_retry_timeout();
     }
 
-    /// Leaves the time since `queued_at` out of the retry timeout.
-    pub(crate) fn on_dequeued(&mut self, queued_at: Instant) {
-        let queued = self.now().since(queued_at);
-        self.backoff.extend_retry_timeout(queued);
+    /// Moves the end of a retry timeout that has begun.
+    pub(crate) fn extend_retry_timeout(&mut self, by: Duration) {
+        self.backoff.extend_retry_timeout(by);
     }
 
     /// The time that the call has spent in backoffs of this kind.

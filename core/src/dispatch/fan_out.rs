@@ -193,7 +193,7 @@ impl<W: BatchWork> FanOut<'_, W> {
         let mut first = self.policy.first;
         first = first.filter(|item| to_front(&mut queue, *item));
         let mut sent = FuturesUnordered::new();
-        let mut failure = None;
+        let (mut failure, mut served_at) = (None, Instant::ZERO);
         let mut waiting = (self.policy.metrics != FanOutMetrics::Off).then(|| call.timer());
         loop {
             let at_once = match first {
@@ -201,8 +201,13 @@ impl<W: BatchWork> FanOut<'_, W> {
                 None => concurrency(call.config(), self.policy.concurrency),
             };
             while sent.len() < at_once
-                && let Some((part, batch)) = queue.pop_front()
+                && let Some((mut part, batch)) = queue.pop_front()
             {
+                // The wait behind batches that succeed is no time of failure. That behind failing
+                // ones is, or the retry timeout would grow with their number.
+                if let Some(requeued_at) = batch.requeued_at {
+                    part.extend_retry_timeout(served_at.since(requeued_at));
+                }
                 sent.push(self.finish(part, batch));
             }
             if let Some(timer) = waiting.take_if(|_| queue.is_empty()) {
@@ -214,6 +219,9 @@ impl<W: BatchWork> FanOut<'_, W> {
             call.merge(&part);
             match ended {
                 Ok(moved) => {
+                    if moved.is_empty() {
+                        served_at = call.now();
+                    }
                     queue.extend(moved.into_iter().map(|batch| (part.split(), batch)));
                     first = first.filter(|item| to_front(&mut queue, *item));
                 }
@@ -272,9 +280,6 @@ impl<W: BatchWork> FanOut<'_, W> {
         mut call: Call<'c>,
         mut batch: Batch<W::State>,
     ) -> (Call<'c>, Result<Vec<Batch<W::State>>, Failed>) {
-        if let Some(at) = batch.requeued_at {
-            call.on_dequeued(at);
-        }
         let ended = self.send(&mut call, &mut batch).await;
         let ended = ended.map_err(|error| Failed {
             error,

@@ -50,3 +50,19 @@ fn it_stops_while_a_batch_is_queued() {
         Ok(())
     });
 }
+
+#[test]
+fn it_does_not_grow_with_the_number_of_failing_batches() {
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    calm(&keys[1..]).run(async move |sim| {
+        let client = client_with(&sim, |config| config.txn.commit_concurrency = 1).await?;
+        let txn = client.with_retry_timeout(2 * SECOND).begin().await?;
+        txn.batch_put(keys.map(|key| (key, "new"))).await?;
+        sim.cluster()
+            .on_request(|it| (it.command == "Prewrite").then_some(Failure::RegionNotFound));
+        let began = sim.now();
+        txn.commit().await.unwrap_err();
+        assert!(sim.now() - began < 3 * SECOND, "{:?}", sim.now() - began);
+        Ok(())
+    });
+}
