@@ -43,7 +43,7 @@ pub(super) fn connect(
         let until = io.now() + call_options.config.connect_timeout;
         let found = boxed(find_leader(io, &pd, &call_options, until)).await;
         let round_trip = found.map_err(|error| with_tls_hint(error, tls))?;
-        boxed(pd.check_endpoints(io, round_trip)).await?;
+        boxed(pd.check_endpoints(io, round_trip, until)).await?;
         if let Some(keyspace) = &call_options.config.keyspace {
             let mut call =
                 Call::new(io, &call_options, budget::UNLIMITED).with_deadline(Some(until));

@@ -6,15 +6,16 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::PdClient;
-use super::client::MEMBER_TIMEOUT;
 use crate::backoff::budget;
-use crate::base::{Error, Result, Why};
+use crate::base::{Error, Instant, Result, Why};
 use crate::call::Call;
 use crate::driver::Io;
 use crate::task::{Flight, until};
 
 /// The time for which `connect` waits for other endpoints, beyond twice that of the first response.
 const ENDPOINTS_GRACE: Duration = Duration::from_millis(200);
+/// The time from its start for which it waits for an endpoint before the one that has responded.
+const EARLIER_ENDPOINT_WAIT: Duration = Duration::from_millis(700);
 
 impl PdClient {
     /// Whether [`check_access`](Self::check_access) may fail.
@@ -56,12 +57,14 @@ impl PdClient {
     /// little longer than `round_trip`, since they may be down. A later response fails the calls
     /// instead.
     ///
-    /// An endpoint before the one that has responded gets the full timeout of a member: if it is
-    /// only slow, the first writes would go to another cluster than the first of the list.
+    /// An endpoint before the one that has responded gets more time: if it is only slow, the first
+    /// writes would go to another cluster than the first of the list. Half of the time until
+    /// `connect_deadline` is left for the other steps.
     pub(crate) async fn check_endpoints(
         self: &Arc<Self>,
         io: &Io<'_>,
         round_trip: Duration,
+        connect_deadline: Instant,
     ) -> Result<()> {
         let (own, others, has_skipped) = {
             let members = self.members.read();
@@ -79,9 +82,10 @@ impl PdClient {
         });
         let deadline = io.now() + (2 * round_trip).min(self.call_options.config.pd.timeout);
         let deadline = match has_skipped {
-            true => (deadline + ENDPOINTS_GRACE).max(io.began() + MEMBER_TIMEOUT),
+            true => (deadline + ENDPOINTS_GRACE).max(io.began() + EARLIER_ENDPOINT_WAIT),
             false => deadline + ENDPOINTS_GRACE,
         };
+        let deadline = deadline.min(io.now() + connect_deadline.since(io.now()) / 2);
         let _ = until(io, Some(deadline), Why::Connect, checks.wait()).await;
         self.access.check()
     }

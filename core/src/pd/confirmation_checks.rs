@@ -23,16 +23,18 @@ impl PdClient {
             return Ok(());
         }
         let via = self.forwarder().filter(|_| is_forwarded(command));
-        self.confirm_cluster(call, via.as_ref().unwrap_or(leader))
+        self.confirm_cluster(call, via.as_ref().unwrap_or(leader), true)
             .await
     }
 
     /// Checks that the server at `url` belongs to the client's cluster. After a failure, this looks
-    /// up the leader again before it returns.
+    /// up the leader again before it returns. Unless `needs_id`, a server that does not give its id
+    /// passes.
     pub(super) async fn confirm_cluster(
         self: &Arc<Self>,
         call: &Call<'_>,
         url: &Arc<str>,
+        needs_id: bool,
     ) -> Result<()> {
         if self.confirmation.holds_for(url, call.now()) {
             return Ok(());
@@ -49,6 +51,9 @@ impl PdClient {
         let Err(error) = queried.map_err(|error| error.or_last(|| self.loss()))?? else {
             return Ok(());
         };
+        if !needs_id && !matches!(error, Error::ClusterIdMismatch { .. }) {
+            return Ok(());
+        }
         let is_refreshed = self.refresh_for(call).await.is_ok();
         let next_hop = self.forwarder().or_else(|| self.known_leader());
         match error {

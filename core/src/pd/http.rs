@@ -110,7 +110,9 @@ impl PdClient {
     ) -> Result<HttpResponse, HttpFailure> {
         let (leader, via) = (self.leader(call).await?, self.forwarder());
         let url = via.as_ref().unwrap_or(&leader);
-        self.confirm_cluster(call, url).await?;
+        // An operator must be able to look at a PD whose gRPC service is failing.
+        let is_write = !matches!(&*request.method, "GET" | "HEAD" | "OPTIONS");
+        self.confirm_cluster(call, url, is_write).await?;
         let timeout = request.attempt_timeout.min(TIMEOUT_MAX);
         let deadline = call.request_deadline(call.now(), timeout)?;
         call.count_attempt();

@@ -128,7 +128,7 @@ async fn connecting_does_not_wait_for_an_endpoint_that_is_down() {
         ([member, &setup.pd], 200),
         ([&setup.pd, "down:2379"], 400),
         // It may be a slow member of another cluster.
-        (["down:2379", &setup.pd], 1_100),
+        (["down:2379", &setup.pd], 750),
     ] {
         let began = Instant::now();
         let raw = setup.config().connect_raw(endpoints).await.unwrap();
@@ -277,4 +277,31 @@ async fn a_watch_does_not_begin_at_another_cluster() {
     };
     assert!(matches!(error, Error::ClusterIdMismatch { .. }), "{error}");
     assert!(began.elapsed() < secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_writes_over_http_need_the_id_of_the_cluster() {
+    let setup = Setup::new().await;
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    let pd = client.with_timeout(secs(20)).pd();
+    sleep(secs(4)).await;
+    let hang = tikv_mock::Failure::Delay(secs(100));
+    let cluster = setup.cluster.cluster();
+    cluster.on_request(move |it| (it.command == "GetMembers").then(|| hang.clone()));
+    let response = pd.http(HttpRequest::get("/pd/api/v1/ping")).await;
+    assert_eq!(response.unwrap().status, 200);
+    let write = HttpRequest::new("POST", "/pd/api/v1/leader/resign");
+    assert!(pd.http(write).await.unwrap_err().is_temporary());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_first_endpoint_leaves_time_for_the_rest_of_connecting() {
+    let setup = Setup::with(with_shop()).await;
+    let link = Link::default().latency(Duration::from_millis(1));
+    setup.network.set_link(&setup.pd, link);
+    setup.network.partition("down:2379");
+    let mut config = setup.config();
+    config.keyspace = Some("shop".into());
+    config.connect_timeout = secs(1) / 2;
+    config.connect(["down:2379", &setup.pd]).await.unwrap();
 }
