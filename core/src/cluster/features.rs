@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use super::StoreMonitor;
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Feature, Instant, Result, Why, boxed, earliest};
+use crate::base::{BackoffKind, Feature, Instant, Result, Why, boxed};
 use crate::call::Call;
 use crate::driver::Io;
 use crate::pd::{BRIEF_PD_TIMEOUT, is_final};
@@ -65,7 +65,7 @@ impl StoreMonitor {
         boxed(async move {
             let (mut call, began) = (call.step(budget::LOCATE_MS), call.now());
             if self.table.is_outdated() {
-                self.renew_list(&call).await;
+                self.renew_list(&call).await?;
                 if !self.table.missing().contains(feature) {
                     return Ok(());
                 }
@@ -88,16 +88,13 @@ impl StoreMonitor {
 
     /// Lists the stores after the client has been idle. Calls in cached regions must not depend on
     /// PD, so the old list applies if it does not respond at once.
-    async fn renew_list(self: &Arc<Self>, call: &Call<'_>) {
-        let deadline = earliest(call.deadline(), Some(call.now() + BRIEF_PD_TIMEOUT));
-        let _ = until(
-            call.io(),
-            deadline,
-            Why::Response,
-            self.list_once(call.io()),
-        )
-        .await;
+    async fn renew_list(self: &Arc<Self>, call: &Call<'_>) -> Result<()> {
+        let (io, limit) = (call.io(), Some(call.now() + BRIEF_PD_TIMEOUT));
+        let listed = until(io, limit, Why::Response, self.list_once(io));
+        // A caller with less time than that must not decide for the others.
+        let _ = call.wait(Why::Response, listed).await?;
         self.table.accept_outdated();
+        Ok(())
     }
 
     /// Lists the stores with one request, which concurrent callers share. Returns when it was sent.

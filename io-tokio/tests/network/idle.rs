@@ -133,3 +133,19 @@ async fn an_idle_client_uses_the_features_of_stores_without_pd() {
         assert_eq!(raw.get("lock").await, Ok(None));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_with_a_short_timeout_does_not_hide_an_older_store() {
+    let setup = Setup::new().await;
+    let raw = setup.raw(setup.config()).await.with_atomic();
+    raw.put("lock", "mine").await.unwrap();
+    sleep(secs(150)).await;
+    let (cluster, older) = (&setup.cluster, "8.5.7".try_into().unwrap());
+    assert!(cluster.with(|state, _| state.set_store_version(1, older)));
+    let link = tikv_mock::network::Link::default().latency(secs(1) / 50);
+    setup.network.set_link(&setup.pd, link);
+    let hurried = raw.with_timeout(secs(1) / 100);
+    hurried.compare_and_delete("a", "b").await.unwrap_err();
+    let error = raw.compare_and_delete("lock", "mine").await.unwrap_err();
+    assert!(matches!(error, tikv::Error::Unsupported(_)), "{error}");
+}
