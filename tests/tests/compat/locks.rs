@@ -163,7 +163,16 @@ fn a_blocking_rollback_fails_while_a_lock_stays() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_removal_for_an_earlier_call_does_not_hide_a_conflict() -> Result<()> {
+async fn the_removal_for_a_failed_call_does_not_hide_a_conflict() -> Result<()> {
+    conflict_after_a_call_that_hangs(100 * SECOND).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_removal_for_a_dropped_call_does_not_hide_a_conflict() -> Result<()> {
+    conflict_after_a_call_that_hangs(SECOND / 2).await
+}
+
+async fn conflict_after_a_call_that_hangs(limit: std::time::Duration) -> Result<()> {
     let (tikv, client) = start().await;
     let mut holder = begin(&client, Options::new_pessimistic()).await;
     holder.put(key("a2"), "2").await?;
@@ -173,7 +182,8 @@ async fn the_removal_for_an_earlier_call_does_not_hide_a_conflict() -> Result<()
         let hangs = it.store.is_some() && it.keys().contains(&"c".into());
         hangs.then_some(Failure::Delay(1_000 * SECOND))
     });
-    txn.put(key("c"), "2").await.unwrap_err();
+    let put = timeout(limit, txn.put(key("c"), "2")).await;
+    assert!(!matches!(put, Ok(Ok(()))));
     sleep(30 * SECOND).await;
     let error = txn.lock_keys([key("a1"), key("a2")]).await.unwrap_err();
     let cause = lock_error(error);

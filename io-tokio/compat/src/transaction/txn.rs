@@ -49,7 +49,7 @@ pub struct Transaction {
     options: TransactionOptions,
     request_timeout: Duration,
     state: State,
-    /// Whether a region has failed a lock call, so that the removal of its locks may hang.
+    /// Whether a lock call was dropped or its region has failed it, so that a removal may hang.
     may_removal_hang: AtomicBool,
 }
 
@@ -117,8 +117,8 @@ impl Transaction {
             self.lock_keys([key.clone()]).await?;
             return self.get(key).await;
         }
-        let value = self.ensure_open()?.get_for_update(native_key(key)).await;
-        self.map_lock_error(value).map(owned)
+        let value = self.ensure_open()?.get_for_update(native_key(key));
+        self.lock(value).await.map(owned)
     }
 
     /// Reads many keys like [`get_for_update`](Self::get_for_update). Returns those that have a
@@ -133,8 +133,8 @@ impl Transaction {
             return Ok(self.batch_get(keys).await?.collect());
         }
         let keys = native_keys(keys);
-        let values = self.ensure_open()?.batch_get_for_update(&keys).await;
-        Ok(found(&keys, self.end_batch_lock(&keys, values).await?))
+        let values = self.ensure_open()?.batch_get_for_update(&keys);
+        Ok(found(&keys, self.lock_batch(&keys, values).await?))
     }
 
     /// Protects keys against other writers, without writing them.
@@ -143,14 +143,14 @@ impl Transaction {
         keys: impl IntoIterator<Item = impl Into<Key>>,
     ) -> Result<()> {
         let keys = native_keys(keys);
-        let locked = self.ensure_open()?.lock_keys(&keys).await;
-        self.end_batch_lock(&keys, locked).await.map(drop)
+        let locked = self.ensure_open()?.lock_keys(&keys);
+        self.lock_batch(&keys, locked).await.map(drop)
     }
 
     /// Writes a value.
     pub async fn put(&mut self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        let written = self.ensure_open()?.put(native_key(key), value.into()).await;
-        self.map_lock_error(written)
+        let written = self.ensure_open()?.put(native_key(key), value.into());
+        self.lock(written).await
     }
 
     /// Writes a value for a key that must have none.
@@ -169,14 +169,14 @@ impl Transaction {
         };
         match has_value {
             true => Err(Error::DuplicateKeyInsertion),
-            false => self.map_lock_error(native.insert(key, value.into()).await),
+            false => self.lock(native.insert(key, value.into())).await,
         }
     }
 
     /// Deletes a key, whether or not it exists.
     pub async fn delete(&mut self, key: impl Into<Key>) -> Result<()> {
-        let deleted = self.ensure_open()?.delete(native_key(key)).await;
-        self.map_lock_error(deleted)
+        let deleted = self.ensure_open()?.delete(native_key(key));
+        self.lock(deleted).await
     }
 
     /// Applies writes in their order, all or none. A pessimistic transaction first locks all their
@@ -189,8 +189,7 @@ impl Transaction {
         let native = self.ensure_open()?;
         if self.options.is_pessimistic() {
             let keys = native_keys(mutations.iter().map(|mutation| mutation.key().clone()));
-            let locked = native.lock_keys(&keys).await;
-            self.end_batch_lock(&keys, locked).await?;
+            self.lock_batch(&keys, native.lock_keys(&keys)).await?;
         }
         let before = native.savepoint();
         for mutation in mutations {
@@ -283,10 +282,27 @@ impl Transaction {
         }
     }
 
-    /// Maps the result of a call that locks many keys. If it has failed, waits until the locks that
-    /// it took are removed.
-    async fn end_batch_lock<T>(&self, keys: &[tikv::Key], result: tikv::Result<T>) -> Result<T> {
-        let error = match result {
+    /// Runs a call that may lock one key.
+    async fn lock<T>(&self, call: impl IntoFuture<Output = tikv::Result<T>>) -> Result<T> {
+        self.map_lock_error(self.run_lock_call(call).await)
+    }
+
+    /// Runs a call that may lock keys. If it is dropped, their removal may hang.
+    async fn run_lock_call<T>(&self, call: impl IntoFuture<Output = T>) -> T {
+        let before = self.may_removal_hang.swap(true, Relaxed);
+        let result = call.await;
+        self.may_removal_hang.store(before, Relaxed);
+        result
+    }
+
+    /// Runs a call that may lock many keys. If it fails, waits until the locks that it took are
+    /// removed.
+    async fn lock_batch<T>(
+        &self,
+        keys: &[tikv::Key],
+        call: impl IntoFuture<Output = tikv::Result<T>>,
+    ) -> Result<T> {
+        let error = match self.run_lock_call(call).await {
             Err(error) if keys.len() > 1 && self.options.is_pessimistic() => error,
             result => return self.map_lock_error(result),
         };
