@@ -336,8 +336,9 @@ impl Transaction {
     }
 
     /// Waits until the locks that the transaction has given up are removed, such as those that a
-    /// failed or dropped lock call had taken. Sends the removals that have failed before again. The
-    /// transaction stays open, and keeps its other locks.
+    /// failed lock call had taken. Sends the removals that have failed before again. The
+    /// transaction stays open, and keeps its other locks. It also waits for a dropped lock call,
+    /// which keeps its locks if its requests succeed.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {

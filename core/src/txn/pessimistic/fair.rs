@@ -68,7 +68,9 @@ impl TxnLocks {
             let _running = running;
             turn.wait_exclusive().await;
             let release = locks.with(|table, buffer| table.end_attempt(buffer, Ending::Cancel));
-            locks.remove(&io, &call_options, release, pending).await;
+            let removal = locks.removal(&call_options, Some(turn), release);
+            pending.end();
+            removal(io).await;
         });
     }
 

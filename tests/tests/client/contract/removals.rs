@@ -159,3 +159,24 @@ fn work_that_keeps_the_driver_ends_without_progress() {
         });
     }
 }
+
+#[test]
+fn the_removal_for_a_dropped_statement_does_not_keep_other_keys_locked() {
+    calm(&["c"]).run(async |sim| {
+        let txn = with_old(&sim, &[]).await?.begin_pessimistic().await?;
+        txn.put("a", "new").await?;
+        let statement = txn.fair_locking()?;
+        txn.lock_keys(["c"]).await?;
+        sim.cluster().on_request(|request| {
+            let hangs = request.keys().contains(&"c".into());
+            hangs.then_some(Failure::Delay(5 * SECOND))
+        });
+        drop(statement);
+        let held = || ["a", "c"].map(|key| lock_on(&sim, key).is_some());
+        let rollback = async { (txn.rollback().await, held()) };
+        let meanwhile = async { (sim.sleep(SECOND).await, held()).1 };
+        let seen = join(meanwhile, rollback).await;
+        assert_eq!(seen, ([false, true], (Ok(()), [false, false])));
+        Ok(())
+    });
+}
