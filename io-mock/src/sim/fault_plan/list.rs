@@ -355,6 +355,7 @@ fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
         Fault::SlowTso => share(5_000, 300_000),
         Fault::TsoRegression => share(2_000, 100_000),
         Fault::TsoRateLimit => share(20_000, 400_000),
+        Fault::PdHttpRateLimit => share(100_000, 500_000),
         Fault::StalePd => share(50_000, 1_000_000),
         Fault::Split | Fault::Merge | Fault::TransferLeader => every(rng, 20, 2_000),
         Fault::ConnectionReset | Fault::LinkPartition | Fault::NoLeader => every(rng, 50, 3_000),
@@ -384,7 +385,6 @@ fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
         | Fault::MultiSplit
         | Fault::ClientPause
         | Fault::PdRateLimit
-        | Fault::PdHttpRateLimit
         | Fault::PdNotBootstrapped
         | Fault::PdUnknownLeaders => every(rng, 300, 6_000),
         Fault::StorePartition

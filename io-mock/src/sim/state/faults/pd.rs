@@ -60,10 +60,6 @@ impl SimState {
                 state.busy_until = now + rng.duration(BUSY);
                 self.log(|| "PD limits the rate of requests".into());
             }
-            Fault::PdHttpRateLimit => {
-                state.http_busy_until = now + rng.duration(BUSY);
-                self.log(|| "PD limits the rate of HTTP requests".into());
-            }
             Fault::EtcdFailure => {
                 state.etcd_failing_until = now + rng.duration(BUSY);
                 self.log(|| "PD's etcd fails".into());
@@ -266,9 +262,8 @@ impl SimState {
         };
         if self.cluster.pd().leader().is_some() {
             // Only version 1 of the API has a limit. (PD: `rateLimitMiddleware`)
-            if self.now < self.faults.pd.http_busy_until
-                && request.path.starts_with("/pd/api/v1/")
-                && self.fault_events.rng(Fault::PdHttpRateLimit).bool()
+            if request.path.starts_with("/pd/api/v1/")
+                && self.fault_events.hits(self.now, Fault::PdHttpRateLimit)
             {
                 self.recorder.hit(CoveragePoint::PdHttpRateLimited);
                 let body = "Too Many Requests\n".to_owned();

@@ -94,7 +94,6 @@ impl SimState {
             | Fault::PdLeaderPartition
             | Fault::PdOutage
             | Fault::PdRateLimit
-            | Fault::PdHttpRateLimit
             | Fault::EtcdFailure
             | Fault::PdNotBootstrapped
             | Fault::PdUnknownLeaders
@@ -115,6 +114,7 @@ impl SimState {
             | Fault::SlowTso
             | Fault::TsoRegression
             | Fault::TsoRateLimit
+            | Fault::PdHttpRateLimit
             | Fault::DropFuture
             | Fault::ClientCrash
             | Fault::StoreCrashInWrite

@@ -84,8 +84,6 @@ pub(crate) struct UnappliedSplit {
 pub(crate) struct PdFaults {
     /// Until when PD refuses some requests.
     pub(crate) busy_until: Instant,
-    /// The same for its HTTP API.
-    pub(crate) http_busy_until: Instant,
     /// Until when most requests to etcd fail.
     pub(crate) etcd_failing_until: Instant,
     /// Until when PD's leader has not loaded the cluster.
