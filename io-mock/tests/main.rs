@@ -6,6 +6,7 @@ mod admin;
 mod released;
 mod served_lag;
 mod served_pd;
+mod served_ports;
 mod served_store;
 mod served_streams;
 mod served_versions;

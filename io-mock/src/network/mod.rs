@@ -45,6 +45,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -278,11 +279,12 @@ impl Listener {
 
     /// Waits for the next connection. Cancelling it loses none.
     pub async fn accept(&mut self) -> Stream {
-        match self.accepted.recv().await {
-            Some(stream) => stream,
-            // The network has been dropped.
-            None => std::future::pending().await,
-        }
+        std::future::poll_fn(|cx| self.poll_accept(cx)).await
+    }
+
+    pub(crate) fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Stream> {
+        // `None` if the network has been dropped.
+        ready!(self.accepted.poll_recv(cx)).map_or(Poll::Pending, Poll::Ready)
     }
 }
 

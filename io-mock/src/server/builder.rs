@@ -188,7 +188,7 @@ impl Servers {
                 _ => SocketAddr::new(self.pd_address.ip(), 0),
             };
             let service = PdServer::new(state.clone(), member);
-            let (server, socket) = Server::bind(address, transport.clone(), service).await?;
+            let (server, socket) = Server::bind(address, transport.clone(), service)?;
             pd.push(server);
             pd_sockets.push(socket);
         }
@@ -196,7 +196,7 @@ impl Servers {
         for id in ids {
             let address = SocketAddr::new(self.pd_address.ip(), 0);
             let service = StoreServer::new(state.clone(), id);
-            let (server, socket) = Server::bind(address, transport.clone(), service).await?;
+            let (server, socket) = Server::bind(address, transport.clone(), service)?;
             stores.insert(id, server);
             store_sockets.push((id, socket));
         }

@@ -5,7 +5,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use tokio::sync::OnceCell;
 use super::faults::ServerFaultStatus;
 use super::listener::{Listener, Service, Socket, Transport};
 use super::pd::PdServer;
-use super::state::SharedCluster;
+use super::state::{SharedCluster, lock};
 use super::store::StoreServer;
 use crate::address_book::Node;
 use crate::cluster::ClusterState;
@@ -72,12 +72,12 @@ impl<S> Clone for Server<S> {
 }
 
 impl<S: Service> Server<S> {
-    pub(super) async fn bind(
+    pub(super) fn bind(
         address: SocketAddr,
         transport: Transport,
         service: S,
     ) -> io::Result<(Self, Socket)> {
-        let (listener, socket) = Listener::bind(address, transport).await?;
+        let (listener, socket) = Listener::bind(address, transport)?;
         let server = Server {
             listener: Arc::new(listener),
             service: Arc::new(service),
@@ -93,8 +93,8 @@ impl<S: Service> Server<S> {
         self.listener.serve(socket, self.service.clone());
     }
 
-    async fn reopen(&self) -> io::Result<()> {
-        self.listener.reopen(self.service.clone()).await
+    fn reopen(&self, start: impl FnOnce()) -> io::Result<()> {
+        self.listener.reopen(self.service.clone(), start)
     }
 }
 
@@ -191,8 +191,7 @@ impl GrpcCluster {
         let id = self.with(|cluster, now_ms| cluster.add_store(now_ms));
         let address = SocketAddr::new(self.pd_address().ip(), 0);
         let service = StoreServer::new(state.clone(), id);
-        let (server, socket) =
-            Server::bind(address, self.shared.transport.clone(), service).await?;
+        let (server, socket) = Server::bind(address, self.shared.transport.clone(), service)?;
         self.with(|cluster, _| set_store_address(cluster, id, server.address()));
         server.serve(socket);
         self.servers().insert(id, server);
@@ -222,15 +221,15 @@ impl GrpcCluster {
         }
     }
 
-    /// Starts a stopped store at its old address.
+    /// Starts a stopped store at its old address. On Linux, the port has stayed reserved: no socket
+    /// gets it without naming it.
     ///
     /// # Errors
     ///
-    /// Another process has taken the port.
+    /// Another socket has taken the port. The store stays stopped.
     pub async fn start_store(&self, id: StoreId) -> io::Result<()> {
         if let Some(server) = self.server(id) {
-            self.with(|cluster, now_ms| cluster.start_store(now_ms, id));
-            server.reopen().await?;
+            server.reopen(|| self.with(|cluster, now_ms| cluster.start_store(now_ms, id)))?;
         }
         Ok(())
     }
@@ -321,11 +320,10 @@ impl GrpcCluster {
     ///
     /// # Errors
     ///
-    /// Another process has taken the port.
+    /// Another socket has taken the port.
     pub async fn start_pd_member(&self, member: usize) -> io::Result<()> {
         if let Some(server) = self.shared.pd.get(member) {
-            server.reopen().await?;
-            server.service.faults.stop(false);
+            server.reopen(|| server.service.faults.stop(false))?;
             if self.with(|cluster, _| cluster.pd().leader().is_none()) {
                 self.set_pd_leader(Some(member));
             }
@@ -345,16 +343,15 @@ impl GrpcCluster {
     ///
     /// # Errors
     ///
-    /// Another process has taken a port.
+    /// Another socket has taken a port.
     pub async fn start_pd(&self) -> io::Result<()> {
         for server in &self.shared.pd {
-            server.reopen().await?;
-            server.service.faults.stop(false);
+            server.reopen(|| server.service.faults.stop(false))?;
         }
         Ok(())
     }
 
-    /// Stops all servers. Returns when all ports are closed.
+    /// Stops all servers. Returns when all ports are closed and no longer reserved.
     pub async fn stop(&self) {
         let admin = lock(&self.shared.admin).take();
         if let Some(listener) = admin {
@@ -364,6 +361,10 @@ impl GrpcCluster {
         let stores: Vec<_> = self.servers().values().cloned().collect();
         for server in stores {
             server.listener.shut().await;
+            server.listener.release();
+        }
+        for server in &self.shared.pd {
+            server.listener.release();
         }
     }
 
@@ -374,10 +375,6 @@ impl GrpcCluster {
     fn servers(&self) -> MutexGuard<'_, Stores> {
         lock(&self.shared.stores)
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Sets the address of a store in PD.

@@ -1,20 +1,23 @@
 //! The listener of a server. It can be closed and opened again at the same address.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, ready};
 
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::body::Body;
 
+use super::port::{OpenPort, Reservation};
+use super::state::lock;
 use super::tls::Tls;
 use crate::network::{self, Network};
 
@@ -42,7 +45,7 @@ pub(super) struct Transport {
 
 /// A bound address.
 pub(super) enum Socket {
-    System(TcpListener),
+    System(OpenPort),
     Simulated(network::Listener),
 }
 
@@ -53,32 +56,28 @@ impl Transport {
         format!("{scheme}://{}", address.to_string())
     }
 
-    async fn bind(&self, address: SocketAddr) -> io::Result<Socket> {
-        match &self.network {
-            None => TcpListener::bind(address).await.map(Socket::System),
+    fn bind(&self, address: SocketAddr) -> io::Result<Socket> {
+        let socket = match &self.network {
+            None => OpenPort::bind(address).map(Socket::System),
             Some(network) => network.listen(address).map(Socket::Simulated),
-        }
+        };
+        socket.map_err(|error| with_address(error, address))
     }
 }
 
 impl Socket {
     fn address(&self) -> io::Result<SocketAddr> {
         match self {
-            Socket::System(socket) => socket.local_addr(),
+            Socket::System(port) => port.address(),
             Socket::Simulated(socket) => Ok(socket.address()),
         }
     }
 
-    async fn accept(&mut self) -> io::Result<Box<dyn ByteStream>> {
-        match self {
-            Socket::System(socket) => {
-                let (stream, _) = socket.accept().await?;
-                // Disables Nagle's algorithm, which would delay small responses.
-                let _ = stream.set_nodelay(true);
-                Ok(Box::new(stream))
-            }
-            Socket::Simulated(socket) => Ok(Box::new(socket.accept().await)),
-        }
+    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Box<dyn ByteStream>>> {
+        Poll::Ready(Ok(match self {
+            Socket::System(port) => Box::new(ready!(port.poll_accept(cx))?),
+            Socket::Simulated(socket) => Box::new(ready!(socket.poll_accept(cx))),
+        }))
     }
 }
 
@@ -92,33 +91,48 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 pub(super) struct Listener {
     address: SocketAddr,
     transport: Transport,
+    reservation: Mutex<Option<Reservation>>,
     open: Mutex<Option<Open>>,
 }
 
 #[derive(Debug)]
 struct Open {
-    /// Closes the listener when it is dropped.
+    /// Ends the task `accepting` when it is dropped.
     shut: oneshot::Sender<()>,
     accepting: JoinHandle<()>,
+    /// The task owns it. It is taken from there to close it without waiting for the task.
+    socket: Weak<Mutex<Option<Socket>>>,
+}
+
+impl Open {
+    /// Closes the port at once. Returns the task, which still closes the connections.
+    fn close(self) -> JoinHandle<()> {
+        if let Some(socket) = self.socket.upgrade() {
+            *lock(&socket) = None;
+        }
+        drop(self.shut);
+        self.accepting
+    }
 }
 
 impl Listener {
     /// Binds an address. Port 0 means a free port.
-    pub(super) async fn bind(
+    pub(super) fn bind(
         address: SocketAddr,
         transport: Transport,
     ) -> io::Result<(Listener, Socket)> {
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
-        let socket = transport.bind(address).await.map_err(named)?;
-        let address = socket.address()?;
-        Ok((
-            Listener {
-                address,
-                transport,
-                open: Mutex::new(None),
-            },
-            socket,
-        ))
+        let (reservation, address) = match transport.network {
+            None => Reservation::new(address).map_err(|error| with_address(error, address))?,
+            Some(_) => (None, address),
+        };
+        let socket = transport.bind(address)?;
+        let listener = Listener {
+            address: socket.address()?,
+            transport,
+            reservation: Mutex::new(reservation),
+            open: Mutex::new(None),
+        };
+        Ok((listener, socket))
     }
 
     /// The address that clients connect to.
@@ -128,58 +142,82 @@ impl Listener {
 
     /// Handles calls until [`shut`](Self::shut) is called or the listener is dropped.
     pub(super) fn serve<S: Service>(&self, socket: Socket, service: Arc<S>) {
-        let (shut, shutting) = oneshot::channel();
-        let accepting = tokio::spawn(accept(
-            socket,
-            self.transport.tls.clone(),
-            service,
-            shutting,
-        ));
-        *self.open() = Some(Open { shut, accepting });
+        *lock(&self.open) = Some(self.spawn(socket, service));
     }
 
-    /// Opens the listener again after [`shut`](Self::shut).
-    pub(super) async fn reopen<S: Service>(&self, service: Arc<S>) -> io::Result<()> {
-        if self.open().is_none() {
-            let socket = self.transport.bind(self.address).await?;
-            self.serve(socket, service);
+    /// Opens the listener again after [`shut`](Self::shut). Unless that fails, `start` is called
+    /// before the first new connection is accepted.
+    pub(super) fn reopen<S: Service>(
+        &self,
+        service: Arc<S>,
+        start: impl FnOnce(),
+    ) -> io::Result<()> {
+        let mut open = lock(&self.open);
+        let socket = open.is_none().then(|| self.transport.bind(self.address));
+        let socket = socket.transpose()?;
+        start();
+        if let Some(socket) = socket {
+            *open = Some(self.spawn(socket, service));
         }
         Ok(())
     }
 
     /// Whether the listener is open.
     pub(super) fn is_open(&self) -> bool {
-        self.open().is_some()
+        lock(&self.open).is_some()
     }
 
-    /// Closes the port and all connections. Returns when both are closed.
+    /// Closes the port and all connections. Returns when both are closed. The port stays reserved.
     pub(super) async fn shut(&self) {
-        let open = self.open().take();
-        if let Some(Open { shut, accepting }) = open {
-            drop(shut);
+        // Under the lock, so that `reopen` never meets the old port.
+        let accepting = lock(&self.open).take().map(Open::close);
+        if let Some(accepting) = accepting {
             // A panic of the task has been printed already.
             let _ = accepting.await;
         }
     }
 
-    fn open(&self) -> std::sync::MutexGuard<'_, Option<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Ends the reservation of the port.
+    pub(super) fn release(&self) {
+        *lock(&self.reservation) = None;
     }
+
+    fn spawn<S: Service>(&self, socket: Socket, service: Arc<S>) -> Open {
+        let owned = Arc::new(Mutex::new(Some(socket)));
+        let socket = Arc::downgrade(&owned);
+        let (shut, shutting) = oneshot::channel();
+        let tls = self.transport.tls.clone();
+        let accepting = tokio::spawn(accept(owned, tls, service, shutting));
+        Open {
+            shut,
+            accepting,
+            socket,
+        }
+    }
+}
+
+fn with_address(error: io::Error, address: SocketAddr) -> io::Error {
+    io::Error::new(error.kind(), format!("{address}: {error}"))
 }
 
 /// Accepts connections until `shutting` resolves, then closes all of them.
 async fn accept<S: Service>(
-    mut socket: Socket,
+    socket: Arc<Mutex<Option<Socket>>>,
     tls: Option<Tls>,
     service: Arc<S>,
     mut shutting: oneshot::Receiver<()>,
 ) {
     let mut connections = JoinSet::new();
     loop {
+        let next = poll_fn(|cx| match &mut *lock(&socket) {
+            Some(socket) => socket.poll_accept(cx),
+            // `shutting` is about to resolve.
+            None => Poll::Pending,
+        });
         tokio::select! {
             biased;
             _ = &mut shutting => break,
-            accepted = socket.accept() => {
+            accepted = next => {
                 // An error of `accept` concerns one client, or is temporary.
                 if let Ok(stream) = accepted {
                     connections.spawn(serve_connection(stream, tls.clone(), service.clone()));

@@ -31,6 +31,7 @@ mod grpc;
 mod health;
 mod listener;
 mod pd;
+mod port;
 #[cfg(feature = "workloads")]
 mod simulated;
 mod state;

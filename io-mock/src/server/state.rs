@@ -258,7 +258,7 @@ impl fmt::Debug for SharedCluster {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // A panic is a bug in one request. The servers continue.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -14,8 +14,9 @@ use tonic::body::Body;
 
 use super::command::{AdminCommand, AdminError};
 use crate::server::GrpcCluster;
-use crate::server::cluster::{Server, Shared, lock};
+use crate::server::cluster::{Server, Shared};
 use crate::server::listener::{Service, Transport};
+use crate::server::state::lock;
 
 /// Longer requests are rejected.
 const REQUEST_LEN_MAX: usize = 16 << 20;
@@ -74,7 +75,7 @@ impl GrpcCluster {
         let service = AdminServer {
             cluster: Arc::downgrade(&self.shared),
         };
-        let (server, socket) = Server::bind(address, Transport::default(), service).await?;
+        let (server, socket) = Server::bind(address, Transport::default(), service)?;
         let address = server.address();
         server.serve(socket);
         *lock(&self.shared.admin) = Some(server.listener);
