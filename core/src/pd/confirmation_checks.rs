@@ -29,7 +29,7 @@ impl PdClient {
 
     /// Checks that the server at `url` belongs to the client's cluster. After a failure, this looks
     /// up the leader again before it returns. Unless `needs_id`, a server that does not give its id
-    /// passes.
+    /// passes if it is still the way to the leader.
     pub(super) async fn confirm_cluster(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -51,17 +51,17 @@ impl PdClient {
         let Err(error) = queried.map_err(|error| error.or_last(|| self.loss()))?? else {
             return Ok(());
         };
-        if !needs_id && !matches!(error, Error::ClusterIdMismatch { .. }) {
-            return Ok(());
-        }
         let is_refreshed = self.refresh_for(call).await.is_ok();
         let next_hop = self.forwarder().or_else(|| self.known_leader());
+        let is_same_route = next_hop.as_ref() == Some(url);
         match error {
             // The next attempt has another route.
-            Error::ClusterIdMismatch { .. } if is_refreshed && next_hop.as_ref() != Some(url) => {
+            Error::ClusterIdMismatch { .. } if is_refreshed && !is_same_route => {
                 Err(Error::pd("GetMembers", format!("not leader: {error}")))
             }
-            error => Err(error),
+            Error::ClusterIdMismatch { .. } => Err(error),
+            _ if is_same_route && !needs_id => Ok(()),
+            _ => Err(error),
         }
     }
 

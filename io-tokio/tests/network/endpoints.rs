@@ -305,3 +305,20 @@ async fn a_silent_first_endpoint_leaves_time_for_the_rest_of_connecting() {
     config.connect_timeout = secs(1) / 2;
     config.connect(["down:2379", &setup.pd]).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_over_http_leaves_a_leader_that_is_silent() {
+    for is_paused in [false, true] {
+        let setup = Setup::with(GrpcCluster::builder().pd_members(3)).await;
+        let client = setup.config().connect(&setup.pd).await.unwrap();
+        sleep(secs(4)).await;
+        match is_paused {
+            true => setup.cluster.pause_pd(0, true),
+            false => setup.network.partition(&setup.pd),
+        }
+        setup.cluster.set_pd_leader(Some(1));
+        let pd = client.with_timeout(secs(6)).pd();
+        let response = pd.http(HttpRequest::get("/pd/api/v1/members")).await;
+        assert_eq!(response.unwrap().status, 200);
+    }
+}
