@@ -89,12 +89,17 @@ impl StoreMonitor {
     /// Lists the stores after the client has been idle. Calls in cached regions must not depend on
     /// PD, so the old list applies if it does not respond at once.
     async fn renew_list(self: &Arc<Self>, call: &Call<'_>) -> Result<()> {
-        let (io, limit) = (call.io(), Some(call.now() + BRIEF_PD_TIMEOUT));
-        let listed = until(io, limit, Why::Response, self.list_once(io));
-        // A caller with less time than that must not decide for the others.
-        let _ = call.wait(Why::Response, listed).await?;
-        self.table.accept_outdated();
-        Ok(())
+        let stores = self.clone();
+        // Shared, so that a caller with less time neither shortens the wait nor begins it again.
+        let renewal = self
+            .renewals
+            .join(call.io(), "renew_stores", (), async move |io| {
+                let limit = Some(io.now() + BRIEF_PD_TIMEOUT);
+                let _ = until(&io, limit, Why::Response, stores.list_once(&io)).await;
+                stores.table.accept_outdated();
+            });
+        let renewed = call.wait(Why::Response, renewal).await;
+        Ok(renewed.map_err(|error| error.or_last(|| self.pd.loss()))??)
     }
 
     /// Lists the stores with one request, which concurrent callers share. Returns when it was sent.

@@ -37,6 +37,8 @@ pub(crate) struct StoreMonitor {
     pub(super) pd: Arc<PdClient>,
     pub(super) call_options: Arc<CallOptions>,
     pub(super) lists: Arc<Loads<(), Result<Instant>>>,
+    /// The wait for a new list after the client has been idle.
+    pub(super) renewals: Arc<Flights<(), ()>>,
     loads: Arc<Loads<u64, Result<()>>>,
     pub(super) probes: Arc<Flights<u64, Liveness>>,
 }
@@ -50,6 +52,7 @@ impl StoreMonitor {
             loads: Loads::new(&call_options.config, usize::MAX),
             pd,
             call_options,
+            renewals: Arc::default(),
             probes: Arc::default(),
         }
     }

@@ -149,3 +149,18 @@ async fn a_call_with_a_short_timeout_does_not_hide_an_older_store() {
     let error = raw.compare_and_delete("lock", "mine").await.unwrap_err();
     assert!(matches!(error, tikv::Error::Unsupported(_)), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn calls_with_short_timeouts_share_one_wait_for_a_silent_pd() {
+    let setup = Setup::with(GrpcCluster::builder().pd_members(1)).await;
+    let raw = setup.raw(setup.config()).await.with_atomic();
+    sleep(secs(150)).await;
+    setup.network.partition(&setup.pd);
+    let hurried = raw.with_timeout(secs(1) / 5);
+    let error = hurried.compare_and_delete("a", "b").await.unwrap_err();
+    for _ in 0..30 {
+        sleep(secs(5)).await;
+        hurried.compare_and_delete("a", "b").await.unwrap();
+    }
+    assert!(error.to_string().contains("PD"), "{error}");
+}
