@@ -191,3 +191,23 @@ async fn conflict_after_a_call_that_hangs(limit: std::time::Duration) -> Result<
     assert_eq!(locked(&client).await?, "a a2");
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_dropped_during_its_removal_does_not_hide_a_conflict() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut holder = begin(&client, Options::new_pessimistic()).await;
+    holder.put(key("a2"), "2").await?;
+    let mut txn = begin(&client, Options::new_pessimistic().no_resolve_locks()).await;
+    txn.put(key("a"), "2").await?;
+    tikv.on_request(|it| {
+        let hangs = it.command == "PessimisticRollback" && it.keys().contains(&"c".into());
+        hangs.then_some(Failure::Delay(1_000 * SECOND))
+    });
+    let locking = txn.lock_keys([key("a2"), key("c")]);
+    assert!(timeout(SECOND / 2, locking).await.is_err());
+    sleep(30 * SECOND).await;
+    let error = txn.lock_keys([key("a1"), key("a2")]).await.unwrap_err();
+    let cause = lock_error(error);
+    assert!(matches!(cause, Error::ResolveLockError(_)), "{cause:?}");
+    Ok(())
+}

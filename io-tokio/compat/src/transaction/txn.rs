@@ -306,6 +306,8 @@ impl Transaction {
             Err(error) if keys.len() > 1 && self.options.is_pessimistic() => error,
             result => return self.map_lock_error(result),
         };
+        // It stays set if this future is dropped during one of the waits.
+        let may_earlier_removal_hang = self.may_removal_hang.swap(true, Relaxed);
         if !is_about_key(&error) {
             // The region that has failed the call will hardly confirm a removal. The others need
             // one request, and the first error says more than a second one.
@@ -314,13 +316,14 @@ impl Transaction {
         }
         let region = self.client.regions().cached(&keys[0]);
         let spans_regions = region.is_some_and(|it| !keys.iter().all(|key| it.range.contains(key)));
-        if self.may_removal_hang.load(Relaxed) {
+        if may_earlier_removal_hang {
             // The wait includes that removal, whose failure is not this call's.
             let released = self.native.wait_for_release(self.request_timeout).await;
             self.may_removal_hang.store(released.is_err(), Relaxed);
-        } else if let Err(error) = self.native.wait_for_release(Duration::MAX).await {
-            self.may_removal_hang.store(true, Relaxed);
-            return Err(Call::LockMaintenance.error(error));
+        } else {
+            let released = self.native.wait_for_release(Duration::MAX).await;
+            released.map_err(|error| Call::LockMaintenance.error(error))?;
+            self.may_removal_hang.store(false, Relaxed);
         }
         // `tikv-client` does not wrap the error if it has released the keys of other regions.
         Err(if spans_regions { Call::Txn } else { Call::Lock }.error(error))
