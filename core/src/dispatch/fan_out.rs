@@ -19,7 +19,7 @@ use super::concurrency::concurrency;
 use super::to_key::Failed;
 use super::to_region::{Relocate, SendOptions, SendOutcome, send};
 use crate::base::config::TxnConfig;
-use crate::base::{Error, Instant, Key, Result, Why, boxed};
+use crate::base::{Error, Instant, Key, Mutex, Result, Why, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::plant;
@@ -159,6 +159,7 @@ pub(crate) async fn fan_out<W: BatchWork>(
         cluster,
         work,
         policy,
+        served_at: Mutex::new(Instant::ZERO),
     };
     fan_out.run(call, items).await
 }
@@ -167,6 +168,8 @@ struct FanOut<'a, W> {
     cluster: &'a Arc<Cluster>,
     work: &'a W,
     policy: FanOutPolicy,
+    /// The last time at which a batch had succeeded, or had waited for a blocker.
+    served_at: Mutex<Instant>,
 }
 
 /// Batches that wait to be sent, each with its part of the call.
@@ -193,7 +196,7 @@ impl<W: BatchWork> FanOut<'_, W> {
         let mut first = self.policy.first;
         first = first.filter(|item| to_front(&mut queue, *item));
         let mut sent = FuturesUnordered::new();
-        let (mut failure, mut served_at) = (None, Instant::ZERO);
+        let mut failure = None;
         let mut waiting = (self.policy.metrics != FanOutMetrics::Off).then(|| call.timer());
         loop {
             let at_once = match first {
@@ -203,10 +206,10 @@ impl<W: BatchWork> FanOut<'_, W> {
             while sent.len() < at_once
                 && let Some((mut part, batch)) = queue.pop_front()
             {
-                // The wait behind batches that succeed is no time of failure. That behind failing
-                // ones is, or the retry timeout would grow with their number.
+                // The wait behind batches that are served is no time of failure. That behind
+                // failing ones is, or the retry timeout would grow with their number.
                 if let Some(requeued_at) = batch.requeued_at {
-                    part.extend_retry_timeout(served_at.since(requeued_at));
+                    part.extend_retry_timeout(self.served_at.lock().since(requeued_at));
                 }
                 sent.push(self.finish(part, batch));
             }
@@ -220,7 +223,7 @@ impl<W: BatchWork> FanOut<'_, W> {
             match ended {
                 Ok(moved) => {
                     if moved.is_empty() {
-                        served_at = call.now();
+                        *self.served_at.lock() = call.now();
                     }
                     queue.extend(moved.into_iter().map(|batch| (part.split(), batch)));
                     first = first.filter(|item| to_front(&mut queue, *item));
@@ -312,6 +315,7 @@ impl<W: BatchWork> FanOut<'_, W> {
                         self.work
                             .wait_for_blocker(call, &mut batch.state, blocker)
                             .await?;
+                        *self.served_at.lock() = call.now();
                     }
                 },
                 SendOutcome::Relocate(relocate) => {

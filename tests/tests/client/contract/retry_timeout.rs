@@ -66,3 +66,30 @@ fn it_does_not_grow_with_the_number_of_failing_batches() {
         Ok(())
     });
 }
+
+#[test]
+fn it_stops_behind_a_batch_that_waits_for_a_lock_and_then_moves() {
+    calm(&["b", "c"]).run(async |sim| {
+        let client = client_with(&sim, |config| config.txn.commit_concurrency = 1).await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["c"]).await?;
+        let client = client.with_retry_timeout(2 * SECOND);
+        let options = TransactionOptions::pessimistic().lock_timeout(30 * SECOND);
+        let txn = client.begin_with(options).await?;
+        txn.lock_keys(["a"]).await?;
+        let attempts = AtomicU32::new(0);
+        sim.cluster().on_request(move |request| {
+            let is_b = request.command == "PessimisticLock" && request.keys()[0] == "b".into();
+            let refuses = is_b && attempts.fetch_add(1, Ordering::Relaxed) < 2;
+            refuses.then_some(Failure::RegionNotFound)
+        });
+        let meanwhile = async {
+            sim.sleep(5 * SECOND / 2).await;
+            sim.cluster().fail_next("c", Failure::RegionNotFound);
+            sim.sleep(2 * SECOND).await;
+            holder.rollback().await
+        };
+        let (locked, released) = join(txn.lock_keys(["b", "c"]).into_future(), meanwhile).await;
+        Ok(locked.and(released)?)
+    });
+}
