@@ -259,24 +259,23 @@ impl TxnLocks {
         now.max(self.for_update_ts())
     }
 
-    /// Removes the locks that a late request may have taken on these keys, unless the transaction
-    /// has locked them since and still needs them.
+    /// Starts to remove the locks that a late request may have taken on these keys, unless the
+    /// transaction has locked them since and still needs them.
     pub(super) async fn remove_late(
-        &self,
+        self: &Arc<Self>,
         io: &Io<'_>,
-        call_options: &CallOptions,
+        call_options: &Arc<CallOptions>,
         keys: Vec<Key>,
     ) {
         let turn = self.turns.enter();
         turn.wait_exclusive().await;
-        if self.table().has_ended() {
-            drop(turn);
+        let turn = (!self.table().has_ended()).then_some(turn);
+        if turn.is_none() {
             let queue = self.after_commit.get_or_init(Arc::default);
             queue.enter(Key::EMPTY).wait().await;
         }
         let release = self.with(|table, buffer| table.on_late_response(buffer, keys));
-        self.remove(io, call_options, release, self.removals.begin())
-            .await;
+        self.remove_later(io, call_options, turn, release);
     }
 
     /// Raises the `for_update_ts` above the rollbacks that may still arrive, without a request.

@@ -180,3 +180,27 @@ fn the_removal_for_a_dropped_statement_does_not_keep_other_keys_locked() {
         Ok(())
     });
 }
+
+#[test]
+fn the_removal_for_a_late_request_does_not_keep_other_keys_locked() {
+    calm(&["c"]).run(async |sim| {
+        let client = with_old(&sim, &[]).await?.with_timeout(3 * SECOND);
+        let txn = client.begin_pessimistic().await?;
+        txn.put("a", "new").await?;
+        sim.cluster().fail_next("c", Failure::Delay(10 * SECOND));
+        txn.lock_keys(["c"]).await.unwrap_err();
+        sim.sleep(5 * SECOND).await;
+        sim.cluster().on_request(|request| {
+            let hangs = request.command == "PessimisticRollback" && request.keys()[0] == "c".into();
+            hangs.then_some(Failure::Delay(2 * SECOND))
+        });
+        sim.sleep(5 * SECOND / 2).await;
+        let held = || ["a", "c"].map(|key| lock_on(&sim, key).is_some());
+        assert_eq!(held(), [true, true]);
+        let rollback = async { (txn.rollback().await, held()) };
+        let meanwhile = async { (sim.sleep(SECOND / 2).await, held()).1 };
+        let seen = join(meanwhile, rollback).await;
+        assert_eq!(seen, ([false, true], (Ok(()), [false, false])));
+        Ok(())
+    });
+}
