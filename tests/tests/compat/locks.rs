@@ -2,7 +2,7 @@
 
 use tikv_client::transaction::Mutation;
 use tikv_client::{Backoff, Error, Result, RetryOptions, SyncTransactionClient};
-use tikv_client::{TransactionClient, TransactionOptions as Options};
+use tikv_client::{Transaction, TransactionClient, TransactionOptions as Options};
 use tikv_mock::{Cluster, Failure};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -164,50 +164,50 @@ fn a_blocking_rollback_fails_while_a_lock_stays() -> Result<()> {
 
 #[tokio::test(start_paused = true)]
 async fn the_removal_for_a_failed_call_does_not_hide_a_conflict() -> Result<()> {
-    conflict_after_a_call_that_hangs(100 * SECOND).await
+    let call = async |txn: &mut Transaction| assert!(txn.put(key("c"), "2").await.is_err());
+    assert_eq!(conflict_after(|_| true, call).await?, "a a2");
+    Ok(())
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_removal_for_a_dropped_call_does_not_hide_a_conflict() -> Result<()> {
-    conflict_after_a_call_that_hangs(SECOND / 2).await
-}
-
-async fn conflict_after_a_call_that_hangs(limit: std::time::Duration) -> Result<()> {
-    let (tikv, client) = start().await;
-    let mut holder = begin(&client, Options::new_pessimistic()).await;
-    holder.put(key("a2"), "2").await?;
-    let mut txn = begin(&client, Options::new_pessimistic().no_resolve_locks()).await;
-    txn.put(key("a"), "2").await?;
-    tikv.on_request(|it| {
-        let hangs = it.store.is_some() && it.keys().contains(&"c".into());
-        hangs.then_some(Failure::Delay(1_000 * SECOND))
-    });
-    let put = timeout(limit, txn.put(key("c"), "2")).await;
-    assert!(!matches!(put, Ok(Ok(()))));
-    sleep(30 * SECOND).await;
-    let error = txn.lock_keys([key("a1"), key("a2")]).await.unwrap_err();
-    let cause = lock_error(error);
-    assert!(matches!(cause, Error::ResolveLockError(_)), "{cause:?}");
-    assert_eq!(locked(&client).await?, "a a2");
+    let call = async |txn: &mut Transaction| {
+        assert!(timeout(SECOND / 2, txn.put(key("c"), "2")).await.is_err());
+    };
+    assert_eq!(conflict_after(|_| true, call).await?, "a a2");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_dropped_during_its_removal_does_not_hide_a_conflict() -> Result<()> {
+    let call = async |txn: &mut Transaction| {
+        let locking = txn.lock_keys([key("a2"), key("c")]);
+        assert!(timeout(SECOND / 2, locking).await.is_err());
+    };
+    let is_removal = |command: &str| command == "PessimisticRollback";
+    assert_eq!(conflict_after(is_removal, call).await?, "a a2 c");
+    Ok(())
+}
+
+/// Runs `call` while some commands for `c` hang, and checks that a later call reports its conflict.
+/// Returns the keys that are locked then.
+async fn conflict_after(
+    hangs: fn(&str) -> bool,
+    call: impl AsyncFnOnce(&mut Transaction),
+) -> Result<String> {
     let (tikv, client) = start().await;
     let mut holder = begin(&client, Options::new_pessimistic()).await;
     holder.put(key("a2"), "2").await?;
     let mut txn = begin(&client, Options::new_pessimistic().no_resolve_locks()).await;
     txn.put(key("a"), "2").await?;
-    tikv.on_request(|it| {
-        let hangs = it.command == "PessimisticRollback" && it.keys().contains(&"c".into());
-        hangs.then_some(Failure::Delay(1_000 * SECOND))
+    tikv.on_request(move |it| {
+        let is_for_c = it.store.is_some() && it.keys().contains(&"c".into());
+        (is_for_c && hangs(it.command)).then_some(Failure::Delay(1_000 * SECOND))
     });
-    let locking = txn.lock_keys([key("a2"), key("c")]);
-    assert!(timeout(SECOND / 2, locking).await.is_err());
+    call(&mut txn).await;
     sleep(30 * SECOND).await;
     let error = txn.lock_keys([key("a1"), key("a2")]).await.unwrap_err();
     let cause = lock_error(error);
     assert!(matches!(cause, Error::ResolveLockError(_)), "{cause:?}");
-    Ok(())
+    locked(&client).await
 }

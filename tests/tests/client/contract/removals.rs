@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
-use tikv_core::{Error, TransactionOptions};
+use tikv_core::{Error, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
@@ -15,6 +15,15 @@ fn refuse_removals(sim: &Sim) {
         let removes = request.command.ends_with("Rollback") || request.command == "ResolveLock";
         removes.then_some(Failure::NotLeader)
     });
+}
+
+/// Rolls back while the removal of the lock on `c` is delayed. That must not delay `a`.
+async fn assert_rollback_frees_a_before_c(sim: &Sim, txn: Transaction) {
+    let held = || ["a", "c"].map(|key| lock_on(sim, key).is_some());
+    let rollback = async { (txn.rollback().await, held()) };
+    let meanwhile = async { (sim.sleep(SECOND / 2).await, held()).1 };
+    let seen = join(meanwhile, rollback).await;
+    assert_eq!(seen, ([false, true], (Ok(()), [false, false])));
 }
 
 #[test]
@@ -131,11 +140,7 @@ fn a_removal_that_hangs_delays_a_rollback_but_not_its_other_keys() {
         });
         txn.set_retries(false);
         txn.put("c", "new").await.unwrap_err();
-        let held = || ["a", "c"].map(|key| lock_on(&sim, key).is_some());
-        let rollback = async { (txn.rollback().await, held()) };
-        let meanwhile = async { (sim.sleep(SECOND).await, held()).1 };
-        let seen = join(meanwhile, rollback).await;
-        assert_eq!(seen, ([false, true], (Ok(()), [false, false])));
+        assert_rollback_frees_a_before_c(&sim, txn).await;
         Ok(())
     });
 }
@@ -172,11 +177,7 @@ fn the_removal_for_a_dropped_statement_does_not_keep_other_keys_locked() {
             hangs.then_some(Failure::Delay(5 * SECOND))
         });
         drop(statement);
-        let held = || ["a", "c"].map(|key| lock_on(&sim, key).is_some());
-        let rollback = async { (txn.rollback().await, held()) };
-        let meanwhile = async { (sim.sleep(SECOND).await, held()).1 };
-        let seen = join(meanwhile, rollback).await;
-        assert_eq!(seen, ([false, true], (Ok(()), [false, false])));
+        assert_rollback_frees_a_before_c(&sim, txn).await;
         Ok(())
     });
 }
@@ -195,12 +196,8 @@ fn the_removal_for_a_late_request_does_not_keep_other_keys_locked() {
             hangs.then_some(Failure::Delay(2 * SECOND))
         });
         sim.sleep(5 * SECOND / 2).await;
-        let held = || ["a", "c"].map(|key| lock_on(&sim, key).is_some());
-        assert_eq!(held(), [true, true]);
-        let rollback = async { (txn.rollback().await, held()) };
-        let meanwhile = async { (sim.sleep(SECOND / 2).await, held()).1 };
-        let seen = join(meanwhile, rollback).await;
-        assert_eq!(seen, ([false, true], (Ok(()), [false, false])));
+        assert!(lock_on(&sim, "a").is_some() && lock_on(&sim, "c").is_some());
+        assert_rollback_frees_a_before_c(&sim, txn).await;
         Ok(())
     });
 }
