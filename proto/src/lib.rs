@@ -65,6 +65,11 @@ package! {
 }
 
 package! {
+    /// Change data capture: the writes of registered regions, as a stream.
+    cdcpb
+}
+
+package! {
     /// Push-down execution: one opaque plan, run beside the data over given key ranges. The plan
     /// and its result are bytes to this layer.
     coprocessor
