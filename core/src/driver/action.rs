@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_core::Stream;
 
 use super::endpoint_health::StoreHealth;
+use super::request_stream::RequestStream;
 use crate::base::{Advertiser, Error, Instant, RwLock, Timestamp, TransportError, Why};
 use crate::wire::batch_commands::frame::Answer;
 use crate::wire::context::RequestContext;
@@ -60,6 +61,19 @@ pub enum Action<'a> {
     ///
     /// If the driver drops the responder, the call fails with [`Error::Unsupported`].
     Http(HttpCall<'a>),
+    /// Opens a call to a store in which both directions are streams. Send [`Rpc::command`] with its
+    /// [`metadata`](Command::metadata), then each command of `more`. Reply with [`Reply::Stream`]
+    /// once the first request is on its way, at the latest when [`Rpc::deadline`] passes. **Do not
+    /// wait for response headers**: the store sends them with its first message. Keep the request
+    /// side open until the [`ResponseStream`] is dropped: closing it ends the call.
+    ///
+    /// If the driver drops the responder, the change feed fails with [`Error::Unsupported`].
+    Duplex {
+        /// The first request. It has no context and is not forwarded.
+        rpc: Rpc<'a>,
+        /// The requests that follow.
+        more: &'a RequestStream,
+    },
 }
 
 /// One attempt of an HTTP request.

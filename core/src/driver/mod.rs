@@ -91,6 +91,7 @@
 // action           `Action`, `Reply`, and the requests and endpoints in them
 // contract         the trait `Driver`
 // responder        delivers a reply to the waiting task
+// request_stream   the request side of a bidirectional call
 // io               `Io`: the core's side, which turns actions into futures
 // endpoint_health  the slowness signals of a store, which its `Endpoint` holds
 // task_progress    the progress of a background task, which its `Io` holds
@@ -100,6 +101,7 @@ pub(crate) mod contract;
 pub(crate) mod endpoint_health;
 mod expected_wait;
 pub(crate) mod io;
+mod request_stream;
 pub(crate) mod responder;
 pub(crate) mod task_progress;
 #[cfg(test)]
@@ -120,6 +122,7 @@ pub use action::{
 };
 pub use contract::{Driver, Span, Task, Ticket};
 pub use io::Io;
+pub use request_stream::{RequestSender, RequestStream};
 pub use responder::{Responder, SlowCallWatch};
 
 /// Another name for [`Why`]: the reason for a wait.

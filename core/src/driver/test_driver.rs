@@ -144,7 +144,10 @@ impl Driver for TestDriver {
                     Reply::response(Ok((self.respond.lock())(rpc.command)))
                 }
                 // Drops the responder.
-                Action::Open(_) | Action::ForwardedTimestamp { .. } | Action::Http(_) => {
+                Action::Open(_)
+                | Action::Duplex { .. }
+                | Action::ForwardedTimestamp { .. }
+                | Action::Http(_) => {
                     return Ticket::default();
                 }
                 Action::Timestamp(_) => {

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use futures_util::StreamExt;
 use futures_util::future::Either;
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use tikv_core::Result;
 use tikv_core::batch_commands::frame;
 use tikv_core::driver::{
-    Endpoint, HttpCall, Payload, Received, Reply, Responder, ResponseStream, Rpc, SlowCallWatch,
-    Ticket, TransportError, TsoGroup, TsoRequest,
+    Endpoint, HttpCall, Payload, Received, Reply, RequestStream, Responder, ResponseStream, Rpc,
+    SlowCallWatch, Ticket, TransportError, TsoGroup, TsoRequest,
 };
 use tikv_core::wire::{Command, Response, encode_request};
 use tokio::runtime::Handle;
@@ -24,6 +24,7 @@ use crate::batch::pool::{Pool, Submission};
 use crate::batch::shards::Shards;
 use crate::config::Config;
 use crate::grpc::connect::Dialer;
+use crate::grpc::duplex;
 use crate::grpc::pd_http::HttpClient;
 use crate::grpc::tso::TsoStream;
 use crate::grpc::unary::{UnaryChannel, UnaryRequest};
@@ -209,6 +210,38 @@ impl DriverInner {
 
     /// Sends a request whose response is a stream.
     pub(super) fn open(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
+        self.stream(rpc, reply, |channel, request, deadline| async move {
+            let messages = channel.open(request, deadline).await?;
+            let address = channel.address().clone();
+            Ok(messages.map_err(move |status| status::call_failed(&address, &status)))
+        })
+    }
+
+    /// Opens a call in which both directions are streams.
+    pub(super) fn duplex(
+        self: &Arc<Self>,
+        rpc: Rpc<'_>,
+        more: &RequestStream,
+        reply: Responder,
+    ) -> Ticket {
+        let metadata = rpc.command.metadata();
+        let more = more.clone().map(|command| encode_request(None, &command));
+        self.stream(rpc, reply, move |channel, first, deadline| {
+            duplex::open(channel, first, metadata, more, deadline)
+        })
+    }
+
+    /// Opens a call with `open`, and replies with its decoded responses.
+    fn stream<Fut, S>(
+        self: &Arc<Self>,
+        rpc: Rpc<'_>,
+        reply: Responder,
+        open: impl FnOnce(Arc<UnaryChannel>, UnaryRequest, tokio::time::Instant) -> Fut,
+    ) -> Ticket
+    where
+        Fut: Future<Output = Result<S, TransportError>> + Send + 'static,
+        S: Stream<Item = Result<Bytes, TransportError>> + Send + 'static,
+    {
         let channel = match self.channel(rpc.via.unwrap_or(rpc.to).address()) {
             Ok(channel) => channel,
             Err(error) => {
@@ -216,19 +249,14 @@ impl DriverInner {
                 return Ticket::default();
             }
         };
-        let (request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
-        let command = rpc.command.clone();
+        let (command, address) = (rpc.command.clone(), channel.address().clone());
+        let opened = open(channel, request(rpc), self.clock.to_tokio(rpc.deadline));
         let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Stream(Err(error)));
         let io = self.io.clone();
         self.run_call(None, watch, async move {
-            let opened = channel.open(request, deadline).await;
-            let responses = opened.map(|messages| {
-                let address = channel.address().clone();
-                let responses = messages.map(move |message| match message {
-                    Ok(body) => decode(&command, body, &address),
-                    Err(status) => Err(status::call_failed(&address, &status)),
-                });
+            let responses = opened.await.map(|messages| {
+                let responses = messages.map(move |body| decode(&command, body?, &address));
                 let closed = Err(TransportError::Closed { sent: true });
                 ResponseStream::new(io.until_stopped(responses, closed))
             });

@@ -141,6 +141,7 @@ impl Driver for TokioDriver {
         match action {
             Action::Send(rpc) => inner.send(rpc, reply),
             Action::Open(rpc) => inner.open(rpc, reply),
+            Action::Duplex { rpc, more } => inner.duplex(rpc, more, reply),
             Action::Http(call) => inner.http(call, reply),
             Action::Timestamp(request) => inner.timestamp(request, &request.url, reply),
             Action::ForwardedTimestamp { request, via } => inner.timestamp(request, via, reply),

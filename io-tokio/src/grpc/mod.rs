@@ -3,6 +3,7 @@
 pub(crate) mod connect;
 mod connect_error;
 pub(crate) mod connection;
+pub(crate) mod duplex;
 mod exchange;
 pub(crate) mod pd_http;
 pub(crate) mod raw_codec;

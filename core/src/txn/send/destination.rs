@@ -39,6 +39,9 @@ impl Destination {
 pub(super) fn check(command: &Command, to: &Destination, as_stream: bool) -> Result<()> {
     let needs_a_region = matches!(to, Destination::Key(_) | Destination::Region(..));
     let problem = match to {
+        _ if matches!(command, Command::ChangeData(_)) => {
+            "can crash TiKV, and is not sent: use `TransactionClient::watch`"
+        }
         Destination::Missing => {
             "has no destination: call `to_key`, `to_region`, `to_store` or `over`"
         }

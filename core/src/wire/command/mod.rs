@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use tikv_proto::{
-    coprocessor, debugpb, errorpb, keyspacepb, kvrpcpb, meta_storagepb, mpp, pdpb,
+    cdcpb, coprocessor, debugpb, errorpb, keyspacepb, kvrpcpb, meta_storagepb, mpp, pdpb,
     resource_manager, tsopb,
 };
 
@@ -477,6 +477,8 @@ catalogue! {
         CoprocessorStream [context]: "/tikvpb.Tikv/CoprocessorStream", coprocessor::Request, coprocessor::Response;
         BatchCoprocessor [context]: "/tikvpb.Tikv/BatchCoprocessor", coprocessor::BatchRequest, coprocessor::BatchResponse;
         EstablishMppConnection: "/tikvpb.Tikv/EstablishMPPConnection", mpp::EstablishMppConnectionRequest, mpp::MppDataPacket;
+        // Both directions are streams.
+        ChangeData: "/cdcpb.ChangeData/EventFeedV2", cdcpb::ChangeDataRequest, cdcpb::ChangeDataEvent;
         GetStoreSafeTs: "/tikvpb.Tikv/GetStoreSafeTS", kvrpcpb::StoreSafeTsRequest, kvrpcpb::StoreSafeTsResponse;
         HealthCheck: "/grpc.health.v1.Health/Check", HealthCheckRequest, HealthCheckResponse;
         EtcdRange: "/etcdserverpb.KV/Range", EtcdRangeRequest, EtcdRangeResponse;
@@ -516,7 +518,16 @@ impl Command {
                 | Command::WatchMetadata(_)
                 | Command::WatchKeyspaces(_)
                 | Command::WatchGcSafePointV2(_)
+                | Command::ChangeData(_)
         )
+    }
+
+    /// The gRPC metadata that a call of this method needs, as names and values.
+    pub const fn metadata(&self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Command::ChangeData(_) => &[("features", "stream-multiplexing")],
+            _ => &[],
+        }
     }
 
     /// Whether drivers keep the gRPC stream of this method open for the next request. Its responses

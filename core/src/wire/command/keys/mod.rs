@@ -168,6 +168,8 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         | Command::HealthCheck(_)
         | Command::EtcdRange(_)
         | Command::FindGroupByKeyspaceId(_) => {}
+        // `feed` encodes its bounds.
+        Command::ChangeData(_) => {}
         // `pd` encodes the bounds in them.
         pd_command!() | Command::AddResourceGroup(_) | Command::ModifyResourceGroup(_) => {}
     }
@@ -271,6 +273,8 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
         | Response::HealthCheck(_)
         | Response::EtcdRange(_)
         | Response::FindGroupByKeyspaceId(_) => {}
+        // `feed` filters the rows, which can be of other keyspaces.
+        Response::ChangeData(_) => {}
         // `cluster` decodes the bounds in them.
         pd_response!() | Response::AddResourceGroup(_) | Response::ModifyResourceGroup(_) => {}
     }
