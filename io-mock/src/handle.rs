@@ -126,7 +126,7 @@ impl Cluster {
     }
 
     /// A key of transactions as requests to TiKV have it.
-    fn stored(&self, key: impl Into<Key>) -> Key {
+    pub(crate) fn stored(&self, key: impl Into<Key>) -> Key {
         let key = key.into();
         match self.keyspace.as_ref().and_then(|it| it.range(KeyMode::Txn)) {
             Some(range) => [range.start(), &*key].concat().into(),

@@ -27,6 +27,7 @@
 
 mod address_book;
 mod by_key;
+mod change_data_control;
 #[cfg(feature = "sim")]
 pub mod check;
 pub mod cluster;
@@ -54,6 +55,8 @@ mod start_versions;
 #[cfg(any(feature = "workloads", all(test, feature = "sim")))]
 pub mod workload;
 
+pub use change_data_control::ChangeDataControl;
+pub use cluster::change_data::{ChangeDataStats, RegistrationError, RegistrationInfo};
 pub use cluster::request_hook::{Failure, RequestInfo};
 pub use cluster::version::{ParseVersionError, ServerVersion};
 pub use handle::{Cluster, Outage};

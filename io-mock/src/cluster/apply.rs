@@ -175,6 +175,7 @@ impl ClusterState {
             && self.fits_in_memory(region_id, &changes);
         if !in_memory && !changes.list.is_empty() {
             self.count_log_entry(region_id);
+            self.capture_write(region_id, &changes);
         }
         let Some(region) = self.regions.get_mut(region_id) else {
             return;

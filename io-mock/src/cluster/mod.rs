@@ -19,6 +19,7 @@
 //! | regions: their map, changes, region errors, replica reads | [`region`] |
 //! | stores: start and stop, load, disks | [`store`] |
 //! | the way of a write: proposed, committed, applied | `propose`, `unapplied_writes`, `apply` |
+//! | the service behind change feeds | `change_data` |
 //! | faults on demand | [`request_hook`], `inject`, `crash_point`, `region::lagging_peers` |
 //! | requests that a correct client never sends | `protocol_violations` |
 //! | PD | `pd` |
@@ -29,6 +30,7 @@
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod api_version;
 mod apply;
+pub(crate) mod change_data;
 pub mod commands;
 mod config;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -67,6 +69,7 @@ use std::collections::BTreeMap;
 use tikv_proto::metapb;
 
 use self::apply::AppliedWrite;
+use self::change_data::ChangeData;
 pub use self::config::Config;
 use self::lock_wait::LockWaits;
 use self::lock_wait::wake_up::FinishedWait;
@@ -106,6 +109,7 @@ pub struct ClusterState {
     gc_ran_up_to: u64,
     /// Reads that wait for blocked replicas.
     pending_reads: PendingReplicaReads,
+    change_data: ChangeData,
 }
 
 impl ClusterState {
@@ -163,6 +167,7 @@ impl ClusterState {
             protocol_violations: Vec::new(),
             gc_ran_up_to: 0,
             pending_reads: PendingReplicaReads::default(),
+            change_data: ChangeData::default(),
         }
     }
 

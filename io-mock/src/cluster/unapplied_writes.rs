@@ -108,12 +108,13 @@ impl ClusterState {
                 return;
             }
         }
-        self.apply_raw(id, changes);
+        self.apply_raw(now_ms, id, changes);
     }
 
-    fn apply_raw(&mut self, id: RegionId, changes: Vec<RawChange>) {
+    fn apply_raw(&mut self, now_ms: u64, id: RegionId, changes: Vec<RawChange>) {
         if !changes.is_empty() {
             self.count_log_entry(id);
+            self.capture_raw_write(now_ms, id, &changes);
         }
         for RawChange { cf, key, value } in changes {
             match value {
@@ -141,7 +142,7 @@ impl ClusterState {
                 .map(|(key, _)| key.clone())
                 .collect();
             self.apply_and_wake(now_ms, store, id, changes);
-            self.apply_raw(id, raw);
+            self.apply_raw(now_ms, id, raw);
             if let Some(store) = self.stores.get_mut(&store) {
                 for key in &published {
                     store.memory_locks.remove(key);

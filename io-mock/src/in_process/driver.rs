@@ -7,8 +7,8 @@ use std::thread::{self, JoinHandle};
 
 use tikv_core::driver::{Action, Driver, Instant, Reply, Responder, Task, Ticket};
 
-use super::Shared;
 use super::timer_thread::TimerThread;
+use super::{Shared, feed_call};
 use crate::cluster::lock_wait::WaiterId;
 use crate::request::{self, pd_http, watch};
 
@@ -91,6 +91,10 @@ impl Driver for LocalDriver {
                         polled.map_err(|error| request::to_transport_error(&address, error))
                     })
                 }));
+                Ticket::default()
+            }
+            Action::Duplex { rpc, more } => {
+                reply.complete(Reply::Stream(feed_call::open(shared, rpc, more)));
                 Ticket::default()
             }
             Action::Http(call) => {

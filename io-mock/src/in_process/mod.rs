@@ -7,6 +7,7 @@
 mod builder;
 mod clock;
 mod driver;
+mod feed_call;
 #[cfg(feature = "tokio")]
 mod paused_clock;
 #[cfg(all(test, feature = "tokio"))]
@@ -16,10 +17,12 @@ mod timer_thread;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use tikv_core::driver::{Driver, Instant, Reply, Responder, Rpc, TransportError, TsoRequest};
 use tikv_core::wire::Response;
+use tikv_proto::cdcpb::ChangeDataEvent;
 
 pub use self::builder::ClusterBuilder;
 pub(crate) use self::driver::LocalDriver;
@@ -28,6 +31,7 @@ use self::clock::Clock;
 use self::timer_thread::TimerThread;
 use crate::address_book::{AddressBook, Node};
 use crate::cluster::ClusterState;
+use crate::cluster::change_data::{CallEnd, FeedCallId};
 use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::cluster::lock_wait::{CommandReply, WaiterId};
 use crate::handle::Host;
@@ -59,6 +63,8 @@ pub(crate) struct Inner {
     alarm_ms: Option<u64>,
     /// The last change of which watches have been notified.
     announced: u64,
+    /// The tasks that wait for a message of the change data service.
+    feed_readers: BTreeMap<FeedCallId, Waker>,
 }
 
 /// Gets the response to a request that has waited.
@@ -80,6 +86,7 @@ impl Shared {
                 waiting: BTreeMap::new(),
                 deadlines: BTreeSet::new(),
                 alarm_ms: None,
+                feed_readers: BTreeMap::new(),
             }),
             clock,
             epoch_ms: AtomicU64::new(epoch_ms),
@@ -155,7 +162,9 @@ impl Shared {
         let before = std::mem::replace(&mut inner.alarm_ms, next_ms);
         let revision = inner.cluster.pd().watch_revision();
         let is_news = std::mem::replace(&mut inner.announced, revision) != revision;
+        let readers = inner.take_feed_readers();
         drop(inner);
+        readers.into_iter().for_each(Waker::wake);
         if next_ms.is_some_and(|next| before.is_none_or(|before| next < before)) {
             self.wake_threads();
         }
@@ -306,6 +315,29 @@ impl Inner {
                 None
             }
         })
+    }
+
+    /// Takes the next message of a call of the change data service, or else wakes `reader` when
+    /// there is one.
+    pub(crate) fn poll_feed_call(
+        &mut self,
+        now_ms: u64,
+        call: FeedCallId,
+        reader: &Waker,
+    ) -> Poll<Result<ChangeDataEvent, CallEnd>> {
+        let Some(next) = self.cluster.next_feed_message(now_ms, call) else {
+            self.feed_readers.insert(call, reader.clone());
+            return Poll::Pending;
+        };
+        Poll::Ready(next)
+    }
+
+    /// The readers of calls that have got a message, or have ended.
+    fn take_feed_readers(&mut self) -> Vec<Waker> {
+        let ready = self.cluster.take_ready_feed_calls();
+        ready
+            .filter_map(|call| self.feed_readers.remove(&call))
+            .collect()
     }
 
     /// Requests whose lock wait has ended, with their responses.

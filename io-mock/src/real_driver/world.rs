@@ -3,17 +3,19 @@
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use tikv_core::driver::{Instant, TransportError};
 use tikv_core::wire::{Command, Response};
 use tikv_core::{HttpRequest, HttpResponse, Timestamp};
+use tikv_proto::cdcpb::ChangeDataEvent;
 use tokio::sync::oneshot;
 
 use super::connections::Connections;
 use crate::address_book::Node;
 use crate::cluster::ClusterState;
+use crate::cluster::change_data::{CallEnd, FeedCallId, ScanPace};
 use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::network::{self, Admission, Stream};
 use crate::request;
@@ -153,6 +155,30 @@ impl Simulator for Peer {
             let floor = *state.faults.seen_timestamps.get(&self.client)?.start();
             state.low_timestamp(floor, count)
         })
+    }
+
+    fn scan_pace(&self) -> ScanPace {
+        self.world.change(SimState::draw_scan_pace)
+    }
+
+    fn poll_feed_call(
+        &self,
+        call: FeedCallId,
+        reader: &Waker,
+    ) -> Poll<Result<ChangeDataEvent, CallEnd>> {
+        self.world.change(|state| {
+            let now_ms = state.now_ms();
+            let Some(next) = state.cluster.next_feed_message(now_ms, call) else {
+                state.feed_calls.servers.insert(call, reader.clone());
+                return Poll::Pending;
+            };
+            Poll::Ready(next)
+        })
+    }
+
+    fn close_feed_call(&self, call: FeedCallId) {
+        // This does not read tokio's clock, which may be gone.
+        self.world.shared.lock().cluster.close_feed_call(call);
     }
 
     fn ask(&self, node: Node, command: Command) -> Result<PendingReply, GrpcError> {

@@ -3,6 +3,7 @@
 //! The simulator, the cluster in process and the gRPC servers call this module.
 //! Deliberately absent: delivery, and any state.
 
+pub(crate) mod feed;
 pub(crate) mod pd_http;
 mod planted;
 pub(crate) mod watch;

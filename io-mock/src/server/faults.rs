@@ -159,6 +159,11 @@ impl ServerFaults {
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
+        self.wait_while_paused().await;
+    }
+
+    /// Waits until the server is not paused.
+    pub(super) async fn wait_while_paused(&self) {
         let mut state = self.state.subscribe();
         // The sender lives as long as `self`.
         let _ = state.wait_for(|state| !state.paused).await;

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::wire::{Command, Response};
 use tikv_core::{HttpRequest, HttpResponse, Timestamp};
+use tikv_proto::cdcpb::ChangeDataEvent;
 use tokio::sync::{oneshot, watch};
 use tonic::Status;
 
@@ -16,6 +18,7 @@ use super::grpc;
 use super::grpc::ResponseStream;
 use crate::address_book::Node;
 use crate::cluster::ClusterState;
+use crate::cluster::change_data::{CallEnd, FeedCallId, ScanPace};
 use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::cluster::types::{RegionId, StoreId};
 use crate::in_process::{self, Inner, LocalDriver, Waiter};
@@ -55,6 +58,19 @@ pub(crate) trait Simulator: Send + Sync {
 
     /// The last timestamp of a batch of `count`, if a fault makes it too low.
     fn low_timestamp(&self, count: u32) -> Option<Timestamp>;
+
+    /// The pace of the scans of a new call of the change data service.
+    fn scan_pace(&self) -> ScanPace;
+
+    /// Takes the next message of such a call, or else wakes `reader` when there is one.
+    fn poll_feed_call(
+        &self,
+        call: FeedCallId,
+        reader: &Waker,
+    ) -> Poll<Result<ChangeDataEvent, CallEnd>>;
+
+    /// Closes such a call. The run may be over.
+    fn close_feed_call(&self, call: FeedCallId);
 }
 
 /// Access to the cluster for the duration of some requests.
@@ -176,6 +192,32 @@ impl SharedCluster {
                 ask(&mut StoreHandle::Locked { inner, now_ms })
             }),
             Host::Simulator(simulator) => ask(&mut StoreHandle::Simulator(&**simulator)),
+        }
+    }
+
+    /// Opens a call of the change data service, with the value of its metadata `features`.
+    pub(super) fn open_feed_call(&self, store: StoreId, features: Option<&str>) -> FeedCallId {
+        let pace = self.simulator().map(Simulator::scan_pace);
+        self.with(|cluster, _| cluster.open_feed_call(store, features, pace.unwrap_or_default()))
+    }
+
+    /// Takes the next message of such a call, or else wakes `reader` when there is one.
+    pub(super) fn poll_feed_call(
+        &self,
+        call: FeedCallId,
+        reader: &Waker,
+    ) -> Poll<Result<ChangeDataEvent, CallEnd>> {
+        self.serve(|stores| match stores {
+            StoreHandle::Locked { inner, now_ms } => inner.poll_feed_call(*now_ms, call, reader),
+            StoreHandle::Simulator(simulator) => simulator.poll_feed_call(call, reader),
+        })
+    }
+
+    /// Closes such a call.
+    pub(super) fn close_feed_call(&self, call: FeedCallId) {
+        match self.simulator() {
+            Some(simulator) => simulator.close_feed_call(call),
+            None => self.with(|cluster, _| cluster.close_feed_call(call)),
         }
     }
 

@@ -75,10 +75,18 @@ pub(crate) enum Kind {
 /// The event that an action waits for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WaitReason {
-    Answer { label: &'static str, from: Node },
+    Answer {
+        label: &'static str,
+        from: Node,
+    },
     Timestamp,
     Http,
-    Time { until: Instant, why: Why },
+    /// For a call of the change data service to open.
+    FeedCall,
+    Time {
+        until: Instant,
+        why: Why,
+    },
 }
 
 impl WaitReason {
@@ -89,6 +97,7 @@ impl WaitReason {
             WaitReason::Answer { .. } => Reply::Response(Err(closed)),
             WaitReason::Timestamp => Reply::Timestamp(Err(closed)),
             WaitReason::Http => Reply::Http(Err(closed)),
+            WaitReason::FeedCall => Reply::Stream(Err(closed)),
             WaitReason::Time { .. } => Reply::Woke,
         }
     }
@@ -211,6 +220,7 @@ impl fmt::Display for Pending {
             WaitReason::Answer { label, from } => write!(f, "waits for {from} to answer {label}"),
             WaitReason::Timestamp => write!(f, "waits for a timestamp"),
             WaitReason::Http => write!(f, "waits for an HTTP response"),
+            WaitReason::FeedCall => write!(f, "waits for the call of a change feed to open"),
             WaitReason::Time { until, why } => {
                 write!(f, "sleeps until {} ms ({why})", until.as_millis())
             }

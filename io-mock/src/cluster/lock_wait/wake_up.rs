@@ -75,15 +75,20 @@ impl ClusterState {
                 TimerEvent::DelayedWakeUp(store, key) => self.wake_rest(at, store, &key),
             }
         }
+        self.fire_change_data_timers(now_ms);
     }
 
     /// When [`take_finished_waits`](Self::take_finished_waits) must be called next, if no request
-    /// comes before. `None` if no request waits.
+    /// comes before. `None` if no request waits, and no change feed is open.
     pub fn next_timer_ms(&self) -> Option<u64> {
         if !self.finished.is_empty() || self.has_ready_reads() {
             return Some(0);
         }
-        let waits = [self.lock_waits.next_ms(), self.next_delayed_ms()];
+        let waits = [
+            self.lock_waits.next_ms(),
+            self.next_delayed_ms(),
+            self.change_data.next_timer_ms(),
+        ];
         waits.into_iter().flatten().min()
     }
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::{
-    Context, KeyRange, KvPair, RawBatchScanRequest, RawBatchScanResponse, RawChecksumRequest,
-    RawChecksumResponse, RawScanRequest, RawScanResponse,
+    ApiVersion, Context, KeyRange, KvPair, RawBatchScanRequest, RawBatchScanResponse,
+    RawChecksumRequest, RawChecksumResponse, RawScanRequest, RawScanResponse,
 };
 
 use super::checksum::crc64;
@@ -22,6 +22,19 @@ struct RawRange {
     reverse: bool,
     limit: usize,
     key_only: bool,
+}
+
+impl RawRange {
+    fn pair(&self, key: Bytes, value: &Bytes) -> KvPair {
+        KvPair {
+            key,
+            value: match self.key_only {
+                true => Bytes::new(),
+                false => value.clone(),
+            },
+            ..KvPair::default()
+        }
+    }
 }
 
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -57,7 +70,18 @@ impl ClusterState {
             limit: request.limit as usize,
             key_only: request.key_only,
         };
-        self.scan_raw(now_ms, &self.reader(store, region), &range)
+        let reader = self.reader(store, region);
+        let mut found = self.scan_raw(now_ms, &reader, &range)?;
+        if self.change_data.settings.raw_scans_see_transactions
+            && self.config.api_version == ApiVersion::V1
+            && range.cf == ColumnFamily::Default
+            && !range.reverse
+        {
+            found.extend(long_values(&reader, &range));
+            found.sort_by(|a, b| a.key.cmp(&b.key));
+            found.truncate(range.limit);
+        }
+        Ok(found)
     }
 
     fn scan_raw(
@@ -71,14 +95,8 @@ impl ClusterState {
             return Ok(Vec::new());
         }
         let format = self.raw_encoding();
-        let pair = |(key, value): (&Bytes, &RawValue)| KvPair {
-            key: format.decode_key(key),
-            value: match range.key_only {
-                true => Bytes::new(),
-                false => value.value.clone(),
-            },
-            ..KvPair::default()
-        };
+        let pair =
+            |(key, value): (&Bytes, &RawValue)| range.pair(format.decode_key(key), &value.value);
         let alive = |(_, value): &(&Bytes, &RawValue)| is_live(value, now_ms);
         reader.check_seek(&range.start)?;
         if !range.reverse {
@@ -202,6 +220,17 @@ impl ClusterState {
         }
         Ok(response)
     }
+}
+
+/// The first long values of transactions in a range. TiKV keeps them among the raw data of API v1.
+fn long_values(reader: &Reader<'_>, range: &RawRange) -> Vec<KvPair> {
+    let (start, end) = reader.clamp_to_region(&range.start, &range.end);
+    let histories = reader.engine.histories(&start, &end);
+    let pairs = histories.flat_map(|(key, history)| {
+        let values = history.values().rev();
+        values.map(|(start_ts, value)| range.pair(key.with_ts(start_ts), value))
+    });
+    pairs.take(range.limit).collect()
 }
 
 fn complete_ranges(ranges: &[KeyRange]) -> Vec<(Bytes, Bytes)> {

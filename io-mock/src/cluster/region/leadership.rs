@@ -92,6 +92,7 @@ impl ClusterState {
             region.leader = None;
             region.memory_locks.clear();
         }
+        self.end_stale_registrations(&[id]);
     }
 
     /// Sets whether the leader is being transferred. It accepts no proposals then, and does not

@@ -124,6 +124,7 @@ impl ClusterState {
         }
         let target = merged.meta.id;
         self.regions.insert(merged);
+        self.end_stale_registrations(&[source.meta.id]);
         // The source's leader may have served reads at higher timestamps.
         self.forget_max_ts(now_ms, target);
         self.note_regions(now_ms, &[target]);

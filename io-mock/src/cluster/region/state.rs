@@ -99,6 +99,7 @@ impl ClusterState {
     }
 
     pub(in crate::cluster) fn note_regions(&mut self, _now_ms: u64, ids: &[RegionId]) {
+        self.end_stale_registrations(ids);
         for &id in ids {
             self.count_log_entry(id);
         }

@@ -53,6 +53,7 @@ impl ClusterState {
             store.up = false;
         }
         self.cancel_waits_on_store(store);
+        self.break_feed_calls(Some(store), "connection reset");
         for id in self.regions.led_by(store) {
             if let Some(region) = self.regions.get_mut(id) {
                 region.memory_locks.clear();

@@ -1,6 +1,7 @@
-//! Serves a store: `tikvpb.Tikv`, the status endpoints, and the health service.
+//! Serves a store: `tikvpb.Tikv`, change data, the status endpoints, and the health service.
 
 mod batch_commands;
+mod change_data;
 mod exec_details;
 mod unary;
 
@@ -42,6 +43,10 @@ impl Service for StoreServer {
                 http::Method::GET => status_http::store(&self.state, self.id, request.uri()),
                 _ => status_http::not_found(http::StatusCode::NOT_FOUND),
             };
+        }
+        // Stores do not forward this call.
+        if request.uri().path() == change_data::PATH {
+            return change_data::call(self, request).await;
         }
         let server = match request.headers().get(FORWARDED_HOST) {
             None => self,

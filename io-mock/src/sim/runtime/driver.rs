@@ -11,6 +11,7 @@ use tikv_core::driver::{
 use crate::request::watch;
 use crate::sim::client_id::ClientId;
 use crate::sim::real_driver::RealDriver;
+use crate::sim::runtime::feed_call;
 use crate::sim::state::Shared;
 use crate::sim::trace::request_tally::RequestTally;
 
@@ -157,6 +158,9 @@ impl Driver for SimDriver {
             }));
             // No action has this number.
             return Ticket::default();
+        }
+        if let Action::Duplex { rpc, more } = action {
+            return feed_call::open(&self.client.shared, self.client.id, (rpc, more), reply);
         }
         let started = self
             .client

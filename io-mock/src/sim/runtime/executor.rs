@@ -154,10 +154,14 @@ impl Executor {
         }
     }
 
-    /// Completes the actions whose replies have arrived.
+    /// Completes the actions whose replies have arrived, and wakes the readers of streams.
     fn complete_replies(&self) {
         loop {
-            let mut replies = std::mem::take(&mut self.shared.lock().replies);
+            let mut state = self.shared.lock();
+            let mut replies = std::mem::take(&mut state.replies);
+            let readers = std::mem::take(&mut state.feed_calls.woken);
+            drop(state);
+            readers.into_iter().for_each(Waker::wake);
             if replies.is_empty() {
                 return;
             }

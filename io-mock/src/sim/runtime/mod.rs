@@ -3,6 +3,7 @@
 
 pub(crate) mod driver;
 pub(crate) mod executor;
+mod feed_call;
 mod host;
 pub(crate) mod panics;
 #[cfg(feature = "tokio")]

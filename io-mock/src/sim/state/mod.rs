@@ -46,6 +46,7 @@ use crate::sim::state::event_queue::EventQueue;
 use crate::sim::state::faults::effect::FaultEffect;
 use crate::sim::state::faults::state::FaultState;
 use crate::sim::state::transport::batch_stream::{StreamEvent, Streams};
+use crate::sim::state::transport::feed_calls::{FeedCalls, FeedEvent};
 use crate::sim::state::transport::http_calls::HttpCalls;
 use crate::sim::state::transport::lock_waits::LockWaits;
 use crate::sim::state::transport::network::{Network, Outage};
@@ -95,6 +96,7 @@ pub(crate) struct SimState {
     pub(crate) queue: EventQueue<Event>,
     pub(crate) unary_calls: UnaryCalls,
     pub(crate) http_calls: HttpCalls,
+    pub(crate) feed_calls: FeedCalls,
     pub(crate) streams: Streams,
     pub(crate) tso_streams: TsoStreams,
     pub(crate) lock_waits: LockWaits,
@@ -134,7 +136,9 @@ pub(crate) enum Event {
     Stream(StreamEvent),
     /// An event of a TSO stream.
     Tso(TsoEvent),
-    /// A lock wait may have timed out.
+    /// An event of a call of the change data service.
+    Feed(FeedEvent),
+    /// A timer of the cluster may be due, such as the timeout of a lock wait.
     EndWaits,
     /// A sleep ends.
     Wake(Waiter),
@@ -195,6 +199,7 @@ impl SimState {
             queue: EventQueue::default(),
             unary_calls: UnaryCalls::default(),
             http_calls: HttpCalls::new(),
+            feed_calls: FeedCalls::default(),
             streams: Streams::new(&config),
             tso_streams: TsoStreams::new(&config),
             lock_waits: LockWaits::default(),
@@ -244,6 +249,7 @@ impl SimState {
             && std::mem::take(open)
         {
             self.clients.closed.push(id);
+            self.break_feed_calls(id, None);
             self.network.forget(id);
             self.streams.forget(id);
             self.tso_streams.forget(id);
@@ -500,6 +506,7 @@ impl SimState {
             Event::Http(waiter) => self.http_event(waiter),
             Event::Stream(event) => self.stream_event(event),
             Event::Tso(event) => self.tso_event(event),
+            Event::Feed(event) => self.feed_event(event),
             Event::EndWaits => self.end_waits(),
             Event::Wake(waiter) => {
                 self.recorder.woke(self.now, waiter.call);
@@ -660,6 +667,7 @@ impl SimState {
         self.fail_calls_on_link(client, node);
         self.break_streams(client, node);
         self.break_tso_stream(client, node);
+        self.break_feed_calls(client, Some(node));
     }
 
     /// Makes a node unreachable.

@@ -27,6 +27,8 @@ impl SimState {
             | Event::Tso(TsoEvent::Check { .. } | TsoEvent::Expire { .. })
             | Event::Expire(_)
             | Event::EndWaits
+            // An open change feed always has messages to come.
+            | Event::Feed(_)
             | Event::Wake(_)
             | Event::Fault(_)
             | Event::EndFaults => false,

@@ -3,6 +3,7 @@
 pub(crate) mod client_history;
 pub(crate) mod coverage;
 pub(crate) mod describe;
+pub(crate) mod describe_feed;
 pub(crate) mod html_timeline;
 pub(crate) mod recorder;
 pub(crate) mod request_tally;

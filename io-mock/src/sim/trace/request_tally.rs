@@ -22,7 +22,7 @@ impl RequestTally {
     /// Counts an action if it is a request.
     pub(crate) fn count(&mut self, action: &Action<'_>) {
         let kind = match action {
-            Action::Send(rpc) | Action::Open(rpc) => {
+            Action::Send(rpc) | Action::Open(rpc) | Action::Duplex { rpc, .. } => {
                 let route = match rpc.via {
                     Some(_) => Route::Forwarded,
                     None if rpc.context.is_some_and(|it| it.attempt.replica_read) => Route::Replica,

@@ -66,6 +66,7 @@ impl SimState {
     /// Closes one stream between a server and a client. Others stay open.
     fn close_stream(&mut self, client: ClientId, node: Node, pick: u64) {
         let closed = match node {
+            Node::Store(_) if pick >> 63 == 1 && self.break_feed_calls(client, Some(node)) => true,
             Node::Store(_) => self.break_one_stream(client, node, pick),
             Node::Pd(_) => self.break_tso_stream(client, node),
         };
@@ -100,6 +101,7 @@ impl SimState {
     pub(crate) fn resume_client(&mut self, client: ClientId) {
         if let Some(replies) = self.faults.paused_clients.remove(&client) {
             self.faults.resumed.insert(client, self.now);
+            self.wake_feed_readers(client);
             self.recorder.log(self.now, || {
                 format!("{client} resumes with {} replies", replies.len())
             });

@@ -132,6 +132,7 @@ impl SimState {
         self.recorder
             .log(self.now, || format!("s{store} is isolated"));
         self.faults.isolated_stores.insert(store);
+        self.cluster.change_data().set_isolated(store, true);
         let end = FaultEffect::EndIsolation(store);
         self.schedule(until, Event::FaultEffect(end));
         for region in self.cluster.regions().led_by(store) {
@@ -159,6 +160,7 @@ impl SimState {
 
     pub(crate) fn end_isolation(&mut self, store: StoreId) {
         if self.faults.isolated_stores.remove(&store) {
+            self.cluster.change_data().set_isolated(store, false);
             self.recorder
                 .log(self.now, || format!("s{store} is not isolated any more"));
         }
@@ -436,7 +438,9 @@ impl SimState {
 
     pub(crate) fn repair_replicas(&mut self) {
         let now_ms = self.now_ms();
-        self.faults.isolated_stores.clear();
+        for store in std::mem::take(&mut self.faults.isolated_stores) {
+            self.cluster.change_data().set_isolated(store, false);
+        }
         self.faults.unapplied_splits.clear();
         let stores: Vec<StoreId> = self.cluster.store_ids().collect();
         for store in stores {

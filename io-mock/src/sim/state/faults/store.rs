@@ -185,6 +185,7 @@ impl SimState {
 
     /// Clears the faults of all stores.
     pub(crate) fn clear_store_faults(&mut self) {
+        self.cluster.change_data().clear_faults(None);
         self.faults.busy_until.clear();
         self.faults.disk_full_until.clear();
         let stores: Vec<StoreId> = self.cluster.store_ids().collect();

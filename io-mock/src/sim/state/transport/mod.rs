@@ -1,6 +1,7 @@
 //! The transport of requests and replies between clients and nodes.
 
 pub(crate) mod batch_stream;
+pub(crate) mod feed_calls;
 pub(crate) mod http_calls;
 pub(crate) mod lock_waits;
 pub(crate) mod network;
