@@ -51,6 +51,8 @@ mod commit;
 
 mod raw;
 
+mod feed;
+
 mod api;
 
 #[doc(hidden)] // For `transact_fn!`. Not a stable API.
@@ -64,6 +66,7 @@ pub use api::{
     TransactionOptions, TxnStatus, Watch,
 };
 pub use api::{BarrierInfo, GcStatus, StoreState};
+pub use api::{ChangeFeed, WatchRange};
 pub use base::committed::{CommitMode, Committed};
 pub use base::config::{CircuitBreaker, Priority, ProtocolConfig};
 pub use base::error::{Error, ErrorKind, Result};
@@ -76,6 +79,7 @@ pub use base::time::Timestamp;
 pub use base::{codec, config, error};
 pub use call::{RequestSource, TraceContext, TraceFlags};
 pub use dispatch::{Page, PageIter};
+pub use feed::{Change, ChangeBatch};
 pub use pd::{MetadataChange, MinResolved, SafePointChange};
 pub use raw::{Checksum, ColumnFamily, Swap, Ttl};
 pub use replica::{Isolation, ReplicaRead};

@@ -26,7 +26,9 @@
 use std::future::IntoFuture;
 use std::sync::OnceLock;
 
-use tikv_core::{Endpoints, Error, KvPair, RawClient, Result, Scan, TransactionClient};
+use tikv_core::{
+    ChangeBatch, ChangeFeed, Endpoints, Error, KvPair, RawClient, Result, Scan, TransactionClient,
+};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::config::Config;
@@ -157,6 +159,29 @@ pub fn rows(scan: Scan) -> impl Iterator<Item = Result<KvPair>> {
             scan = None;
         }
         row.transpose()
+    })
+}
+
+/// The batches of a change feed. They go on after a [temporary](Error::is_temporary) error.
+///
+/// ```no_run
+/// use tikv::KeyRange;
+/// use tikv::blocking::{Wait, batches, connect};
+///
+/// let client = connect("127.0.0.1:2379")?;
+/// for batch in batches(client.watch(KeyRange::prefix("stock/")).wait()?) {
+///     println!("{} changes", batch?.changes.len());
+/// }
+/// # Ok::<(), tikv::Error>(())
+/// ```
+pub fn batches(feed: ChangeFeed) -> impl Iterator<Item = Result<ChangeBatch>> {
+    let mut feed = Some(feed);
+    std::iter::from_fn(move || {
+        let batch = feed.as_mut()?.try_next().wait();
+        if batch.as_ref().is_err_and(|error| !error.is_temporary()) {
+            feed = None;
+        }
+        batch.transpose()
     })
 }
 

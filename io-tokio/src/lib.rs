@@ -116,6 +116,11 @@ pub mod gc {
     pub use tikv_core::{Barrier, BarrierInfo, Gc, GcReport, GcRun, GcStatus, GcWorker};
 }
 
+/// The change feed: every committed change of a range, in order. Start with `watch` of a client.
+pub mod feed {
+    pub use tikv_core::{Change, ChangeBatch, ChangeFeed, WatchRange};
+}
+
 /// Any request to TiKV, TiFlash or PD, for builders of databases. Start with `send` of a client, or
 /// of its `pd()`.
 ///

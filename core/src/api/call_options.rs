@@ -177,7 +177,7 @@ macro_rules! client_methods {
 
             /// Returns a clone whose requests carry this source. TiKV stores it with the writes of
             /// transactions, for TiCDC, but not with raw writes. A transaction may set its own
-            /// (client-go: `SetTxnSource`).
+            /// (client-go: `SetTxnSource`). **From 256 on, change feeds miss the writes.**
             pub fn with_txn_source(&self, source: u64) -> Self {
                 self.with(|call_options| call_options.set_context(|it| it.txn_source = source))
             }

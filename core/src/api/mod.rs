@@ -18,6 +18,7 @@
 //! | a raw call | `raw_client.rs`, `raw_batch_scan.rs`, with its request in `crate::raw` |
 //! | arbitrary requests to TiKV | `send.rs`, sent by `txn::send` |
 //! | garbage collection | `gc/`, with its protocol in `txn::gc` |
+//! | the change feed | `feed.rs`, with its protocol in `crate::feed` |
 //! | connecting, readiness, closing | `connect.rs`, `endpoints/` |
 //! | timers and tasks for applications | `runtime.rs` |
 //! | the cost limits of a get | `hot_path_tests.rs` |
@@ -33,6 +34,7 @@ mod admin;
 mod call_errors;
 mod connect;
 mod endpoints;
+mod feed;
 mod gc;
 #[cfg(test)]
 mod hot_path_tests;
@@ -59,6 +61,7 @@ pub use admin::regions::{Peer, Region, RegionEpoch, Regions, Store};
 pub use admin::split::Split;
 pub use admin::watch::Watch;
 pub use endpoints::Endpoints;
+pub use feed::{ChangeFeed, WatchRange};
 pub use gc::{Barrier, Gc, GcRun, GcStatus, GcWorker};
 pub use raw_client::RawClient;
 pub use read::scan::Scan;

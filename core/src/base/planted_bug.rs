@@ -224,6 +224,20 @@ planted_bugs! {
     KeepForwarding = "keep-forwarding",
     /// Remembers for ever that PD lacks a method, even after an upgrade.
     KeepOldPdMethods = "keep-old-pd-methods",
+    /// Takes the last prewrite of a key for the newest one, also during a change feed's scan.
+    FeedTrustsLastPrewrite = "feed-trusts-last-prewrite",
+    /// Ignores the commits that a change feed receives during a scan.
+    FeedDropsEarlyCommits = "feed-drops-early-commits",
+    /// Reports a deletion for a commit whose prewrite a change feed does not have.
+    FeedGuessesValue = "feed-guesses-value",
+    /// Lets a lower resolved timestamp replace that of a change feed's piece.
+    FeedResolvedFalls = "feed-resolved-falls",
+    /// Keeps both copies of a change that a new registration repeats.
+    FeedKeepsDuplicates = "feed-keeps-duplicates",
+    /// Does not check the safe point after a change feed's scan.
+    FeedSkipsSafePoint = "feed-skips-safe-point",
+    /// Registers a change feed in the region that begins at the end of its range.
+    FeedRegistersBesideRange = "feed-registers-beside-range",
 }
 
 /// Whether this bug is enabled on the current thread.

@@ -125,6 +125,8 @@ pub enum Why {
     RegionRefresh,
     /// Waiting while other reads use `requests.max_queued_bytes`.
     QueuedReads,
+    /// A backoff or a timer of a change feed.
+    ChangeFeed,
 }
 
 impl fmt::Display for Why {
@@ -149,6 +151,7 @@ impl fmt::Display for Why {
             Why::StoreProbe => "store probe",
             Why::RegionRefresh => "region refresh",
             Why::QueuedReads => "other reads (Config::requests.max_queued_bytes)",
+            Why::ChangeFeed => "change feed",
             Why::StoreList => "store list",
             Why::RangeTask => "the tasks over a range",
             Why::Response => "a response",

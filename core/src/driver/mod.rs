@@ -112,8 +112,8 @@ pub use crate::base::time::Instant;
 pub use crate::base::wait_reason::{BackoffKind, Why};
 pub use crate::telemetry::event::Event;
 pub use crate::telemetry::metrics::{
-    AdminMeasure, CallResult, ClusterState, EndedCall, EndedRequest, Measure, ReadFrom,
-    RoutingMeasure, StoreReading, TxnMeasure,
+    AdminMeasure, CallResult, ClusterState, EndedCall, EndedRequest, FeedMeasure, Measure,
+    ReadFrom, RoutingMeasure, StoreReading, TxnMeasure,
 };
 pub use crate::telemetry::trace::{TraceCategories, TraceEvent};
 pub use crate::wire::context::{AttemptContext, RequestContext};

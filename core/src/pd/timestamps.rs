@@ -59,12 +59,17 @@ impl PdClient {
     /// Whether a timestamp may be above those that the stores get. They use the default keyspace
     /// group, and each group has a clock of its own.
     pub(crate) fn may_be_ahead_of_stores(&self, ts: Timestamp) -> bool {
-        let timestamps = &self.timestamps;
-        let is_other_group = matches!(
-            &*timestamps.allocator.read(),
-            Some((Allocator::Primary(_, group), _)) if group.id != DEFAULT_GROUP
-        );
-        is_other_group && ts.as_u64() > timestamps.of_default_group.load(Ordering::Relaxed)
+        let of_default_group = &self.timestamps.of_default_group;
+        self.other_keyspace_group().is_some()
+            && ts.as_u64() > of_default_group.load(Ordering::Relaxed)
+    }
+
+    /// The client's keyspace group, unless that is the default one.
+    pub(crate) fn other_keyspace_group(&self) -> Option<u32> {
+        match &*self.timestamps.allocator.read() {
+            Some((Allocator::Primary(_, group), _)) if group.id != DEFAULT_GROUP => Some(group.id),
+            _ => None,
+        }
     }
 
     /// Waits until the default keyspace group, to which PD's leader forwards, has reached a

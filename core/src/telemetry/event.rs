@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::trace::TraceEvent;
-use crate::base::{BackoffKind, Error, Timestamp};
+use crate::base::{BackoffKind, Error, Key, Timestamp};
 
 /// An event for the application's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -158,6 +158,23 @@ pub enum Event {
     },
     /// The client's keyspace is enabled again. Level: information.
     KeyspaceAvailable,
+    /// A [`ChangeFeed`](crate::ChangeFeed) waits for an open transaction. Reported every 30 s.
+    /// Level: warning.
+    FeedBlocked {
+        /// The region.
+        region: u64,
+        /// The locked key, and the start timestamp of its transaction. `None` if the store waits for
+        /// a lock that is gone; a transfer of the region's leader ends that.
+        lock: Option<(Key, Timestamp)>,
+        /// The time since the feed's checkpoint has last risen.
+        waited: Duration,
+    },
+    /// A [`ChangeFeed`](crate::ChangeFeed) has split a region at `r` and `s`, because writes of keys
+    /// that begin with `r` kept interrupting it. Level: warning.
+    FeedSplitRegion {
+        /// The region.
+        region: u64,
+    },
 }
 
 /// The duration from which a call is reported as slow.

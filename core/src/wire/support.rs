@@ -24,7 +24,7 @@ struct Requirement {
     needed: &'static str,
 }
 
-const STORE_FEATURES: [Requirement; 6] = [
+const STORE_FEATURES: [Requirement; 7] = [
     Requirement {
         feature: Feature::MinimumVersion,
         // Includes builds of 8.5.0 with any suffix.
@@ -38,6 +38,13 @@ const STORE_FEATURES: [Requirement; 6] = [
         since: "8.5.2",
         backported_to: None,
         needed: "TiKV 8.5.2 or later on all stores",
+    },
+    Requirement {
+        // Before, assertions on the locks of a watched region can crash the store.
+        feature: Feature::ChangeFeed,
+        since: "9.0.0-beta.2",
+        backported_to: Some("8.5.4"),
+        needed: "TiKV 8.5.4 or a later 8.5, or 9.0.0-beta.2 or later, on all stores",
     },
     Requirement {
         feature: Feature::SharedLocks,
@@ -270,14 +277,15 @@ mod tests {
     use tikv_proto::{coprocessor, kvrpcpb};
 
     use super::Feature::{
-        CompareAndDelete, CoprocessorLimits, MinimumVersion, PipelinedTransactions,
+        ChangeFeed, CompareAndDelete, CoprocessorLimits, MinimumVersion, PipelinedTransactions,
         ReadCommitTimestamps, SharedLocks,
     };
     use super::*;
 
-    const ALL: [Feature; 6] = [
+    const ALL: [Feature; 7] = [
         MinimumVersion,
         PipelinedTransactions,
+        ChangeFeed,
         SharedLocks,
         ReadCommitTimestamps,
         CompareAndDelete,
@@ -293,18 +301,19 @@ mod tests {
             ("8.5.0", 1),
             ("8.5.1", 1),
             ("8.5.2", 2),
-            ("8.5.5", 2),
-            ("8.5.6-alpha", 2),
-            ("8.5.6", 4),
-            ("v8.5.7", 4),
-            ("8.5.10+build", 4),
+            ("8.5.3", 2),
+            ("8.5.4", 3),
+            ("8.5.6-alpha", 3),
+            ("8.5.6", 5),
+            ("v8.5.7", 5),
+            ("8.5.10+build", 5),
             ("8.6.0", 2),
             ("9.0.0-alpha", 2),
             ("9.0.0-beta.1", 2),
-            ("9.0.0-beta.2", 6),
-            ("9.0.0-beta.10", 6),
-            ("9.0.0", 6),
-            ("26.3.1", 6),
+            ("9.0.0-beta.2", 7),
+            ("9.0.0-beta.10", 7),
+            ("9.0.0", 7),
+            ("26.3.1", 7),
             ("", 1),
             ("9", 1),
             ("nightly", 1),

@@ -142,6 +142,20 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
         Event::BarrierLost { name, cause } => {
             warn!(target: "tikv", barrier = text(name), %cause, "GC barrier has expired");
         }
+        Event::FeedBlocked {
+            region,
+            lock: Some((key, start_ts)),
+            waited,
+        } => {
+            warn!(target: "tikv", region, %key, %start_ts, ?waited, "change feed waits for a transaction");
+        }
+        Event::FeedBlocked { region, waited, .. } => warn!(
+            target: "tikv", region, ?waited,
+            "change feed waits for a lock that is gone; transfer the region's leader"
+        ),
+        Event::FeedSplitRegion { region } => {
+            warn!(target: "tikv", region, "change feed has split a region at r and s");
+        }
         Event::Trace(event) => super::trace::write(event),
         other => debug!(target: "tikv", event = ?other),
     }

@@ -28,7 +28,7 @@ use super::admin::range_task::RangeTask;
 use super::admin::regions::Regions;
 use super::send::Request;
 use super::transaction_client::TransactionClient;
-use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
+use crate::base::{Error, Instant, KeyRange, Result, Timestamp, boxed};
 use crate::call::{RequestSource, counted};
 use crate::routing::Engine;
 use crate::telemetry::metrics::AdminMeasure;
@@ -78,6 +78,13 @@ impl TransactionClient {
 }
 
 impl Gc {
+    /// A clone whose calls are steps of another one, and have only this deadline.
+    pub(super) fn for_steps_until(&self, deadline: Option<Instant>) -> Gc {
+        let mut collector = self.collector.for_steps().without_deadline();
+        collector.handle.options_mut().until = deadline;
+        Gc { collector }
+    }
+
     /// Returns the safe point for transactions. Snapshots below it may read incomplete data, so
     /// their reads fail with [`Error::SnapshotTooOld`].
     ///
@@ -179,7 +186,8 @@ impl Gc {
 
     /// Deletes all versions of all keys in a range, region by region. Snapshots of the past lose
     /// them, too, and open transactions do not notice; so this is for data that nobody uses any
-    /// more. It returns the number of regions in the range (client-go: `DeleteRange`).
+    /// more. [Change feeds](crate::ChangeFeed) do not report it. It returns the number of regions
+    /// in the range (client-go: `DeleteRange`).
     ///
     /// **`KeyRange::prefix("")` and `KeyRange::default()` delete all keys**, so check a prefix that
     /// comes from a variable. `"a"..""` deletes nothing; write `"a"..` for a range without an end.
@@ -219,6 +227,8 @@ impl Gc {
     /// that comes from a variable. `"a"..""` destroys nothing; write `"a"..` for a range without an
     /// end. **With API v1, raw data in the range is removed, too**: only keyspaces separate the two
     /// kinds.
+    ///
+    /// [Change feeds](crate::ChangeFeed) do not report it.
     ///
     /// The client first checks the API version of each store with a `RawBatchPut` that has no keys
     /// and that TiKV always refuses. Operators see one such refusal for each store.

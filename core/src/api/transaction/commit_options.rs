@@ -95,7 +95,7 @@ impl Transaction {
     }
 
     /// Sets the [source](TransactionOptions::txn_source) that TiKV stores with each write
-    /// (client-go: `SetTxnSource`).
+    /// (client-go: `SetTxnSource`). **From 256 on, change feeds miss the writes.**
     ///
     /// # Errors
     ///

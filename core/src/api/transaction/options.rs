@@ -300,7 +300,8 @@ impl TransactionOptions {
 
     /// Sets a number that TiKV stores with each write. TiCDC can filter writes by this number, so
     /// that writes replicated from another cluster are not sent back. Its bits are defined by TiKV.
-    /// Default 0 (client-go: `SetTxnSource`).
+    /// Default 0 (client-go: `SetTxnSource`). **From 256 on, [change feeds](crate::ChangeFeed) miss
+    /// the writes.**
     pub fn txn_source(mut self, source: u64) -> Self {
         self.txn_source = Some(source);
         self

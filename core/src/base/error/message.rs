@@ -117,6 +117,10 @@ impl Display for Unescaped<'_, Error> {
             ),
             Error::Protocol { message } => write!(f, "invalid response from TiKV or PD: {message}"),
             Error::Unsupported(details) => details.fmt(f),
+            Error::ChangesTooLarge { commit_ts, limit } => write!(
+                f,
+                "the changes committed at {commit_ts} exceed the feed's limit of {limit} bytes; resume with a higher `max_bytes`, or skip them by resuming after that timestamp"
+            ),
             Error::Compacted { revision } => write!(
                 f,
                 "PD has compacted revision {revision}; read the present state, and begin a new watch"

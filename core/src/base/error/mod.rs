@@ -213,6 +213,16 @@ pub enum Error {
         /// The first revision that the watch has not returned.
         revision: i64,
     },
+    /// The changes of one commit timestamp exceed the memory limit of a
+    /// [`ChangeFeed`](crate::ChangeFeed), which has delivered all earlier ones. Resume at its
+    /// checkpoint with a higher [`max_bytes`](crate::WatchRange::max_bytes), or skip them with
+    /// `after(commit_ts)`.
+    ChangesTooLarge {
+        /// The commit timestamp.
+        commit_ts: Timestamp,
+        /// Bytes allowed.
+        limit: usize,
+    },
 }
 
 /// The category of an [`Error`], for matching without its details.
@@ -301,6 +311,7 @@ impl Error {
             Error::DeadlineExceeded(_) => ErrorKind::DeadlineExceeded,
             Error::KeyTooLarge { .. }
             | Error::EntryTooLarge { .. }
+            | Error::ChangesTooLarge { .. }
             | Error::TransactionTooLarge { .. } => ErrorKind::TooLarge,
             Error::EmptyValue { .. }
             | Error::InvalidArgument { .. }

@@ -79,6 +79,8 @@ pub enum Feature {
     UnrestrictedBarrierNames,
     /// [PD's HTTP API](crate::Pd::http), which needs support by the client's driver.
     PdHttp,
+    /// [Change feeds](crate::ChangeFeed).
+    ChangeFeed,
 }
 
 impl fmt::Display for Feature {
@@ -98,6 +100,7 @@ impl fmt::Display for Feature {
                 "resource groups of a keyspace (all keyspaces share the groups of the cluster)"
             }
             Feature::PdHttp => "PD's HTTP API",
+            Feature::ChangeFeed => "change feeds",
             Feature::KeyspaceGc => "garbage collection by keyspace",
             Feature::UnrestrictedBarrierNames => {
                 "barrier names with an empty, `.` or `..` part between slashes"

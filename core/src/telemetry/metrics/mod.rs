@@ -9,6 +9,7 @@
 //! | `routing` | the region cache and the choice of replicas |
 //! | `admin` | safe points, safe timestamps and range tasks |
 //! | `cluster` | the periodic reading of the stores and PD |
+//! | `feed` | change feeds |
 //! | `totals` | the events that the statistics of a call include |
 //!
 //! To add a metric:
@@ -20,6 +21,7 @@
 mod admin;
 mod call;
 mod cluster;
+mod feed;
 mod request;
 mod routing;
 mod totals;
@@ -34,6 +36,7 @@ pub(crate) use self::call::ResultCell;
 pub(crate) use self::call::is_lock_wait;
 pub use self::call::{CallResult, EndedCall};
 pub use self::cluster::{ClusterState, StoreReading};
+pub use self::feed::FeedMeasure;
 pub(crate) use self::request::PD_STORE_ID;
 pub use self::request::{EndedRequest, ReadFrom, RequestInfo, ResponseInfo};
 pub use self::routing::RoutingMeasure;
@@ -152,6 +155,8 @@ pub enum Measure<'a> {
         /// The size of the value, in bytes.
         value: usize,
     },
+    /// An event of a change feed.
+    Feed(FeedMeasure),
 }
 
 impl From<TxnMeasure> for Measure<'_> {

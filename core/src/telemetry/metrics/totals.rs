@@ -46,6 +46,7 @@ impl StatsReport {
             | Measure::RegionLoad { .. }
             | Measure::Flush { .. }
             | Measure::WriteThrottle(_)
+            | Measure::Feed(_)
             | Measure::Commit { .. } => {}
         }
     }

@@ -10,6 +10,7 @@ mod admin;
 mod calls;
 mod cluster;
 mod connections;
+mod feeds;
 mod requests;
 mod routing;
 mod txn;
@@ -32,6 +33,7 @@ pub(crate) struct Metrics {
     calls: calls::CallTypes,
     stores: cluster::Stores,
     gc: admin::GcWorkers,
+    feeds: feeds::Feeds,
 }
 
 impl Metrics {
@@ -45,6 +47,7 @@ impl Metrics {
             calls: calls::CallTypes::new(),
             stores: cluster::Stores::default(),
             gc: admin::GcWorkers::default(),
+            feeds: feeds::Feeds::default(),
         }
     }
 
@@ -74,6 +77,7 @@ impl Metrics {
                 self.gc.count(series, is_running)
             }
             Measure::Admin(measure) => admin::record(series, measure),
+            Measure::Feed(measure) => self.feeds.record(series, measure),
             _ => {
                 calls::record(series, measure);
                 txn::record_step(series, measure);
@@ -99,6 +103,7 @@ impl Metrics {
     pub(crate) fn on_closed(&self) {
         self.stores.clear(&self.series);
         self.gc.clear(&self.series);
+        self.feeds.clear(&self.series);
         let nothing = IoStats::default();
         connections::record_driver(&self.series, &nothing, &nothing);
     }
@@ -109,6 +114,7 @@ impl Drop for Metrics {
     fn drop(&mut self) {
         self.stores.clear(&self.series);
         self.gc.clear(&self.series);
+        self.feeds.clear(&self.series);
     }
 }
 
@@ -121,6 +127,7 @@ fn descriptions() -> impl Iterator<Item = &'static Description> {
         cluster::TABLE,
         connections::TABLE,
         admin::TABLE,
+        feeds::TABLE,
     ];
     tables.into_iter().flatten().copied()
 }

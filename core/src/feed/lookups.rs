@@ -1,0 +1,256 @@
+//! The ordinary requests of a feed: those that find leaders, raw data and locks, and those to PD.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tikv_proto::kvrpcpb::{GetRequest, RawScanRequest};
+
+use super::machine::{BlockingLock, Preparation, StalledPiece};
+use super::planted;
+use super::scope::{FeedScope, LedRegion, RAW_BOUNDS, is_transactional};
+use crate::backoff::budget;
+use crate::base::error::refusal::Refusal;
+use crate::base::{BackoffKind, Error, Feature, Key, KeyRange, Result, Timestamp, Unsupported};
+use crate::call::Call;
+use crate::cluster::LookupKey;
+use crate::dispatch::{ClientHandle, RequestKind, SendOptions, send_to, split_and_scatter};
+use crate::plant;
+use crate::routing::CachedRegion;
+use crate::task::ByteLimit;
+use crate::telemetry::event::Event;
+use crate::txn::key_error::KeyFailure;
+use crate::txn::lock_scan::LockScanner;
+use crate::txn::snapshot::ReadServices;
+
+/// The most regions that a feed sends requests to at once.
+const CONCURRENCY: usize = 16;
+/// The number of keys of a region that are checked for raw data.
+const RAW_SAMPLE: u32 = 16;
+
+/// The access of one feed to its cluster.
+pub(crate) struct FeedLookups {
+    /// With the options of background work, not those of the caller.
+    pub(super) handle: ClientHandle,
+    services: Arc<ReadServices>,
+    pub(super) scope: FeedScope,
+    /// Counts regions, not bytes.
+    in_flight: ByteLimit,
+}
+
+impl FeedLookups {
+    pub(crate) fn new(
+        client: &ClientHandle,
+        services: Arc<ReadServices>,
+        scope: FeedScope,
+    ) -> Self {
+        let mut handle = client.clone();
+        handle.call_options = client.cluster.call_options.clone();
+        // Further requests would take the slots of other calls, which then fail.
+        let slots = handle.call_options.config.stores.max_in_flight;
+        FeedLookups {
+            handle: handle.for_steps(),
+            services,
+            scope,
+            in_flight: ByteLimit::new(slots.map_or(CONCURRENCY, |_| 1)),
+        }
+    }
+
+    /// Checks that a feed can start after a timestamp, by default a new one. Returns that, and the
+    /// leaders of the range.
+    pub(crate) async fn start(
+        &self,
+        call: &Call<'_>,
+        after: Option<Timestamp>,
+    ) -> Result<(Timestamp, Vec<LedRegion>)> {
+        let (cluster, options) = (&self.handle.cluster, &self.handle.call_options);
+        let now = self.check_clock(&mut call.step(budget::TSO_MS)).await?;
+        let start = after.unwrap_or(now);
+        let mut check = call.step(budget::TSO_MS);
+        self.services.check_reached(&mut check, start).await?;
+        cluster.stores.require(call, Feature::ChangeFeed).await?;
+        self.services.check_safe_point(call, start).await?;
+        let lookup = call.step_with(options, budget::READ_MS);
+        Ok((start, self.locate(&lookup, &self.scope.range).await?))
+    }
+
+    /// Returns a new timestamp, if it is from the clock that the stores resolve by. Otherwise
+    /// commits could fall below a resolved timestamp.
+    pub(super) async fn check_clock(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+        let cluster = &self.handle.cluster;
+        cluster.pd.check_access(call).await?;
+        let now = cluster.oracle.timestamp(call).await?;
+        let Some(group) = cluster.pd.other_keyspace_group() else {
+            return Ok(now);
+        };
+        Err(Error::Unsupported(Box::new(Unsupported {
+            feature: Feature::ChangeFeed,
+            server: format!("keyspace group {group} of the timestamp service").into(),
+            version: None,
+            needed: "a keyspace in the default group",
+        })))
+    }
+
+    pub(super) async fn check_safe_point(&self, call: &Call<'_>, from: Timestamp) -> Result<()> {
+        plant!(FeedSkipsSafePoint => Ok(()));
+        self.services.check_safe_point(call, from).await.map(drop)
+    }
+
+    pub(super) async fn prepare(&self, call: &Call<'_>, preparation: Preparation) -> Result<()> {
+        let cluster = &self.handle.cluster;
+        match preparation {
+            Preparation::ProbeStore(id) => {
+                let store = cluster.stores.table.get_or_add(id);
+                cluster.stores.probe(call.io(), &store).await;
+            }
+            Preparation::Split(region) => {
+                split_and_scatter(cluster, call, &RAW_BOUNDS, None, None).await?;
+                call.io().report(&Event::FeedSplitRegion { region });
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the regions of a range, and their leaders.
+    pub(super) async fn locate(&self, call: &Call<'_>, range: &KeyRange) -> Result<Vec<LedRegion>> {
+        let (cluster, range) = (&self.handle.cluster, [looked_up(range)]);
+        let regions = cluster
+            .regions
+            .locate_ranges(&mut call.split(), &range)
+            .await?;
+        let parts = regions.iter().map(|it| it.range().intersect(&range[0]));
+        let parts = stream::iter(Vec::from_iter(parts));
+        let leaders = parts.map(|part| self.leaders_of(call.split(), part));
+        let leaders = leaders.buffer_unordered(CONCURRENCY).try_concat().await?;
+        // A store may have joined since the feed began.
+        cluster.stores.require(call, Feature::ChangeFeed).await?;
+        Ok(leaders)
+    }
+
+    /// The leaders of a range that was in one region.
+    async fn leaders_of(&self, mut call: Call<'_>, mut rest: KeyRange) -> Result<Vec<LedRegion>> {
+        let permit = self.in_flight.enter(1);
+        permit.wait().await;
+        let mut leaders = Vec::new();
+        while !rest.is_empty() {
+            self.check_raw_data(&mut call, rest.start()).await?;
+            let leader = self.leader_of(&mut call, rest.start()).await?;
+            rest = match leader.range.end() {
+                Some(end) => KeyRange::new(end.clone(), rest.end().cloned()),
+                None => KeyRange::empty(),
+            };
+            leaders.push(leader);
+        }
+        Ok(leaders)
+    }
+
+    /// Finds a leader by reading from it. So the region cache and the store monitor learn of every
+    /// change as they do from other requests, also while PD is down.
+    async fn leader_of(&self, call: &mut Call<'_>, key: &Key) -> Result<LedRegion> {
+        let cluster = &self.handle.cluster;
+        // Below every version and lock.
+        let request = |_: &CachedRegion| GetRequest {
+            key: key.as_bytes().clone(),
+            version: 1,
+            ..Default::default()
+        };
+        loop {
+            let options = to_leader();
+            let sent = send_to(cluster, call, LookupKey::At(key), &options, request);
+            let (region, response) = sent.await?;
+            if let Some(error) = response.error {
+                return Err(KeyFailure::from(*error).into_error());
+            }
+            let store = call
+                .last_store()
+                .and_then(|id| cluster.stores.table.get(id));
+            if let Some((store, endpoint)) = store.and_then(|it| Some((it.id(), it.endpoint()?))) {
+                return Ok(LedRegion {
+                    region: region.ver_id(),
+                    range: region.range().clone(),
+                    store,
+                    endpoint,
+                });
+            }
+            let removed = Error::NoReplica {
+                region: region.id(),
+            };
+            call.back_off(BackoffKind::RegionMiss, removed).await?;
+        }
+    }
+
+    /// Refuses a region whose first keys include raw data of API v1. A raw put can crash a store
+    /// while any part of its region is watched.
+    async fn check_raw_data(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
+        if self.scope.has_keyspace() {
+            return Ok(());
+        }
+        let cluster = &self.handle.cluster;
+        let request = |region: &CachedRegion| RawScanRequest {
+            start_key: cluster.regions.codec().encode_range(region.range()).0,
+            end_key: Bytes::new(),
+            limit: RAW_SAMPLE,
+            key_only: true,
+            ..Default::default()
+        };
+        let options = to_leader();
+        let sent = send_to(cluster, call, LookupKey::At(key), &options, request);
+        let (region, response) = sent.await?;
+        for pair in response.kvs {
+            match pair.error {
+                // API v2 keeps raw data apart.
+                Some(error) if Refusal::of(&error.abort) == Refusal::KeyspaceMissing => {}
+                Some(error) => return Err(KeyFailure::from(*error).into_error()),
+                None if is_transactional(&pair.key) => {}
+                None => {
+                    return Err(Error::invalid_argument(format!(
+                        "region {} has raw data, such as the key {}, and a raw write can crash a \
+                         store while its region is watched; use API v2 with a keyspace, or a \
+                         cluster without raw data",
+                        region.id(),
+                        Key::from(pair.key),
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Resolves the locks of transactions that have ended or expired. Returns the oldest lock.
+    pub(super) async fn resolve_locks(
+        &self,
+        call: &mut Call<'_>,
+        stalled: &[StalledPiece],
+    ) -> Result<Option<BlockingLock>> {
+        // While PD is down, this fails, and the wait is not taken for that of a lock.
+        let now = self.handle.cluster.oracle.timestamp(call).await?;
+        let resolve = |piece: StalledPiece| async move {
+            let permit = self.in_flight.enter(1);
+            permit.wait().await;
+            let (handle, resolver) = (self.handle.clone(), self.services.resolver.clone());
+            let mut scanner = LockScanner::new(handle, resolver, piece.range);
+            scanner.started_before = Some(now);
+            let oldest = scanner.resolve_writes(piece.resolved).await?;
+            Ok(oldest.map(|lock| BlockingLock {
+                start_ts: lock.txn,
+                region: piece.region,
+                key: lock.key,
+            }))
+        };
+        // A piece that fails does not keep the locks of the others.
+        let found = stream::iter(stalled.to_vec()).map(resolve);
+        let found: Vec<Result<_>> = found.buffer_unordered(CONCURRENCY).collect().await;
+        let found: Result<Vec<_>> = found.into_iter().collect();
+        Ok(found?.into_iter().flatten().min())
+    }
+}
+
+/// Whatever the client's options for reads.
+fn to_leader() -> SendOptions {
+    SendOptions::new(RequestKind::Write)
+}
+
+fn looked_up(range: &KeyRange) -> KeyRange {
+    plant!(planted::with_end(range));
+    range.clone()
+}

@@ -1,0 +1,362 @@
+//! The passes of a feed, and the way of each piece to its registration.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU32;
+use std::task::Poll;
+use std::time::Duration;
+
+use super::planted;
+use super::state::{
+    FeedStep, LocateJob, PieceFailures, PieceStage, PieceState, Preparation, Registration,
+};
+use crate::backoff::{Backoffer, budget};
+use crate::base::{BackoffKind, Error, Instant, Key, Random, Result, Timestamp};
+use crate::feed::changes::{ChangeBatch, HeldChanges};
+use crate::feed::pieces::Pieces;
+use crate::feed::rows::RowMatcher;
+use crate::feed::scope::{FeedScope, LedRegion};
+use crate::feed::store_call::StoreCall;
+use crate::feed::verdict::Interruption;
+use crate::plant;
+use crate::telemetry::metrics::FeedMeasure;
+
+/// The delay after a backoff budget is used up, and after a pass that has delivered nothing.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The state of one feed.
+#[derive(Debug)]
+pub(crate) struct FeedMachine {
+    pub(super) scope: FeedScope,
+    pub(super) held: HeldChanges,
+    pub(super) pieces: Pieces<PieceState>,
+    /// By store id.
+    pub(super) calls: BTreeMap<u64, StoreCall>,
+    pub(super) steps: VecDeque<FeedStep>,
+    phase: FeedPhase,
+    /// A failure since the last progress that the application has not got yet.
+    pub(super) temporary: Option<Error>,
+    /// The time of the last progress, or of the start of the pass.
+    pub(super) advanced_at: Instant,
+    /// The time from which a blocked feed is reported again.
+    pub(super) next_report: Instant,
+    /// The time from which locks are resolved again; far in the future during a round.
+    pub(super) next_round: Instant,
+    /// The time of the current input.
+    pub(super) now: Instant,
+    last_serial: u64,
+    backoff_weight: NonZeroU32,
+    random: Random,
+}
+
+#[derive(Debug)]
+enum FeedPhase {
+    /// In a pass that began at this checkpoint.
+    Reading(Timestamp),
+    /// At the horizon, until the application has taken all changes. With the delay after that.
+    Draining(Duration),
+    /// With the error that follows the last batch, until the application has got it.
+    Ended(Option<Error>),
+}
+
+impl FeedMachine {
+    /// Begins a feed of the changes after `start`, in the regions of `leaders`.
+    pub(crate) fn new(
+        scope: FeedScope,
+        start: Timestamp,
+        leaders: Vec<LedRegion>,
+        max_bytes: usize,
+        (backoff_weight, random): (NonZeroU32, Random),
+        now: Instant,
+    ) -> Self {
+        let mut feed = FeedMachine {
+            scope,
+            held: HeldChanges::new(start, max_bytes),
+            pieces: Pieces::none(),
+            calls: BTreeMap::new(),
+            steps: VecDeque::new(),
+            phase: FeedPhase::Reading(start),
+            temporary: None,
+            advanced_at: now,
+            next_report: now,
+            next_round: now,
+            now,
+            last_serial: 0,
+            backoff_weight,
+            random,
+        };
+        let job = feed.begin_pass("start", Duration::ZERO);
+        feed.on_located(&job, Ok(leaders), now);
+        feed
+    }
+
+    /// The next batch or error for the application; `None` after the error that ends the feed.
+    pub(in crate::feed) fn poll_batch(&mut self) -> Poll<Option<Result<ChangeBatch>>> {
+        if let Some(batch) = self.held.take() {
+            self.resume_if_drained();
+            return Poll::Ready(Some(Ok(batch)));
+        }
+        match (&mut self.phase, self.temporary.take()) {
+            (FeedPhase::Ended(error), _) => Poll::Ready(error.take().map(Err)),
+            (_, Some(error)) => Poll::Ready(Some(Err(error))),
+            (_, None) => Poll::Pending,
+        }
+    }
+
+    /// Whether [`poll_batch`](Self::poll_batch) is ready.
+    pub(in crate::feed) fn has_output(&self) -> bool {
+        self.held.taken() < self.held.complete() || self.temporary.is_some() || self.has_ended()
+    }
+
+    pub(in crate::feed) fn take_steps(&mut self) -> VecDeque<FeedStep> {
+        std::mem::take(&mut self.steps)
+    }
+
+    pub(in crate::feed) fn has_steps(&self) -> bool {
+        !self.steps.is_empty()
+    }
+
+    pub(in crate::feed) fn has_ended(&self) -> bool {
+        matches!(self.phase, FeedPhase::Ended(_))
+    }
+
+    /// The checkpoint of the last batch, and the memory that counts against the limit.
+    pub(in crate::feed) fn reading(&self) -> (Timestamp, usize) {
+        (self.held.taken(), self.held.total_bytes())
+    }
+
+    /// Ends the feed after the batches that are ready. The first error is kept.
+    pub(in crate::feed) fn end(&mut self, error: Error) {
+        if !self.has_ended() {
+            self.stop_reading(FeedPhase::Ended(Some(error)));
+        }
+    }
+
+    /// Passes a temporary error on to the application, and ends the feed after any other.
+    pub(super) fn on_error(&mut self, error: Error) {
+        match error.is_temporary() {
+            true => self.temporary = Some(error),
+            false => self.end(error),
+        }
+    }
+
+    fn begin_pass(&mut self, cause: &'static str, delay: Duration) -> LocateJob {
+        let (from, serial) = (self.held.complete(), self.next_serial());
+        let state = PieceState {
+            stage: PieceStage::Locating(serial),
+            failures: self.no_failures(cause),
+        };
+        self.held.lift_horizon();
+        self.pieces = Pieces::whole(self.scope.range.clone(), from, state);
+        self.phase = FeedPhase::Reading(from);
+        (self.advanced_at, self.next_round) = (self.now, self.now);
+        LocateJob {
+            serial,
+            range: self.scope.range.clone(),
+            delay,
+            first: None,
+        }
+    }
+
+    fn stop_reading(&mut self, next: FeedPhase) {
+        self.phase = next;
+        self.pieces = Pieces::none();
+        self.calls.clear();
+        self.held.prewrite_bytes = 0;
+        self.held.exclude_from(self.held.complete().next());
+        self.steps.push_back(FeedStep::CancelAll);
+    }
+
+    fn resume_if_drained(&mut self) {
+        if let FeedPhase::Draining(delay) = self.phase
+            && self.held.is_empty()
+        {
+            let job = self.begin_pass("pass", delay);
+            self.steps.push_back(FeedStep::Locate(job));
+            self.steps.push_back(FeedStep::Measure(FeedMeasure::Pass));
+        }
+    }
+
+    /// Follows each input: raises the checkpoint, ends the pass at the horizon, and fills the room
+    /// for scans.
+    pub(super) fn settle(&mut self) {
+        let (FeedPhase::Reading(from), Some(resolved)) =
+            (&self.phase, self.pieces.least_resolved())
+        else {
+            return;
+        };
+        let from = *from;
+        if self.held.advance(resolved) {
+            (self.advanced_at, self.temporary) = (self.now, None);
+        }
+        if self.held.complete() < self.held.horizon() {
+            for store in Vec::from_iter(self.calls.keys().copied()) {
+                self.register_queued(store);
+            }
+            return;
+        }
+        if let Some(error) = self.held.too_large() {
+            return self.end(error);
+        }
+        // A large transaction that is still being committed can end one pass after the other.
+        let delay = match self.held.complete() == from {
+            true => RETRY_DELAY,
+            false => Duration::ZERO,
+        };
+        self.stop_reading(FeedPhase::Draining(delay));
+        self.resume_if_drained();
+    }
+
+    /// Takes the result of a [`FeedStep::Locate`].
+    pub(in crate::feed) fn on_located(
+        &mut self,
+        job: &LocateJob,
+        leaders: Result<Vec<LedRegion>>,
+        now: Instant,
+    ) {
+        self.now = now;
+        let error = match leaders {
+            Ok(leaders) => {
+                leaders.into_iter().for_each(|leader| self.assign(leader));
+                Error::pd("QueryRegion", "the regions of a change feed keep changing")
+            }
+            Err(error) => {
+                self.on_error(error.clone());
+                error
+            }
+        };
+        let is_left = |state: &PieceState| matches!(state.stage, PieceStage::Locating(serial) if serial == job.serial);
+        let left = self.pieces.overlapping(&job.range);
+        let left = left.filter(|piece| is_left(&piece.state));
+        for start in Vec::from_iter(left.map(|piece| piece.range().start().clone())) {
+            let interruption = Interruption {
+                label: "lookup_failed",
+                backoff: BackoffKind::RegionMiss,
+                error: error.clone(),
+            };
+            self.retry(&start, interruption, None);
+        }
+        self.settle();
+    }
+
+    /// Makes a region's part of the range one piece, and queues its registration.
+    fn assign(&mut self, leader: LedRegion) {
+        plant!(planted::register_beside(
+            &self.scope,
+            &leader,
+            &mut self.steps
+        ));
+        let Some(range) = self.scope.piece_in(&leader) else {
+            return;
+        };
+        let mut replaced = Vec::new();
+        for piece in self.pieces.overlapping(&range) {
+            match piece.state.leader() {
+                // A split or a merge raises the versions of all regions that it changes.
+                Some(known) if known.region.ver >= leader.region.ver => return,
+                Some(known) => replaced.push((piece.range().start().clone(), known.clone())),
+                None => {}
+            }
+        }
+        for (start, old) in replaced {
+            let kind = BackoffKind::RegionMiss;
+            self.give_up(&start, Interruption::at(&old, "epoch_not_match", kind, ""));
+        }
+        self.pieces.cut_out(&range, PieceState::for_part);
+        if let Some(piece) = self.pieces.get_mut(range.start()) {
+            let open = || StoreCall::new(leader.endpoint.clone(), self.now);
+            let call = self.calls.entry(leader.store).or_insert_with(open);
+            call.enqueue(range.start().clone());
+            piece.state.stage = PieceStage::Queued(leader);
+        }
+    }
+
+    fn register_queued(&mut self, store: u64) {
+        while let Some(call) = self.calls.get_mut(&store)
+            && let Some(start) = call.dequeue()
+            && let Some(piece) = self.pieces.get_mut(&start)
+            && let Some(leader) = piece.state.leader().cloned()
+        {
+            let (from, cause) = (piece.resolved(), piece.state.failures.cause);
+            let request_id = call.register(leader.region.id, start, self.now);
+            let request = self.scope.register(leader.region, request_id, from);
+            self.steps.extend([
+                FeedStep::Send(store, call.endpoint.clone(), request),
+                FeedStep::Measure(FeedMeasure::Registration { cause }),
+            ]);
+            self.last_serial += 1;
+            piece.state.stage = PieceStage::Registered(Box::new(Registration {
+                serial: self.last_serial,
+                leader,
+                request_id,
+                rows: RowMatcher::new(piece.range().clone(), from),
+                heard_at: self.now,
+                advanced_at: self.now,
+                unexplained: 0,
+            }));
+        }
+    }
+
+    /// Deregisters a piece that the store still serves, and locates it again.
+    pub(super) fn give_up(&mut self, start: &Key, interruption: Interruption) {
+        let piece = self.pieces.get_mut(start);
+        if let Some(old) = piece.and_then(|piece| piece.state.registration())
+            && let Some(call) = self.calls.get(&old.leader.store)
+        {
+            let request = self.scope.deregister(old.leader.region.id, old.request_id);
+            let step = FeedStep::Send(old.leader.store, call.endpoint.clone(), request);
+            self.steps.push_back(step);
+        }
+        self.retry(start, interruption, None);
+    }
+
+    /// Ends the registration of a piece, and locates it again after a backoff. It keeps its
+    /// resolved timestamp and its held changes.
+    pub(super) fn retry(&mut self, start: &Key, cause: Interruption, first: Option<Preparation>) {
+        let (serial, fresh) = (self.next_serial(), self.no_failures(cause.label));
+        let Some(piece) = self.pieces.get_mut(start) else {
+            return;
+        };
+        let store = piece.state.leader().map(|leader| leader.store);
+        if let Some(call) = store.and_then(|store| self.calls.get_mut(&store)) {
+            call.remove(start, piece.state.registration().map(Registration::id));
+        }
+        let old = std::mem::replace(&mut piece.state.stage, PieceStage::Locating(serial));
+        if let PieceStage::Registered(registration) = old {
+            registration.rows.release(&mut self.held);
+        }
+        let (range, failures) = (piece.range().clone(), &mut piece.state.failures);
+        let (kind, backoff) = (cause.backoff, &mut failures.backoff);
+        failures.cause = cause.label;
+        let delay = match backoff.next(kind, cause.error, None, self.now, &self.random) {
+            Ok(delay) => {
+                backoff.slept(kind, delay);
+                delay
+            }
+            Err(exhausted) => {
+                *backoff = fresh.backoff;
+                self.on_error(exhausted);
+                RETRY_DELAY
+            }
+        };
+        self.steps.push_back(FeedStep::Locate(LocateJob {
+            serial,
+            range,
+            delay,
+            first,
+        }));
+    }
+
+    pub(super) fn no_failures(&self, cause: &'static str) -> PieceFailures {
+        PieceFailures {
+            backoff: Backoffer::new(budget::READ_MS, self.backoff_weight),
+            cause,
+            not_found: Default::default(),
+            slow_scans: 0,
+        }
+    }
+
+    fn next_serial(&mut self) -> u64 {
+        self.last_serial += 1;
+        self.last_serial
+    }
+}

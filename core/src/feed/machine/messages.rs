@@ -1,0 +1,197 @@
+//! Applies the responses of stores, and the check of the safe point that follows each scan.
+
+use std::time::Duration;
+
+use tikv_proto::cdcpb::event::{Event, Row};
+use tikv_proto::cdcpb::{self, ChangeDataEvent, ResolvedTs};
+
+use super::feed::{FeedMachine, RETRY_DELAY};
+use super::state::{FeedStep, Preparation, SafePointJob};
+use crate::base::{Error, Instant, Key, Result, Timestamp, TransportError};
+use crate::feed::rows::{ScanPhase, free_memory};
+use crate::feed::store_call::RegistrationId;
+use crate::feed::verdict::{Interruption, REGION_NOT_FOUND, on_call_ended, on_error_event};
+
+/// The number of `region_not_found` errors in a row that is taken for writes of keys that begin
+/// with `r`, in a region that can have them.
+const NOT_FOUND_BEFORE_SPLIT: u32 = 3;
+
+impl FeedMachine {
+    /// Takes a message of the open call to a store.
+    pub(in crate::feed) fn on_message(
+        &mut self,
+        store: u64,
+        message: ChangeDataEvent,
+        now: Instant,
+    ) {
+        self.now = now;
+        if let Some(call) = self.calls.get_mut(&store) {
+            call.heard_at = now;
+        }
+        for event in message.events {
+            let id = (event.region_id, event.request_id);
+            let applied = match (self.piece_of(store, id), event.event) {
+                (Some(start), Some(Event::Entries(rows))) => self.on_rows(&start, &rows.entries),
+                (Some(start), Some(Event::Error(error))) => self.on_refused(&start, &error),
+                (None, _) | (_, None) => Ok(()),
+            };
+            if let Err(error) = applied {
+                return self.end(error);
+            }
+        }
+        if let Some(resolved) = message.resolved_ts {
+            self.on_resolved(store, resolved);
+        }
+        self.settle();
+    }
+
+    /// Takes the end of the open call to a store, or the failure to open it.
+    pub(in crate::feed) fn on_call_ended(
+        &mut self,
+        store: u64,
+        error: TransportError,
+        now: Instant,
+    ) {
+        self.now = now;
+        let verdict = self.calls.get(&store);
+        match verdict.map(|call| on_call_ended(error, &call.endpoint)) {
+            Some(Ok(interruption)) => self.drop_call(store, &interruption),
+            Some(Err(error)) => self.end(error),
+            None => {}
+        }
+        self.settle();
+    }
+
+    /// Takes the result of a [`FeedStep::CheckSafePoint`].
+    pub(in crate::feed) fn on_checked(
+        &mut self,
+        job: SafePointJob,
+        result: Result<()>,
+        now: Instant,
+    ) {
+        self.now = now;
+        let piece = self.pieces.get_mut(&job.piece);
+        let registration = piece.and_then(|piece| piece.state.registration_mut());
+        let Some(registration) = registration.filter(|it| it.serial == job.serial) else {
+            return;
+        };
+        match result {
+            Ok(()) => {
+                registration.rows.phase = ScanPhase::Live;
+                let resolved = registration.rows.resolved;
+                self.count_resolved(&job.piece, resolved);
+            }
+            Err(error) => {
+                let delay = RETRY_DELAY;
+                let again = FeedStep::CheckSafePoint(SafePointJob { delay, ..job });
+                self.steps.push_back(again);
+                self.on_error(error);
+            }
+        }
+        self.settle();
+    }
+
+    /// Cancels a call, and locates its pieces again.
+    pub(super) fn drop_call(&mut self, store: u64, interruption: &Interruption) {
+        let Some(call) = self.calls.remove(&store) else {
+            return;
+        };
+        self.steps.push_back(FeedStep::Close(store));
+        for start in call.pieces() {
+            let first = Some(Preparation::ProbeStore(store));
+            self.retry(start, interruption.clone(), first);
+        }
+    }
+
+    fn piece_of(&self, store: u64, id: RegistrationId) -> Option<Key> {
+        self.calls.get(&store)?.piece(id).cloned()
+    }
+
+    fn on_rows(&mut self, start: &Key, rows: &[Row]) -> Result<()> {
+        let mut rows = rows.iter().peekable();
+        while rows.peek().is_some()
+            && let Some(piece) = self.pieces.get_mut(start)
+            && let Some(registration) = piece.state.registration_mut()
+        {
+            let was_scanning = registration.rows.phase == ScanPhase::Scanning;
+            while !self.held.is_over_limit()
+                && let Some(row) = rows.next()
+            {
+                registration.rows.on_row(row, &self.scope, &mut self.held)?;
+            }
+            if was_scanning && let Some(call) = self.calls.get_mut(&registration.leader.store) {
+                call.scan_heard_at = self.now;
+                if registration.rows.phase != ScanPhase::Scanning {
+                    call.on_scanned(registration.id());
+                    (registration.heard_at, registration.advanced_at) = (self.now, self.now);
+                    // A store scans what GC has left, without an error.
+                    self.steps.push_back(FeedStep::CheckSafePoint(SafePointJob {
+                        piece: start.clone(),
+                        serial: registration.serial,
+                        from: registration.rows.from,
+                        delay: Duration::ZERO,
+                    }));
+                }
+            }
+            if self.held.is_over_limit() {
+                let all = self.pieces.iter_mut();
+                let all = all.filter_map(|piece| piece.state.registration_mut());
+                free_memory(all.map(|it| &mut it.rows).collect(), &mut self.held);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_resolved(&mut self, store: u64, message: ResolvedTs) {
+        for region in message.regions {
+            if let Some(start) = self.piece_of(store, (region, message.request_id))
+                && let Some(piece) = self.pieces.get_mut(&start)
+                && let Some(registration) = piece.state.registration_mut()
+            {
+                registration.heard_at = self.now;
+                if registration.rows.on_resolved(message.ts.into()) {
+                    (registration.advanced_at, registration.unexplained) = (self.now, 0);
+                }
+                if registration.rows.phase == ScanPhase::Live {
+                    self.count_resolved(&start, message.ts.into());
+                }
+            }
+        }
+    }
+
+    fn count_resolved(&mut self, start: &Key, resolved: Timestamp) {
+        let none = self.no_failures("");
+        if let Some(piece) = self.pieces.get_mut(start).filter(|_| !resolved.is_zero()) {
+            piece.state.failures = none;
+            self.pieces.raise(start, resolved);
+        }
+    }
+
+    fn on_refused(&mut self, start: &Key, error: &cdcpb::Error) -> Result<()> {
+        let Some(state) = self.pieces.get_mut(start).map(|piece| &mut piece.state) else {
+            return Ok(());
+        };
+        let Some(leader) = state.leader().cloned() else {
+            return Ok(());
+        };
+        let interruption = on_error_event(error, &leader)?;
+        let (region, count) = &mut state.failures.not_found;
+        if interruption.label == REGION_NOT_FOUND && self.scope.has_raw_keys(&leader.range) {
+            *count = 1 + if *region == leader.region { *count } else { 0 };
+            *region = leader.region;
+        }
+        let must_split = *count >= NOT_FOUND_BEFORE_SPLIT;
+        if must_split && !self.scope.may_split {
+            return Err(Error::invalid_argument(format!(
+                "writes of keys that begin with `r` keep ending the change feed of region {}; \
+                 split it at `r` and `s`, or let the feed do so",
+                leader.region.id
+            )));
+        } else if must_split {
+            *count = 0;
+        }
+        let first = must_split.then_some(Preparation::Split(leader.region.id));
+        self.retry(start, interruption, first);
+        Ok(())
+    }
+}

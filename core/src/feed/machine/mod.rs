@@ -1,0 +1,30 @@
+//! The state of one feed. It takes messages, the results of jobs and the time, and returns
+//! [`FeedStep`]s and batches. No I/O, no clock.
+//!
+//! ```text
+//!            leader found          room for a scan         INITIALIZED          safe point is older
+//! Locating ───────────────▶ Queued ───────────────▶ Scanning ──────────▶ Checking ───────────────▶ Live
+//!     ▲                                                                                              │
+//!     └──────────────── from any stage: an error, silence, or a region that overlaps the piece ──────┘
+//! ```
+//!
+//! | file | holds |
+//! |---|---|
+//! | `state` | the state of a piece, and the steps |
+//! | `feed` | passes, registrations and their ends |
+//! | `messages` | the responses of stores |
+//! | `timers` | silence, and locks that hold the feed back |
+
+mod feed;
+mod messages;
+mod planted;
+mod state;
+#[cfg(test)]
+mod tests;
+mod timers;
+
+pub(crate) use feed::FeedMachine;
+pub(super) use state::{
+    BlockingLock, FeedStep, LocateJob, Preparation, SafePointJob, StalledPiece,
+};
+pub(super) use timers::TICK;

@@ -1,0 +1,1 @@
+//! Tables of rows, errors and timeouts, and the recorded exchanges of a real store.

@@ -1,0 +1,41 @@
+//! The change feed: follows a range through TiKV's `cdcpb.ChangeData` service, and orders its rows.
+//!
+//! A *piece* is the part of the range in one region. A *registration* subscribes to a piece at the
+//! region's leader: the store scans the versions after a timestamp, and then sends each write, and
+//! every second a *resolved timestamp*, below which no commit is still to come. The least one of
+//! all pieces is the feed's checkpoint.
+//!
+//! A scan is not in commit order, so a backlog can't be streamed. When memory is full, the feed
+//! keeps only the changes up to a *horizon*. Once it has them all, and the application has taken
+//! them, it begins a new *pass* with new registrations.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `scope` | the ranges that can be watched, and the requests for them |
+//! | `changes` | the changes that wait for the application, the horizon and the batches |
+//! | `rows` | the matching of one registration's prewrites and commits |
+//! | `pieces` | the division of the range |
+//! | `store_call` | the registrations of one store |
+//! | `verdict` | the meaning of each error |
+//! | `machine` | the state of a feed, which turns inputs into steps |
+//! | `lookups` | the requests that find leaders, raw data and locks |
+//! | `task` | the background task that performs the steps and reads the calls |
+//!
+//! Only the last two have I/O.
+
+mod changes;
+mod lookups;
+mod machine;
+mod pieces;
+mod planted;
+mod rows;
+mod scope;
+mod store_call;
+mod task;
+mod verdict;
+
+pub use changes::{Change, ChangeBatch};
+pub(crate) use lookups::FeedLookups;
+pub(crate) use machine::FeedMachine;
+pub(crate) use scope::FeedScope;
+pub(crate) use task::SharedFeed;

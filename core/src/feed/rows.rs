@@ -1,0 +1,294 @@
+//! Turns the rows of one registration into changes. The table test is the specification.
+//!
+//! A commit row has no value above 255 bytes and no old value, so prewrites are kept until their
+//! commit. During the scan, live rows are mixed into the scan's, and can't be told from them. A
+//! value is never guessed: if it is not known, the horizon falls, and the next pass scans it.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tikv_proto::cdcpb::event::row::OpType;
+use tikv_proto::cdcpb::event::{LogType, Row};
+
+use super::changes::{HeldChanges, RowValues};
+use super::planted;
+use super::scope::FeedScope;
+use crate::base::{Error, Key, KeyRange, Result, Timestamp, Value};
+use crate::plant;
+
+/// The progress of a registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ScanPhase {
+    /// Waits for the row `INITIALIZED`.
+    Scanning,
+    /// Waits for the check that GC has removed nothing from the scan.
+    Checking,
+    /// Its resolved timestamps count.
+    Live,
+}
+
+/// The rows of one registration that are no changes yet.
+#[derive(Debug)]
+pub(super) struct RowMatcher {
+    range: KeyRange,
+    /// The changes up to it are held or taken already.
+    pub(super) from: Timestamp,
+    pub(super) phase: ScanPhase,
+    /// The highest resolved timestamp after the scan; zero before the first.
+    pub(super) resolved: Timestamp,
+    /// By start timestamp and key.
+    entries: BTreeMap<(Timestamp, Key), LockEntry>,
+    /// Whether entries were dropped. A later prewrite of the scan could then be older than a
+    /// dropped one.
+    has_dropped: bool,
+}
+
+/// The rows of one lock.
+#[derive(Debug, Default)]
+struct LockEntry {
+    prewrite: PrewriteState,
+    /// A commit timestamp, or zero for a rollback, that waits for the end of the scan: that may
+    /// still bring the prewrite.
+    end: Option<Timestamp>,
+}
+
+#[derive(Debug, Default)]
+enum PrewriteState {
+    #[default]
+    Missing,
+    Known(RowValues),
+    /// The scan and a live row differ, and their order is not known.
+    InDoubt,
+}
+
+impl LockEntry {
+    fn bytes(&self, key: &Key) -> usize {
+        match &self.prewrite {
+            PrewriteState::Known(values) => values.bytes(key),
+            PrewriteState::Missing | PrewriteState::InDoubt => RowValues::default().bytes(key),
+        }
+    }
+}
+
+impl RowMatcher {
+    pub(super) fn new(range: KeyRange, from: Timestamp) -> Self {
+        RowMatcher {
+            range,
+            from,
+            phase: ScanPhase::Scanning,
+            resolved: Timestamp::ZERO,
+            entries: BTreeMap::new(),
+            has_dropped: false,
+        }
+    }
+
+    /// Applies a row. Fails if it breaks the store's promise, or has no operation.
+    pub(super) fn on_row(
+        &mut self,
+        row: &Row,
+        scope: &FeedScope,
+        held: &mut HeldChanges,
+    ) -> Result<()> {
+        if row.r#type() == LogType::Initialized {
+            self.on_initialized(held);
+            return Ok(());
+        }
+        let Some(key) = scope.own_key(&row.key).filter(|it| self.range.contains(it)) else {
+            return Ok(());
+        };
+        // A slice would keep the whole message in memory.
+        let lock = (row.start_ts.into(), Bytes::copy_from_slice(key).into());
+        let commit_ts = Timestamp::from(row.commit_ts);
+        match row.r#type() {
+            LogType::Unknown | LogType::Initialized => {}
+            LogType::Prewrite => self.on_prewrite(lock, values_of(row, scope)?, held),
+            LogType::Rollback => self.on_end(lock, Timestamp::ZERO, held),
+            LogType::Commit => {
+                self.check_order(commit_ts)?;
+                self.on_end(lock, commit_ts, held);
+            }
+            LogType::Committed => {
+                self.check_order(commit_ts)?;
+                if self.is_wanted(commit_ts, held) {
+                    held.hold((commit_ts, lock.0, lock.1), values_of(row, scope)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Records a resolved timestamp. Returns whether it has risen.
+    pub(super) fn on_resolved(&mut self, resolved: Timestamp) -> bool {
+        let has_risen = self.phase != ScanPhase::Scanning && resolved > self.resolved;
+        if has_risen {
+            self.resolved = resolved;
+        }
+        has_risen
+    }
+
+    fn is_wanted(&self, commit_ts: Timestamp, held: &HeldChanges) -> bool {
+        // Secondaries are committed late, also below `from`.
+        self.from < commit_ts && commit_ts <= held.horizon()
+    }
+
+    fn check_order(&self, commit_ts: Timestamp) -> Result<()> {
+        match self.from < commit_ts && commit_ts <= self.resolved {
+            false => Ok(()),
+            true => Err(Error::protocol(format!(
+                "a commit at {commit_ts} came after the resolved timestamp {}; a writer uses commit \
+                 timestamps that are not from this cluster's PD",
+                self.resolved
+            ))),
+        }
+    }
+
+    fn on_prewrite(&mut self, lock: (Timestamp, Key), new: RowValues, held: &mut HeldChanges) {
+        if lock.0 >= held.horizon() {
+            return;
+        }
+        let mut entry = self.remove(&lock, held);
+        entry.prewrite = self.merge(entry.prewrite, new);
+        self.insert(lock, entry, held);
+    }
+
+    /// The prewrite of a lock that is written again, by a heartbeat or a pipelined transaction.
+    fn merge(&self, old: PrewriteState, new: RowValues) -> PrewriteState {
+        plant!(FeedTrustsLastPrewrite => PrewriteState::Known(new));
+        let is_latest = match old {
+            _ if self.phase != ScanPhase::Scanning => true,
+            PrewriteState::Missing => !self.has_dropped,
+            PrewriteState::Known(old) => old.value == new.value,
+            PrewriteState::InDoubt => false,
+        };
+        match is_latest {
+            true => PrewriteState::Known(new),
+            false => PrewriteState::InDoubt,
+        }
+    }
+
+    fn on_end(&mut self, lock: (Timestamp, Key), commit_ts: Timestamp, held: &mut HeldChanges) {
+        let mut entry = self.remove(&lock, held);
+        if self.phase != ScanPhase::Scanning {
+            return self.finish(lock, entry.prewrite, commit_ts, held);
+        }
+        if lock.0 < held.horizon() {
+            // A rollback record can follow the commit of the same lock, but does not undo it.
+            entry.end = entry.end.max(Some(commit_ts));
+            self.insert(lock, entry, held);
+        }
+    }
+
+    fn on_initialized(&mut self, held: &mut HeldChanges) {
+        plant!(planted::drop_early_ends(&mut self.entries, |it| it.end = None));
+        if self.phase != ScanPhase::Scanning {
+            return;
+        }
+        self.phase = ScanPhase::Checking;
+        for (lock, entry) in std::mem::take(&mut self.entries) {
+            match entry.end {
+                None => drop(self.entries.insert(lock, entry)),
+                Some(commit_ts) => {
+                    held.prewrite_bytes -= entry.bytes(&lock.1);
+                    self.finish(lock, entry.prewrite, commit_ts, held);
+                }
+            }
+        }
+    }
+
+    /// Ends a lock with its commit timestamp, or with zero for a rollback.
+    fn finish(
+        &self,
+        (start_ts, key): (Timestamp, Key),
+        prewrite: PrewriteState,
+        commit_ts: Timestamp,
+        held: &mut HeldChanges,
+    ) {
+        match known(prewrite) {
+            _ if !self.is_wanted(commit_ts, held) => {}
+            Some(values) => held.hold((commit_ts, start_ts, key), values),
+            None => held.exclude_from(commit_ts),
+        }
+    }
+
+    fn insert(&mut self, lock: (Timestamp, Key), entry: LockEntry, held: &mut HeldChanges) {
+        held.prewrite_bytes += entry.bytes(&lock.1);
+        self.entries.insert(lock, entry);
+    }
+
+    fn remove(&mut self, lock: &(Timestamp, Key), held: &mut HeldChanges) -> LockEntry {
+        let entry = self.entries.remove(lock);
+        held.prewrite_bytes -= entry.as_ref().map_or(0, |entry| entry.bytes(&lock.1));
+        entry.unwrap_or_default()
+    }
+
+    /// Drops the entries of some transactions, to free memory.
+    fn drop_transactions(&mut self, dropped: &BTreeSet<Timestamp>, held: &mut HeldChanges) {
+        let mut entries = std::mem::take(&mut self.entries);
+        let before = entries.len();
+        entries.retain(|lock, entry| {
+            let is_kept = !dropped.contains(&lock.0);
+            if !is_kept {
+                held.prewrite_bytes -= entry.bytes(&lock.1);
+                let commit_ts = entry.end.unwrap_or(Timestamp::ZERO);
+                self.finish(lock.clone(), PrewriteState::Missing, commit_ts, held);
+            }
+            is_kept
+        });
+        self.has_dropped |= entries.len() < before;
+        self.entries = entries;
+    }
+
+    /// Ends the registration. Its changes stay held; the next scan brings the rest.
+    pub(super) fn release(self, held: &mut HeldChanges) {
+        let bytes = self.entries.iter().map(|(lock, it)| it.bytes(&lock.1));
+        held.prewrite_bytes -= bytes.sum::<usize>();
+    }
+}
+
+/// Frees half of the limit: drops prewrites, the largest transaction first, and then changes.
+pub(super) fn free_memory(mut matchers: Vec<&mut RowMatcher>, held: &mut HeldChanges) {
+    let mut sizes = BTreeMap::<Timestamp, usize>::new();
+    for ((start_ts, key), entry) in matchers.iter().flat_map(|it| &it.entries) {
+        *sizes.entry(*start_ts).or_default() += entry.bytes(key);
+    }
+    let mut sizes = Vec::from_iter(sizes);
+    sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    let (mut dropped, mut excess) = (BTreeSet::new(), held.excess());
+    for (start_ts, bytes) in sizes {
+        if excess > 0 {
+            dropped.insert(start_ts);
+            excess = excess.saturating_sub(bytes);
+        }
+    }
+    for matcher in &mut matchers {
+        matcher.drop_transactions(&dropped, held);
+    }
+    held.shrink();
+}
+
+fn known(prewrite: PrewriteState) -> Option<RowValues> {
+    plant!(FeedGuessesValue => Some(match prewrite {
+        PrewriteState::Known(values) => values,
+        _ => RowValues::default(),
+    }));
+    match prewrite {
+        PrewriteState::Known(values) => Some(values),
+        PrewriteState::Missing | PrewriteState::InDoubt => None,
+    }
+}
+
+fn values_of(row: &Row, scope: &FeedScope) -> Result<RowValues> {
+    let copy = |bytes: &Bytes| Value::from(Bytes::copy_from_slice(bytes));
+    let value = match row.op_type() {
+        OpType::Put => Some(copy(&row.value)),
+        OpType::Delete => None,
+        OpType::Unknown => {
+            let message = format!("a change has the unknown operation {}", row.op_type);
+            return Err(Error::protocol(message));
+        }
+    };
+    let has_old_value = scope.old_values && !row.old_value.is_empty();
+    let old_value = has_old_value.then(|| copy(&row.old_value));
+    Ok(RowValues { value, old_value })
+}

@@ -1,0 +1,97 @@
+//! The bookkeeping of a feed's call to one store: its registrations, their queue, and silence.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::{Instant, Key};
+use crate::driver::Endpoint;
+
+/// The most registrations that have not finished their scan. A store runs six scans at a time, for
+/// all its subscribers.
+const SCANS_MAX: usize = 8;
+
+/// The region id and the request id of a registration.
+pub(super) type RegistrationId = (u64, u64);
+
+/// The pieces whose leader is one store, by their start keys.
+#[derive(Debug)]
+pub(super) struct StoreCall {
+    pub(super) endpoint: Arc<Endpoint>,
+    queued: BTreeSet<Key>,
+    registered: BTreeMap<RegistrationId, Key>,
+    scanning: BTreeSet<RegistrationId>,
+    /// The number of registrations of each region so far, which is its last request id. A store
+    /// batches resolved timestamps by request id, so most regions should have the same.
+    counts: BTreeMap<u64, u64>,
+    /// The time of the last message.
+    pub(super) heard_at: Instant,
+    /// The time of the last row of any scan, or of the start of the only one.
+    pub(super) scan_heard_at: Instant,
+}
+
+impl StoreCall {
+    pub(super) fn new(endpoint: Arc<Endpoint>, now: Instant) -> Self {
+        StoreCall {
+            endpoint,
+            queued: BTreeSet::new(),
+            registered: BTreeMap::new(),
+            scanning: BTreeSet::new(),
+            counts: BTreeMap::new(),
+            heard_at: now,
+            scan_heard_at: now,
+        }
+    }
+
+    pub(super) fn enqueue(&mut self, start: Key) {
+        self.queued.insert(start);
+    }
+
+    /// The next piece to register, if there is room for its scan.
+    pub(super) fn dequeue(&mut self) -> Option<Key> {
+        let has_room = self.scanning.len() < SCANS_MAX;
+        has_room.then(|| self.queued.pop_first()).flatten()
+    }
+
+    /// Records a registration, and returns its request id.
+    pub(super) fn register(&mut self, region: u64, start: Key, now: Instant) -> u64 {
+        let count = self.counts.entry(region).or_default();
+        *count += 1;
+        if self.scanning.is_empty() {
+            self.scan_heard_at = now;
+        }
+        self.scanning.insert((region, *count));
+        self.registered.insert((region, *count), start);
+        *count
+    }
+
+    /// The piece of a registration; `None` if that has ended.
+    pub(super) fn piece(&self, id: RegistrationId) -> Option<&Key> {
+        self.registered.get(&id)
+    }
+
+    pub(super) fn on_scanned(&mut self, id: RegistrationId) {
+        self.scanning.remove(&id);
+    }
+
+    /// Removes a piece, with its registration if it has one.
+    pub(super) fn remove(&mut self, start: &Key, id: Option<RegistrationId>) {
+        self.queued.remove(start);
+        if let Some(id) = id {
+            self.registered.remove(&id);
+            self.scanning.remove(&id);
+        }
+    }
+
+    pub(super) fn pieces(&self) -> impl Iterator<Item = &Key> {
+        self.registered.values().chain(&self.queued)
+    }
+
+    /// The time for which scans have been waiting for a row.
+    pub(super) fn scan_silence(&self, now: Instant) -> Duration {
+        match self.scanning.is_empty() {
+            true => Duration::ZERO,
+            false => now.since(self.scan_heard_at),
+        }
+    }
+}
