@@ -193,7 +193,8 @@ impl ChangeDataControl {
     ///
     /// The default is `false`, so that a test can use both APIs on one cluster.
     pub fn set_raw_scans_see_transactions(&self, see: bool) {
-        self.with(|service| service.settings.raw_scans_see_transactions = see);
+        self.cluster
+            .with(|cluster, _| cluster.set_raw_scans_see_transactions(see));
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut ChangeData) -> T) -> T {

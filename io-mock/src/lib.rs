@@ -56,6 +56,7 @@ mod start_versions;
 pub mod workload;
 
 pub use change_data_control::ChangeDataControl;
+#[doc(inline)]
 pub use cluster::change_data::{ChangeDataStats, RegistrationError, RegistrationInfo};
 pub use cluster::request_hook::{Failure, RequestInfo};
 pub use cluster::version::{ParseVersionError, ServerVersion};

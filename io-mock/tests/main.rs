@@ -2,6 +2,7 @@
 #![cfg(feature = "serve")]
 
 mod admin;
+mod change_data;
 #[cfg(unix)]
 mod released;
 mod served_lag;

@@ -9,6 +9,7 @@ mod compat;
 mod configuration;
 mod foreign_text;
 mod golden;
+mod golden_change_data;
 mod invalid_responses;
 mod logs;
 mod metrics;

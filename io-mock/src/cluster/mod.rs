@@ -30,7 +30,8 @@
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod api_version;
 mod apply;
-pub(crate) mod change_data;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod change_data;
 pub mod commands;
 mod config;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -19,7 +19,14 @@ pub(super) struct Bounds {
 
 impl Bounds {
     /// The bounds of a request in a region. `None` if they do not overlap it.
-    pub(super) fn new(request: &ChangeDataRequest, region: &metapb::Region) -> Option<Bounds> {
+    ///
+    /// A store turns the filter off if the bounds cover the region, but only for its first
+    /// registration.
+    pub(super) fn new(
+        request: &ChangeDataRequest,
+        region: &metapb::Region,
+        is_first: bool,
+    ) -> Option<Bounds> {
         let whole = Bounds {
             start: region.start_key.clone(),
             end: region.end_key.clone(),
@@ -29,7 +36,8 @@ impl Bounds {
             return Some(whole);
         };
         let reaches_end = !whole.end.is_empty() && whole.end <= end;
-        let has_empty_key = (start <= whole.start && reaches_end) || start == key::encode(b"");
+        let is_unfiltered = is_first && start <= whole.start && reaches_end;
+        let has_empty_key = is_unfiltered || start == key::encode(b"");
         let bounds = Bounds {
             start: start.max(whole.start),
             end: if reaches_end { whole.end } else { end },

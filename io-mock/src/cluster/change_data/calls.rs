@@ -1,5 +1,8 @@
 //! Opens and ends calls, takes their requests, and hands out their messages.
 
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use tikv_proto::cdcpb::change_data_request::Request;
 use tikv_proto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 
@@ -11,10 +14,11 @@ use crate::cluster::types::StoreId;
 /// The only feature that a store knows.
 const MULTIPLEXING: &str = "stream-multiplexing";
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl ClusterState {
     /// Opens a call with the value of its metadata `features`. The host must
     /// [close](Self::close_feed_call) it, also after it has ended.
-    pub(crate) fn open_feed_call(
+    pub fn open_feed_call(
         &mut self,
         store: StoreId,
         features: Option<&str>,
@@ -46,7 +50,7 @@ impl ClusterState {
     }
 
     /// Executes a request of a call.
-    pub(crate) fn feed_request(&mut self, now_ms: u64, id: FeedCallId, request: ChangeDataRequest) {
+    pub fn feed_request(&mut self, now_ms: u64, id: FeedCallId, request: ChangeDataRequest) {
         let call = self.change_data.calls.get_mut(&id);
         let Some(call) = call.filter(|call| call.end.is_none()) else {
             return;
@@ -65,8 +69,7 @@ impl ClusterState {
     }
 
     /// Executes an encoded request of a call. It can have fields that the type lacks.
-    #[cfg(feature = "serve")]
-    pub(crate) fn encoded_feed_request(&mut self, now_ms: u64, id: FeedCallId, body: bytes::Bytes) {
+    pub fn encoded_feed_request(&mut self, now_ms: u64, id: FeedCallId, body: Bytes) {
         let Some(store) = self.change_data.calls.get(&id).map(|call| call.store) else {
             return;
         };
@@ -74,7 +77,7 @@ impl ClusterState {
             let cause = "a change data request with notify_txn_status";
             return self.panic_in_change_data(now_ms, store, "ChangeData", cause);
         }
-        match prost::Message::decode(body) {
+        match ChangeDataRequest::decode(body) {
             Ok(request) => self.feed_request(now_ms, id, request),
             Err(error) => {
                 let text = format!("cannot decode the request: {error}");
@@ -86,7 +89,7 @@ impl ClusterState {
 
     /// Takes the next message of a call, or returns its status if it has ended. After `None`, wait
     /// until [`take_ready_feed_calls`](Self::take_ready_feed_calls) lists the call.
-    pub(crate) fn next_feed_message(
+    pub fn next_feed_message(
         &mut self,
         now_ms: u64,
         id: FeedCallId,
@@ -105,12 +108,12 @@ impl ClusterState {
     }
 
     /// Takes the calls that have got a message, or have ended.
-    pub(crate) fn take_ready_feed_calls(&mut self) -> impl Iterator<Item = FeedCallId> + use<> {
+    pub fn take_ready_feed_calls(&mut self) -> impl Iterator<Item = FeedCallId> + use<> {
         std::mem::take(&mut self.change_data.ready).into_iter()
     }
 
     /// Ends a call. The messages that it has not sent are lost.
-    pub(crate) fn end_feed_call(&mut self, id: FeedCallId, end: CallEnd) {
+    pub fn end_feed_call(&mut self, id: FeedCallId, end: CallEnd) {
         let service = &mut self.change_data;
         let Some(call) = service.calls.get_mut(&id).filter(|it| it.end.is_none()) else {
             return;
@@ -126,7 +129,7 @@ impl ClusterState {
     }
 
     /// Removes a call that its client has cancelled, or whose status has been sent.
-    pub(crate) fn close_feed_call(&mut self, id: FeedCallId) {
+    pub fn close_feed_call(&mut self, id: FeedCallId) {
         self.end_feed_call(id, CallEnd::Cancelled);
         self.change_data.calls.remove(&id);
     }
@@ -180,9 +183,7 @@ fn parse_version(text: &str) -> Option<[u64; 3]> {
 }
 
 /// Whether an encoded request has field 10.
-#[cfg(feature = "serve")]
 fn has_notify_txn_status(mut body: &[u8]) -> bool {
-    use prost::encoding::{DecodeContext, decode_key, skip_field};
     while let Ok((field, wire_type)) = decode_key(&mut body) {
         if field == 10 {
             return true;

@@ -53,6 +53,12 @@ impl ClusterState {
         &mut self.change_data
     }
 
+    /// Sets whether raw scans with API v1 also return the long values of transactions.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    pub fn set_raw_scans_see_transactions(&mut self, see: bool) {
+        self.change_data.settings.raw_scans_see_transactions = see;
+    }
+
     /// Changes the lasting faults of stores.
     pub(crate) fn set_feed_faults(&mut self, store: Option<StoreId>, set: impl Fn(&mut Faults)) {
         for &id in self.stores.keys().filter(|id| selects(store, **id)) {

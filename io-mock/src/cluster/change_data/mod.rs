@@ -30,4 +30,5 @@ mod state;
 
 pub use self::control::{ChangeDataStats, RegistrationInfo};
 pub use self::error::RegistrationError;
-pub(crate) use self::state::{CallEnd, ChangeData, FeedCallId, ScanPace};
+pub(crate) use self::state::ChangeData;
+pub use self::state::{CallEnd, FeedCallId, ScanPace};

@@ -35,8 +35,9 @@ impl ClusterState {
         let Some(call) = self.change_data.calls.get(&id) else {
             return;
         };
+        let is_first = !self.change_data.regions.contains_key(&request.region_id);
         let bounds = match self.check_registration(call, &request) {
-            Ok(region) => Bounds::new(&request, &region.meta),
+            Ok(region) => Bounds::new(&request, &region.meta, is_first),
             Err(error) => {
                 let message = error_message(&request, *error);
                 return self.change_data.push(id, message, None);

@@ -48,7 +48,7 @@ pub(crate) struct Settings {
 
 /// The speed of a scan.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ScanPace {
+pub struct ScanPace {
     /// The most rows in a message.
     pub(crate) rows: usize,
     /// The time from the snapshot to the first message.
@@ -102,7 +102,7 @@ pub(super) struct Refusal {
 
 /// Identifies a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct FeedCallId(pub(super) u64);
+pub struct FeedCallId(pub(super) u64);
 
 impl fmt::Display for FeedCallId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,9 +129,11 @@ pub(super) struct Call {
 
 /// The status with which a call ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CallEnd {
+#[non_exhaustive]
+pub enum CallEnd {
     /// The client has closed the request side.
     Cancelled,
+    /// Any other status.
     Failed(GrpcError),
 }
 
