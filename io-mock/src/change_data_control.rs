@@ -139,8 +139,8 @@ impl ChangeDataControl {
             .with(|cluster, _| cluster.clear_missing_locks(self.store));
     }
 
-    /// Ends refusals, the silence of calls, held scans, withheld resolved timestamps, and the status
-    /// Unimplemented. Settings and remembered locks stay.
+    /// Ends refusals, the silence of calls, held scans, withheld resolved timestamps, and the
+    /// status Unimplemented. Settings and remembered locks stay.
     pub fn clear_faults(&self) {
         self.with(|service| service.clear_faults(self.store));
     }

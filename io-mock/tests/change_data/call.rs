@@ -119,7 +119,7 @@ fn items(next: Result<ChangeDataEvent, TransportError>) -> Vec<Item> {
     for event in message.events {
         match event.event.unwrap() {
             Event::Entries(rows) => items.extend(rows.entries.into_iter().map(Item::Row)),
-            Event::Error(error) => items.push(Item::Error(Clone::clone(&error))),
+            Event::Error(error) => items.push(Item::Error(error)),
         }
     }
     items.extend(message.resolved_ts.map(Item::Resolved));

@@ -97,8 +97,8 @@ impl ClusterState {
         self.change_data.send_rows(id, &rows.collect::<Vec<_>>());
     }
 
-    /// Decodes a raw write that is about to be applied. With API v1 the store takes it for the write
-    /// of a transaction.
+    /// Decodes a raw write that is about to be applied. With API v1 the store takes it for the
+    /// write of a transaction.
     pub(in crate::cluster) fn capture_raw_write(
         &mut self,
         now_ms: u64,

@@ -80,7 +80,7 @@ pub(super) fn rows_message(request: &ChangeDataRequest, entries: Vec<Row>) -> Ch
 
 /// A message with the error of a registration.
 pub(super) fn error_message(request: &ChangeDataRequest, error: cdcpb::Error) -> ChangeDataEvent {
-    message(request, event::Event::Error(error.into()))
+    message(request, event::Event::Error(error))
 }
 
 fn message(request: &ChangeDataRequest, event: event::Event) -> ChangeDataEvent {

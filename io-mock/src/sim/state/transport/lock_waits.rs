@@ -72,8 +72,8 @@ impl SimState {
         }
     }
 
-    /// Sends the responses of all requests that have stopped waiting, and the new messages of change
-    /// feeds. Schedules the next timer of the cluster.
+    /// Sends the responses of all requests that have stopped waiting, and the new messages of
+    /// change feeds. Schedules the next timer of the cluster.
     pub(crate) fn deliver_lock_results(&mut self) {
         let now_ms = self.now_ms();
         for (ticket, answer) in request::take_finished_waits(&mut self.cluster, now_ms) {
