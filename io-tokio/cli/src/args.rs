@@ -1,18 +1,22 @@
 //! What can be written on the command line.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use clap::builder::ArgPredicate;
+use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 use serde_json::Value;
 use tikv::config::{deserialize_duration, deserialize_size};
+use tikv::driver::{ProtocolConfig, TokioDriver};
 use tikv::error::Escaped;
-use tikv::{Config, Key, KeyRange, RawClient, Tls, TransactionClient};
+use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Tls, TransactionClient};
 
 use crate::failure::{note, warn};
+use crate::feed_events::WarningDriver;
 use crate::key::{ESCAPES, parse};
+use crate::start::Start;
 use crate::value_limit::ValueLimit;
 use crate::ycsb::{Distribution, Workload};
 
@@ -90,6 +94,15 @@ pub(crate) enum Command {
     /// Print the rows of a range.
     #[command(after_long_help = ESCAPES)]
     Scan(ScanArgs),
+    /// Print the changes of a range as they are committed. Never watch an API v1 cluster that takes raw writes.
+    ///
+    /// A raw write can crash a store of API v1 while its region is watched. Without --keyspace, the range must have no
+    /// keys that begin with `r`.
+    ///
+    /// It prints its start as a checkpoint, and another after each batch of changes, until Ctrl-C. --timeout limits only
+    /// the start.
+    #[command(after_long_help = ESCAPES)]
+    Watch(WatchArgs),
     /// Print the stores of the cluster, and check whether they respond.
     Stores {
         /// Print the state, last heartbeat and version of healthy stores, too. The default on a terminal.
@@ -178,10 +191,15 @@ pub(crate) struct RangeArgs {
 impl RangeArgs {
     /// The range. Warns if no key can be in it.
     pub(crate) fn range(&self) -> KeyRange {
-        let range = match &self.prefix {
-            Some(prefix) => KeyRange::prefix(prefix),
-            None => KeyRange::new(self.from.clone().unwrap_or_default(), self.to.clone()),
-        };
+        self.nonempty_range().unwrap_or_else(|message| {
+            warn(message);
+            self.bounds()
+        })
+    }
+
+    /// The range. Fails if no key can be in it.
+    pub(crate) fn nonempty_range(&self) -> Result<KeyRange, String> {
+        let range = self.bounds();
         if let Some(end) = range.end().filter(|_| range.is_empty()) {
             let reason = if end.is_empty() {
                 "`--to` is empty; leave it out for a range without an end"
@@ -190,9 +208,16 @@ impl RangeArgs {
             } else {
                 "`--from` is after `--to`; swap them, also for a reverse scan"
             };
-            warn(format_args!("the range is empty: {reason}"));
+            return Err(format!("the range is empty: {reason}"));
         }
-        range
+        Ok(range)
+    }
+
+    fn bounds(&self) -> KeyRange {
+        match &self.prefix {
+            Some(prefix) => KeyRange::prefix(prefix),
+            None => KeyRange::new(self.from.clone().unwrap_or_default(), self.to.clone()),
+        }
     }
 }
 
@@ -212,6 +237,30 @@ pub(crate) struct ScanArgs {
     /// Print no values.
     #[arg(long)]
     pub(crate) keys_only: bool,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct WatchArgs {
+    #[command(flatten)]
+    pub(crate) range: RangeArgs,
+    /// Start after a checkpoint, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m [default: now]
+    #[arg(long, value_name = "TS", value_parser = Start::parse)]
+    pub(crate) after: Option<Start>,
+    /// Print the value before each change, too.
+    #[arg(long)]
+    pub(crate) old_values: bool,
+    /// Hold back garbage collection with a barrier of this name, so that --after can resume later.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) barrier: Option<String>,
+    /// How long the barrier stays, at least, after the command has ended.
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration, requires = "barrier")]
+    pub(crate) barrier_ttl: Duration,
+    /// The memory for changes that are not printed yet. Those of one commit must fit.
+    #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = size)]
+    pub(crate) max_bytes: usize,
+    /// Fail instead of splitting a region in which writes of keys that begin with `r` keep interrupting the feed.
+    #[arg(long)]
+    pub(crate) no_split: bool,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -250,7 +299,7 @@ pub(crate) struct BenchArgs {
 }
 
 /// Parses a duration, and warns if it is probably mistyped.
-fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     // Files also accept capital letters, but humantime has the more exact errors.
     let time = humantime::parse_duration(text).or_else(|error| {
         deserialize_duration(Value::from(text)).map_err(|_| Escaped::new(error).to_string())
@@ -325,6 +374,14 @@ impl Args {
         }
         if self.timeout.is_zero() {
             return Err("`--timeout` must be longer than zero");
+        }
+        if let Command::Watch(watch) = &self.command {
+            if watch.max_bytes == 0 {
+                return Err("`--max-bytes` must be more than zero");
+            }
+            if watch.barrier_ttl.is_zero() {
+                return Err("`--barrier-ttl` must be longer than zero");
+            }
         }
         if self.max_value_bytes.is_some() && !self.raw {
             return Err("`--max-value-bytes` needs `--raw`");
@@ -418,6 +475,17 @@ impl Args {
     pub(crate) async fn client(&self) -> tikv::Result<TransactionClient> {
         let client = self.connected(self.config().connect(&*self.pd)).await?;
         Ok(client.with_timeout(self.timeout))
+    }
+
+    /// A client of transactions that prints the warnings of its change feeds.
+    pub(crate) async fn feed_client(&self) -> tikv::Result<TransactionClient> {
+        let config = self.config();
+        let driver = Arc::new(WarningDriver(TokioDriver::new(&config)?));
+        let pd = Endpoints::from(&*self.pd).with_tls(config.tls.is_some());
+        let mut protocol = ProtocolConfig::default();
+        (protocol.keyspace, protocol.connect_timeout) = (config.keyspace, config.connect_timeout);
+        let connecting = TransactionClient::connect_on(driver, pd, protocol);
+        Ok(self.connected(connecting).await?.with_timeout(self.timeout))
     }
 
     /// A client of raw data.

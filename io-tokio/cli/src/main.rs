@@ -8,6 +8,7 @@
 //! | `failure` | messages on standard error, and exit statuses |
 //! | `value_limit` | the largest value of a write |
 //! | `data` | `get`, `put`, `delete`, `scan` |
+//! | `watch`, `start`, `feed_events` | `watch`, its `--after`, and its warnings |
 //! | `health` | `stores`, `regions` |
 //! | `cluster` | `locks` |
 //! | `gc` | `gc` |
@@ -19,11 +20,14 @@ mod bench;
 mod cluster;
 mod data;
 mod failure;
+mod feed_events;
 mod gc;
 mod health;
 mod key;
 mod output;
+mod start;
 mod value_limit;
+mod watch;
 mod ycsb;
 
 use std::process::ExitCode;
@@ -49,6 +53,10 @@ async fn run(args: Args) -> Result<(), Failure> {
         Command::Put(put) => data::put(&args, put).await,
         Command::Delete { keys } => data::delete(&args, keys).await,
         Command::Scan(scan) => data::scan(&args, out, scan).await,
+        Command::Watch(_) if args.raw => {
+            Err("only the changes of transactions can be watched; leave out `--raw`".into())
+        }
+        Command::Watch(watch) => watch::run(&args, out, watch).await,
         Command::Stores { long, check } => health::stores(&args, out, *long, *check).await,
         Command::Regions { range, check } => health::regions(&args, out, range, *check).await,
         Command::Locks { .. } | Command::Gc(_) if args.raw => {

@@ -3,6 +3,7 @@
 mod health;
 mod released;
 mod scripting;
+mod watch;
 mod workloads;
 
 use std::io::Write;

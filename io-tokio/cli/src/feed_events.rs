@@ -1,0 +1,69 @@
+//! Prints the events of a change feed, which the library only logs.
+
+use std::time::Duration;
+
+use tikv::driver::{
+    Action, Driver, Endpoint, Event, Instant, Responder, Task, Ticket, TokioDriver,
+};
+
+use crate::failure::warn;
+
+/// A driver that prints a warning when a feed waits for long, or has split a region.
+pub(crate) struct WarningDriver(pub(crate) TokioDriver);
+
+impl Driver for WarningDriver {
+    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
+        self.0.start(action, reply)
+    }
+
+    fn cancel(&self, ticket: Ticket) {
+        self.0.cancel(ticket);
+    }
+
+    fn withdraw(&self, ticket: Ticket) -> bool {
+        self.0.withdraw(ticket)
+    }
+
+    fn spawn(&self, task: Task) {
+        self.0.spawn(task);
+    }
+
+    fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    fn seed(&self) -> u64 {
+        self.0.seed()
+    }
+
+    fn reconnect(&self, store: &Endpoint) {
+        self.0.reconnect(store);
+    }
+
+    fn report(&self, event: &Event) {
+        match event {
+            Event::FeedBlocked {
+                region,
+                lock,
+                waited,
+            } => {
+                let waited = humantime::format_duration(Duration::from_secs(waited.as_secs()));
+                let cause = match lock {
+                    Some((key, start_ts)) => format!("transaction {start_ts} has locked {key:?}"),
+                    None => format!(
+                        "region {region} waits for a lock that is gone; transfer its leader"
+                    ),
+                };
+                warn(format_args!("no progress for {waited}: {cause}"));
+            }
+            Event::FeedSplitRegion { region } => warn(format_args!(
+                "split region {region} at `r` and `s`, since writes of keys that begin with `r` \
+                 kept interrupting the feed (`--no-split`)"
+            )),
+            Event::BarrierLost { name, cause } => {
+                warn(format_args!("the barrier {name:?} has expired: {cause}"));
+            }
+            _ => {}
+        }
+    }
+}

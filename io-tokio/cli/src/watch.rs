@@ -1,0 +1,194 @@
+//! Prints the changes of a range as they are committed.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt};
+use serde_json::json;
+use tikv::feed::{Change, ChangeBatch, ChangeFeed};
+use tikv::{Error, Key, KeyRange, Timestamp, TransactionClient, Value};
+
+use crate::args::{Args, WatchArgs};
+use crate::failure::{Failure, INTERRUPTED, warn};
+use crate::key::word;
+use crate::output::{Output, with_strings};
+
+/// The time after Ctrl-C in which the reader must take the rest of a batch.
+const LAST_BATCH_TIME: Duration = Duration::from_secs(2);
+
+pub(crate) async fn run(args: &Args, out: Output, watch: &WatchArgs) -> Result<(), Failure> {
+    let range = watch.range.nonempty_range()?;
+    let client = args.feed_client().await?;
+    let feed = start(&client, range, watch).await;
+    let feed = feed.map_err(|error| with_flags(error, None))?;
+    tokio::spawn(exit_after_ctrl_c());
+    let printer = Printer {
+        out,
+        old_values: watch.old_values,
+    };
+    tokio::select! {
+        // The signal is handled before the first line, and then only between batches.
+        biased;
+        Ok(()) = tokio::signal::ctrl_c() => Ok(()),
+        ended = printer.follow(feed.checkpoint(), feed) => ended,
+    }
+}
+
+async fn start(
+    client: &TransactionClient,
+    range: KeyRange,
+    watch: &WatchArgs,
+) -> tikv::Result<ChangeFeed> {
+    let mut options = client.watch(range).max_bytes(watch.max_bytes);
+    if let Some(after) = watch.after {
+        options = options.after(after.timestamp(client).await?);
+    }
+    if let Some(name) = &watch.barrier {
+        options = options.barrier(name, watch.barrier_ttl);
+    }
+    if watch.old_values {
+        options = options.old_values();
+    }
+    if watch.no_split {
+        options = options.without_splits();
+    }
+    options.await
+}
+
+/// Ends the process if Ctrl-C does not, because the output is blocked.
+async fn exit_after_ctrl_c() {
+    if tokio::signal::ctrl_c().await.is_ok() {
+        tokio::time::sleep(LAST_BATCH_TIME).await;
+        std::process::exit(INTERRUPTED.into());
+    }
+}
+
+/// Adds the flags that avoid an error. `checkpoint` is the last one that was printed.
+fn with_flags(error: Error, checkpoint: Option<Timestamp>) -> Failure {
+    let message = error.to_string();
+    let flags = match (&error, checkpoint) {
+        (Error::ChangesTooLarge { commit_ts, limit }, Some(checkpoint)) => {
+            return format!(
+                "the changes committed at {commit_ts} exceed the limit of {limit} bytes; resume \
+                 with `--after {checkpoint}` and a higher `--max-bytes`, or skip them with \
+                 `--after {commit_ts}`"
+            )
+            .into();
+        }
+        (
+            Error::SnapshotTooOld {
+                start_ts,
+                safe_point,
+            },
+            _,
+        ) => {
+            return format!(
+                "the changes after {start_ts} are incomplete, since the GC safe point is \
+                 {safe_point}; start with a later `--after` or without one, and hold back GC with \
+                 `--barrier`"
+            )
+            .into();
+        }
+        (Error::InvalidArgument { .. }, _) if message.contains("watch a range within") => {
+            "`--prefix`, `--from` and `--to` set the range, such as `--to r` or `--from s`, and \
+             `--keyspace` names the keyspace"
+        }
+        (Error::InvalidArgument { .. }, _) if message.contains("let the feed do so") => {
+            "leave out `--no-split`"
+        }
+        (Error::InvalidArgument { .. }, _) if message.contains("is in the future") => {
+            "`--after` sets the start"
+        }
+        (Error::InvalidArgument { .. }, _) if message.contains("has raw data") => {
+            "`--keyspace` names the keyspace"
+        }
+        _ => return error.into(),
+    };
+    format!("{message}; on the command line, {flags}").into()
+}
+
+#[derive(Clone, Copy)]
+struct Printer {
+    out: Output,
+    old_values: bool,
+}
+
+impl Printer {
+    /// Prints the start and then each batch, until an error that is not temporary.
+    async fn follow(
+        self,
+        mut checkpoint: Timestamp,
+        mut batches: impl Stream<Item = tikv::Result<ChangeBatch>> + Unpin,
+    ) -> Result<(), Failure> {
+        self.checkpoint(checkpoint)?;
+        while let Some(batch) = batches.next().await {
+            match batch {
+                Ok(batch) => {
+                    for change in batch.changes {
+                        self.change(change)?;
+                    }
+                    checkpoint = batch.checkpoint;
+                    self.checkpoint(checkpoint)?;
+                }
+                Err(error) if error.is_temporary() => warn(format_args!("retrying: {error}")),
+                Err(error) => return Err(with_flags(error, Some(checkpoint))),
+            }
+            // During a backlog the next batch is always ready, and Ctrl-C must be noticed.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    fn checkpoint(self, checkpoint: Timestamp) -> io::Result<()> {
+        let json = json!({ "checkpoint": checkpoint.as_u64() });
+        let json = with_strings(json, &["checkpoint"]);
+        self.out.line("checkpoint", checkpoint, &json)?;
+        io::stdout().flush()
+    }
+
+    fn change(self, change: Change) -> io::Result<()> {
+        let escaped = |value: Value| Key::from(value.into_bytes()).to_string();
+        let (value, old_value) = (change.value.map(escaped), change.old_value.map(escaped));
+        let (key, commit_ts) = (change.key, change.commit_ts);
+        if self.out.json {
+            let mut row = vec![json!({ "key": key.to_string(), "value": value })];
+            row.extend(self.old_values.then(|| json!({ "old_value": old_value })));
+            let times =
+                json!({ "commit_ts": commit_ts.as_u64(), "start_ts": change.start_ts.as_u64() });
+            row.push(with_strings(times, &["commit_ts", "start_ts"]));
+            return self.out.joined_line("", "", &row);
+        }
+        let key = word(&key);
+        let line = |name, rest: String| {
+            let rest = format!("{commit_ts}  {key}{rest}");
+            self.out.line(name, rest, &serde_json::Value::Null)
+        };
+        if let Some(old_value) = old_value {
+            line("old", format!("  {old_value}"))?;
+        }
+        match value {
+            Some(value) => line("put", format!("  {value}")),
+            None => line("delete", String::new()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+
+    use super::*;
+
+    /// A real feed has such an error only after an outage of many seconds.
+    #[tokio::test]
+    async fn a_temporary_error_does_not_end_the_command() {
+        let errors = [Error::NoReplica { region: 7 }, Error::TransactionEnded];
+        let printer = Printer {
+            out: Output { json: false },
+            old_values: false,
+        };
+        let ended = printer.follow(Timestamp::ZERO, stream::iter(errors.map(Err)));
+        let failure = ended.await.unwrap_err();
+        assert_eq!(failure.downcast_ref(), Some(&Error::TransactionEnded));
+    }
+}
