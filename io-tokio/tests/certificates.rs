@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use crate::common::feed::next_keys;
 use crate::common::simulated::*;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tikv::Tls;
@@ -81,6 +82,19 @@ async fn write(ca: &str, server: Identity, client: Option<Identity>) -> tikv::Re
     let version = tikv::HttpRequest::get("/pd/api/v1/version");
     raw.pd().http(version).await?.error_for_status()?;
     raw.put("k", "v").await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_feed_uses_the_certificates() {
+    let (ca, network) = (authority("ours"), Network::new());
+    let cluster = start(&network, &ca.pem(), &issue(&ca, "tikv", 4000)).await;
+    let (certificate, key) = issue(&ca, "client", 4000);
+    let tls = Tls::ca_pem(ca.pem()).server_name("tikv");
+    let config = config_on(&network).with_tls(tls.identity_pem(certificate, key));
+    let client = config.connect(cluster.pd_endpoints()).await.unwrap();
+    let mut feed = client.watch("a".."c").await.unwrap();
+    client.put("b", "v").await.unwrap();
+    assert_eq!(next_keys(&mut feed).await, ["b"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,8 @@
 
 mod common;
 
+#[cfg(feature = "blocking")]
+mod blocking_feed;
 #[cfg(feature = "tls")]
 mod certificates;
 mod clients;

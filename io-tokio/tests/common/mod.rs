@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "each test file uses its part")]
 
+pub(crate) mod feed;
 pub(crate) mod raw_codec;
 pub(crate) mod simulated;
 

@@ -3,6 +3,7 @@
 mod connections;
 mod connector;
 mod endpoints;
+mod feeds;
 mod idle;
 mod kept_values;
 mod options;

@@ -1,0 +1,141 @@
+//! The call of a change feed: its start, its end, and its connection.
+
+use std::sync::Arc;
+
+use tikv::driver::TokioDriver;
+use tikv::feed::ChangeFeed;
+use tikv::{Error, TransactionClient};
+use tikv_mock::ChangeDataControl;
+
+use super::*;
+use crate::common::feed::next_keys;
+
+impl Setup {
+    fn service(&self) -> ChangeDataControl {
+        self.cluster.cluster().change_data()
+    }
+
+    /// A feed of `a..c` whose registration has reached the store.
+    async fn feed(&self, client: &TransactionClient) -> ChangeFeed {
+        let feed = client.watch("a".."c").await.unwrap();
+        sleep(secs(2)).await;
+        assert_eq!(self.service().stats().open_calls, 1);
+        feed
+    }
+
+    async fn assert_follows(&self, feed: &mut ChangeFeed, key: &'static str) {
+        self.cluster.cluster().put(key, "v");
+        assert_eq!(next_keys(feed).await, [key]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_are_sent_before_the_response_headers() {
+    let setup = Setup::with(GrpcCluster::builder().regions(["b"])).await;
+    // The store sends its headers with the first message.
+    setup.service().hold_scans(true);
+    let config = setup.config();
+    let timeout = config.requests.timeout;
+    let client = config.connect(&setup.pd).await.unwrap();
+    let mut feed = setup.feed(&client).await;
+    sleep(timeout).await;
+    let stats = setup.service().stats();
+    assert_eq!((stats.calls, stats.pending_scans, stats.rows), (1, 2, 0));
+    setup.service().hold_scans(false);
+    setup.assert_follows(&mut feed, "b").await;
+    assert_eq!(setup.service().stats().calls, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_end_of_a_feed_closes_its_call_at_the_store() {
+    for has_messages in [false, true] {
+        for end in ["drop", "close the client", "close the driver"] {
+            let setup = Setup::new().await;
+            setup.service().hold_scans(!has_messages);
+            let driver = Arc::new(TokioDriver::new(&setup.config()).unwrap());
+            let client =
+                TransactionClient::connect_on(driver.clone(), &setup.pd, Default::default());
+            let client = client.await.unwrap();
+            let mut feed = Some(setup.feed(&client).await);
+            let connections = setup.store_connections();
+            match end {
+                "drop" => feed = None,
+                "close the client" => _ = client.clone().close(secs(1)).await,
+                _ => driver.close().await,
+            }
+            // Too short for the store to notice at its next message. The feed is not polled.
+            sleep(secs(1) / 100).await;
+            let stats = setup.service().stats();
+            let found = (stats.calls, stats.open_calls, stats.registrations);
+            assert_eq!(found, (1, 0, 0), "{end}, messages: {has_messages}");
+            if let Some(feed) = &mut feed {
+                while feed.try_next().await.unwrap().is_some() {}
+                assert_eq!(client.watch("a".."c").await.unwrap_err(), Error::Closed);
+            } else {
+                assert!(connections.iter().all(Connection::is_open));
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_keeps_its_connection_beyond_the_idle_timeout() {
+    for has_messages in [false, true] {
+        let setup = Setup::new().await;
+        setup.service().hold_scans(!has_messages);
+        let mut config = setup.config();
+        config.grpc.idle_timeout = secs(1);
+        let client = config.connect(&setup.pd).await.unwrap();
+        let mut feed = setup.feed(&client).await;
+        sleep(secs(30)).await;
+        setup.service().hold_scans(false);
+        setup.assert_follows(&mut feed, "a").await;
+        assert_eq!(setup.service().stats().calls, 1);
+        let open = || {
+            let connections = setup.store_connections();
+            connections.iter().filter(|it| it.is_open()).count()
+        };
+        assert_eq!(open(), 1);
+        drop(feed);
+        sleep(secs(1)).await;
+        assert_eq!(open(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_feed_resumes_after_a_fault_of_its_store_or_its_connection() {
+    let setup = Setup::new().await;
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    let mut feed = setup.feed(&client).await;
+    for fault in ["a restart", "a reset", "a loss of packets"] {
+        let (connections, calls) = (setup.store_connections(), setup.service().stats().calls);
+        match fault {
+            "a restart" => {
+                setup.cluster.stop_store(1).await;
+                sleep(secs(3)).await;
+                setup.cluster.start_store(1).await.unwrap();
+            }
+            "a reset" => connections.iter().for_each(Connection::reset),
+            _ => connections.iter().for_each(Connection::lose_packets),
+        }
+        setup.assert_follows(&mut feed, fault).await;
+        assert!(setup.service().stats().calls > calls, "{fault}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_outage_is_a_temporary_error() {
+    let setup = Setup::new().await;
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    let mut feed = setup.feed(&client).await;
+    setup.cluster.stop_store(1).await;
+    let error = loop {
+        match feed.try_next().await {
+            Ok(batch) => assert_eq!(batch.unwrap().changes, []),
+            Err(error) => break error,
+        }
+    };
+    assert!(error.is_temporary(), "{error}");
+    setup.cluster.start_store(1).await.unwrap();
+    setup.assert_follows(&mut feed, "a").await;
+}
