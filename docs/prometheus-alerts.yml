@@ -90,3 +90,16 @@ groups:
           description: >-
             Old versions fill the disks of TiKV. `tikv gc --status` lists the barriers that hold the
             safe point back. Raise the limit of this rule if you keep versions for hours.
+
+      - alert: TikvChangeFeedBehind
+        # It must fire before GC passes the feed, which ends it: by default after ten minutes.
+        expr: max by (job) (tikv_client_feed_lag_seconds) > 60
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A change feed of {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            The application takes its batches too slowly, a region is unavailable, or a long
+            transaction holds the feed back. The log event `change feed waits for a transaction`
+            names its lock.

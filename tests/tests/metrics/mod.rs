@@ -9,6 +9,7 @@ mod calls;
 mod client_go;
 mod commits;
 mod connections;
+mod feeds;
 mod liveness;
 mod locks;
 mod routing;
@@ -27,6 +28,7 @@ fn scrapes() -> Vec<&'static Scrape> {
         calls::SCRAPES,
         commits::SCRAPES,
         connections::SCRAPES,
+        feeds::SCRAPES,
         liveness::SCRAPES,
         locks::SCRAPES,
         routing::SCRAPES,
