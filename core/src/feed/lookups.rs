@@ -133,8 +133,18 @@ impl FeedLookups {
         permit.wait().await;
         let mut leaders = Vec::new();
         while !rest.is_empty() {
-            self.check_raw_data(&mut call, rest.start()).await?;
-            let leader = self.leader_of(&mut call, rest.start()).await?;
+            let found = match self.check_raw_data(&mut call, rest.start()).await {
+                Ok(()) => self.leader_of(&mut call, rest.start()).await,
+                Err(error) => Err(error),
+            };
+            let leader = match found {
+                // Other calls fail at once during a flashback. A feed outlasts it.
+                Err(error @ Error::Region(_)) => {
+                    call.back_off(BackoffKind::RegionScheduling, error).await?;
+                    continue;
+                }
+                found => found?,
+            };
             rest = match leader.range.end() {
                 Some(end) => KeyRange::new(end.clone(), rest.end().cloned()),
                 None => KeyRange::empty(),
@@ -187,7 +197,8 @@ impl FeedLookups {
         }
         let cluster = &self.handle.cluster;
         let request = |region: &CachedRegion| RawScanRequest {
-            start_key: cluster.regions.codec().encode_range(region.range()).0,
+            // Also an empty start is encoded: the region may begin at that encoding.
+            start_key: cluster.regions.codec().encode_key(region.start()),
             end_key: Bytes::new(),
             limit: RAW_SAMPLE,
             key_only: true,
