@@ -48,7 +48,11 @@ impl SimState {
         let safe_point = old.min(oldest_lock.saturating_sub(1));
         let pd = self.cluster.pd_mut();
         let reached = pd.advance_safe_points(now_ms, safe_point).unwrap_or(0);
-        self.cluster.run_gc();
+        // A scan of a change feed can't be refused as a read is. Feeds rely on the 100 s that GC
+        // waits before it removes versions, and the leap skips those.
+        if self.cluster.change_data().stats(None).calls == 0 {
+            self.cluster.run_gc();
+        }
         self.recorder
             .log(self.now, || format!("GC up to {reached}"));
         if reached > EPOCH_MS << 18 {
