@@ -155,6 +155,7 @@ fn every_method_that_is_an_option_is_set_by_a_workload_or_the_model() {
                 Workload::Admin | Workload::Combined => true,
                 // It needs several seeds to take shared locks.
                 Workload::Mixed => missing.contains("LockKeys::shared"),
+                Workload::Feed => missing.iter().any(|it| it.starts_with("WatchRange::")),
                 _ => seed == 0,
             };
             if missing.is_empty() || !is_due {

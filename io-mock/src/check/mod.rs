@@ -17,6 +17,8 @@
 //! - `leftover_locks::no_leftover_locks`: no lock is left after all have expired.
 //! - `queue::in_order`: each item of a queue is taken once, in its order.
 //! - `constant_total::constant_total`: every snapshot of a range has the same total.
+//! - `feed::exact_batches`: each batch of a change feed has exactly the commits up to its
+//!   checkpoint.
 //! - `raw::reads_are_current`: a raw read returns a value that was current while it ran.
 //! - `raw::no_lost_write`: an acknowledged raw write was applied while its call ran.
 //! - `raw::linearizable`: raw calls on one key are linearizable.
@@ -30,6 +32,8 @@
 pub mod append;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod constant_total;
+#[cfg(any(test, feature = "workloads"))]
+pub(crate) mod feed;
 mod ground_truth;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod isolation;

@@ -68,7 +68,10 @@ impl Called {
             | Error::Protocol { .. }
             | Error::ClusterIdMismatch { .. } => false,
             _ => match error.kind() {
-                ErrorKind::InvalidArgument | ErrorKind::TooLarge => self.given == Given::Mistake,
+                // The workload `feed` checks their causes.
+                ErrorKind::InvalidArgument | ErrorKind::TooLarge => {
+                    self.given == Given::Mistake || self.receiver == "ChangeFeed"
+                }
                 ErrorKind::Undetermined => self.may_be_undetermined(),
                 ErrorKind::Conflict => self.may_conflict() || self.given == Given::CheckedReads,
                 ErrorKind::Constraint => self.may_conflict(),
@@ -85,7 +88,7 @@ impl Called {
             ("Transaction", _, Given::Optimistic) if WRITES.contains(&self.name) => 0..=0,
             ("Transaction", "lock_keys", Given::Optimistic | Given::Pipelined) => 0..=0,
             // A watch counts only when it begins.
-            ("Watch", ..) | (_, "connect_on", _) | (.., Given::Mistake) => 0..=own,
+            ("Watch" | "ChangeFeed", ..) | (_, "connect_on", _) | (.., Given::Mistake) => 0..=own,
             // The calls inside them count, too.
             ("RangeTask", ..) => own..=u64::MAX,
             _ if self.is_whole_transaction() => own..=u64::MAX,

@@ -6,6 +6,8 @@
 //! - `bank`: move money and count it. Checks: the total; all rules for transactions.
 //! - `combined`: combine all calls of transactions, also at once, dropped and with short timeouts.
 //!   Checks: each result agrees with a model; calls end in time.
+//! - `feed`: change feeds beside writers of every commit mode. Checks: each batch equals the
+//!   committed history; errors have a cause; after the faults each feed passes the last commit.
 //! - `gc`: collect garbage beside writers, old snapshots and long transactions. Checks: a barrier
 //!   holds; all rules for transactions.
 //! - `healing`: calls of every kind on one client. Checks: its errors are temporary; after the
@@ -41,6 +43,8 @@ mod calls;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod combined;
 mod errors;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod feed;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod gc;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -134,6 +138,7 @@ workloads! {
     Admin = admin, "admin";
     TxnRegister = txn_register, "txn-register";
     Healing = healing, "healing";
+    Feed = feed, "feed";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the
@@ -240,6 +245,7 @@ impl Workload {
         };
         let run = match self {
             Workload::Admin => admin::configure(run),
+            Workload::Feed => feed::draw_cluster(run),
             _ => run,
         };
         let run = run
@@ -279,8 +285,10 @@ impl Workload {
             let shortest = time.max(config.latency.max * messages);
             config.managed_lock_ttl = config.managed_lock_ttl.max(shortest);
         }
-        if self == Workload::Gc {
-            gc::configure(config);
+        match self {
+            Workload::Gc => gc::configure(config),
+            Workload::Feed => feed::configure(config),
+            _ => {}
         }
     }
 

@@ -40,7 +40,7 @@ enum Needs {
     NextGeneration,
 }
 
-const FEATURES: [Row; 9] = [
+const FEATURES: [Row; 10] = [
     Row {
         name: "pipelined transactions",
         needs: Needs::Tikv(ServerVersion::release(8, 5, 2)),
@@ -50,6 +50,13 @@ const FEATURES: [Row; 9] = [
             "TransactionClient::transact_with",
         ],
         given: Some(Given::Pipelined),
+    },
+    Row {
+        name: "change feeds",
+        needs: Needs::Tikv(ServerVersion::release(8, 5, 4)),
+        feature: Feature::ChangeFeed,
+        calls: &["WatchRange::into_future"],
+        given: None,
     },
     Row {
         name: "shared locks",

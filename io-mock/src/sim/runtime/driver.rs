@@ -1,11 +1,12 @@
 //! The driver of a client in virtual time.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tikv_core::driver::{
-    Action, CallResult, Driver, Endpoint, Event, Instant, Measure, Responder, Task, Ticket,
+    Action, CallResult, Driver, Endpoint, Event, FeedMeasure, Instant, Measure, Responder, Task,
+    Ticket,
 };
 
 use crate::request::watch;
@@ -36,6 +37,8 @@ struct Client {
     real: Option<Arc<RealDriver>>,
     /// The number of calls that metrics have counted as failed, once a workload has turned them on.
     failures: OnceLock<Arc<AtomicU64>>,
+    /// The most memory that a change feed has reported in its metrics.
+    feed_bytes_max: AtomicUsize,
     /// The requests, while a workload counts them.
     tally: Mutex<Option<RequestTally>>,
 }
@@ -76,6 +79,7 @@ impl SimDriver {
                 seed,
                 real,
                 failures: OnceLock::new(),
+                feed_bytes_max: AtomicUsize::new(0),
                 tally: Mutex::default(),
             }),
         }
@@ -95,6 +99,12 @@ impl SimDriver {
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn failures(&self) -> Option<Arc<AtomicU64>> {
         self.client.failures.get().cloned()
+    }
+
+    /// The most memory that a change feed has reported since the last call of this.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn take_feed_bytes_max(&self) -> usize {
+        self.client.feed_bytes_max.swap(0, Ordering::Relaxed)
     }
 
     fn tally(&self) -> MutexGuard<'_, Option<RequestTally>> {
@@ -228,6 +238,10 @@ impl Driver for SimDriver {
             && !matches!(ended.result, CallResult::Ok | CallResult::Dropped)
         {
             failures.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Measure::Feed(FeedMeasure::Reading { held_bytes, .. }) = measure {
+            let most = &self.client.feed_bytes_max;
+            most.fetch_max(*held_bytes, Ordering::Relaxed);
         }
     }
 

@@ -229,6 +229,14 @@ coverage! {
     KeyspaceDisabled = "a keyspace was disabled", rare;
     /// A client that had lived through faults did all that a new one did.
     ClientHealed = "a client healed", usual;
+    /// A change feed delivered changes while faults happened.
+    FeedDelivered = "a feed delivered under faults", rare;
+    /// GC passed a change feed.
+    FeedTooOld = "a feed was too old", rare;
+    /// A commit exceeded the memory bound of a change feed.
+    FeedChangesTooLarge = "a commit was too large for a feed", rare;
+    /// A change feed ended instead of splitting a region.
+    FeedSplitRefused = "a feed refused to split a region", rare;
 }
 
 impl fmt::Display for CoveragePoint {
