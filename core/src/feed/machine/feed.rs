@@ -248,6 +248,13 @@ impl FeedMachine {
         let Some(range) = self.scope.piece_in(&leader) else {
             return;
         };
+        // The call may have reached another store, which now has the old address and keeps it open.
+        let call = self.calls.get(&leader.store);
+        if call.is_some_and(|call| call.endpoint.address() != leader.endpoint.address()) {
+            let (kind, message) = (BackoffKind::TikvRpc, "the store has a new address");
+            let moved = Interruption::at(&leader, "call_ended", kind, message);
+            self.drop_call(leader.store, &moved);
+        }
         let mut replaced = Vec::new();
         for piece in self.pieces.overlapping(&range) {
             match piece.state.leader() {
