@@ -156,6 +156,9 @@ impl<'a> FeedTask<'a> {
                 sent: true,
             }),
         };
+        if message.is_err() {
+            self.calls.remove(&store);
+        }
         self.shared.update(|machine| match message {
             Ok(message) => machine.on_message(store, message, now),
             Err(error) => machine.on_call_ended(store, error, now),
