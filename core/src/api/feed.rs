@@ -77,6 +77,7 @@ impl TransactionClient {
 /// - [`Error::SnapshotTooOld`]: GC has passed the start. Read a new snapshot, and watch from there.
 /// - [`Error::Unsupported`]: a store is older than 8.5.4, or the keyspace is not in the default
 ///   group of the timestamp service.
+/// - The keyspace is [disabled](Error::is_keyspace_disabled).
 /// - PD or a region was not available within the budget or the client's timeout. That timeout does
 ///   not apply to the feed itself.
 ///
