@@ -7,10 +7,12 @@
 //! | `KEYSPACE` | the keyspace, in a cluster with API v2 |
 //! | `DISPOSABLE_CLUSTER` | `1` lets tests advance the GC safe point and the external timestamp of that cluster. Otherwise they serve their own. `--include-ignored` adds GC rounds, of 100 s each |
 //! | `TRANSFERS` | how many transfers each caller of `transfers` attempts |
+//! | `FEED_SECONDS` | how long the writers of `feed` run. It needs `DISPOSABLE_CLUSTER` |
 //!
 //! The tests leave keys and regions behind, mostly under `real/`.
 
 mod basics;
+mod feed;
 mod gc;
 mod locking;
 mod one_call;

@@ -10,7 +10,7 @@ use tikv::{Error, Result, TransactionClient, TransactionOptions};
 use crate::{MINUTE, Prefix, Target, all_modes};
 
 /// Lets this many requests pass, and none after them.
-struct StopAfter(AtomicIsize);
+pub(crate) struct StopAfter(pub(crate) AtomicIsize);
 
 impl Interceptor for StopAfter {
     fn on_request(&self, _: &mut RequestInfo) -> Result<()> {
