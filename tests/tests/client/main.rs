@@ -8,6 +8,7 @@ mod composite_deadlines;
 mod contract;
 mod deadlines;
 mod errors;
+mod feed;
 mod gc;
 mod keyspaces;
 mod locking;

@@ -201,6 +201,34 @@ async fn service(config: Config, serve: impl AsyncFn(&TransactionClient)) -> Res
     Ok(())
 }
 
+async fn feed(client: TransactionClient, saved: tikv::Timestamp) -> Result<()> {
+    // ANCHOR: feed
+    let range = KeyRange::prefix("stock/");
+    let mut feed = client.watch(range.clone()).await?;
+    // The feed has exactly the changes after this snapshot.
+    let rows = client.snapshot_at(feed.checkpoint()).scan(range);
+    println!("{} rows", rows.count().await?);
+    loop {
+        let batch = match feed.try_next().await {
+            Ok(Some(batch)) => batch,
+            Ok(None) => break, // The client is closed.
+            Err(error) if error.is_temporary() => continue,
+            Err(error) => return Err(error),
+        };
+        for change in batch.changes {
+            println!("{} is now {:?}", change.key, change.value);
+        }
+    }
+    // ANCHOR_END: feed
+
+    // ANCHOR: feed_resume
+    let watch = client.watch(KeyRange::prefix("order/")).after(saved);
+    let downtime = Duration::from_secs(3600);
+    let feed = watch.barrier("order index", downtime).await?;
+    // ANCHOR_END: feed_resume
+    Ok(())
+}
+
 async fn barrier(client: TransactionClient) -> Result<()> {
     // ANCHOR: barrier
     let snapshot = client.snapshot().await?;

@@ -86,7 +86,10 @@ impl Run {
         let mut pace = interval(every);
         while pace.tick().await + every < self.end {
             let split = self.client.regions().split_at([self.key()]).await;
-            assert!(split.as_ref().err().is_none_or(tikv::Error::is_temporary), "{split:?}");
+            assert!(
+                split.as_ref().err().is_none_or(tikv::Error::is_temporary),
+                "{split:?}"
+            );
         }
         Ok(())
     }
@@ -130,12 +133,15 @@ impl Run {
         let due = committed.iter().filter(|it| it.0 <= feed.checkpoint());
         let lost: Vec<_> = due.filter(|it| !copy.transactions.contains(it)).collect();
         assert_eq!(lost, [&(start, start); 0]);
-        let (changes, transactions) = (copy.changes, copy.transactions.len());
+        let (changes, transactions) = (copy.delays.len(), copy.transactions.len());
         assert!(changes > 0 && copy.compared > 0);
         println!(
             "{changes} changes of {transactions} transactions; {} snapshots compared; {restarts} restarts",
             copy.compared
         );
+        copy.delays.sort();
+        let [p50, p99] = [50, 99].map(|percent| copy.delays[changes * percent / 100]);
+        println!("delay: p50 {p50:.1?}, p99 {p99:.1?}");
         Ok(())
     }
 }
@@ -144,7 +150,8 @@ impl Run {
 struct Copy {
     rows: BTreeMap<Key, Value>,
     transactions: BTreeSet<(Timestamp, Timestamp)>,
-    changes: usize,
+    /// From the commit timestamp to the delivery, by this machine's clock.
+    delays: Vec<Duration>,
     compared: usize,
     compared_at: Option<Instant>,
 }
@@ -161,9 +168,15 @@ impl Copy {
                 None => self.rows.remove(&change.key),
             };
             // So no change between two snapshots is missing, either.
-            assert_eq!(change.old_value, old.filter(|it| !it.is_empty()), "{change:?}");
-            self.transactions.insert((change.commit_ts, change.start_ts));
-            self.changes += 1;
+            assert_eq!(
+                change.old_value,
+                old.filter(|it| !it.is_empty()),
+                "{change:?}"
+            );
+            self.transactions
+                .insert((change.commit_ts, change.start_ts));
+            self.delays
+                .push(change.commit_ts.to_time().elapsed().unwrap_or_default());
         }
     }
 

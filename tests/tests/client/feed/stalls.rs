@@ -1,0 +1,99 @@
+//! Locks that hold a feed back.
+
+use tikv_core::driver::Event;
+use tikv_core::{KeyRange, TransactionOptions};
+
+use super::{MINUTE, Observer, SECOND, until, write};
+use crate::{calm, lock_on};
+
+#[test]
+fn abandoned_locks_are_removed_in_one_round() {
+    calm(&["c"]).run(async |sim| {
+        let client = sim.client().await?;
+        let mut feed = client.watch("a".."e").await?;
+        for index in 0..50 {
+            sim.cluster().leave_lock(format!("b{index}"), SECOND);
+        }
+        let (last, began) = (write(&client, &[("d", "1")]).await?, sim.now());
+        assert_eq!(until(&mut feed, last).await?, "d=1");
+        assert!(sim.now().since(began) < 12 * SECOND);
+        sim.cluster().assert_no_locks();
+        Ok(())
+    });
+}
+
+/// The store ignores the bounds of a range without an end.
+#[test]
+fn a_feed_without_an_end_also_removes_locks_before_its_start() {
+    calm(&["s"]).run(async |sim| {
+        let client = sim.client().await?;
+        let mut feed = client.watch("u"..).await?;
+        sim.cluster().leave_lock("t", SECOND);
+        let last = write(&client, &[("s", "1"), ("v", "1")]).await?;
+        assert_eq!(until(&mut feed, last).await?, "v=1");
+        assert_eq!(lock_on(&sim, "t"), None);
+        Ok(())
+    });
+}
+
+#[test]
+fn an_open_transaction_is_awaited_and_reported() {
+    calm(&[]).run(async |sim| {
+        let range = KeyRange::prefix("k/");
+        (1..20).for_each(|index| sim.cluster().split_at(format!("k/{index:02}")));
+        let (observer, client) = Observer::connect(&sim, None).await?;
+        let mut feed = client.watch(range).await?;
+        let open = client.begin_with(TransactionOptions::pipelined()).await?;
+        open.put("k/open", "1").await?;
+        open.flush().await?;
+        write(&client, &[("k/later", "1")]).await?;
+        sim.sleep(100 * SECOND).await;
+
+        let events = observer.events();
+        assert_eq!(events.len(), 3);
+        let expected = Some(("k/open".into(), open.start_timestamp()));
+        let is_right =
+            |it: &Event| matches!(it, Event::FeedBlocked { lock, .. } if *lock == expected);
+        assert!(events.iter().all(is_right), "{events:?}");
+        // Nor were the regions that share its resolved timestamp scanned again.
+        assert_eq!(observer.causes(), ["start"; 20]);
+        let last = open.commit().await?.commit_ts.unwrap();
+        assert_eq!(until(&mut feed, last).await?, "k/later=1 k/open=1");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_new_registration_ends_the_wait_for_a_lock_that_is_gone() {
+    calm(&[]).run(async |sim| {
+        let (observer, client) = Observer::connect(&sim, None).await?;
+        let mut feed = client.watch("a".."e").await?;
+        feed.try_next().await?;
+        assert!(sim.cluster().change_data().remember_missing_lock("b"));
+        let last = write(&client, &[("d", "1")]).await?;
+        assert_eq!(until(&mut feed, last).await?, "d=1");
+        assert_eq!(observer.causes(), ["start", "stall"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lock_that_another_subscriber_keeps_in_the_store_is_reported() {
+    calm(&[]).run(async |sim| {
+        let (observer, client) = Observer::connect(&sim, None).await?;
+        let (mut feed, _other) = (client.watch("a".."e").await?, client.watch("e".."g").await?);
+        feed.try_next().await?;
+        assert!(sim.cluster().change_data().remember_missing_lock("b"));
+        let last = write(&client, &[("d", "1")]).await?;
+        sim.sleep(MINUTE).await;
+        let events = observer.events();
+        assert!(
+            matches!(events[..], [Event::FeedBlocked { lock: None, .. }]),
+            "{events:?}"
+        );
+        // As the log advises.
+        assert!(sim.cluster().move_leader_of("b"));
+        assert_eq!(until(&mut feed, last).await?, "d=1");
+        Ok(())
+    });
+}
