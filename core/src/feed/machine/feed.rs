@@ -144,6 +144,7 @@ impl FeedMachine {
         let state = PieceState {
             stage: PieceStage::Locating(serial),
             failures: self.no_failures(cause),
+            advanced: (Timestamp::ZERO, self.now),
         };
         self.held.lift_horizon();
         self.pieces = Pieces::whole(self.scope.range.clone(), from, state);
@@ -297,7 +298,6 @@ impl FeedMachine {
                 request_id,
                 rows: RowMatcher::new(piece.range().clone(), from),
                 heard_at: self.now,
-                advanced_at: self.now,
                 unexplained: 0,
             }));
         }

@@ -123,7 +123,7 @@ impl FeedMachine {
                 call.scan_heard_at = self.now;
                 if registration.rows.phase != ScanPhase::Scanning {
                     call.on_scanned(registration.id());
-                    (registration.heard_at, registration.advanced_at) = (self.now, self.now);
+                    registration.heard_at = self.now;
                     // A store scans what GC has left, without an error.
                     self.steps.push_back(FeedStep::CheckSafePoint(SafePointJob {
                         piece: start.clone(),
@@ -150,9 +150,13 @@ impl FeedMachine {
             {
                 registration.heard_at = self.now;
                 if registration.rows.on_resolved(message.ts.into()) {
-                    (registration.advanced_at, registration.unexplained) = (self.now, 0);
+                    registration.unexplained = 0;
                 }
-                if registration.rows.phase == ScanPhase::Live {
+                let (highest, phase) = (registration.rows.resolved, registration.rows.phase);
+                if highest > piece.state.advanced.0 {
+                    piece.state.advanced = (highest, self.now);
+                }
+                if phase == ScanPhase::Live {
                     self.count_resolved(&start, message.ts.into());
                 }
             }

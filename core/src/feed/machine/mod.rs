@@ -2,10 +2,11 @@
 //! [`FeedStep`]s and batches. No I/O, no clock.
 //!
 //! ```text
-//!            leader found          room for a scan         INITIALIZED          safe point is older
-//! Locating ───────────────▶ Queued ───────────────▶ Scanning ──────────▶ Checking ───────────────▶ Live
-//!     ▲                                                                                              │
-//!     └──────────────── from any stage: an error, silence, or a region that overlaps the piece ──────┘
+//!          leader          room for        row             the safe point
+//!          found           a scan          INITIALIZED     is not above it
+//! Locating ──────▶ Queued ────────▶ Scanning ───────▶ Checking ───────▶ Live
+//!     ▲                                                                  │
+//!     └──── from any stage: an error, silence, or a newer region ────────┘
 //! ```
 //!
 //! | file | holds |

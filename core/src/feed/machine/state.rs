@@ -83,6 +83,9 @@ pub(in crate::feed) struct BlockingLock {
 pub(super) struct PieceState {
     pub(super) stage: PieceStage,
     pub(super) failures: PieceFailures,
+    /// The highest resolved timestamp of its registrations, and the time of its arrival. A lock
+    /// must be noticed even if no registration lasts long.
+    pub(super) advanced: (Timestamp, Instant),
 }
 
 #[derive(Debug)]
@@ -115,9 +118,7 @@ pub(super) struct Registration {
     pub(super) rows: RowMatcher,
     /// The time of the last resolved timestamp, or of the end of the scan.
     pub(super) heard_at: Instant,
-    /// The time at which the resolved timestamp has last risen.
-    pub(super) advanced_at: Instant,
-    /// The rounds since then that have found no lock to explain it.
+    /// The rounds that have found no lock to explain its resolved timestamp.
     pub(super) unexplained: u32,
 }
 
@@ -162,6 +163,7 @@ impl PieceState {
                 backoff: self.failures.backoff.split(),
                 ..self.failures
             },
+            advanced: self.advanced,
         }
     }
 }

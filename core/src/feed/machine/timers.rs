@@ -143,10 +143,10 @@ impl FeedMachine {
     fn stall_of(&self, piece: &Piece<PieceState>) -> Option<StalledPiece> {
         let registration = piece.state.registration()?;
         // Without messages it is silent instead.
-        let stall = registration.heard_at.since(registration.advanced_at);
+        let stall = registration.heard_at.since(piece.state.advanced.1);
         let is_needed = piece.resolved() < self.held.horizon();
-        let is_live = registration.rows.phase == ScanPhase::Live;
-        (is_live && is_needed && stall >= STALL_MAX).then(|| StalledPiece {
+        let has_resolved = !registration.rows.resolved.is_zero();
+        (has_resolved && is_needed && stall >= STALL_MAX).then(|| StalledPiece {
             piece: piece.range().start().clone(),
             serial: registration.serial,
             region: registration.leader.region.id,

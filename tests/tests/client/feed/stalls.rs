@@ -97,3 +97,20 @@ fn a_lock_that_another_subscriber_keeps_in_the_store_is_reported() {
         Ok(())
     });
 }
+
+#[test]
+fn abandoned_locks_are_removed_although_no_registration_lasts() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let mut feed = client.watch("a".."e").await?;
+        sim.cluster().leave_lock("b", SECOND);
+        let last = write(&client, &[("d", "1")]).await?;
+        for _ in 0..5 {
+            sim.sleep(3 * SECOND).await;
+            assert!(sim.cluster().move_leader_of("b"));
+        }
+        assert_eq!(lock_on(&sim, "b"), None);
+        assert_eq!(until(&mut feed, last).await?, "d=1");
+        Ok(())
+    });
+}
