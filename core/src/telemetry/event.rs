@@ -163,14 +163,14 @@ pub enum Event {
     FeedBlocked {
         /// The region.
         region: u64,
-        /// The locked key, and the start timestamp of its transaction. `None` if the store waits for
-        /// a lock that is gone; a transfer of the region's leader ends that.
+        /// The locked key, and the start timestamp of its transaction. `None` if the store waits
+        /// for a lock that is gone; a transfer of the region's leader ends that.
         lock: Option<(Key, Timestamp)>,
         /// The time since the feed's checkpoint has last risen.
         waited: Duration,
     },
-    /// A [`ChangeFeed`](crate::ChangeFeed) has split a region at `r` and `s`, because writes of keys
-    /// that begin with `r` kept interrupting it. Level: warning.
+    /// A [`ChangeFeed`](crate::ChangeFeed) has split a region at `r` and `s`, because writes of
+    /// keys that begin with `r` kept interrupting it. Level: warning.
     FeedSplitRegion {
         /// The region.
         region: u64,

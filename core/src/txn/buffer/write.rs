@@ -112,13 +112,13 @@ impl MemBuffer {
     /// Writes a value and applies `ops` to the key's flags (client-go: `SetWithFlags`). Fails as
     /// [`MemBuffer::put`].
     pub fn put_with_flags(&mut self, key: &[u8], value: &[u8], ops: &[FlagOp]) -> Result<()> {
-        self.write(key, Change::Value(ArenaInput::Borrowed(value)), ops)
+        self.write(key, EntryChange::Value(ArenaInput::Borrowed(value)), ops)
     }
 
     /// As [`MemBuffer::put_with_flags`], but a value of 4 KiB and more is kept instead of copied.
     /// The allocation that it is a slice of then lives as long as the buffer keeps the value.
     pub fn put_shared(&mut self, key: &[u8], value: &Bytes, ops: &[FlagOp]) -> Result<()> {
-        self.write(key, Change::Value(ArenaInput::Shared(value)), ops)
+        self.write(key, EntryChange::Value(ArenaInput::Shared(value)), ops)
     }
 
     /// As [`MemBuffer::put`], but stores nothing after [`Error::TransactionTooLarge`] either.
@@ -136,7 +136,7 @@ impl MemBuffer {
     /// Deletes a key and applies `ops` to its flags (client-go: `DeleteWithFlags`). Fails as
     /// [`MemBuffer::put`].
     pub fn delete_with_flags(&mut self, key: &[u8], ops: &[FlagOp]) -> Result<()> {
-        self.write(key, Change::Deletion, ops)
+        self.write(key, EntryChange::Deletion, ops)
     }
 
     /// As [`MemBuffer::delete`], but stores nothing after [`Error::TransactionTooLarge`] either.
@@ -168,7 +168,7 @@ impl MemBuffer {
     /// Fails with [`Error::KeyTooLarge`], and with [`Error::TransactionEnded`] once the values
     /// are discarded. The entry and total size limits do not apply, so that flags are never lost.
     pub fn update_flags(&mut self, key: &[u8], ops: &[FlagOp]) -> Result<()> {
-        self.write(key, Change::FlagsOnly, ops)
+        self.write(key, EntryChange::FlagsOnly, ops)
     }
 
     /// Whether the key is presumed absent (client-go: `HasPresumeKeyNotExists`).
@@ -178,18 +178,18 @@ impl MemBuffer {
 
     /// Applies `ops` to the flags of a key that has passed [`check_key`](Self::check_key).
     pub(crate) fn set_flags(&mut self, key: &[u8], ops: &[FlagOp]) {
-        self.store(key, Change::FlagsOnly, ops);
+        self.store(key, EntryChange::FlagsOnly, ops);
     }
 
     /// Whether a key can have flags. Fails as [`MemBuffer::update_flags`].
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<()> {
-        self.check_write(key, &Change::FlagsOnly)
+        self.check_write(key, &EntryChange::FlagsOnly)
     }
 
     /// Whether all writes are within the limits. Fails as [`MemBuffer::put`].
     pub(crate) fn check_writes(&self, writes: &[KeyWrite]) -> Result<()> {
         for (key, value) in writes {
-            self.check_write(key, &Change::of(value))?;
+            self.check_write(key, &EntryChange::of(value))?;
         }
         let len = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.len());
         self.check_total(writes.iter().map(|(key, value)| (&**key, len(value))))
@@ -209,23 +209,23 @@ impl MemBuffer {
     pub(crate) fn write_all(&mut self, writes: &[KeyWrite], ops: &[FlagOp]) -> Result<()> {
         self.check_writes(writes)?;
         for (key, value) in writes {
-            self.store(key, Change::of(value), ops);
+            self.store(key, EntryChange::of(value), ops);
         }
         Ok(())
     }
 
-    fn write(&mut self, key: &[u8], change: Change<'_>, ops: &[FlagOp]) -> Result<()> {
+    fn write(&mut self, key: &[u8], change: EntryChange<'_>, ops: &[FlagOp]) -> Result<()> {
         self.check_write(key, &change)?;
-        let is_write = !matches!(change, Change::FlagsOnly);
+        let is_write = !matches!(change, EntryChange::FlagsOnly);
         self.store(key, change, ops);
         self.check_size(if is_write { self.size } else { 0 })
     }
 
-    fn store(&mut self, key: &[u8], change: Change<'_>, ops: &[FlagOp]) {
+    fn store(&mut self, key: &[u8], change: EntryChange<'_>, ops: &[FlagOp]) {
         let in_stage = !self.stages.is_empty();
         self.write_seq += 1;
-        self.has_deletions |= matches!(change, Change::Deletion);
-        if let (Some(emptied), Change::Value(_)) = (&mut self.emptied, &change) {
+        self.has_deletions |= matches!(change, EntryChange::Deletion);
+        if let (Some(emptied), EntryChange::Value(_)) = (&mut self.emptied, &change) {
             emptied.remove(key);
         }
         if !in_stage {
@@ -241,10 +241,10 @@ impl MemBuffer {
         }
         let before = match change {
             // A value newly written is checked like any other, unless `ops` say so again.
-            Change::Value(_) | Change::Deletion => slot
+            EntryChange::Value(_) | EntryChange::Deletion => slot
                 .flags()
                 .without(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE),
-            Change::FlagsOnly => slot.flags(),
+            EntryChange::FlagsOnly => slot.flags(),
         };
         let flags = before.apply(ops);
         slot.set_flags(flags);
@@ -253,9 +253,9 @@ impl MemBuffer {
         }
 
         match change {
-            Change::Value(value) => self.write_value(id, Some(value)),
-            Change::Deletion => self.write_value(id, None),
-            Change::FlagsOnly => {}
+            EntryChange::Value(value) => self.write_value(id, Some(value)),
+            EntryChange::Deletion => self.write_value(id, None),
+            EntryChange::FlagsOnly => {}
         }
     }
 
@@ -267,14 +267,16 @@ impl MemBuffer {
         }
     }
 
-    fn check_write(&self, key: &[u8], change: &Change<'_>) -> Result<()> {
+    fn check_write(&self, key: &[u8], change: &EntryChange<'_>) -> Result<()> {
         let value_len = match change {
-            Change::Value(value) if self.refuses_empty_values && value.as_slice().is_empty() => {
+            EntryChange::Value(value)
+                if self.refuses_empty_values && value.as_slice().is_empty() =>
+            {
                 return Err(Error::EmptyValue { key: key.into() });
             }
-            Change::Value(value) => Some(value.as_slice().len()),
-            Change::Deletion => Some(0),
-            Change::FlagsOnly => None,
+            EntryChange::Value(value) => Some(value.as_slice().len()),
+            EntryChange::Deletion => Some(0),
+            EntryChange::FlagsOnly => None,
         };
         match value_len {
             Some(_) => self.check_open()?,
@@ -378,15 +380,15 @@ impl MemBuffer {
 }
 
 /// The effect of a write on the value of a key.
-enum Change<'a> {
+enum EntryChange<'a> {
     Value(ArenaInput<'a>),
     Deletion,
     FlagsOnly,
 }
 
-impl<'a> Change<'a> {
+impl<'a> EntryChange<'a> {
     fn of(value: &'a Option<Value>) -> Self {
-        let shared = |value: &'a Value| Change::Value(ArenaInput::Shared(value.as_bytes()));
-        value.as_ref().map_or(Change::Deletion, shared)
+        let shared = |value: &'a Value| EntryChange::Value(ArenaInput::Shared(value.as_bytes()));
+        value.as_ref().map_or(EntryChange::Deletion, shared)
     }
 }

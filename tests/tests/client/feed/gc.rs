@@ -8,7 +8,8 @@ use crate::calm;
 
 /// A barrier is one below the timestamp that it protects.
 async fn barriers(client: &TransactionClient) -> Result<Vec<(String, Timestamp)>> {
-    let barriers = client.gc().status().await?.barriers;
+    let mut barriers = client.gc().status().await?.barriers;
+    barriers.retain(|it| it.ttl.is_some_and(|ttl| !ttl.is_zero()));
     Ok(barriers
         .into_iter()
         .map(|it| (it.name, it.at.next()))
