@@ -27,6 +27,11 @@ impl Sim {
             && upgrade.is_none_or(|upgrade| upgrade.targets.is_empty())
     }
 
+    /// Whether the seed has drawn the versions of the servers.
+    pub(crate) fn has_drawn_versions(&self) -> bool {
+        self.shared.lock().faults.upgrade.is_some()
+    }
+
     /// Watches for expired locks from now on, if the run is [fault-free](Self::is_fault_free). New
     /// clients then stay open until the run ends.
     pub(crate) fn watch_lock_expiry(&self) {

@@ -26,6 +26,11 @@ pub(super) fn watchable() -> impl Iterator<Item = Key> {
     side("k").chain(side("t"))
 }
 
+/// The keys that begin with `r`.
+pub(super) fn with_raw_prefix() -> impl Iterator<Item = Key> {
+    side("r").take(3)
+}
+
 impl Keys {
     pub(super) fn draw(rng: &mut SimRng, has_keyspace: bool) -> Self {
         let mut written = Vec::from_iter(watchable());
@@ -35,7 +40,7 @@ impl Keys {
             written.remove(rng.index(written.len()));
         }
         let has_raw_prefix = rng.below(4) == 0;
-        written.extend(side("r").take(if has_raw_prefix { 3 } else { 0 }));
+        written.extend(with_raw_prefix().filter(|_| has_raw_prefix));
         Keys {
             written,
             has_keyspace,

@@ -33,11 +33,14 @@ use self::keys::Keys;
 use self::watcher::Watcher;
 use super::recorded_client::RecordedClient;
 use super::{owners_remove_all_locks, resolve_twice, write_first};
+use crate::ServerVersion;
 use crate::check::{self, CheckResult, GroundTruth, Violation};
 use crate::sim::state::faults::keyspace::ENABLING_NOTICED;
 use crate::sim::{Fault, Faults, SeededRun, Sim, SimConfig, SimRng};
 
 const KEYSPACE: &str = "tenant";
+/// The oldest stores on which a client starts a feed.
+const FIRST_WITH_FEEDS: ServerVersion = ServerVersion::release(8, 5, 4);
 /// The duration of the faults in runs with GC, which removes versions only after 100 s.
 const GC_RUN: Duration = Duration::from_secs(300);
 /// Longer than any fault keeps a client from PD, and short enough for old barriers to expire.
@@ -161,6 +164,9 @@ pub async fn run(sim: Sim) -> CheckResult {
 /// Sets the cluster up and writes the first values.
 async fn prepare(sim: &Sim, rng: &mut SimRng) -> Result<Plan, Violation> {
     let (config, cluster) = (sim.config(), sim.cluster());
+    if sim.has_drawn_versions() && sim.rng("versions of feed").below(4) > 0 {
+        upgrade_stores_without_feeds(sim);
+    }
     let keys = Keys::draw(rng, sim.client_config().keyspace.is_some());
     let service = cluster.change_data();
     // In long runs, frequent resolved timestamps would be most of the work.
@@ -200,6 +206,17 @@ async fn prepare(sim: &Sim, rng: &mut SimRng) -> Result<Plan, Violation> {
         faults_end: sim.now() + config.fault_duration,
         last_write: Arc::default(),
     })
+}
+
+/// Otherwise a third of the runs would only see that feeds are refused.
+fn upgrade_stores_without_feeds(sim: &Sim) {
+    sim.log(|| format!("older stores start as {FIRST_WITH_FEEDS}"));
+    sim.with_cluster(|cluster, _| {
+        for store in Vec::from_iter(cluster.store_ids()) {
+            let version = cluster.store_version(store).max(FIRST_WITH_FEEDS);
+            cluster.set_store_version(store, version);
+        }
+    });
 }
 
 fn new_timestamp(sim: &Sim) -> Timestamp {

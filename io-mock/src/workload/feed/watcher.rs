@@ -15,8 +15,8 @@ use crate::workload::recorded_client::RecordedClient;
 
 /// The default of `WatchRange::max_bytes`.
 const DEFAULT_MAX_BYTES: usize = 256 << 20;
-/// The time after the faults in which a request that they have delayed can still fail.
-const FAULT_EFFECTS: Duration = Duration::from_secs(60);
+/// The time after the faults in which a delayed message can keep a call silent.
+const FAULT_EFFECTS: Duration = Duration::from_secs(90);
 /// The longest time without a batch after the faults. It covers the longest wait for a silent scan.
 const BATCH_WAIT_MAX: Duration = Duration::from_secs(180);
 /// The time in which a feed catches up after the writers have ended, one pass for each commit.
@@ -96,7 +96,7 @@ impl Watcher {
     /// the stores have no feeds.
     pub(super) async fn run(&mut self) -> CheckResult {
         loop {
-            self.check_deadline()?;
+            self.check_progress()?;
             let had_faults = self.sim.faults_active();
             let (driver, started) = self.start_feed().await;
             match started {
@@ -190,7 +190,7 @@ impl Watcher {
         let mut batch_at = sim.now();
         self.note_barrier(feed.checkpoint());
         loop {
-            self.check_deadline()?;
+            self.check_progress()?;
             if self.plan.is_reached(feed.checkpoint()) {
                 return Ok(FeedEnd::CaughtUp);
             } else if sim.faults_active() && sim.now() >= restart_at {
@@ -338,7 +338,12 @@ impl Watcher {
         !self.sim.is_fault_free() && self.sim.now() <= self.sim.faults_ended_at() + FAULT_EFFECTS
     }
 
-    fn check_deadline(&self) -> CheckResult {
+    /// Ends a run in which no feed can catch up.
+    fn check_progress(&self) -> CheckResult {
+        if self.sim.cluster().change_data().stats().store_panics > 0 {
+            let detail = "a registration has stopped a store; the event log shows it";
+            return Err(Violation::new("request that would panic TiKV", detail));
+        }
         match self.plan.last_write.get() {
             Some(&(last, at)) if self.sim.now() > at + CATCH_UP_MAX => {
                 let detail = format!("is at {:?}, and has to pass {last}", self.resume_at);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tikv_core::{Key, Mode, Result, Value};
 
-use super::{Plan, sleep_under_faults};
+use super::{Plan, keys, sleep_under_faults};
 use crate::sim::{CoveragePoint, Fault};
 use crate::workload::recorded_client::{RecordedClient, RecordedTransaction};
 
@@ -35,6 +35,8 @@ pub(super) async fn run(client: RecordedClient, plan: Plan) {
         let _ = writer.transact(crashes).await;
         if is_last {
             break;
+        } else if writer.plan.keys.has_raw_prefix && writer.client.rng.below(8) == 0 {
+            let _ = writer.write_raw_prefix().await;
         }
     }
 }
@@ -72,6 +74,17 @@ impl Writer {
         driver.crash();
         sim.hit(CoveragePoint::ClientCrashed);
         sim.log(|| format!("{} crashes ({ended:?})", driver.client_id()));
+        Ok(())
+    }
+
+    /// Writes keys that begin with `r` so often that a feed in their region has to split it.
+    async fn write_raw_prefix(&mut self) -> Result<()> {
+        for key in keys::with_raw_prefix().chain(keys::with_raw_prefix()) {
+            let txn = self.client.begin_any().await?;
+            txn.put(&key, self.value(&txn)).await?;
+            txn.commit().await?;
+            self.client.think().await;
+        }
         Ok(())
     }
 
