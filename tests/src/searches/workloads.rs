@@ -41,6 +41,10 @@ pub(super) fn every_workload_survives_every_fault() {
         CoveragePoint::TidbCollected,
         CoveragePoint::PdHttpRateLimited,
         CoveragePoint::KeyspaceDisabled,
+        CoveragePoint::FeedDelivered,
+        CoveragePoint::FeedTooOld,
+        CoveragePoint::FeedChangesTooLarge,
+        CoveragePoint::FeedSplitRefused,
     ] {
         assert!(coverage.has(point), "never reached: {point}");
     }
@@ -65,6 +69,19 @@ mod tests {
     fn every_workload_survives_a_seed() {
         for &workload in Workload::ALL {
             run_all(workload, 3..4);
+        }
+    }
+
+    #[test]
+    fn feeds_deliver_under_faults_and_end_for_each_cause() {
+        for (seed, point) in [
+            (20, CoveragePoint::FeedDelivered),
+            (15, CoveragePoint::FeedTooOld),
+            (32, CoveragePoint::FeedChangesTooLarge),
+            (48, CoveragePoint::FeedSplitRefused),
+        ] {
+            let coverage = run_all(Workload::Feed, seed..seed + 1);
+            assert!(coverage.has(point), "seed {seed} never reached: {point}");
         }
     }
 }
