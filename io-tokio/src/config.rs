@@ -178,7 +178,8 @@ pub struct GrpcConfig {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub idle_timeout: Duration,
     /// The HTTP/2 flow-control window of a stream, in bytes: how much a server may send before it
-    /// is read. All streams of a connection share 2 GiB. Default 128 MiB.
+    /// is read. All streams of a connection share 2 GiB. Default 128 MiB. Change feeds use at most
+    /// 2 MiB.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub window_bytes: u32,
     /// Replacements for addresses that PD advertises but the client can't reach, as with Docker or

@@ -65,6 +65,8 @@ pub(super) struct DriverInner {
     pub(super) background: Tasks,
     pools: Registry<PoolKey, Shards>,
     channels: Registry<Arc<str>, UnaryChannel>,
+    /// The connections for calls in which both directions are streams.
+    duplex_channels: Registry<Arc<str>, UnaryChannel>,
     /// The connections to stores while batching is off.
     unary_pools: Registry<Arc<str>, UnaryPool>,
     oracles: Registry<OracleKey, TsoStream>,
@@ -119,6 +121,7 @@ impl DriverInner {
             id: random_seed(),
             pools: Registry::default(),
             channels: Registry::default(),
+            duplex_channels: Registry::default(),
             unary_pools: Registry::default(),
             oracles: Registry::default(),
             calls: Mutex::default(),
@@ -210,11 +213,17 @@ impl DriverInner {
 
     /// Sends a request whose response is a stream.
     pub(super) fn open(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
-        self.stream(rpc, reply, |channel, request, deadline| async move {
-            let messages = channel.open(request, deadline).await?;
-            let address = channel.address().clone();
-            Ok(messages.map_err(move |status| status::call_failed(&address, &status)))
-        })
+        let channel = self.channel(rpc.via.unwrap_or(rpc.to).address());
+        self.stream(
+            rpc,
+            channel,
+            reply,
+            |channel, request, deadline| async move {
+                let messages = channel.open(request, deadline).await?;
+                let address = channel.address().clone();
+                Ok(messages.map_err(move |status| status::call_failed(&address, &status)))
+            },
+        )
     }
 
     /// Opens a call in which both directions are streams.
@@ -226,7 +235,8 @@ impl DriverInner {
     ) -> Ticket {
         let metadata = rpc.command.metadata();
         let more = more.clone().map(|command| encode_request(None, &command));
-        self.stream(rpc, reply, move |channel, first, deadline| {
+        let channel = self.duplex_channel(rpc.via.unwrap_or(rpc.to).address());
+        self.stream(rpc, channel, reply, move |channel, first, deadline| {
             duplex::open(channel, first, metadata, more, deadline)
         })
     }
@@ -235,6 +245,7 @@ impl DriverInner {
     fn stream<Fut, S>(
         self: &Arc<Self>,
         rpc: Rpc<'_>,
+        channel: Result<Arc<UnaryChannel>, TransportError>,
         reply: Responder,
         open: impl FnOnce(Arc<UnaryChannel>, UnaryRequest, tokio::time::Instant) -> Fut,
     ) -> Ticket
@@ -242,7 +253,7 @@ impl DriverInner {
         Fut: Future<Output = Result<S, TransportError>> + Send + 'static,
         S: Stream<Item = Result<Bytes, TransportError>> + Send + 'static,
     {
-        let channel = match self.channel(rpc.via.unwrap_or(rpc.to).address()) {
+        let channel = match channel {
             Ok(channel) => channel,
             Err(error) => {
                 reply.complete(Reply::Stream(Err(error)));
@@ -384,6 +395,9 @@ impl DriverInner {
         if let Ok(channel) = self.channel(store.address()) {
             channel.reconnect();
         }
+        if let Some(channel) = read(&self.duplex_channels).get(store.address()) {
+            channel.reconnect();
+        }
     }
 
     fn pool(&self, id: u64) -> Option<Arc<Pool>> {
@@ -440,6 +454,13 @@ impl DriverInner {
         })
     }
 
+    fn duplex_channel(&self, address: &Arc<str>) -> Result<Arc<UnaryChannel>, TransportError> {
+        self.get_or_make(&self.duplex_channels, address, || {
+            let channel = UnaryChannel::new(address.clone(), self.dialer.clone(), self.io.clone());
+            Arc::new(channel.with_window_max(duplex::WINDOW_BYTES_MAX))
+        })
+    }
+
     /// There are one or two, and a search needs no key.
     fn find_oracle(&self, is_wanted: impl Fn(&TsoStream) -> bool) -> Option<Arc<TsoStream>> {
         let oracles = read(&self.oracles);
@@ -493,6 +514,7 @@ impl DriverInner {
         let pools = std::mem::take(&mut *write(&self.pools));
         let oracles = std::mem::take(&mut *write(&self.oracles));
         write(&self.channels).clear();
+        write(&self.duplex_channels).clear();
         write(&self.unary_pools).clear();
         // Pending requests fail before their tasks are stopped, and outside of every lock.
         for shards in pools.into_values() {

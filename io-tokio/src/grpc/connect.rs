@@ -69,11 +69,23 @@ impl Dialer {
         address: &Arc<str>,
         tasks: &Tasks,
     ) -> Result<Connection, TransportError> {
+        self.connect_with_window(address, self.config.window_bytes, tasks)
+            .await
+    }
+
+    /// As [`connect`](Self::connect), with another flow-control window for each stream.
+    pub(crate) async fn connect_with_window(
+        &self,
+        address: &Arc<str>,
+        window_bytes: u32,
+        tasks: &Tasks,
+    ) -> Result<Connection, TransportError> {
         let mut attempts = FuturesUnordered::new();
         loop {
             if attempts.len() < ATTEMPTS_MAX {
-                let start =
-                    |stream, origin| Connection::handshake(stream, origin, &self.config, tasks);
+                let start = |stream, origin| {
+                    Connection::handshake(stream, origin, window_bytes, &self.config, tasks)
+                };
                 attempts.push(self.attempt(address, HttpVersion::Two, start));
             }
             if let Ok(Some(result)) = timeout(ATTEMPT_INTERVAL, attempts.next()).await {

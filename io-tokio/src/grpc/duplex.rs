@@ -1,4 +1,5 @@
-//! A call to a store in which both directions are streams, on the connection for unary calls.
+//! A call to a store in which both directions are streams. Such calls share a connection of their
+//! own, since HTTP/2 gives all streams of a connection the same window.
 
 use std::sync::Arc;
 
@@ -15,6 +16,10 @@ use super::raw_codec::RawCodec;
 use super::unary::{UnaryChannel, UnaryRequest};
 use crate::net::status;
 use crate::runtime::tasks::catch_panic;
+
+/// The most that a store may send on a call before it is read. A store scans faster than a change
+/// feed sorts the rows, and the unread ones are in memory beside the feed's limit.
+pub(crate) const WINDOW_BYTES_MAX: u32 = 2 << 20;
 
 /// Hands `first` to a connection before the deadline, and returns the responses without waiting for
 /// their headers. The call holds its connection, so the channel's idle timer does not end it.

@@ -35,6 +35,8 @@ type Connecting = BoxFuture<'static, Result<Connection, TransportError>>;
 #[derive(Debug)]
 pub(crate) struct UnaryChannel {
     address: Arc<str>,
+    /// The flow-control window of each stream.
+    window_bytes: u32,
     dialer: Arc<Dialer>,
     /// Runs the attempts to connect, independently of the callers: a slow connection is established
     /// even if every caller has a short deadline.
@@ -82,10 +84,17 @@ impl UnaryChannel {
     pub(crate) fn new(address: Arc<str>, dialer: Arc<Dialer>, tasks: Tasks) -> Self {
         UnaryChannel {
             address,
+            window_bytes: dialer.config().window_bytes,
             dialer,
             tasks,
             state: Mutex::default(),
         }
+    }
+
+    /// Lowers the number of bytes that a server may send on a stream before they are read.
+    pub(crate) fn with_window_max(mut self, bytes: u32) -> Self {
+        self.window_bytes = self.window_bytes.min(bytes);
+        self
     }
 
     pub(crate) fn address(&self) -> &Arc<str> {
@@ -234,7 +243,10 @@ impl UnaryChannel {
             if let Some(failed_at) = failed_at {
                 tokio::time::sleep_until(failed_at + CONNECT_BACKOFF).await;
             }
-            let connected = this.dialer.connect(&this.address, &this.tasks).await;
+            let connected = this
+                .dialer
+                .connect_with_window(&this.address, this.window_bytes, &this.tasks)
+                .await;
             this.on_connected(&connected);
             let is_first =
                 connected.is_ok() && !std::mem::replace(&mut lock(&this.state).is_watched, true);

@@ -6,6 +6,7 @@ use tikv::driver::TokioDriver;
 use tikv::feed::ChangeFeed;
 use tikv::{Error, TransactionClient};
 use tikv_mock::ChangeDataControl;
+use tikv_mock::network::Link;
 
 use super::*;
 use crate::common::feed::next_keys;
@@ -107,7 +108,7 @@ async fn a_feed_resumes_after_a_fault_of_its_store_or_its_connection() {
     let setup = Setup::new().await;
     let client = setup.config().connect(&setup.pd).await.unwrap();
     let mut feed = setup.feed(&client).await;
-    for fault in ["a restart", "a reset", "a loss of packets"] {
+    for fault in ["a restart", "a reset", "a loss of packets", "a silent call"] {
         let (connections, calls) = (setup.store_connections(), setup.service().stats().calls);
         match fault {
             "a restart" => {
@@ -116,11 +117,38 @@ async fn a_feed_resumes_after_a_fault_of_its_store_or_its_connection() {
                 setup.cluster.start_store(1).await.unwrap();
             }
             "a reset" => connections.iter().for_each(Connection::reset),
-            _ => connections.iter().for_each(Connection::lose_packets),
+            "a loss of packets" => connections.iter().for_each(Connection::lose_packets),
+            // The call's connection is the newest. The store passes its health checks on another.
+            _ => connections.last().unwrap().lose_packets(),
         }
         setup.assert_follows(&mut feed, fault).await;
         assert!(setup.service().stats().calls > calls, "{fault}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_sends_only_a_small_window_of_unread_rows() {
+    let setup = Setup::new().await;
+    let link = Link::default().latency(secs(1) / 10).buffer_bytes(64 << 20);
+    setup.network.set_link(&setup.store, link);
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    let start = client.current_timestamp().await.unwrap();
+    // Each is a message that exceeds the window.
+    let keys = ["a1", "a2", "a3", "a4"];
+    for key in keys {
+        setup.cluster.cluster().put(key, vec![0; 3 << 20]);
+    }
+    setup.service().hold_scans(true);
+    let mut feed = client.watch("a".."c").after(start).await.unwrap();
+    sleep(secs(2)).await;
+    setup.service().hold_scans(false);
+    // The client has not received anything yet.
+    sleep(secs(1) / 20).await;
+    let sent = setup.service().stats().rows;
+    assert!((1..=2).contains(&sent), "{sent}");
+    let mut found = next_keys(&mut feed).await;
+    found.extend(next_keys(&mut feed).await);
+    assert_eq!(found, keys);
 }
 
 #[tokio::test(start_paused = true)]

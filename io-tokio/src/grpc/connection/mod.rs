@@ -75,6 +75,7 @@ impl Connection {
     pub(crate) async fn handshake(
         stream: BoxStream,
         origin: Uri,
+        window_bytes: u32,
         config: &GrpcConfig,
         tasks: &Tasks,
     ) -> io::Result<Self> {
@@ -90,7 +91,7 @@ impl Connection {
             .keep_alive_interval(config.keepalive_interval)
             .keep_alive_timeout(PING_TIMEOUT)
             .max_frame_size(FRAME_BYTES_MAX)
-            .initial_stream_window_size(config.window_bytes)
+            .initial_stream_window_size(window_bytes)
             .initial_connection_window_size(WINDOW_BYTES_MAX)
             .handshake(TokioIo::new(transport))
             .await;
