@@ -7,8 +7,6 @@ use std::time::Duration;
 use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
-use serde_json::Value;
-use tikv::config::{deserialize_duration, deserialize_size};
 use tikv::driver::{ProtocolConfig, TokioDriver};
 use tikv::error::Escaped;
 use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Tls, TransactionClient};
@@ -17,6 +15,7 @@ use crate::failure::{note, warn};
 use crate::feed_events::WarningDriver;
 use crate::key::{ESCAPES, parse};
 use crate::start::Start;
+use crate::units::{duration, size};
 use crate::value_limit::ValueLimit;
 use crate::ycsb::{Distribution, Workload};
 
@@ -296,23 +295,6 @@ pub(crate) struct BenchArgs {
         conflicts_with = "reads"
     )]
     pub(crate) distribution: Option<Distribution>,
-}
-
-/// Parses a duration, and warns if it is probably mistyped.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    // Files also accept capital letters, but humantime has the more exact errors.
-    let time = humantime::parse_duration(text).or_else(|error| {
-        deserialize_duration(Value::from(text)).map_err(|_| Escaped::new(error).to_string())
-    })?;
-    if let Some(warning) = tikv::config::duration_warning(text) {
-        warn(Escaped::new(warning));
-    }
-    Ok(time)
-}
-
-/// Parses a size as in a configuration file.
-fn size(text: &str) -> Result<usize, String> {
-    deserialize_size(Value::from(text)).map_err(|error| Escaped::new(error).to_string())
 }
 
 fn value_size(text: &str) -> Result<usize, String> {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `args` | what can be written on the command line |
 //! | `key` | keys as text |
+//! | `units` | durations and sizes as text |
 //! | `output` | text with colours, or JSON |
 //! | `failure` | messages on standard error, and exit statuses |
 //! | `value_limit` | the largest value of a write |
@@ -26,6 +27,7 @@ mod health;
 mod key;
 mod output;
 mod start;
+mod units;
 mod value_limit;
 mod watch;
 mod ycsb;

@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use tikv::{Timestamp, TransactionClient};
 
-use crate::args::duration;
 use crate::failure::warn;
+use crate::units::duration;
 
 const FORMS: &str =
     "write a checkpoint, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m";
