@@ -281,9 +281,11 @@ fn a_split_is_reported_or_refused() {
 #[test]
 fn errors_name_the_flag_to_change() {
     let setup = Setup::new();
-    let (old, safe_point) = (setup.now(), setup.now().as_u64());
+    let old = setup.now();
+    // A client does not compare a recent timestamp with the safe point.
+    setup.cluster.advance_time(Duration::from_secs(3600));
     let advance = tikv::request::proto::pdpb::AdvanceTxnSafePointRequest {
-        target: safe_point,
+        target: setup.now().as_u64(),
         ..Default::default()
     };
     let advanced = async { setup.client.pd().send(advance).await };
