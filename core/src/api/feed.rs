@@ -20,7 +20,7 @@ use crate::call::{Call, counted};
 use crate::cluster::Background;
 use crate::driver::Io;
 use crate::feed::{ChangeBatch, FeedLookups, FeedMachine, FeedScope, SharedFeed};
-use crate::task::AbortOnDrop;
+use crate::task::{AbortOnDrop, sleep};
 
 const DEFAULT_MAX_BYTES: usize = 256 << 20;
 /// The least time between two moves of a barrier.
@@ -123,7 +123,7 @@ impl WatchRange {
     }
 
     /// Limits the memory for changes that you have not taken, and for uncommitted writes. Each
-    /// counts with its key, its values and 320 bytes. One message of each store, about 10 MB, comes
+    /// counts with its key, its values and 384 bytes. One message of each store, about 10 MB, comes
     /// on top. Default: 256 MiB.
     ///
     /// At the limit, the feed drops its newest changes, and reads them again later. A backlog of
@@ -365,12 +365,7 @@ struct FeedBarrier {
 impl FeedBarrier {
     /// Moves the barrier to the confirmed checkpoint, until the driver is closed.
     async fn follow(&mut self, io: &Io<'_>, confirmed: &AtomicU64) {
-        loop {
-            let until = io.now() + BARRIER_INTERVAL;
-            io.sleep_until(until, Why::ChangeFeed).await;
-            if io.now() < until {
-                return;
-            }
+        while sleep(io, BARRIER_INTERVAL, Why::ChangeFeed).await.is_ok() {
             let at = Timestamp::from(confirmed.load(Ordering::Relaxed));
             // After a failure the barrier stays where it is, and reports if it is lost.
             if self.barrier.as_ref().is_some_and(|it| it.timestamp() < at)

@@ -1,6 +1,7 @@
 //! The committed changes that a feed holds, in commit order, until the application takes them.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use super::planted;
 use crate::base::{Error, Key, Timestamp, Value};
@@ -8,7 +9,7 @@ use crate::plant;
 
 /// The memory of a change or a prewrite beyond its key and values: its share of a half-full node of
 /// the map, and the headers of three allocations.
-const OVERHEAD_BYTES: usize = 320;
+const OVERHEAD_BYTES: usize = 384;
 /// A batch ends with the commit timestamp that takes it to this size. The feed fills its memory
 /// again while the application has the batch, so a large one would double the bound.
 const BATCH_BYTES: usize = 4 << 20;
@@ -74,6 +75,9 @@ pub(super) struct HeldChanges {
     complete: Timestamp,
     /// No change above it is kept.
     horizon: Timestamp,
+    /// Whether changes that must stay take more than half of the limit. No prewrite is then kept
+    /// until the next pass, since freeing memory would soon be needed for each.
+    pub(super) is_crowded: bool,
     /// A commit timestamp whose changes alone exceed `max_bytes`.
     too_large: Option<Timestamp>,
 }
@@ -88,6 +92,7 @@ impl HeldChanges {
             taken: start,
             complete: start,
             horizon: Timestamp::MAX,
+            is_crowded: false,
             too_large: None,
         }
     }
@@ -125,18 +130,15 @@ impl HeldChanges {
     /// Holds a change above `complete`, unless it is above the horizon. A new registration repeats
     /// changes, which replace themselves.
     pub(super) fn hold(&mut self, id: ChangeId, values: RowValues) {
+        plant!(planted::second_copy(&id, &self.changes).map(|id| self.hold(id, values.clone())));
         if id.0 > self.horizon {
             return;
         }
-        let (id, key) = (self.id_of(&id), &id.2);
-        self.bytes += values.bytes(key);
-        let replaced = self.changes.insert(id, values);
-        self.bytes -= replaced.map_or(0, |replaced| replaced.bytes(key));
-    }
-
-    fn id_of(&self, id: &ChangeId) -> ChangeId {
-        plant!(planted::second_copy(id, &self.changes));
-        id.clone()
+        self.bytes += values.bytes(&id.2);
+        match self.changes.entry(id) {
+            Entry::Vacant(entry) => drop(entry.insert(values)),
+            Entry::Occupied(mut entry) => self.bytes -= entry.insert(values).bytes(&entry.key().2),
+        }
     }
 
     /// Gives up the changes from `commit_ts` on, which is above `complete`, until the next pass.
@@ -154,9 +156,13 @@ impl HeldChanges {
     /// stays if it fits the limit, so that each pass delivers one.
     pub(super) fn shrink(&mut self) {
         let incomplete = (self.complete.next(), Timestamp::ZERO, Key::EMPTY)..;
-        let Some((&(lowest, ..), _)) = self.changes.range(incomplete.clone()).next() else {
-            return;
-        };
+        if let Some((&(lowest, ..), _)) = self.changes.range(incomplete).next() {
+            self.shrink_to(lowest);
+        }
+        self.is_crowded |= self.excess() > 0;
+    }
+
+    fn shrink_to(&mut self, lowest: Timestamp) {
         while self.excess() > 0
             && let Some((&(highest, ..), _)) = self.changes.last_key_value()
             && highest > lowest
@@ -181,7 +187,7 @@ impl HeldChanges {
 
     /// Begins a pass, after `complete` has reached the horizon.
     pub(super) fn lift_horizon(&mut self) {
-        self.horizon = Timestamp::MAX;
+        (self.horizon, self.is_crowded) = (Timestamp::MAX, false);
     }
 
     /// The error if the changes right after `complete` can't be delivered.

@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tikv_proto::kvrpcpb::{GetRequest, RawScanRequest};
+use tikv_proto::kvrpcpb::{GetRequest, Op, RawScanRequest};
 
 use super::machine::{BlockingLock, Preparation, StalledPiece};
 use super::planted;
-use super::scope::{FeedScope, LedRegion, RAW_BOUNDS, is_transactional};
+use super::scope::{FeedScope, RAW_BOUNDS, RegionLeader, is_transactional};
 use crate::backoff::budget;
 use crate::base::error::refusal::Refusal;
-use crate::base::{BackoffKind, Error, Feature, Key, KeyRange, Result, Timestamp, Unsupported};
+use crate::base::{
+    BackoffKind, Error, Feature, Key, KeyRange, Result, Timestamp, Unsupported, earliest,
+};
 use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{ClientHandle, RequestKind, SendOptions, send_to, split_and_scatter};
@@ -46,13 +48,14 @@ impl FeedLookups {
     ) -> Self {
         let mut handle = client.clone();
         handle.call_options = client.cluster.call_options.clone();
-        // Further requests would take the slots of other calls, which then fail.
+        // Other calls fail if they find no slot, so most are left to them.
         let slots = handle.call_options.config.stores.max_in_flight;
+        let share = slots.map_or(CONCURRENCY, |slots| slots.get() as usize / 4);
         FeedLookups {
             handle: handle.for_steps(),
             services,
             scope,
-            in_flight: ByteLimit::new(slots.map_or(CONCURRENCY, |_| 1)),
+            in_flight: ByteLimit::new(share.clamp(1, CONCURRENCY)),
         }
     }
 
@@ -62,21 +65,24 @@ impl FeedLookups {
         &self,
         call: &Call<'_>,
         after: Option<Timestamp>,
-    ) -> Result<(Timestamp, Vec<LedRegion>)> {
+    ) -> Result<(Timestamp, Vec<RegionLeader>)> {
         let (cluster, options) = (&self.handle.cluster, &self.handle.call_options);
-        let now = self.check_clock(&mut call.step(budget::TSO_MS)).await?;
+        let now = self.check_keyspace(&mut call.step(budget::TSO_MS)).await?;
         let start = after.unwrap_or(now);
         let mut check = call.step(budget::TSO_MS);
         self.services.check_reached(&mut check, start).await?;
         cluster.stores.require(call, Feature::ChangeFeed).await?;
         self.services.check_safe_point(call, start).await?;
         let lookup = call.step_with(options, budget::READ_MS);
-        Ok((start, self.locate(&lookup, &self.scope.range).await?))
+        let mut leaders = Vec::new();
+        self.locate(&lookup, &self.scope.range, &mut leaders)
+            .await?;
+        Ok((start, leaders))
     }
 
     /// Returns a new timestamp, if it is from the clock that the stores resolve by. Otherwise
     /// commits could fall below a resolved timestamp.
-    pub(super) async fn check_clock(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+    pub(super) async fn check_keyspace(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         let cluster = &self.handle.cluster;
         cluster.pd.check_access(call).await?;
         let now = cluster.oracle.timestamp(call).await?;
@@ -111,8 +117,13 @@ impl FeedLookups {
         Ok(())
     }
 
-    /// Finds the regions of a range, and their leaders.
-    pub(super) async fn locate(&self, call: &Call<'_>, range: &KeyRange) -> Result<Vec<LedRegion>> {
+    /// Finds the regions of a range, and adds their leaders to `found`, until the first error.
+    pub(super) async fn locate(
+        &self,
+        call: &Call<'_>,
+        range: &KeyRange,
+        found: &mut Vec<RegionLeader>,
+    ) -> Result<()> {
         let (cluster, range) = (&self.handle.cluster, [looked_up(range)]);
         let regions = cluster
             .regions
@@ -121,14 +132,19 @@ impl FeedLookups {
         let parts = regions.iter().map(|it| it.range().intersect(&range[0]));
         let parts = stream::iter(Vec::from_iter(parts));
         let leaders = parts.map(|part| self.leaders_of(call.split(), part));
-        let leaders = leaders.buffer_unordered(CONCURRENCY).try_concat().await?;
-        // A store may have joined since the feed began.
-        cluster.stores.require(call, Feature::ChangeFeed).await?;
-        Ok(leaders)
+        let mut leaders = leaders.buffer_unordered(CONCURRENCY);
+        while let Some(leaders) = leaders.try_next().await? {
+            found.extend(leaders);
+        }
+        Ok(())
     }
 
     /// The leaders of a range that was in one region.
-    async fn leaders_of(&self, mut call: Call<'_>, mut rest: KeyRange) -> Result<Vec<LedRegion>> {
+    async fn leaders_of(
+        &self,
+        mut call: Call<'_>,
+        mut rest: KeyRange,
+    ) -> Result<Vec<RegionLeader>> {
         let permit = self.in_flight.enter(1);
         permit.wait().await;
         let mut leaders = Vec::new();
@@ -145,6 +161,9 @@ impl FeedLookups {
                 }
                 found => found?,
             };
+            // Its store may have joined since the feed began.
+            let stores = &self.handle.cluster.stores;
+            stores.require(&call, Feature::ChangeFeed).await?;
             rest = match leader.range.end() {
                 Some(end) => KeyRange::new(end.clone(), rest.end().cloned()),
                 None => KeyRange::empty(),
@@ -156,7 +175,7 @@ impl FeedLookups {
 
     /// Finds a leader by reading from it. So the region cache and the store monitor learn of every
     /// change as they do from other requests, also while PD is down.
-    async fn leader_of(&self, call: &mut Call<'_>, key: &Key) -> Result<LedRegion> {
+    async fn leader_of(&self, call: &mut Call<'_>, key: &Key) -> Result<RegionLeader> {
         let cluster = &self.handle.cluster;
         // Below every version and lock.
         let request = |_: &CachedRegion| GetRequest {
@@ -175,7 +194,7 @@ impl FeedLookups {
                 .last_store()
                 .and_then(|id| cluster.stores.table.get(id));
             if let Some((store, endpoint)) = store.and_then(|it| Some((it.id(), it.endpoint()?))) {
-                return Ok(LedRegion {
+                return Ok(RegionLeader {
                     region: region.ver_id(),
                     range: region.range().clone(),
                     store,
@@ -190,7 +209,8 @@ impl FeedLookups {
     }
 
     /// Refuses a region whose first keys include raw data of API v1. A raw put can crash a store
-    /// while any part of its region is watched.
+    /// while any part of its region is watched. The check is repeated for each registration, so that
+    /// the next leader does not crash, too.
     async fn check_raw_data(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
         if self.scope.has_keyspace() {
             return Ok(());
@@ -233,30 +253,62 @@ impl FeedLookups {
         call: &mut Call<'_>,
         stalled: &[StalledPiece],
     ) -> Result<Option<BlockingLock>> {
-        // While PD is down, this fails, and the wait is not taken for that of a lock.
+        // While PD is down, resolved timestamps stand still without a lock, and this fails.
         let now = self.handle.cluster.oracle.timestamp(call).await?;
-        let resolve = |piece: StalledPiece| async move {
-            let permit = self.in_flight.enter(1);
-            permit.wait().await;
-            let (handle, resolver) = (self.handle.clone(), self.services.resolver.clone());
-            let mut scanner = LockScanner::new(handle, resolver, piece.range);
-            scanner.started_before = Some(now);
-            let oldest = scanner.resolve_writes(piece.resolved).await?;
-            Ok(oldest.map(|lock| BlockingLock {
-                start_ts: lock.txn,
+        let least = stalled.iter().map(|piece| piece.resolved).min();
+        let holds_all = |lock: &BlockingLock| lock.is_open && Some(lock.start_ts) <= least;
+        let rounds = stream::iter(stalled.to_vec());
+        let rounds = rounds.map(|piece| self.resolve_piece(piece, now));
+        let mut rounds = rounds.buffer_unordered(CONCURRENCY);
+        let (mut oldest, mut failure) = (None, None);
+        while let Some(found) = rounds.next().await {
+            match found {
+                // Nothing else would help the feed, and the transaction may be in every region.
+                Ok(Some(lock)) if holds_all(&lock) => return Ok(Some(lock)),
+                Ok(lock) => oldest = earliest(oldest, lock),
+                // The other pieces go on.
+                Err(error) => failure = Some(error),
+            }
+        }
+        failure.map_or(Ok(oldest), Err)
+    }
+
+    async fn resolve_piece(
+        &self,
+        piece: StalledPiece,
+        now: Timestamp,
+    ) -> Result<Option<BlockingLock>> {
+        let permit = self.in_flight.enter(1);
+        permit.wait().await;
+        let (handle, resolver) = (self.handle.clone(), self.services.resolver.clone());
+        let mut scanner = LockScanner::new(handle, resolver, piece.range);
+        scanner.started_before = Some(now);
+        let mut oldest: Option<BlockingLock> = None;
+        // An open transaction that explains the wait may have millions of locks.
+        while !oldest
+            .as_ref()
+            .is_some_and(|it| it.is_open && it.start_ts <= piece.resolved)
+            && let Some(mut locks) = scanner.next_page().await?
+        {
+            // Other locks hold back no resolved timestamp.
+            locks.retain(|lock| matches!(lock.op, Op::Put | Op::Del));
+            let Some(first) = locks.iter().min_by_key(|lock| lock.txn).cloned() else {
+                continue;
+            };
+            let removed = scanner.resolve(locks, false).await?;
+            let lock = BlockingLock {
+                start_ts: first.txn,
                 region: piece.region,
-                key: lock.key,
-            }))
-        };
-        // A piece that fails does not keep the locks of the others.
-        let found = stream::iter(stalled.to_vec()).map(resolve);
-        let found: Vec<Result<_>> = found.buffer_unordered(CONCURRENCY).collect().await;
-        let found: Result<Vec<_>> = found.into_iter().collect();
-        Ok(found?.into_iter().flatten().min())
+                key: first.key,
+                is_open: removed.iter().all(|lock| lock.txn != first.txn),
+            };
+            oldest = earliest(oldest, Some(lock));
+        }
+        Ok(oldest)
     }
 }
 
-/// Whatever the client's options for reads.
+/// A request of this kind is never sent to a follower.
 fn to_leader() -> SendOptions {
     SendOptions::new(RequestKind::Write)
 }

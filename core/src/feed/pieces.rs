@@ -83,9 +83,9 @@ impl<S> Pieces<S> {
         }
     }
 
-    /// Makes `range` one piece, with the least resolved timestamp of those that it overlaps. It and
-    /// their remaining parts get a `copy` of their state.
-    pub(super) fn cut_out(&mut self, range: &KeyRange, copy: impl Fn(&S) -> S) {
+    /// Makes `range` one piece, with the least resolved timestamp of those that it overlaps. Their
+    /// remaining parts get a `copy` of their state, which must exist.
+    pub(super) fn cut_out(&mut self, range: &KeyRange, copy: impl Fn(&S) -> Option<S>) {
         let starts = self.overlapping(range).map(|it| it.range.start().clone());
         let mut least: Option<Piece<S>> = None;
         for start in Vec::from_iter(starts) {
@@ -96,11 +96,11 @@ impl<S> Pieces<S> {
             let before = KeyRange::new(Key::EMPTY, Some(range.start().clone()));
             let after = range.end().map(|end| KeyRange::new(end.clone(), None));
             for outside in [before].into_iter().chain(after) {
-                self.insert(
-                    old.range.intersect(&outside),
-                    old.resolved,
-                    copy(&old.state),
-                );
+                let state = copy(&old.state);
+                debug_assert!(state.is_some());
+                if let Some(state) = state {
+                    self.insert(old.range.intersect(&outside), old.resolved, state);
+                }
             }
             least = least.filter(|it| it.resolved < old.resolved).or(Some(old));
         }
@@ -156,7 +156,7 @@ mod tests {
             let mut model = [5; KEYS as usize];
             for (start, len, resolved) in steps {
                 let end = (start + len).min(KEYS);
-                pieces.cut_out(&range(start, end), |()| ());
+                pieces.cut_out(&range(start, end), |()| Some(()));
                 pieces.raise(&[start].into(), resolved.into());
                 let keys = &mut model[start.into()..end.into()];
                 let least = *keys.iter().min().unwrap();

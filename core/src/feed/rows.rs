@@ -28,7 +28,7 @@ pub(super) enum ScanPhase {
     Live,
 }
 
-/// The rows of one registration that are no changes yet.
+/// The uncommitted writes of one registration.
 #[derive(Debug)]
 pub(super) struct RowMatcher {
     range: KeyRange,
@@ -48,9 +48,15 @@ pub(super) struct RowMatcher {
 #[derive(Debug, Default)]
 struct LockEntry {
     prewrite: PrewriteState,
-    /// A commit timestamp, or zero for a rollback, that waits for the end of the scan: that may
-    /// still bring the prewrite.
-    end: Option<Timestamp>,
+    /// It waits for the end of the scan, which may still bring the prewrite.
+    end: Option<LockEnd>,
+}
+
+/// The greater one counts: a rollback record can follow the commit of the same lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LockEnd {
+    Rollback,
+    Commit(Timestamp),
 }
 
 #[derive(Debug, Default)]
@@ -103,10 +109,10 @@ impl RowMatcher {
         match row.r#type() {
             LogType::Unknown | LogType::Initialized => {}
             LogType::Prewrite => self.on_prewrite(lock, values_of(row, scope)?, held),
-            LogType::Rollback => self.on_end(lock, Timestamp::ZERO, held),
+            LogType::Rollback => self.on_end(lock, LockEnd::Rollback, held),
             LogType::Commit => {
                 self.check_order(commit_ts)?;
-                self.on_end(lock, commit_ts, held);
+                self.on_end(lock, LockEnd::Commit(commit_ts), held);
             }
             LogType::Committed => {
                 self.check_order(commit_ts)?;
@@ -116,6 +122,11 @@ impl RowMatcher {
             }
         }
         Ok(())
+    }
+
+    /// Records that GC has removed nothing from the scan.
+    pub(super) fn on_checked(&mut self) {
+        self.phase = ScanPhase::Live;
     }
 
     /// Records a resolved timestamp. Returns whether it has risen.
@@ -144,9 +155,6 @@ impl RowMatcher {
     }
 
     fn on_prewrite(&mut self, lock: (Timestamp, Key), new: RowValues, held: &mut HeldChanges) {
-        if lock.0 >= held.horizon() {
-            return;
-        }
         let mut entry = self.remove(&lock, held);
         entry.prewrite = self.merge(entry.prewrite, new);
         self.insert(lock, entry, held);
@@ -167,15 +175,12 @@ impl RowMatcher {
         }
     }
 
-    fn on_end(&mut self, lock: (Timestamp, Key), commit_ts: Timestamp, held: &mut HeldChanges) {
+    fn on_end(&mut self, lock: (Timestamp, Key), end: LockEnd, held: &mut HeldChanges) {
         let mut entry = self.remove(&lock, held);
-        if self.phase != ScanPhase::Scanning {
-            return self.finish(lock, entry.prewrite, commit_ts, held);
-        }
-        if lock.0 < held.horizon() {
-            // A rollback record can follow the commit of the same lock, but does not undo it.
-            entry.end = entry.end.max(Some(commit_ts));
-            self.insert(lock, entry, held);
+        entry.end = entry.end.max(Some(end));
+        match self.phase {
+            ScanPhase::Scanning => self.insert(lock, entry, held),
+            ScanPhase::Checking | ScanPhase::Live => self.finish(lock, entry, held),
         }
     }
 
@@ -188,32 +193,40 @@ impl RowMatcher {
         for (lock, entry) in std::mem::take(&mut self.entries) {
             match entry.end {
                 None => drop(self.entries.insert(lock, entry)),
-                Some(commit_ts) => {
+                Some(_) => {
                     held.prewrite_bytes -= entry.bytes(&lock.1);
-                    self.finish(lock, entry.prewrite, commit_ts, held);
+                    self.finish(lock, entry, held);
                 }
             }
         }
     }
 
-    /// Ends a lock with its commit timestamp, or with zero for a rollback.
-    fn finish(
-        &self,
-        (start_ts, key): (Timestamp, Key),
-        prewrite: PrewriteState,
-        commit_ts: Timestamp,
-        held: &mut HeldChanges,
-    ) {
-        match known(prewrite) {
-            _ if !self.is_wanted(commit_ts, held) => {}
-            Some(values) => held.hold((commit_ts, start_ts, key), values),
-            None => held.exclude_from(commit_ts),
+    /// Holds the change of an entry that is removed, if it has a commit.
+    fn finish(&self, (start_ts, key): (Timestamp, Key), entry: LockEntry, held: &mut HeldChanges) {
+        if let Some(LockEnd::Commit(commit_ts)) = entry.end
+            && self.is_wanted(commit_ts, held)
+        {
+            match known(entry.prewrite) {
+                Some(values) => held.hold((commit_ts, start_ts, key), values),
+                None => held.exclude_from(commit_ts),
+            }
         }
     }
 
     fn insert(&mut self, lock: (Timestamp, Key), entry: LockEntry, held: &mut HeldChanges) {
-        held.prewrite_bytes += entry.bytes(&lock.1);
-        self.entries.insert(lock, entry);
+        if held.is_crowded {
+            self.discard(lock, entry.end, held);
+        } else if lock.0 < held.horizon() {
+            held.prewrite_bytes += entry.bytes(&lock.1);
+            self.entries.insert(lock, entry);
+        }
+    }
+
+    /// Leaves the commit of a lock to the next pass.
+    fn discard(&mut self, lock: (Timestamp, Key), end: Option<LockEnd>, held: &mut HeldChanges) {
+        let prewrite = PrewriteState::Missing;
+        self.finish(lock, LockEntry { prewrite, end }, held);
+        self.has_dropped = true;
     }
 
     fn remove(&mut self, lock: &(Timestamp, Key), held: &mut HeldChanges) -> LockEntry {
@@ -224,19 +237,14 @@ impl RowMatcher {
 
     /// Drops the entries of some transactions, to free memory.
     fn drop_transactions(&mut self, dropped: &BTreeSet<Timestamp>, held: &mut HeldChanges) {
-        let mut entries = std::mem::take(&mut self.entries);
-        let before = entries.len();
-        entries.retain(|lock, entry| {
-            let is_kept = !dropped.contains(&lock.0);
-            if !is_kept {
+        for (lock, entry) in std::mem::take(&mut self.entries) {
+            if dropped.contains(&lock.0) {
                 held.prewrite_bytes -= entry.bytes(&lock.1);
-                let commit_ts = entry.end.unwrap_or(Timestamp::ZERO);
-                self.finish(lock.clone(), PrewriteState::Missing, commit_ts, held);
+                self.discard(lock, entry.end, held);
+            } else {
+                self.entries.insert(lock, entry);
             }
-            is_kept
-        });
-        self.has_dropped |= entries.len() < before;
-        self.entries = entries;
+        }
     }
 
     /// Ends the registration. Its changes stay held; the next scan brings the rest.

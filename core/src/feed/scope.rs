@@ -28,7 +28,7 @@ pub(crate) struct FeedScope {
 
 /// A region, and the store that has just served a request as its leader.
 #[derive(Clone, Debug)]
-pub(crate) struct LedRegion {
+pub(crate) struct RegionLeader {
     pub(super) region: RegionVerId,
     /// The whole range of the region at that epoch.
     pub(super) range: KeyRange,
@@ -50,7 +50,7 @@ impl FeedScope {
             return Err(Error::invalid_argument(
                 "the range to watch is empty: its start must be below its end",
             ));
-        } else if scope.has_raw_keys(&scope.range) {
+        } else if scope.overlaps_raw_prefix(&scope.range) {
             return Err(Error::invalid_argument(
                 "without a keyspace, TiKV loses the changes of keys that begin with `r`; watch a \
                  range within `..\"r\"` or within `\"s\"..`, or use a keyspace",
@@ -64,20 +64,20 @@ impl FeedScope {
     }
 
     /// Whether a store takes some transactional keys of `range` for raw ones.
-    pub(super) fn has_raw_keys(&self, range: &KeyRange) -> bool {
+    pub(super) fn overlaps_raw_prefix(&self, range: &KeyRange) -> bool {
         let [start, end] = RAW_BOUNDS;
         let raw = KeyRange::new(start, Some(end));
         !self.has_keyspace() && !range.intersect(&raw).is_empty()
     }
 
     /// The part of the range in a region. Without one, a registration would crash the store.
-    pub(super) fn piece_in(&self, leader: &LedRegion) -> Option<KeyRange> {
+    pub(super) fn piece_in(&self, leader: &RegionLeader) -> Option<KeyRange> {
         Some(self.range.intersect(&leader.range)).filter(|piece| !piece.is_empty())
     }
 
     /// The keys whose locks hold back a region's resolved timestamp. A store ignores bounds without
     /// an end.
-    pub(super) fn locks_in(&self, leader: &LedRegion) -> KeyRange {
+    pub(super) fn locks_in(&self, leader: &RegionLeader) -> KeyRange {
         match self.codec.encode_end(self.range.end()).is_empty() {
             true => leader.range.clone(),
             false => self.range.intersect(&leader.range),
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_region_beside_the_range_has_no_piece() {
-        let region = |start, end| LedRegion {
+        let region = |start, end| RegionLeader {
             region: RegionVerId::default(),
             range: range(start, end),
             store: 1,

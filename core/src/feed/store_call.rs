@@ -25,9 +25,9 @@ pub(super) struct StoreCall {
     /// batches resolved timestamps by request id, so most regions should have the same.
     counts: BTreeMap<u64, u64>,
     /// The time of the last message.
-    pub(super) heard_at: Instant,
+    pub(super) last_message_at: Instant,
     /// The time of the last row of any scan, or of the start of the only one.
-    pub(super) scan_heard_at: Instant,
+    pub(super) last_scan_row_at: Instant,
 }
 
 impl StoreCall {
@@ -38,8 +38,8 @@ impl StoreCall {
             registered: BTreeMap::new(),
             scanning: BTreeSet::new(),
             counts: BTreeMap::new(),
-            heard_at: now,
-            scan_heard_at: now,
+            last_message_at: now,
+            last_scan_row_at: now,
         }
     }
 
@@ -58,7 +58,7 @@ impl StoreCall {
         let count = self.counts.entry(region).or_default();
         *count += 1;
         if self.scanning.is_empty() {
-            self.scan_heard_at = now;
+            self.last_scan_row_at = now;
         }
         self.scanning.insert((region, *count));
         self.registered.insert((region, *count), start);
@@ -91,7 +91,7 @@ impl StoreCall {
     pub(super) fn scan_silence(&self, now: Instant) -> Duration {
         match self.scanning.is_empty() {
             true => Duration::ZERO,
-            false => now.since(self.scan_heard_at),
+            false => now.since(self.last_scan_row_at),
         }
     }
 }

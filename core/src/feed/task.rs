@@ -23,6 +23,7 @@ use crate::backoff::budget;
 use crate::base::{Error, Feature, Mutex, OnDrop, Result, TransportError, Unsupported, Why, boxed};
 use crate::call::Call;
 use crate::driver::{Action, Endpoint, Io, Reply, RequestSender, RequestStream, Rpc};
+use crate::task::sleep;
 use crate::telemetry::metrics::{FeedMeasure, Measure};
 use crate::wire::{Command, Response};
 
@@ -218,23 +219,24 @@ impl<'a> FeedTask<'a> {
     fn locate(&self, job: LocateJob) -> impl Future<Output = ()> + use<'a> {
         let (shared, lookups, call) = (self.shared, self.lookups, self.call());
         async move {
-            let leaders = async {
-                sleep(call.io(), job.delay).await?;
-                if let Some(first) = job.first {
-                    boxed(lookups.prepare(&call, first)).await?;
+            let mut leaders = Vec::new();
+            let located = async {
+                sleep(call.io(), job.delay, Why::ChangeFeed).await?;
+                if let Some(preparation) = job.preparation {
+                    boxed(lookups.prepare(&call, preparation)).await?;
                 }
                 // Boxed, since many jobs can wait for their backoff.
-                boxed(lookups.locate(&call, &job.range)).await
+                boxed(lookups.locate(&call, &job.range, &mut leaders)).await
             };
-            let (leaders, now) = (leaders.await, call.now());
-            shared.update(|machine| machine.on_located(&job, leaders, now));
+            let (error, now) = (located.await.err(), call.now());
+            shared.update(|machine| machine.on_located(&job, leaders, error, now));
         }
     }
 
     fn check(&self, job: SafePointJob) -> impl Future<Output = ()> + use<'a> {
         let (shared, lookups, call) = (self.shared, self.lookups, self.call());
         async move {
-            let checked = sleep(call.io(), job.delay);
+            let checked = sleep(call.io(), job.delay, Why::ChangeFeed);
             let checked = checked.and_then(|()| lookups.check_safe_point(&call, job.from));
             let (checked, now) = (checked.await, call.now());
             shared.update(|machine| machine.on_checked(job, checked, now));
@@ -255,7 +257,7 @@ impl<'a> FeedTask<'a> {
         let call = self.call();
         async move {
             let ticks = pin!(tick(shared, io, lookups));
-            let checks = pin!(check_keyspace(&call, lookups));
+            let checks = pin!(keep_checking_keyspace(&call, lookups));
             let (Err(error), _) = select(ticks, checks).await.factor_first();
             shared.end(error);
         }
@@ -270,39 +272,27 @@ async fn tick(shared: &SharedFeed, io: &Io<'_>, lookups: &FeedLookups) -> Result
         let now = io.now();
         let (checkpoint, held_bytes) = shared.update(|machine| {
             machine.on_tick(now);
-            machine.reading()
+            machine.progress()
         });
         io.measure(&Measure::Feed(FeedMeasure::Reading {
             feed,
             lag: lookups.handle.cluster.oracle.age_of(checkpoint, now),
             held_bytes,
         }));
-        sleep(io, TICK).await?;
+        sleep(io, TICK, Why::ChangeFeed).await?;
     }
 }
 
 /// Fails once the keyspace is disabled or has another clock. The stores notice neither.
-async fn check_keyspace(call: &Call<'_>, lookups: &FeedLookups) -> Result<Infallible> {
+async fn keep_checking_keyspace(call: &Call<'_>, lookups: &FeedLookups) -> Result<Infallible> {
     while lookups.scope.has_keyspace() {
-        sleep(call.io(), KEYSPACE_INTERVAL).await?;
-        match boxed(lookups.check_clock(&mut call.step(budget::TSO_MS))).await {
+        sleep(call.io(), KEYSPACE_INTERVAL, Why::ChangeFeed).await?;
+        match boxed(lookups.check_keyspace(&mut call.step(budget::TSO_MS))).await {
             Err(error) if !error.is_temporary() => return Err(error),
             _ => {}
         }
     }
     std::future::pending().await
-}
-
-/// Fails if the driver is closed, which ends every sleep.
-async fn sleep(io: &Io<'_>, time: Duration) -> Result<()> {
-    let until = io.now() + time;
-    if !time.is_zero() {
-        io.sleep_until(until, Why::ChangeFeed).await;
-    }
-    match io.now() < until {
-        true => Err(Error::Closed),
-        false => Ok(()),
-    }
 }
 
 fn unsupported_by_driver() -> Error {

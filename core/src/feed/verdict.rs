@@ -2,43 +2,94 @@
 
 use tikv_proto::cdcpb;
 
-use super::scope::LedRegion;
+use super::scope::{FeedScope, RegionLeader};
 use crate::base::{BackoffKind, Error, Feature, RegionRefusal, TransportError};
 use crate::driver::Endpoint;
+use crate::routing::RegionVerId;
 use crate::wire::support::unsupported;
 
-pub(super) const REGION_NOT_FOUND: &str = "region_not_found";
+/// The reason for a registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FeedCause {
+    Start,
+    Pass,
+    NotLeader,
+    EpochNotMatch,
+    RegionNotFound,
+    ServerIsBusy,
+    Congested,
+    CallEnded,
+    Silence,
+    /// The resolved timestamp does not rise, and no lock was found.
+    Stall,
+    /// The lookup of another piece has found a newer region.
+    Replaced,
+    LookupFailed,
+}
 
-/// The reason to register a piece again.
+impl FeedCause {
+    /// The name in errors and metrics, and the backoff before the registration.
+    pub(super) const fn spec(self) -> (&'static str, BackoffKind) {
+        use BackoffKind::{RegionMiss, RegionScheduling, TikvRpc, TikvServerBusy};
+        match self {
+            FeedCause::Start => ("start", RegionMiss),
+            FeedCause::Pass => ("pass", RegionMiss),
+            FeedCause::NotLeader => ("not_leader", RegionScheduling),
+            FeedCause::EpochNotMatch => ("epoch_not_match", RegionMiss),
+            FeedCause::RegionNotFound => ("region_not_found", RegionMiss),
+            FeedCause::ServerIsBusy => ("server_is_busy", TikvServerBusy),
+            FeedCause::Congested => ("congested", TikvServerBusy),
+            FeedCause::CallEnded => ("call_ended", TikvRpc),
+            FeedCause::Silence => ("silence", RegionScheduling),
+            FeedCause::Stall => ("stall", RegionMiss),
+            FeedCause::Replaced => ("replaced", RegionMiss),
+            FeedCause::LookupFailed => ("lookup_failed", RegionMiss),
+        }
+    }
+}
+
+/// The end of a registration, after which the feed goes on.
 #[derive(Clone, Debug)]
 pub(super) struct Interruption {
-    /// The cause in metrics.
-    pub(super) label: &'static str,
-    pub(super) backoff: BackoffKind,
+    pub(super) cause: FeedCause,
     pub(super) error: Error,
 }
 
 impl Interruption {
     /// One that names a region and its store.
-    pub(super) fn at(
-        leader: &LedRegion,
-        label: &'static str,
-        backoff: BackoffKind,
-        message: &str,
-    ) -> Self {
-        let refusal = RegionRefusal::new(leader.region.id, leader.store, label, message);
-        Interruption {
-            label,
-            backoff,
-            error: Error::Region(Box::new(refusal)),
+    pub(super) fn at(leader: &RegionLeader, cause: FeedCause, message: &str) -> Self {
+        let refusal = RegionRefusal::new(leader.region.id, leader.store, cause.spec().0, message);
+        let error = Error::Region(Box::new(refusal));
+        Interruption { cause, error }
+    }
+}
+
+/// The number of `region_not_found` errors in a row for one region and epoch.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NotFoundCount(RegionVerId, u32);
+
+impl NotFoundCount {
+    /// Counts an error. Returns whether the region must be split at `r` and `s`: three in a row are
+    /// taken for writes of keys that begin with `r`, if it can have them. `Err` ends the feed.
+    pub(super) fn add(&mut self, leader: &RegionLeader, scope: &FeedScope) -> Result<bool, Error> {
+        let before = if self.0 == leader.region { self.1 } else { 0 };
+        *self = NotFoundCount(leader.region, (before + 1) % 3);
+        let must_split = self.1 == 0 && scope.overlaps_raw_prefix(&leader.range);
+        if must_split && !scope.may_split {
+            return Err(Error::invalid_argument(format!(
+                "writes of keys that begin with `r` keep ending the change feed of region {}; \
+                 split it at `r` and `s`, or let the feed do so by leaving out `without_splits`",
+                leader.region.id
+            )));
         }
+        Ok(must_split)
     }
 }
 
 /// Judges an error event. `Err` ends the feed.
 pub(super) fn on_error_event(
     error: &cdcpb::Error,
-    leader: &LedRegion,
+    leader: &RegionLeader,
 ) -> Result<Interruption, Error> {
     // Without `..`, so that a new field must be judged here.
     let cdcpb::Error {
@@ -63,20 +114,22 @@ pub(super) fn on_error_event(
         let message = format!("{store} refused the change feed of region {region}: {name}");
         return Err(Error::protocol(message));
     }
-    let (label, backoff, message) = if not_leader.is_some() {
-        ("not_leader", BackoffKind::RegionScheduling, "")
+    let (cause, message) = if not_leader.is_some() {
+        (FeedCause::NotLeader, "")
     } else if epoch_not_match.is_some() {
-        ("epoch_not_match", BackoffKind::RegionMiss, "")
+        (FeedCause::EpochNotMatch, "")
     } else if let Some(busy) = server_is_busy {
-        ("server_is_busy", BackoffKind::TikvServerBusy, &*busy.reason)
+        (FeedCause::ServerIsBusy, &*busy.reason)
     } else if congested.is_some() {
-        let message = "its `cdc.sink-memory-quota` is used up";
-        ("congested", BackoffKind::TikvServerBusy, message)
+        (
+            FeedCause::Congested,
+            "its `cdc.sink-memory-quota` is used up",
+        )
     } else {
         // A store also sends it for every error without a field of its own.
-        (REGION_NOT_FOUND, BackoffKind::RegionMiss, "")
+        (FeedCause::RegionNotFound, "")
     };
-    Ok(Interruption::at(leader, label, backoff, message))
+    Ok(Interruption::at(leader, cause, message))
 }
 
 /// Judges the end of a call. `Err` ends the feed.
@@ -91,8 +144,7 @@ pub(super) fn on_call_ended(
     match error.is_temporary() {
         false => Err(error),
         true => Ok(Interruption {
-            label: "call_ended",
-            backoff: BackoffKind::TikvRpc,
+            cause: FeedCause::CallEnded,
             error,
         }),
     }

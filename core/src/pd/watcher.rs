@@ -17,6 +17,7 @@ use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Feature, Instant, Result, TransportError, Why};
 use crate::call::{Call, CallOptions, counted};
 use crate::driver::{Driver, Endpoint, Io, Rpc};
+use crate::task::sleep;
 use crate::wire::support::unsupported_by_pd;
 use crate::wire::{Command, EtcdRangeRequest, Response};
 
@@ -112,12 +113,8 @@ impl<P: WatchPosition> Watcher<P> {
         let (member, responses) = self.open.insert(open);
         let member = member.clone();
         let check = pin!(async {
-            let until = io.now() + CHECK_INTERVAL;
-            io.sleep_until(until, Why::MemberRefresh).await;
-            match io.now() < until {
-                true => Err(Error::Closed),
-                false => pd.serves_watches(&io, &member).await,
-            }
+            sleep(&io, CHECK_INTERVAL, Why::MemberRefresh).await?;
+            pd.serves_watches(&io, &member).await
         });
         let response = match select(responses.next(), check).await {
             Either::Left((response, _)) => response,

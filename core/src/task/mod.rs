@@ -6,7 +6,7 @@
 //! | `shared_load` | shared loads that end with their last waiter, after a grace period |
 //! | `key_queue` | a FIFO queue for each key |
 //! | `byte_limit` | a limit on the bytes in use |
-//! | `wait` | `until`, `detached`, `attached` and `AbortOnDrop` |
+//! | `wait` | `until`, `sleep`, `detached`, `attached` and `AbortOnDrop` |
 
 mod byte_limit;
 pub(crate) mod key_queue;
@@ -18,4 +18,4 @@ pub(crate) use byte_limit::{ByteLimit, BytePermit};
 pub(crate) use key_queue::{KeyQueues, QueuePermit};
 pub(crate) use shared_load::{Loads, grace_period};
 pub(crate) use singleflight::{Dropped, Flight, Flights};
-pub(crate) use wait::{AbortOnDrop, attached, detached, until};
+pub(crate) use wait::{AbortOnDrop, attached, detached, sleep, until};

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable, Either, select};
 
@@ -85,6 +86,22 @@ pub(crate) async fn until<F: Future>(
             0,
             None,
         )))),
+    }
+}
+
+/// Sleeps for `time`.
+///
+/// # Errors
+///
+/// [`Error::Closed`] if the driver was closed, which ends every sleep.
+pub(crate) async fn sleep(io: &Io<'_>, time: Duration, why: Why) -> Result<()> {
+    let until = io.now() + time;
+    if !time.is_zero() {
+        io.sleep_until(until, why).await;
+    }
+    match io.now() < until {
+        true => Err(Error::Closed),
+        false => Ok(()),
     }
 }
 

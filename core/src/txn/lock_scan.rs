@@ -135,41 +135,28 @@ impl LockScanner {
         (self.handle, self.is_one_call) = (handle.for_steps(), true);
         let run = counted!(handle, "resolve_locks", UNLIMITED, |_| {
             let mut count = 0;
-            while let Some(first) = self.next().await? {
-                self.found.push_front(first);
-                count += self.resolve_found(rolls_back_open).await?.len() as u64;
+            while let Some(locks) = self.next_page().await? {
+                count += self.resolve(locks, rolls_back_open).await?.len() as u64;
             }
             Ok(count)
         });
         run.await
     }
 
-    /// Resolves the locks of puts and deletions, page by page, and returns the oldest one. Stops at
-    /// an open transaction that began at or before `open_since`, which may have millions.
-    pub(crate) async fn resolve_writes(mut self, open_since: Timestamp) -> Result<Option<TxnLock>> {
-        let mut oldest: Option<TxnLock> = None;
-        while let Some(first) = self.next().await? {
-            self.found.push_front(first);
-            let is_write = |op| matches!(op, kvrpcpb::Op::Put | kvrpcpb::Op::Del);
-            self.found.retain(|lock| is_write(lock.op));
-            let Some(lock) = self.found.iter().min_by_key(|lock| lock.txn).cloned() else {
-                continue;
-            };
-            let removed = self.resolve_found(false).await?;
-            let is_last = lock.txn <= open_since && removed.iter().all(|it| it.txn != lock.txn);
-            oldest = oldest.filter(|it| it.txn <= lock.txn).or(Some(lock));
-            if is_last {
-                break;
-            }
-        }
-        Ok(oldest)
+    /// Returns the next locks, or `None` after the last.
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<TxnLock>>> {
+        let first = self.next().await?;
+        Ok(first.map(|first| std::iter::once(first).chain(self.found.drain(..)).collect()))
     }
 
-    /// Resolves the locks that were read, and returns those that it has removed.
-    async fn resolve_found(&mut self, rolls_back_open: bool) -> Result<Vec<TxnLock>> {
+    /// Resolves a page of locks, and returns those that it has removed.
+    pub(crate) async fn resolve(
+        &self,
+        mut locks: Vec<TxnLock>,
+        rolls_back_open: bool,
+    ) -> Result<Vec<TxnLock>> {
         let io = self.handle.begin_step("resolve_locks")?;
         let mut call = Call::new(&io, &self.handle.call_options, budget::GC_RESOLVE_MS);
-        let mut locks = Vec::from(std::mem::take(&mut self.found));
         call.note(TxnMeasure::Resolver("batch_resolve"));
         let caller = if rolls_back_open {
             // They count as expired.

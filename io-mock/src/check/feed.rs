@@ -5,7 +5,7 @@ use tikv_core::{Change, ChangeBatch, Key, KeyRange, Timestamp, Value};
 use super::{CheckResult, GroundTruth, VersionKind, Violation, show};
 
 /// The bytes that each change counts besides its key and values.
-pub(crate) const CHANGE_OVERHEAD: usize = 320;
+pub(crate) const CHANGE_OVERHEAD: usize = 384;
 
 /// The options of one feed, and all that it has returned.
 #[derive(Clone, Debug)]

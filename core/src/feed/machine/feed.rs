@@ -10,13 +10,13 @@ use super::state::{
     FeedStep, LocateJob, PieceFailures, PieceStage, PieceState, Preparation, Registration,
 };
 use crate::backoff::{Backoffer, budget};
-use crate::base::{BackoffKind, Error, Instant, Key, Random, Result, Timestamp};
+use crate::base::{Error, Instant, Key, Random, Result, Timestamp};
 use crate::feed::changes::{ChangeBatch, HeldChanges};
 use crate::feed::pieces::Pieces;
 use crate::feed::rows::RowMatcher;
-use crate::feed::scope::{FeedScope, LedRegion};
+use crate::feed::scope::{FeedScope, RegionLeader};
 use crate::feed::store_call::StoreCall;
-use crate::feed::verdict::Interruption;
+use crate::feed::verdict::{FeedCause, Interruption};
 use crate::plant;
 use crate::telemetry::metrics::FeedMeasure;
 
@@ -63,7 +63,7 @@ impl FeedMachine {
     pub(crate) fn new(
         scope: FeedScope,
         start: Timestamp,
-        leaders: Vec<LedRegion>,
+        leaders: Vec<RegionLeader>,
         max_bytes: usize,
         (backoff_weight, random): (NonZeroU32, Random),
         now: Instant,
@@ -84,8 +84,8 @@ impl FeedMachine {
             backoff_weight,
             random,
         };
-        let job = feed.begin_pass("start", Duration::ZERO);
-        feed.on_located(&job, Ok(leaders), now);
+        let job = feed.begin_pass(FeedCause::Start, Duration::ZERO);
+        feed.on_located(&job, leaders, None, now);
         feed
     }
 
@@ -120,7 +120,7 @@ impl FeedMachine {
     }
 
     /// The checkpoint of the last batch, and the memory that counts against the limit.
-    pub(in crate::feed) fn reading(&self) -> (Timestamp, usize) {
+    pub(in crate::feed) fn progress(&self) -> (Timestamp, usize) {
         (self.held.taken(), self.held.total_bytes())
     }
 
@@ -139,11 +139,12 @@ impl FeedMachine {
         }
     }
 
-    fn begin_pass(&mut self, cause: &'static str, delay: Duration) -> LocateJob {
+    fn begin_pass(&mut self, cause: FeedCause, delay: Duration) -> LocateJob {
         let (from, serial) = (self.held.complete(), self.next_serial());
         let state = PieceState {
             stage: PieceStage::Locating(serial),
-            failures: self.no_failures(cause),
+            cause,
+            failures: self.no_failures(),
             advanced: (Timestamp::ZERO, self.now),
         };
         self.held.lift_horizon();
@@ -154,7 +155,7 @@ impl FeedMachine {
             serial,
             range: self.scope.range.clone(),
             delay,
-            first: None,
+            preparation: None,
         }
     }
 
@@ -171,7 +172,7 @@ impl FeedMachine {
         if let FeedPhase::Draining(delay) = self.phase
             && self.held.is_empty()
         {
-            let job = self.begin_pass("pass", delay);
+            let job = self.begin_pass(FeedCause::Pass, delay);
             self.steps.push_back(FeedStep::Locate(job));
             self.steps.push_back(FeedStep::Measure(FeedMeasure::Pass));
         }
@@ -207,32 +208,29 @@ impl FeedMachine {
         self.resume_if_drained();
     }
 
-    /// Takes the result of a [`FeedStep::Locate`].
+    /// Takes the result of a [`FeedStep::Locate`]: the leaders that it has found, and its error.
     pub(in crate::feed) fn on_located(
         &mut self,
         job: &LocateJob,
-        leaders: Result<Vec<LedRegion>>,
+        leaders: Vec<RegionLeader>,
+        error: Option<Error>,
         now: Instant,
     ) {
         self.now = now;
-        let error = match leaders {
-            Ok(leaders) => {
-                leaders.into_iter().for_each(|leader| self.assign(leader));
-                Error::pd("QueryRegion", "the regions of a change feed keep changing")
-            }
-            Err(error) => {
-                self.on_error(error.clone());
-                error
-            }
-        };
-        let is_left = |state: &PieceState| matches!(state.stage, PieceStage::Locating(serial) if serial == job.serial);
+        match &error {
+            // The checks of the stores may not have passed.
+            Some(error) if !error.is_temporary() => return self.end(error.clone()),
+            Some(error) => self.temporary = Some(error.clone()),
+            None => {}
+        }
+        leaders.into_iter().for_each(|leader| self.assign(leader));
         let left = self.pieces.overlapping(&job.range);
-        let left = left.filter(|piece| is_left(&piece.state));
+        let left = left.filter(|piece| piece.state.job() == Some(job.serial));
         for start in Vec::from_iter(left.map(|piece| piece.range().start().clone())) {
+            let outdated = || Error::pd("QueryRegion", "a region has changed during its lookup");
             let interruption = Interruption {
-                label: "lookup_failed",
-                backoff: BackoffKind::RegionMiss,
-                error: error.clone(),
+                cause: FeedCause::LookupFailed,
+                error: error.clone().unwrap_or_else(outdated),
             };
             self.retry(&start, interruption, None);
         }
@@ -240,7 +238,7 @@ impl FeedMachine {
     }
 
     /// Makes a region's part of the range one piece, and queues its registration.
-    fn assign(&mut self, leader: LedRegion) {
+    fn assign(&mut self, leader: RegionLeader) {
         plant!(planted::register_beside(
             &self.scope,
             &leader,
@@ -252,8 +250,7 @@ impl FeedMachine {
         // The call may have reached another store, which now has the old address and keeps it open.
         let call = self.calls.get(&leader.store);
         if call.is_some_and(|call| call.endpoint.address() != leader.endpoint.address()) {
-            let (kind, message) = (BackoffKind::TikvRpc, "the store has a new address");
-            let moved = Interruption::at(&leader, "call_ended", kind, message);
+            let moved = Interruption::at(&leader, FeedCause::CallEnded, "it has a new address");
             self.drop_call(leader.store, &moved);
         }
         let mut replaced = Vec::new();
@@ -266,8 +263,7 @@ impl FeedMachine {
             }
         }
         for (start, old) in replaced {
-            let kind = BackoffKind::RegionMiss;
-            self.give_up(&start, Interruption::at(&old, "epoch_not_match", kind, ""));
+            self.deregister_and_retry(&start, Interruption::at(&old, FeedCause::Replaced, ""));
         }
         self.pieces.cut_out(&range, PieceState::for_part);
         if let Some(piece) = self.pieces.get_mut(range.start()) {
@@ -284,7 +280,7 @@ impl FeedMachine {
             && let Some(piece) = self.pieces.get_mut(&start)
             && let Some(leader) = piece.state.leader().cloned()
         {
-            let (from, cause) = (piece.resolved(), piece.state.failures.cause);
+            let (from, cause) = (piece.resolved(), piece.state.cause.spec().0);
             let request_id = call.register(leader.region.id, start, self.now);
             let request = self.scope.register(leader.region, request_id, from);
             self.steps.extend([
@@ -297,14 +293,14 @@ impl FeedMachine {
                 leader,
                 request_id,
                 rows: RowMatcher::new(piece.range().clone(), from),
-                heard_at: self.now,
+                last_message_at: self.now,
                 unexplained: 0,
             }));
         }
     }
 
     /// Deregisters a piece that the store still serves, and locates it again.
-    pub(super) fn give_up(&mut self, start: &Key, interruption: Interruption) {
+    pub(super) fn deregister_and_retry(&mut self, start: &Key, interruption: Interruption) {
         let piece = self.pieces.get_mut(start);
         if let Some(old) = piece.and_then(|piece| piece.state.registration())
             && let Some(call) = self.calls.get(&old.leader.store)
@@ -318,8 +314,13 @@ impl FeedMachine {
 
     /// Ends the registration of a piece, and locates it again after a backoff. It keeps its
     /// resolved timestamp and its held changes.
-    pub(super) fn retry(&mut self, start: &Key, cause: Interruption, first: Option<Preparation>) {
-        let (serial, fresh) = (self.next_serial(), self.no_failures(cause.label));
+    pub(super) fn retry(
+        &mut self,
+        start: &Key,
+        interruption: Interruption,
+        preparation: Option<Preparation>,
+    ) {
+        let (serial, fresh) = (self.next_serial(), self.no_failures());
         let Some(piece) = self.pieces.get_mut(start) else {
             return;
         };
@@ -332,9 +333,9 @@ impl FeedMachine {
             registration.rows.release(&mut self.held);
         }
         let (range, failures) = (piece.range().clone(), &mut piece.state.failures);
-        let (kind, backoff) = (cause.backoff, &mut failures.backoff);
-        failures.cause = cause.label;
-        let delay = match backoff.next(kind, cause.error, None, self.now, &self.random) {
+        let (kind, backoff) = (interruption.cause.spec().1, &mut failures.backoff);
+        piece.state.cause = interruption.cause;
+        let delay = match backoff.next(kind, interruption.error, None, self.now, &self.random) {
             Ok(delay) => {
                 backoff.slept(kind, delay);
                 delay
@@ -349,14 +350,13 @@ impl FeedMachine {
             serial,
             range,
             delay,
-            first,
+            preparation,
         }));
     }
 
-    pub(super) fn no_failures(&self, cause: &'static str) -> PieceFailures {
+    pub(super) fn no_failures(&self) -> PieceFailures {
         PieceFailures {
             backoff: Backoffer::new(budget::READ_MS, self.backoff_weight),
-            cause,
             not_found: Default::default(),
             slow_scans: 0,
         }

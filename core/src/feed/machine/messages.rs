@@ -7,14 +7,10 @@ use tikv_proto::cdcpb::{self, ChangeDataEvent, ResolvedTs};
 
 use super::feed::{FeedMachine, RETRY_DELAY};
 use super::state::{FeedStep, Preparation, SafePointJob};
-use crate::base::{Error, Instant, Key, Result, Timestamp, TransportError};
+use crate::base::{Instant, Key, Result, Timestamp, TransportError};
 use crate::feed::rows::{ScanPhase, free_memory};
 use crate::feed::store_call::RegistrationId;
-use crate::feed::verdict::{Interruption, REGION_NOT_FOUND, on_call_ended, on_error_event};
-
-/// The number of `region_not_found` errors in a row that is taken for writes of keys that begin
-/// with `r`, in a region that can have them.
-const NOT_FOUND_BEFORE_SPLIT: u32 = 3;
+use crate::feed::verdict::{FeedCause, Interruption, on_call_ended, on_error_event};
 
 impl FeedMachine {
     /// Takes a message of the open call to a store.
@@ -26,13 +22,13 @@ impl FeedMachine {
     ) {
         self.now = now;
         if let Some(call) = self.calls.get_mut(&store) {
-            call.heard_at = now;
+            call.last_message_at = now;
         }
         for event in message.events {
             let id = (event.region_id, event.request_id);
             let applied = match (self.piece_of(store, id), event.event) {
                 (Some(start), Some(Event::Entries(rows))) => self.on_rows(&start, &rows.entries),
-                (Some(start), Some(Event::Error(error))) => self.on_refused(&start, &error),
+                (Some(start), Some(Event::Error(error))) => self.on_region_error(&start, &error),
                 (None, _) | (_, None) => Ok(()),
             };
             if let Err(error) = applied {
@@ -77,7 +73,7 @@ impl FeedMachine {
         };
         match result {
             Ok(()) => {
-                registration.rows.phase = ScanPhase::Live;
+                registration.rows.on_checked();
                 let resolved = registration.rows.resolved;
                 self.count_resolved(&job.piece, resolved);
             }
@@ -98,8 +94,8 @@ impl FeedMachine {
         };
         self.steps.push_back(FeedStep::Close(store));
         for start in call.pieces() {
-            let first = Some(Preparation::ProbeStore(store));
-            self.retry(start, interruption.clone(), first);
+            let preparation = Some(Preparation::ProbeStore(store));
+            self.retry(start, interruption.clone(), preparation);
         }
     }
 
@@ -120,10 +116,10 @@ impl FeedMachine {
                 registration.rows.on_row(row, &self.scope, &mut self.held)?;
             }
             if was_scanning && let Some(call) = self.calls.get_mut(&registration.leader.store) {
-                call.scan_heard_at = self.now;
+                call.last_scan_row_at = self.now;
                 if registration.rows.phase != ScanPhase::Scanning {
                     call.on_scanned(registration.id());
-                    registration.heard_at = self.now;
+                    registration.last_message_at = self.now;
                     // A store scans what GC has left, without an error.
                     self.steps.push_back(FeedStep::CheckSafePoint(SafePointJob {
                         piece: start.clone(),
@@ -133,7 +129,9 @@ impl FeedMachine {
                     }));
                 }
             }
-            if self.held.is_over_limit() {
+            if self.held.is_over_limit() && self.held.prewrite_bytes == 0 {
+                self.held.shrink();
+            } else if self.held.is_over_limit() {
                 let all = self.pieces.iter_mut();
                 let all = all.filter_map(|piece| piece.state.registration_mut());
                 free_memory(all.map(|it| &mut it.rows).collect(), &mut self.held);
@@ -148,7 +146,7 @@ impl FeedMachine {
                 && let Some(piece) = self.pieces.get_mut(&start)
                 && let Some(registration) = piece.state.registration_mut()
             {
-                registration.heard_at = self.now;
+                registration.last_message_at = self.now;
                 if registration.rows.on_resolved(message.ts.into()) {
                     registration.unexplained = 0;
                 }
@@ -164,14 +162,14 @@ impl FeedMachine {
     }
 
     fn count_resolved(&mut self, start: &Key, resolved: Timestamp) {
-        let none = self.no_failures("");
+        let none = self.no_failures();
         if let Some(piece) = self.pieces.get_mut(start).filter(|_| !resolved.is_zero()) {
             piece.state.failures = none;
             self.pieces.raise(start, resolved);
         }
     }
 
-    fn on_refused(&mut self, start: &Key, error: &cdcpb::Error) -> Result<()> {
+    fn on_region_error(&mut self, start: &Key, error: &cdcpb::Error) -> Result<()> {
         let Some(state) = self.pieces.get_mut(start).map(|piece| &mut piece.state) else {
             return Ok(());
         };
@@ -179,23 +177,10 @@ impl FeedMachine {
             return Ok(());
         };
         let interruption = on_error_event(error, &leader)?;
-        let (region, count) = &mut state.failures.not_found;
-        if interruption.label == REGION_NOT_FOUND && self.scope.has_raw_keys(&leader.range) {
-            *count = 1 + if *region == leader.region { *count } else { 0 };
-            *region = leader.region;
-        }
-        let must_split = *count >= NOT_FOUND_BEFORE_SPLIT;
-        if must_split && !self.scope.may_split {
-            return Err(Error::invalid_argument(format!(
-                "writes of keys that begin with `r` keep ending the change feed of region {}; \
-                 split it at `r` and `s`, or let the feed do so",
-                leader.region.id
-            )));
-        } else if must_split {
-            *count = 0;
-        }
-        let first = must_split.then_some(Preparation::Split(leader.region.id));
-        self.retry(start, interruption, first);
+        let must_split = interruption.cause == FeedCause::RegionNotFound
+            && state.failures.not_found.add(&leader, &self.scope)?;
+        let preparation = must_split.then_some(Preparation::Split(leader.region.id));
+        self.retry(start, interruption, preparation);
         Ok(())
     }
 }

@@ -9,6 +9,8 @@
 //!     └──── from any stage: an error, silence, or a newer region ────────┘
 //! ```
 //!
+//! The first two are a `PieceStage`; the others are the `ScanPhase` of a registered piece.
+//!
 //! | file | holds |
 //! |---|---|
 //! | `state` | the state of a piece, and the steps |

@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use super::state::FeedStep;
 use crate::base::Timestamp;
 use crate::base::planted_bug::{Bug, planted};
-use crate::feed::scope::{FeedScope, LedRegion};
+use crate::feed::scope::{FeedScope, RegionLeader};
 
 pub(super) fn register_beside(
     scope: &FeedScope,
-    leader: &LedRegion,
+    leader: &RegionLeader,
     steps: &mut VecDeque<FeedStep>,
 ) -> Option<()> {
     (planted(Bug::FeedRegistersBesideRange) && scope.piece_in(leader).is_none()).then(|| {

@@ -9,9 +9,9 @@ use crate::backoff::Backoffer;
 use crate::base::{Instant, Key, KeyRange, Timestamp};
 use crate::driver::Endpoint;
 use crate::feed::rows::RowMatcher;
-use crate::feed::scope::LedRegion;
+use crate::feed::scope::RegionLeader;
 use crate::feed::store_call::RegistrationId;
-use crate::routing::RegionVerId;
+use crate::feed::verdict::{FeedCause, NotFoundCount};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::FeedMeasure;
 
@@ -40,7 +40,7 @@ pub(in crate::feed) struct LocateJob {
     pub(in crate::feed) range: KeyRange,
     /// The backoff before it.
     pub(in crate::feed) delay: Duration,
-    pub(in crate::feed) first: Option<Preparation>,
+    pub(in crate::feed) preparation: Option<Preparation>,
 }
 
 /// The work before a lookup.
@@ -71,17 +71,21 @@ pub(in crate::feed) struct StalledPiece {
     pub(in crate::feed) resolved: Timestamp,
 }
 
-/// The oldest lock that a round has found, whether it was removed or not.
+/// The oldest lock that a round has found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::feed) struct BlockingLock {
     pub(in crate::feed) start_ts: Timestamp,
     pub(in crate::feed) region: u64,
     pub(in crate::feed) key: Key,
+    /// Whether its transaction goes on. Otherwise the round has removed the lock.
+    pub(in crate::feed) is_open: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct PieceState {
     pub(super) stage: PieceStage,
+    /// The reason for its next registration.
+    pub(super) cause: FeedCause,
     pub(super) failures: PieceFailures,
     /// The highest resolved timestamp of its registrations, and the time of its arrival. A lock
     /// must be noticed even if no registration lasts long.
@@ -93,7 +97,7 @@ pub(super) enum PieceStage {
     /// Waits for the job with this serial number.
     Locating(u64),
     /// Waits until the store has room for another scan.
-    Queued(LedRegion),
+    Queued(RegionLeader),
     Registered(Box<Registration>),
 }
 
@@ -101,10 +105,7 @@ pub(super) enum PieceStage {
 #[derive(Debug)]
 pub(super) struct PieceFailures {
     pub(super) backoff: Backoffer,
-    /// The cause of the next registration in metrics.
-    pub(super) cause: &'static str,
-    /// The number of `region_not_found` errors for one region and epoch.
-    pub(super) not_found: (RegionVerId, u32),
+    pub(super) not_found: NotFoundCount,
     /// The number of scans that were given up.
     pub(super) slow_scans: u32,
 }
@@ -113,11 +114,11 @@ pub(super) struct PieceFailures {
 pub(super) struct Registration {
     /// Unique in the feed, unlike the request id.
     pub(super) serial: u64,
-    pub(super) leader: LedRegion,
+    pub(super) leader: RegionLeader,
     pub(super) request_id: u64,
     pub(super) rows: RowMatcher,
     /// The time of the last resolved timestamp, or of the end of the scan.
-    pub(super) heard_at: Instant,
+    pub(super) last_message_at: Instant,
     /// The rounds that have found no lock to explain its resolved timestamp.
     pub(super) unexplained: u32,
 }
@@ -129,7 +130,7 @@ impl Registration {
 }
 
 impl PieceState {
-    pub(super) fn leader(&self) -> Option<&LedRegion> {
+    pub(super) fn leader(&self) -> Option<&RegionLeader> {
         match &self.stage {
             PieceStage::Locating(_) => None,
             PieceStage::Queued(leader) => Some(leader),
@@ -151,19 +152,24 @@ impl PieceState {
         }
     }
 
-    /// The state for a part of a piece that is being located.
-    pub(super) fn for_part(&self) -> Self {
-        let serial = match self.stage {
-            PieceStage::Locating(serial) => serial,
-            PieceStage::Queued(_) | PieceStage::Registered(_) => 0,
-        };
-        PieceState {
-            stage: PieceStage::Locating(serial),
+    /// The job that locates the piece.
+    pub(super) fn job(&self) -> Option<u64> {
+        match self.stage {
+            PieceStage::Locating(serial) => Some(serial),
+            PieceStage::Queued(_) | PieceStage::Registered(_) => None,
+        }
+    }
+
+    /// The state for a part of a piece that is being located; `None` for other pieces.
+    pub(super) fn for_part(&self) -> Option<Self> {
+        Some(PieceState {
+            stage: PieceStage::Locating(self.job()?),
+            cause: self.cause,
             failures: PieceFailures {
                 backoff: self.failures.backoff.split(),
                 ..self.failures
             },
             advanced: self.advanced,
-        }
+        })
     }
 }

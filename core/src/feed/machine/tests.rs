@@ -12,7 +12,7 @@ use tikv_proto::cdcpb::{self, ChangeDataEvent, ChangeDataRequest, ResolvedTs};
 use super::{FeedMachine, FeedStep, LocateJob, SafePointJob};
 use crate::base::{Error, Instant, KeyCodec, KeyMode, KeyRange, Random};
 use crate::driver::Endpoint;
-use crate::feed::scope::{FeedScope, LedRegion};
+use crate::feed::scope::{FeedScope, RegionLeader};
 use crate::routing::RegionVerId;
 
 const START: u64 = 10;
@@ -23,15 +23,15 @@ struct Script {
     feed: FeedMachine,
     now: Instant,
     /// The regions that lookups find.
-    regions: Vec<LedRegion>,
+    regions: Vec<RegionLeader>,
     registrations: Vec<ChangeDataRequest>,
     lookups: Vec<LocateJob>,
     checks: Vec<SafePointJob>,
     output: Vec<String>,
 }
 
-fn region(id: u64, ver: u64, start: &'static str, end: &'static str) -> LedRegion {
-    LedRegion {
+fn region(id: u64, ver: u64, start: &'static str, end: &'static str) -> RegionLeader {
+    RegionLeader {
         region: RegionVerId {
             id,
             conf_ver: 1,
@@ -44,7 +44,7 @@ fn region(id: u64, ver: u64, start: &'static str, end: &'static str) -> LedRegio
 }
 
 impl Script {
-    fn new(regions: Vec<LedRegion>, max_bytes: usize) -> Self {
+    fn new(regions: Vec<RegionLeader>, max_bytes: usize) -> Self {
         let codec = KeyCodec::new(KeyMode::Txn, None);
         let mut scope = FeedScope::new(KeyRange::from("b".."h"), codec, 1).unwrap();
         scope.old_values = true;
@@ -134,8 +134,8 @@ impl Script {
                 "error" => self.send(id, event::Event::Error(Default::default())),
                 "located" => {
                     for job in std::mem::take(&mut self.lookups) {
-                        let leaders = Ok(self.regions.clone());
-                        self.feed.on_located(&job, leaders, self.now);
+                        let leaders = self.regions.clone();
+                        self.feed.on_located(&job, leaders, None, self.now);
                     }
                 }
                 "checked" | "too-old" => {
@@ -255,7 +255,7 @@ fn rows_become_changes_by_these_rules() {
 fn memory_is_freed_by_these_rules() {
     // Room for four changes or prewrites.
     #[rustfmt::skip]
-    check(1_400, &[
+    check(1_600, &[
         ("the largest transaction loses its prewrites first",
          "live; prewrite b=1 11; prewrite c=1 12; prewrite d=1 12; prewrite e=1 12; prewrite f=1 12; commit b 11 13; commit c 12 15; resolved 20",
          "b=1@13 |14 cancel"),
@@ -267,6 +267,9 @@ fn memory_is_freed_by_these_rules() {
         ("the newest changes wait for the next pass",
          "committed b=1 1 15; committed c=1 1 14; committed d=1 1 13; committed e=1 1 12; committed f=1 1 11; committed g=1 1 13; live; resolved 20",
          "f=1@11 e=1@12 |12 cancel"),
+        ("no prewrite is kept beside a commit that takes most of the limit",
+         "live; committed b=1 1 15; committed c=1 1 15; committed d=1 1 15; committed e=1 1 15; prewrite f=1 11; prewrite g=1 12; commit g 12 14; resolved 20",
+         "|13 cancel"),
         ("a commit above the limit ends the feed after all earlier ones",
          "committed b=1 1 15; committed c=1 1 15; committed d=1 1 15; committed e=1 1 15; committed f=1 1 15; committed g=1 1 12; live; resolved 20",
          "g=1@12 |14 ChangesTooLarge cancel"),

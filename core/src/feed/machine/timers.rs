@@ -7,7 +7,7 @@ use super::state::{BlockingLock, FeedStep, PieceState, StalledPiece};
 use crate::base::{BackoffKind, Error, Instant, Key, Result, Unavailable};
 use crate::feed::pieces::Piece;
 use crate::feed::rows::ScanPhase;
-use crate::feed::verdict::Interruption;
+use crate::feed::verdict::{FeedCause, Interruption};
 use crate::telemetry::event::Event;
 
 /// The interval between the calls of `on_tick`.
@@ -30,7 +30,7 @@ impl FeedMachine {
     /// Checks all timeouts.
     pub(in crate::feed) fn on_tick(&mut self, now: Instant) {
         self.now = now;
-        // Not at once: a piece that is registered again keeps its order with its deregistration.
+        // Only now: on the same call, a store sees a deregistration before the next registration.
         let unused = self
             .calls
             .iter()
@@ -111,7 +111,7 @@ impl FeedMachine {
                 (call.scan_silence(self.now), SCAN_SILENCE_MAX * factor)
             }
             ScanPhase::Checking | ScanPhase::Live => {
-                (self.now.since(registration.heard_at), SILENCE_MAX)
+                (self.now.since(registration.last_message_at), SILENCE_MAX)
             }
         };
         (silence >= limit).then(|| (piece.range().start().clone(), silence))
@@ -122,7 +122,7 @@ impl FeedMachine {
             return;
         };
         // Also if its call has just been dropped for another piece.
-        let kind = BackoffKind::RegionScheduling;
+        let (_, kind) = FeedCause::Silence.spec();
         state.failures.backoff.slept(kind, silence);
         state.failures.slow_scans += u32::from(silence >= SCAN_SILENCE_MAX);
         let Some(leader) = state.leader() else {
@@ -131,19 +131,19 @@ impl FeedMachine {
         let message = format!("it has sent nothing for {} s", silence.as_secs());
         let (store, silent) = (
             leader.store,
-            Interruption::at(leader, "silence", kind, &message),
+            Interruption::at(leader, FeedCause::Silence, &message),
         );
         let call = self.calls.get(&store);
-        match call.is_some_and(|call| self.now.since(call.heard_at) >= SILENCE_MAX) {
+        match call.is_some_and(|call| self.now.since(call.last_message_at) >= SILENCE_MAX) {
             true => self.drop_call(store, &silent),
-            false => self.give_up(start, silent),
+            false => self.deregister_and_retry(start, silent),
         }
     }
 
     fn stall_of(&self, piece: &Piece<PieceState>) -> Option<StalledPiece> {
         let registration = piece.state.registration()?;
         // Without messages it is silent instead.
-        let stall = registration.heard_at.since(piece.state.advanced.1);
+        let stall = registration.last_message_at.since(piece.state.advanced.1);
         let is_needed = piece.resolved() < self.held.horizon();
         let has_resolved = !registration.rows.resolved.is_zero();
         (has_resolved && is_needed && stall >= STALL_MAX).then(|| StalledPiece {
@@ -163,9 +163,9 @@ impl FeedMachine {
         {
             registration.unexplained += 1;
             if registration.unexplained >= UNEXPLAINED_MAX {
-                let (kind, message) = (BackoffKind::RegionMiss, "no lock explains its wait");
-                let cause = Interruption::at(&registration.leader, "stall", kind, message);
-                self.give_up(&stalled.piece, cause);
+                let message = "its resolved timestamp does not rise, and it has no lock";
+                let cause = Interruption::at(&registration.leader, FeedCause::Stall, message);
+                self.deregister_and_retry(&stalled.piece, cause);
             }
         }
     }

@@ -129,10 +129,7 @@ fn a_feed_follows_splits_merges_leaders_and_restarts() {
             assert_eq!(until(&mut feed, last).await?, "a=1 d=2");
             let all = observer.causes();
             assert_eq!(all.len() - known, causes.len(), "{all:?}");
-            assert!(
-                all.ends_with(causes) || all.ends_with(&["not_leader"]),
-                "{all:?}"
-            );
+            assert!(all.ends_with(causes), "{all:?}");
             known = all.len();
         }
         Ok(())
@@ -265,5 +262,15 @@ fn a_driver_or_a_store_without_the_call_is_unsupported() {
             assert_eq!(feed.try_next().await?, None);
         }
         Ok(())
+    });
+}
+
+#[test]
+fn a_generous_limit_of_requests_does_not_slow_the_start() {
+    calm(&[]).run(async |sim| {
+        (1..160).for_each(|index| sim.cluster().split_at(format!("k/{index:03}")));
+        let limited = crate::client_with(&sim, |it| it.stores.max_in_flight = 64.try_into().ok());
+        let client = limited.await?.with_timeout(SECOND);
+        client.watch(KeyRange::prefix("k/")).await.map(drop)
     });
 }

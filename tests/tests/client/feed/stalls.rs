@@ -114,3 +114,21 @@ fn abandoned_locks_are_removed_although_no_registration_lasts() {
         Ok(())
     });
 }
+
+#[test]
+fn an_open_transaction_in_many_regions_is_not_checked_in_each() {
+    calm(&[]).run(async |sim| {
+        let keys = Vec::from_iter((0..100).map(|index| format!("k/{index:02}")));
+        keys.iter().for_each(|key| sim.cluster().split_at(key));
+        let client = sim.client().await?;
+        let _feed = client.watch(KeyRange::prefix("k/")).await?;
+        let open = client.begin_with(TransactionOptions::pipelined()).await?;
+        open.batch_put(keys.iter().map(|key| (key, "1"))).await?;
+        open.flush().await?;
+        let before = sim.cluster().requests();
+        sim.sleep(MINUTE / 2).await;
+        // Five rounds, each with a scan and a check in 16 regions.
+        assert!(sim.cluster().requests() - before < 200);
+        open.rollback().await
+    });
+}
