@@ -91,6 +91,17 @@ groups:
             Old versions fill the disks of TiKV. `tikv gc --status` lists the barriers that hold the
             safe point back. Raise the limit of this rule if you keep versions for hours.
 
+      - alert: TikvChangeFeedFailed
+        # A feed that has ended has no lag.
+        expr: sum by (job) (increase(tikv_client_feed_errors_total{type="final"}[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A change feed of {{ $labels.job }} has ended with an error"
+          description: >-
+            The application has the error. After `SnapshotTooOld` or `ChangesTooLarge`, a restart
+            from the same checkpoint fails again.
+
       - alert: TikvChangeFeedBehind
         # It must fire before GC passes the feed, which ends it: by default after ten minutes.
         expr: max by (job) (tikv_client_feed_lag_seconds) > 60

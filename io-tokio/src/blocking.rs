@@ -170,7 +170,10 @@ pub fn rows(scan: Scan) -> impl Iterator<Item = Result<KvPair>> {
 ///
 /// let client = connect("127.0.0.1:2379")?;
 /// for batch in batches(client.watch(KeyRange::prefix("stock/")).wait()?) {
-///     println!("{} changes", batch?.changes.len());
+///     match batch {
+///         Err(error) if error.is_temporary() => eprintln!("the feed goes on: {error}"),
+///         batch => println!("{} changes", batch?.changes.len()),
+///     }
 /// }
 /// # Ok::<(), tikv::Error>(())
 /// ```

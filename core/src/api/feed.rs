@@ -18,7 +18,8 @@ use super::transaction_client::TransactionClient;
 use crate::base::{Error, KeyRange, OnDrop, Random, Result, Timestamp, Why, boxed};
 use crate::call::{Call, counted};
 use crate::cluster::Background;
-use crate::driver::Io;
+use crate::dispatch::ClientHandle;
+use crate::driver::{FeedMeasure, Io, Measure};
 use crate::feed::{ChangeBatch, FeedLookups, FeedMachine, FeedScope, SharedFeed};
 use crate::task::{AbortOnDrop, sleep};
 
@@ -34,12 +35,14 @@ impl TransactionClient {
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// # use tikv_core::KeyRange;
     /// let mut feed = client.watch(KeyRange::prefix("stock/")).await?;
-    /// while let Some(batch) = feed.try_next().await? {
-    ///     for change in batch.changes {
-    ///         println!("{} is now {:?}", change.key, change.value);
+    /// loop {
+    ///     match feed.try_next().await {
+    ///         Ok(Some(batch)) => println!("{:?}", batch.changes),
+    ///         Ok(None) => return Ok(()),
+    ///         Err(error) if error.is_temporary() => eprintln!("the feed goes on: {error}"),
+    ///         Err(error) => return Err(error),
     ///     }
     /// }
-    /// # Ok(())
     /// # }
     /// ```
     #[doc(alias("cdc", "subscribe", "change_feed"))]
@@ -71,9 +74,9 @@ impl TransactionClient {
 ///
 /// # Errors
 ///
-/// - [`Error::InvalidArgument`]: the range is empty, the start is in the future, or `max_bytes` is
-///   0. Without a keyspace also: the range has keys that begin with `r`, or one of its regions has
-///   raw data.
+/// - [`Error::InvalidArgument`]: the range is empty, the start is in the future, or an option is
+///   zero or empty. Without a keyspace also: the range has keys that begin with `r`, or one of its
+///   regions has raw data.
 /// - [`Error::SnapshotTooOld`]: GC has passed the start. Read a new snapshot, and watch from there.
 /// - [`Error::Unsupported`]: a store is older than 8.5.4, or the keyspace is not in the default
 ///   group of the timestamp service.
@@ -113,10 +116,14 @@ impl WatchRange {
     /// Keeps GC from passing the feed, with a [`Barrier`] of this name. Use one if the feed can be
     /// behind, or your program down, for longer than GC's retention time.
     ///
-    /// Asking for a batch confirms the one before it, so save each checkpoint first. The barrier
-    /// moves to the confirmed checkpoint every 10 s. When the feed ends or is dropped, the barrier
-    /// stays for `ttl`, so that a restarted program can resume under the same name. **A feed that
-    /// is kept but not read holds back GC for the whole cluster.**
+    /// **Asking for a batch confirms the one before it**, and the barrier moves to the confirmed
+    /// checkpoint every 10 s. So save each checkpoint first. If you pass batches to another task,
+    /// leave this option out, and let that task move a [`Gc::barrier`] of its own.
+    ///
+    /// Each consumer needs its own name. When the feed ends or is dropped, the barrier stays for
+    /// `ttl`, and up to a third longer, so that a restarted program can resume. To remove it
+    /// earlier, set a [`Gc::barrier`] with its name, and drop that. **Until then, and while a feed
+    /// is kept but not read, it holds back GC for the whole cluster.**
     pub fn barrier(mut self, name: &str, ttl: Duration) -> Self {
         self.barrier = Some((name.to_owned(), ttl));
         self
@@ -149,6 +156,15 @@ impl WatchRange {
         if self.max_bytes == 0 {
             return Err(Error::invalid_argument("`max_bytes` of a change feed is 0"));
         }
+        if self
+            .barrier
+            .as_ref()
+            .is_some_and(|(name, ttl)| name.is_empty() || ttl.is_zero())
+        {
+            return Err(Error::invalid_argument(
+                "the barrier of a change feed needs a name, and a time to live above zero",
+            ));
+        }
         let mut scope = FeedScope::new(self.range, pd.codec(), pd.cluster_id())?;
         (scope.old_values, scope.may_split) = (self.old_values, self.may_split);
         let lookups = FeedLookups::new(handle, services.clone(), scope.clone());
@@ -156,10 +172,10 @@ impl WatchRange {
         // Last, so that a failed start leaves the barrier of an earlier run as it is.
         let mut barrier = None;
         if let Some((name, ttl)) = self.barrier {
-            let gc = self.client.gc().for_steps_until(call.deadline());
+            let gc = self.client.gc().for_feed(call.deadline());
             barrier = Some(FeedBarrier {
                 barrier: Some(gc.barrier(&name, start, ttl).await?),
-                gc: gc.for_steps_until(None),
+                gc: gc.for_feed(None),
                 name,
                 ttl,
             });
@@ -172,13 +188,13 @@ impl WatchRange {
             shared: Arc::new(SharedFeed::new(machine)),
             checkpoint: start,
             confirmed: Arc::new(AtomicU64::new(start.as_u64())),
-            background: handle.cluster.background.clone(),
+            handle: handle.clone(),
             task: Some(AbortOnDrop(task)),
         };
         let work = FeedWork {
             shared: feed.shared.clone(),
             confirmed: feed.confirmed.clone(),
-            background: feed.background.clone(),
+            background: handle.cluster.background.clone(),
             lookups,
             barrier,
         };
@@ -256,8 +272,9 @@ impl fmt::Debug for WatchRange {
 /// # Errors
 ///
 /// After a [temporary](Error::is_temporary) error, which means that a region or PD was unavailable
-/// for a whole backoff budget, the feed goes on, and can be polled further. Any other error ends
-/// it, after the batches that are ready:
+/// for about 40 s, the feed goes on, and can be polled further. **`?` and combinators such as
+/// `try_for_each` stop there**; the example of [`watch`](TransactionClient::watch) does not. Any
+/// other error ends the feed, after the batches that are ready:
 ///
 /// - [`Error::SnapshotTooOld`]: GC has passed the feed. See [`barrier`](WatchRange::barrier).
 /// - [`Error::ChangesTooLarge`]: one commit exceeds [`max_bytes`](WatchRange::max_bytes).
@@ -272,7 +289,7 @@ pub struct ChangeFeed {
     checkpoint: Timestamp,
     /// The checkpoint before the application's last request for a batch.
     confirmed: Arc<AtomicU64>,
-    background: Arc<Background>,
+    handle: ClientHandle,
     /// `None` once the feed has ended.
     task: Option<AbortOnDrop>,
 }
@@ -304,11 +321,16 @@ impl Stream for ChangeFeed {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let confirmed = self.checkpoint.as_u64();
         self.confirmed.store(confirmed, Ordering::Relaxed);
-        let next = match self.background.is_closed() {
+        let next = match self.handle.cluster.background.is_closed() {
             true => None,
             false => ready!(self.shared.poll_batch(cx)),
         };
         let next = next.filter(|next| !matches!(next, Err(Error::Closed)));
+        if let Some(Err(error)) = &next {
+            let is_temporary = error.is_temporary();
+            let measure = Measure::Feed(FeedMeasure::Error { is_temporary });
+            self.handle.driver.measure(&measure);
+        }
         match &next {
             Some(Ok(batch)) => self.checkpoint = batch.checkpoint,
             Some(Err(error)) if error.is_temporary() => {}

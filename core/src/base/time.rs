@@ -152,6 +152,15 @@ impl From<Timestamp> for u64 {
     }
 }
 
+/// Parses the decimal number that `Display` writes.
+impl std::str::FromStr for Timestamp {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Timestamp)
+    }
+}
+
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
@@ -161,6 +170,12 @@ impl fmt::Display for Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_timestamp_is_parsed_as_it_is_displayed() {
+        assert_eq!(Timestamp::MAX.to_string().parse(), Ok(Timestamp::MAX));
+        assert!("4.6e17".parse::<Timestamp>().is_err());
+    }
 
     #[test]
     fn instants_saturate_at_both_ends() {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tikv_proto::kvrpcpb::{GetRequest, Op, RawScanRequest};
 
@@ -212,16 +211,23 @@ impl FeedLookups {
     /// while any part of its region is watched. The check is repeated for each registration, so that
     /// the next leader does not crash, too.
     async fn check_raw_data(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
-        if self.scope.has_keyspace() {
-            return Ok(());
+        if !self.scope.has_keyspace() {
+            self.check_raw_keys(call, key, false).await?;
+            // The cache has rounded the region's start up to a valid encoding. If raw data has split
+            // the region, its first keys are below that.
+            self.check_raw_keys(call, key, true).await?;
         }
+        Ok(())
+    }
+
+    async fn check_raw_keys(&self, call: &mut Call<'_>, key: &Key, reverse: bool) -> Result<()> {
         let cluster = &self.handle.cluster;
         let request = |region: &CachedRegion| RawScanRequest {
             // Also an empty start is encoded: the region may begin at that encoding.
             start_key: cluster.regions.codec().encode_key(region.start()),
-            end_key: Bytes::new(),
             limit: RAW_SAMPLE,
             key_only: true,
+            reverse,
             ..Default::default()
         };
         let options = to_leader();
@@ -284,7 +290,6 @@ impl FeedLookups {
         let mut scanner = LockScanner::new(handle, resolver, piece.range);
         scanner.started_before = Some(now);
         let mut oldest: Option<BlockingLock> = None;
-        // An open transaction that explains the wait may have millions of locks.
         while !oldest
             .as_ref()
             .is_some_and(|it| it.is_open && it.start_ts <= piece.resolved)
@@ -302,6 +307,10 @@ impl FeedLookups {
                 key: first.key,
                 is_open: removed.iter().all(|lock| lock.txn != first.txn),
             };
+            if lock.is_open {
+                // Only older locks can matter now, so the store leaves out the rest of this one's.
+                scanner.started_before = Some(lock.start_ts);
+            }
             oldest = earliest(oldest, Some(lock));
         }
         Ok(oldest)

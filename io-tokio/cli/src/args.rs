@@ -249,6 +249,9 @@ pub(crate) struct WatchArgs {
     #[arg(long)]
     pub(crate) old_values: bool,
     /// Hold back garbage collection with a barrier of this name, so that --after can resume later.
+    ///
+    /// It follows the printed checkpoints, even if a pipe has not passed them on yet. Each consumer needs its own name. To
+    /// remove a barrier, watch once more with its name and --barrier-ttl 1s.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) barrier: Option<String>,
     /// How long the barrier stays, at least, after the command has ended.

@@ -8,7 +8,7 @@ use tikv::driver::{
 
 use crate::failure::warn;
 
-/// A driver that prints a warning when a feed waits for long, or has split a region.
+/// A driver that prints a warning when a server is lost, or a feed waits for long or splits a region.
 pub(crate) struct WarningDriver(pub(crate) TokioDriver);
 
 impl Driver for WarningDriver {
@@ -60,6 +60,7 @@ impl Driver for WarningDriver {
                 "split region {region} at `r` and `s`, since writes of keys that begin with `r` \
                  kept interrupting the feed (`--no-split`)"
             )),
+            Event::StoreUnreachable { cause, .. } | Event::PdUnavailable { cause } => warn(cause),
             Event::BarrierLost { name, cause } => {
                 warn(format_args!("the barrier {name:?} has expired: {cause}"));
             }

@@ -24,6 +24,9 @@ impl Start {
     pub(crate) fn parse(text: &str) -> Result<Start, String> {
         // A copy of `checkpoint_str` has quotes.
         let text = text.trim().trim_matches('"');
+        if text.eq_ignore_ascii_case("now") {
+            return Ok(Start::Ago(Duration::ZERO));
+        }
         if let Ok(number) = text.parse() {
             let at = Timestamp::from_u64(number);
             if !at.is_zero() && at.physical_ms() < PLAUSIBLE_FROM_MS {
@@ -45,6 +48,8 @@ impl Start {
     pub(crate) async fn timestamp(self, client: &TransactionClient) -> tikv::Result<Timestamp> {
         match self {
             Start::At(at) => Ok(at),
+            // A time has no logical part, which would repeat the commits of this millisecond.
+            Start::Ago(Duration::ZERO) => client.current_timestamp().await,
             Start::Ago(age) => {
                 let now = client.current_timestamp().await?.to_time();
                 let time = now.checked_sub(age);
@@ -88,6 +93,7 @@ mod tests {
             ("2026-01-31 09:00:00z", nine),
             ("2026-01-31T14:30:00+05:30", nine),
             ("2026-01-31T01:00:00-08:00", nine),
+            ("now", Start::Ago(Duration::ZERO)),
             ("10m", ago),
             ("10 min ago", ago),
         ] {

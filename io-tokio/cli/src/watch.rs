@@ -21,7 +21,8 @@ pub(crate) async fn run(args: &Args, out: Output, watch: &WatchArgs) -> Result<(
     let client = args.feed_client().await?;
     let feed = start(&client, range, watch).await;
     let feed = feed.map_err(|error| with_flags(error, None))?;
-    tokio::spawn(exit_after_ctrl_c());
+    let (stop, last_resort) = (stop_signal()?, stop_signal()?);
+    tokio::spawn(exit_after(last_resort));
     let printer = Printer {
         out,
         old_values: watch.old_values,
@@ -29,7 +30,7 @@ pub(crate) async fn run(args: &Args, out: Output, watch: &WatchArgs) -> Result<(
     tokio::select! {
         // The signal is handled before the first line, and then only between batches.
         biased;
-        Ok(()) = tokio::signal::ctrl_c() => Ok(()),
+        () = stop => Ok(()),
         ended = printer.follow(feed.checkpoint(), feed) => ended,
     }
 }
@@ -55,12 +56,32 @@ async fn start(
     options.await
 }
 
-/// Ends the process if Ctrl-C does not, because the output is blocked.
-async fn exit_after_ctrl_c() {
-    if tokio::signal::ctrl_c().await.is_ok() {
-        tokio::time::sleep(LAST_BATCH_TIME).await;
-        std::process::exit(INTERRUPTED.into());
-    }
+/// Waits for Ctrl-C, or for the signal with which service managers stop a process.
+#[cfg(unix)]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+#[cfg(windows)]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    let mut interrupt = tokio::signal::windows::ctrl_c()?;
+    Ok(async move { _ = interrupt.recv().await })
+}
+
+/// Ends the process if the signal does not, because the output is blocked.
+async fn exit_after(signal: impl Future<Output = ()>) {
+    signal.await;
+    tokio::time::sleep(LAST_BATCH_TIME).await;
+    std::process::exit(INTERRUPTED.into());
 }
 
 /// Adds the flags that avoid an error. `checkpoint` is the last one that was printed.
@@ -130,7 +151,9 @@ impl Printer {
                     checkpoint = batch.checkpoint;
                     self.checkpoint(checkpoint)?;
                 }
-                Err(error) if error.is_temporary() => warn(format_args!("retrying: {error}")),
+                Err(error) if error.is_temporary() => {
+                    warn(format_args!("the feed goes on after an error: {error}"))
+                }
                 Err(error) => return Err(with_flags(error, Some(checkpoint))),
             }
             // During a backlog the next batch is always ready, and Ctrl-C must be noticed.

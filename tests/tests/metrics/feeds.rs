@@ -14,7 +14,7 @@ scenarios!(
 );
 
 /// The memory that is counted for a key and a value of one byte each.
-const CHANGE_BYTES: u64 = 322;
+const CHANGE_BYTES: u64 = 386;
 
 /// Takes batches until they have had `count` changes.
 async fn take(feed: &mut ChangeFeed, mut count: usize) {
@@ -72,7 +72,12 @@ async fn registrations_and_passes_are_counted(exporter: Exporter) {
         ("feed_passes_total", 1),
         (r#"feed_registrations_total{cause="pass"}"#, 2),
         ("feed_registrations_total", service.stats().scans),
+        (r#"feed_errors_total{type="final"}"#, 0),
     ]);
+
+    scene.cluster.put("a", vec![0; 999]);
+    while feed.try_next().await.is_ok() {}
+    exporter.expect(&[(r#"feed_errors_total{type="final"}"#, 1)]);
 }
 
 /// The fields of the log while a feed of `s..t` runs for `seconds` after `prepare`.

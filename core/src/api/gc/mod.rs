@@ -72,15 +72,20 @@ impl TransactionClient {
             handle: client.handle,
             services: self.shared.read_services.clone(),
             barriers: self.shared.barriers.clone(),
+            guards_moves: true,
         };
         Gc { collector }
     }
 }
 
 impl Gc {
-    /// A clone whose calls are steps of another one, and have only this deadline.
-    pub(super) fn for_steps_until(&self, deadline: Option<Instant>) -> Gc {
+    /// A clone for the barrier of a change feed, whose calls are steps with only this deadline.
+    ///
+    /// A feed never needs the timestamp that it moves from. A second barrier there would outlast a
+    /// program that stops during a move, and hold back GC for its whole time to live.
+    pub(super) fn for_feed(&self, deadline: Option<Instant>) -> Gc {
         let mut collector = self.collector.for_steps().without_deadline();
+        collector.guards_moves = false;
         collector.handle.options_mut().until = deadline;
         Gc { collector }
     }

@@ -41,6 +41,8 @@ pub(crate) struct FeedMachine {
     pub(super) next_report: Instant,
     /// The time from which locks are resolved again; far in the future during a round.
     pub(super) next_round: Instant,
+    /// The number of times that scans were given up since the last progress.
+    pub(super) slow_scans: u32,
     /// The time of the current input.
     pub(super) now: Instant,
     last_serial: u64,
@@ -79,6 +81,7 @@ impl FeedMachine {
             advanced_at: now,
             next_report: now,
             next_round: now,
+            slow_scans: 0,
             now,
             last_serial: 0,
             backoff_weight,
@@ -188,7 +191,7 @@ impl FeedMachine {
         };
         let from = *from;
         if self.held.advance(resolved) {
-            (self.advanced_at, self.temporary) = (self.now, None);
+            (self.advanced_at, self.temporary, self.slow_scans) = (self.now, None, 0);
         }
         if self.held.complete() < self.held.horizon() {
             for store in Vec::from_iter(self.calls.keys().copied()) {
@@ -358,7 +361,6 @@ impl FeedMachine {
         PieceFailures {
             backoff: Backoffer::new(budget::READ_MS, self.backoff_weight),
             not_found: Default::default(),
-            slow_scans: 0,
         }
     }
 

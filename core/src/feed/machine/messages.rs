@@ -35,7 +35,8 @@ impl FeedMachine {
                 return self.end(error);
             }
         }
-        if let Some(resolved) = message.resolved_ts {
+        // A store that gets no timestamp from PD sends zero, which counts as silence.
+        if let Some(resolved) = message.resolved_ts.filter(|it| it.ts != 0) {
             self.on_resolved(store, resolved);
         }
         self.settle();

@@ -106,8 +106,6 @@ pub(super) enum PieceStage {
 pub(super) struct PieceFailures {
     pub(super) backoff: Backoffer,
     pub(super) not_found: NotFoundCount,
-    /// The number of scans that were given up.
-    pub(super) slow_scans: u32,
 }
 
 #[derive(Debug)]

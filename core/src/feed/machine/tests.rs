@@ -283,6 +283,7 @@ fn silence_ends_a_registration_or_its_call() {
         ("not before 10 s", "live; wait 9; resolved 20; wait 9", "|20"),
         ("a silent call is closed", "live; wait 10", "close"),
         ("rows do not replace resolved timestamps", "live; wait 9; prewrite c=1 11; wait 1", "deregister"),
+        ("nor does a resolved timestamp of zero", "live; wait 9; resolved 0; wait 1", "deregister"),
         ("a scan has a minute for each row", "wait 59; committed c=1 11 12; wait 59", ""),
         ("and twice as long each time", "wait 60; located; wait 119", "Unavailable close"),
     ]);

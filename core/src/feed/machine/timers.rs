@@ -15,7 +15,8 @@ pub(in crate::feed) const TICK: Duration = Duration::from_secs(1);
 /// The time without a resolved timestamp after which a piece is located again. A leader without a
 /// quorum sends none, and no error.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The same for scans, which wait for those of other subscribers. It doubles each time.
+/// The same for scans, which wait for those of other subscribers. It doubles each time, up to
+/// 32 minutes.
 const SCAN_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The time for which a resolved timestamp may stand still before locks are resolved, and the
 /// interval between these rounds.
@@ -43,7 +44,9 @@ impl FeedMachine {
             .pieces
             .iter()
             .filter_map(|piece| self.silence_of(piece));
-        for (start, silence) in Vec::from_iter(silent) {
+        let silent = Vec::from_iter(silent);
+        self.slow_scans += u32::from(silent.iter().any(|(_, time)| *time >= SCAN_SILENCE_MAX));
+        for (start, silence) in silent {
             self.on_silent(&start, silence);
         }
         if now >= self.next_round {
@@ -107,7 +110,7 @@ impl FeedMachine {
         let (silence, limit) = match registration.rows.phase {
             ScanPhase::Scanning => {
                 let call = self.calls.get(&registration.leader.store)?;
-                let factor = 1 << piece.state.failures.slow_scans.min(10);
+                let factor = 1 << self.slow_scans.min(5);
                 (call.scan_silence(self.now), SCAN_SILENCE_MAX * factor)
             }
             ScanPhase::Checking | ScanPhase::Live => {
@@ -124,11 +127,13 @@ impl FeedMachine {
         // Also if its call has just been dropped for another piece.
         let (_, kind) = FeedCause::Silence.spec();
         state.failures.backoff.slept(kind, silence);
-        state.failures.slow_scans += u32::from(silence >= SCAN_SILENCE_MAX);
         let Some(leader) = state.leader() else {
             return;
         };
-        let message = format!("it has sent nothing for {} s", silence.as_secs());
+        let message = format!(
+            "it has sent no resolved timestamp for {} s",
+            silence.as_secs()
+        );
         let (store, silent) = (
             leader.store,
             Interruption::at(leader, FeedCause::Silence, &message),

@@ -27,4 +27,9 @@ pub enum FeedMeasure {
     },
     /// A feed reads its range again, for changes that it could not keep.
     Pass,
+    /// A feed has returned an error.
+    Error {
+        /// Whether the feed goes on.
+        is_temporary: bool,
+    },
 }

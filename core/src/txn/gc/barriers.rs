@@ -125,7 +125,9 @@ impl Collector {
                 safe_point,
             });
         }
-        if let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at) {
+        if self.guards_moves
+            && let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at)
+        {
             match pd
                 .set_gc_barrier(&mut call, &guard_name(name, from), from, stored_ttl(ttl))
                 .await

@@ -104,8 +104,8 @@ impl Watch {
     }
 
     #[cfg(unix)]
-    fn interrupt(&self) {
-        let line = format!("kill -INT {}", self.child.id());
+    fn stop(&self, signal: &str) {
+        let line = format!("kill -{signal} {}", self.child.id());
         let status = Command::new("sh").args(["-c", &line]).status();
         assert!(status.unwrap().success());
     }
@@ -226,13 +226,13 @@ fn a_closed_output_is_no_failure() {
 
 #[cfg(unix)]
 #[test]
-fn ctrl_c_ends_it_and_leaves_the_barrier() {
+fn a_signal_ends_it_and_leaves_the_barrier() {
     let setup = Setup::new();
-    for (flags, minutes) in [("", 60), ("--barrier-ttl 1day", 24 * 60)] {
+    for (signal, flags, minutes) in [("INT", "", 60), ("TERM", "--barrier-ttl 1day", 24 * 60)] {
         let start = setup.now();
         let mut watch = setup.watch(&format!("--prefix a --barrier copy {flags}"));
         watch.line().unwrap();
-        watch.interrupt();
+        watch.stop(signal);
         let (status, _, error) = watch.end();
         assert_eq!((status, &*error), (Some(0), ""));
         let gc = setup.client.gc();

@@ -11,11 +11,13 @@ use crate::runtime::sync::lock;
 
 metrics! {
     LAG: Gauge "feed_lag_seconds" [] Seconds
-        "Age of the last checkpoint that the application has taken, of the feed that is furthest behind.";
+        "Age of the last checkpoint that the application has taken, of the running feed that is furthest behind.";
     HELD: Gauge "feed_held_bytes" [] Bytes
         "Memory of all change feeds that counts against their `max_bytes`.";
     REGISTRATIONS: Counter "feed_registrations_total" ["cause"] Count
         "Subscriptions to regions, each with a scan: start, pass, or the end of the one before.";
+    ERRORS: Counter "feed_errors_total" ["type"] Count
+        "Errors that feeds have returned: temporary, or final.";
     PASSES: Counter "feed_passes_total" [] Count
         "Times that a feed has read its range again, for changes that it could not keep.";
 }
@@ -34,6 +36,13 @@ impl Feeds {
             } => self.update(series, |feeds| _ = feeds.insert(feed, (lag, held_bytes))),
             FeedMeasure::Ended { feed } => self.update(series, |feeds| _ = feeds.remove(&feed)),
             FeedMeasure::Registration { cause } => series.count(&REGISTRATIONS, [cause], 1),
+            FeedMeasure::Error { is_temporary } => {
+                series.count(
+                    &ERRORS,
+                    [if is_temporary { "temporary" } else { "final" }],
+                    1,
+                );
+            }
             FeedMeasure::Pass => series.count(&PASSES, [], 1),
             _ => {}
         }
@@ -57,5 +66,7 @@ impl Feeds {
         let held: usize = feeds.values().map(|(_, bytes)| bytes).sum();
         series.set(&LAG, [], lag.unwrap_or_default().as_secs_f64());
         series.set(&HELD, [], held as f64);
+        // `increase` misses the first error of a series that does not exist before it.
+        series.count(&ERRORS, ["final"], 0);
     }
 }

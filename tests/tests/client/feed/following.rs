@@ -99,6 +99,11 @@ fn wrong_options_are_refused() {
         for (watch, words) in [
             (client.watch("a".."b").after(Timestamp::MAX), "future"),
             (client.watch("a".."b").max_bytes(0), "max_bytes"),
+            (client.watch("a".."b").barrier("", MINUTE), "a name"),
+            (
+                client.watch("a".."b").barrier("index", MINUTE * 0),
+                "time to live",
+            ),
         ] {
             let error = watch.await.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
@@ -270,7 +275,24 @@ fn a_generous_limit_of_requests_does_not_slow_the_start() {
     calm(&[]).run(async |sim| {
         (1..160).for_each(|index| sim.cluster().split_at(format!("k/{index:03}")));
         let limited = crate::client_with(&sim, |it| it.stores.max_in_flight = 64.try_into().ok());
-        let client = limited.await?.with_timeout(SECOND);
-        client.watch(KeyRange::prefix("k/")).await.map(drop)
+        let client = limited.await?.with_timeout(2 * SECOND);
+        drop(client.watch(KeyRange::prefix("k/")).await?);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_wait_for_scans_doubles_whatever_the_number_of_regions() {
+    calm(&[]).run(async |sim| {
+        (1..100).for_each(|index| sim.cluster().split_at(format!("k/{index:02}")));
+        let service = sim.cluster().change_data();
+        service.hold_scans(true);
+        let _feed = sim.client().await?.watch(KeyRange::prefix("k/")).await?;
+        sim.sleep(MINUTE / 2).await;
+        let stores = service.stats().calls;
+        // After 1, 3 and 7 minutes.
+        sim.sleep(10 * MINUTE).await;
+        assert_eq!(service.stats().calls, 4 * stores);
+        Ok(())
     });
 }

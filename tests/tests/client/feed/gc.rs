@@ -4,7 +4,7 @@ use tikv_core::{Error, Result, Timestamp, TransactionClient};
 use tikv_mock::RegistrationError;
 
 use super::{MINUTE, SECOND, next_error, until, write};
-use crate::calm;
+use crate::{WAY, calm};
 
 /// A barrier is one below the timestamp that it protects.
 async fn barriers(client: &TransactionClient) -> Result<Vec<(String, Timestamp)>> {
@@ -69,6 +69,22 @@ fn a_barrier_follows_the_confirmed_checkpoint_and_outlasts_the_feed() {
             );
             sim.sleep(15 * MINUTE).await;
             assert_eq!(barriers(&client).await?, []);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_feed_that_is_dropped_during_a_move_leaves_one_barrier() {
+    for half_ways in 0..20 {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let mut feed = client.watch("a".."e").barrier("index", MINUTE).await?;
+            let read = async { while feed.try_next().await.is_ok() {} };
+            sim.within(10 * SECOND + half_ways * WAY / 2, read).await;
+            drop(feed);
+            sim.sleep(SECOND).await;
+            assert_eq!(barriers(&client).await?.len(), 1);
             Ok(())
         });
     }

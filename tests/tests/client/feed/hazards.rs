@@ -144,6 +144,22 @@ fn a_region_with_raw_data_is_refused() {
 }
 
 #[test]
+fn raw_data_is_also_found_in_a_region_that_it_has_split() {
+    calm(&[]).run(async |sim| {
+        let raw = sim.raw_client().await?;
+        raw.put("user:0000051", "1").await?;
+        let regions = sim.with_cluster(|cluster, now_ms| {
+            let region = region_of(cluster, "v");
+            cluster.split(now_ms, region, &["user:0000050".into()])
+        });
+        crate::report(&sim, &regions);
+        let watch = sim.client().await?.watch("v".."w");
+        assert_invalid(watch.await.unwrap_err(), "the key user:0000051");
+        Ok(())
+    });
+}
+
+#[test]
 fn api_v2_needs_a_keyspace_except_for_the_keys_of_tidb() {
     calm(&[]).keyspace("shop").run(async |sim| {
         let client = crate::client_with(&sim, |_| ()).await?;

@@ -129,6 +129,6 @@ fn an_open_transaction_in_many_regions_is_not_checked_in_each() {
         sim.sleep(MINUTE / 2).await;
         // Five rounds, each with a scan and a check in 16 regions.
         assert!(sim.cluster().requests() - before < 200);
-        open.rollback().await
+        Ok(open.rollback().await?)
     });
 }
