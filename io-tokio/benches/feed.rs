@@ -32,7 +32,7 @@ const PREFIX: &str = "feed/";
 const REGIONS: u64 = 16;
 const VALUE_BYTES: usize = 100;
 /// The memory that a feed counts for a change: its key, its value, and the fixed overhead.
-const CHANGE_BYTES: usize = PREFIX.len() + 16 + VALUE_BYTES + 320;
+const CHANGE_BYTES: usize = PREFIX.len() + 16 + VALUE_BYTES + 384;
 /// The steady load is so many commits in each `WRITE_INTERVAL`.
 const WRITES: u64 = 10;
 const WRITE_INTERVAL: Duration = Duration::from_millis(2);

@@ -130,8 +130,8 @@ impl WatchRange {
     }
 
     /// Limits the memory for changes that you have not taken, and for uncommitted writes. Each
-    /// counts with its key, its values and 384 bytes. One message of each store, about 10 MB, comes
-    /// on top. Default: 256 MiB.
+    /// counts with its key, its values and 384 bytes. One message of each store, about 10 MB, and
+    /// the driver's buffer for it (2 MiB with tokio) come on top. Default: 256 MiB.
     ///
     /// At the limit, the feed drops its newest changes, and reads them again later. A backlog of
     /// *n* times the limit takes about 2*n* scans of the range, of at least a second each. The
@@ -272,7 +272,7 @@ impl fmt::Debug for WatchRange {
 /// # Errors
 ///
 /// After a [temporary](Error::is_temporary) error, which means that a region or PD was unavailable
-/// for about 40 s, the feed goes on, and can be polled further. **`?` and combinators such as
+/// for 40 s or more, the feed goes on, and can be polled further. **`?` and combinators such as
 /// `try_for_each` stop there**; the example of [`watch`](TransactionClient::watch) does not. Any
 /// other error ends the feed, after the batches that are ready:
 ///

@@ -208,13 +208,13 @@ impl FeedLookups {
     }
 
     /// Refuses a region whose first keys include raw data of API v1. A raw put can crash a store
-    /// while any part of its region is watched. The check is repeated for each registration, so that
-    /// the next leader does not crash, too.
+    /// while any part of its region is watched. The check is repeated for each registration, so
+    /// that the next leader does not crash, too.
     async fn check_raw_data(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
         if !self.scope.has_keyspace() {
             self.check_raw_keys(call, key, false).await?;
-            // The cache has rounded the region's start up to a valid encoding. If raw data has split
-            // the region, its first keys are below that.
+            // The cache has rounded the region's start up to a valid encoding. If raw data has
+            // split the region, its first keys are below that.
             self.check_raw_keys(call, key, true).await?;
         }
         Ok(())

@@ -42,9 +42,9 @@ pub(crate) async fn open(
         headers.insert(*name, MetadataValue::from_static(value));
     }
     // hyper resets a stream only when both of its halves are gone.
-    let (is_read, is_abandoned) = oneshot::channel::<()>();
+    let (cancel_guard, cancelled) = oneshot::channel::<()>();
     let requests = stream::iter([first.body]).chain(more);
-    let requests = requests.take_until(is_abandoned);
+    let requests = requests.take_until(cancelled);
     let request = tonic::Request::from_parts(headers, Default::default(), requests);
     let mut grpc = channel.dialer().store_client(&connection);
     let path = PathAndQuery::from_static(first.path);
@@ -66,5 +66,5 @@ pub(crate) async fn open(
         }
     };
     let responses = responses.into_stream().try_flatten();
-    Ok(responses.inspect(move |_| _ = &is_read))
+    Ok(responses.inspect(move |_| _ = &cancel_guard))
 }

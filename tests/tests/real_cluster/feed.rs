@@ -133,15 +133,12 @@ impl Run {
         let due = committed.iter().filter(|it| it.0 <= feed.checkpoint());
         let lost: Vec<_> = due.filter(|it| !copy.transactions.contains(it)).collect();
         assert_eq!(lost, [&(start, start); 0]);
-        let (changes, transactions) = (copy.delays.len(), copy.transactions.len());
+        let (changes, transactions) = (copy.changes, copy.transactions.len());
         assert!(changes > 0 && copy.compared > 0);
         println!(
             "{changes} changes of {transactions} transactions; {} snapshots compared; {restarts} restarts",
             copy.compared
         );
-        copy.delays.sort();
-        let [p50, p99] = [50, 99].map(|percent| copy.delays[changes * percent / 100]);
-        println!("delay: p50 {p50:.1?}, p99 {p99:.1?}");
         Ok(())
     }
 }
@@ -150,8 +147,7 @@ impl Run {
 struct Copy {
     rows: BTreeMap<Key, Value>,
     transactions: BTreeSet<(Timestamp, Timestamp)>,
-    /// From the commit timestamp to the delivery, by this machine's clock.
-    delays: Vec<Duration>,
+    changes: usize,
     compared: usize,
     compared_at: Option<Instant>,
 }
@@ -175,8 +171,7 @@ impl Copy {
             );
             self.transactions
                 .insert((change.commit_ts, change.start_ts));
-            self.delays
-                .push(change.commit_ts.to_time().elapsed().unwrap_or_default());
+            self.changes += 1;
         }
     }
 

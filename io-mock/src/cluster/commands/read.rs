@@ -204,7 +204,8 @@ impl ClusterState {
         store: StoreId,
         plan: &ReadRequest<'_>,
     ) -> Result<(), CommandError> {
-        // No commit is at or below 1, so such a read misses nothing. Change feeds find leaders by it.
+        // No commit is at or below 1, so such a read misses nothing. Change feeds find leaders
+        // by it.
         if self.config.fail_reads_below_gc && (2..self.gc_ran_up_to).contains(&plan.ts) {
             return Err(MvccError::Abort(format!(
                 "the read at version {} is below the GC safe point {}",

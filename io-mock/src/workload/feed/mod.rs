@@ -2,8 +2,8 @@
 //! service.
 //!
 //! Each batch must have exactly the committed changes of its range and its time, and a feed may
-//! fail only for a documented cause. After the faults, each feed must pass the last commit. No other
-//! client removes the abandoned locks for it.
+//! fail only for a documented cause. After the faults, each feed must pass the last commit. No
+//! other client removes the abandoned locks for it.
 //!
 //! | module | contents |
 //! |---|---|
