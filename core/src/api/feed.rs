@@ -167,7 +167,8 @@ impl WatchRange {
         }
         let mut scope = FeedScope::new(self.range, pd.codec(), pd.cluster_id())?;
         (scope.old_values, scope.may_split) = (self.old_values, self.may_split);
-        let lookups = FeedLookups::new(handle, services.clone(), scope.clone());
+        let limit = self.client.shared.feed_limit.clone();
+        let lookups = FeedLookups::new(handle, services.clone(), scope.clone(), limit);
         let (start, leaders) = lookups.start(call, self.after).await?;
         // Last, so that a failed start leaves the barrier of an earlier run as it is.
         let mut barrier = None;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::base::Timestamp;
 use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
-use crate::task::KeyQueues;
+use crate::feed::FeedLookups;
+use crate::task::{ByteLimit, KeyQueues};
 use crate::txn::gc::barriers::Barriers;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
 
@@ -17,6 +18,8 @@ pub(super) struct Shared {
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Arc<Barriers>,
+    /// The limit of the requests of all change feeds, if they share one.
+    pub(super) feed_limit: Option<Arc<ByteLimit>>,
 }
 
 impl Shared {
@@ -27,6 +30,7 @@ impl Shared {
             key_queues: Arc::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),
+            feed_limit: FeedLookups::shared_limit(&cluster.call_options.config),
             cluster,
         }
     }

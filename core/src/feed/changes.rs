@@ -75,8 +75,8 @@ pub(super) struct HeldChanges {
     complete: Timestamp,
     /// No change above it is kept.
     horizon: Timestamp,
-    /// Whether changes that must stay take more than half of the limit. No prewrite is then kept
-    /// until the next pass, since freeing memory would soon be needed for each.
+    /// Whether changes that must stay take more than half of the limit. No prewrite is then kept,
+    /// since each would soon need memory to be freed.
     pub(super) is_crowded: bool,
     /// A commit timestamp whose changes alone exceed `max_bytes`.
     too_large: Option<Timestamp>,
@@ -220,6 +220,7 @@ impl HeldChanges {
             });
         }
         self.taken = checkpoint;
+        self.is_crowded &= self.excess() > 0;
         Some(ChangeBatch {
             changes,
             checkpoint,

@@ -11,7 +11,8 @@ use super::scope::{FeedScope, RAW_BOUNDS, RegionLeader, is_transactional};
 use crate::backoff::budget;
 use crate::base::error::refusal::Refusal;
 use crate::base::{
-    BackoffKind, Error, Feature, Key, KeyRange, Result, Timestamp, Unsupported, earliest,
+    BackoffKind, Error, Feature, Key, KeyRange, ProtocolConfig, Result, Timestamp, Unsupported,
+    earliest,
 };
 use crate::call::Call;
 use crate::cluster::LookupKey;
@@ -36,25 +37,30 @@ pub(crate) struct FeedLookups {
     services: Arc<ReadServices>,
     pub(super) scope: FeedScope,
     /// Counts regions, not bytes.
-    in_flight: ByteLimit,
+    in_flight: Arc<ByteLimit>,
 }
 
 impl FeedLookups {
+    /// The limit that all feeds of a client share, if stores have one. Other calls fail if they
+    /// find no slot, so most are left to them.
+    pub(crate) fn shared_limit(config: &ProtocolConfig) -> Option<Arc<ByteLimit>> {
+        let share = config.stores.max_in_flight?.get() as usize / 4;
+        Some(Arc::new(ByteLimit::new(share.max(1))))
+    }
+
     pub(crate) fn new(
         client: &ClientHandle,
         services: Arc<ReadServices>,
         scope: FeedScope,
+        shared_limit: Option<Arc<ByteLimit>>,
     ) -> Self {
         let mut handle = client.clone();
         handle.call_options = client.cluster.call_options.clone();
-        // Other calls fail if they find no slot, so most are left to them.
-        let slots = handle.call_options.config.stores.max_in_flight;
-        let share = slots.map_or(CONCURRENCY, |slots| slots.get() as usize / 4);
         FeedLookups {
             handle: handle.for_steps(),
             services,
             scope,
-            in_flight: ByteLimit::new(share.clamp(1, CONCURRENCY)),
+            in_flight: shared_limit.unwrap_or_else(|| Arc::new(ByteLimit::new(CONCURRENCY))),
         }
     }
 
@@ -262,7 +268,8 @@ impl FeedLookups {
         // While PD is down, resolved timestamps stand still without a lock, and this fails.
         let now = self.handle.cluster.oracle.timestamp(call).await?;
         let least = stalled.iter().map(|piece| piece.resolved).min();
-        let holds_all = |lock: &BlockingLock| lock.is_open && Some(lock.start_ts) <= least;
+        // Not an older one: written late, it holds its region only at the time of that write.
+        let holds_all = |lock: &BlockingLock| lock.is_open && Some(lock.start_ts) == least;
         let rounds = stream::iter(stalled.to_vec());
         let rounds = rounds.map(|piece| self.resolve_piece(piece, now));
         let mut rounds = rounds.buffer_unordered(CONCURRENCY);

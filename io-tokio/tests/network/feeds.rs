@@ -167,3 +167,14 @@ async fn a_long_outage_is_a_temporary_error() {
     setup.cluster.start_store(1).await.unwrap();
     setup.assert_follows(&mut feed, "a").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_on_which_only_pings_get_a_response_is_replaced() {
+    let setup = Setup::new().await;
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    let mut feed = setup.feed(&client).await;
+    setup.store_connections().last().unwrap().mute();
+    let began = tokio::time::Instant::now();
+    setup.assert_follows(&mut feed, "a").await;
+    assert!(began.elapsed() < secs(15));
+}

@@ -296,3 +296,22 @@ fn the_wait_for_scans_doubles_whatever_the_number_of_regions() {
         Ok(())
     });
 }
+
+#[test]
+fn all_feeds_together_leave_most_slots_to_other_calls() {
+    calm(&[]).run(async |sim| {
+        (1..90).for_each(|index| sim.cluster().split_at(format!("k/{index:02}")));
+        let limited = crate::client_with(&sim, |it| it.stores.max_in_flight = 8.try_into().ok());
+        let client = limited.await?;
+        let watch = |_| client.watch(KeyRange::prefix("k/")).into_future();
+        let feeds = futures_util::future::try_join_all((0..12).map(watch));
+        let reads = async {
+            for _ in 0..100 {
+                client.get("k/00").await?;
+            }
+            Ok(())
+        };
+        drop(futures_util::try_join!(feeds, reads)?);
+        Ok(())
+    });
+}

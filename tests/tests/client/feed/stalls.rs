@@ -132,3 +132,25 @@ fn an_open_transaction_in_many_regions_is_not_checked_in_each() {
         Ok(open.rollback().await?)
     });
 }
+
+#[test]
+fn an_older_transaction_that_writes_later_does_not_hide_abandoned_locks() {
+    calm(&[]).run(async |sim| {
+        let keys = Vec::from_iter((0..40).map(|index| format!("k/{index:02}")));
+        keys.iter().for_each(|key| sim.cluster().split_at(key));
+        let client = sim.client().await?;
+        let mut feed = client.watch(KeyRange::prefix("k/")).await?;
+        let open = client.begin_with(TransactionOptions::pipelined()).await?;
+        sim.sleep(3 * SECOND).await;
+        sim.cluster().leave_lock("k/39", 20 * SECOND);
+        let last = write(&client, &[("k/00/early", "1")]).await?;
+        sim.sleep(3 * SECOND).await;
+        open.batch_put(keys[..20].iter().map(|key| (key, "1")))
+            .await?;
+        open.flush().await?;
+        sim.sleep(MINUTE / 2).await;
+        assert_eq!(lock_on(&sim, "k/39"), None);
+        assert_eq!(until(&mut feed, last).await?, "k/00/early=1");
+        Ok(open.rollback().await?)
+    });
+}
