@@ -227,7 +227,7 @@ mod tests {
             ),
         ];
         for (batches, expected) in table {
-            assert_eq!(broken_rule(batches, 1_000, None), expected, "{batches:?}");
+            assert_eq!(broken_rule(batches, 9_999, None), expected, "{batches:?}");
         }
     }
 
