@@ -52,7 +52,7 @@ const FEATURES: [Row; 10] = [
         given: Some(Given::Pipelined),
     },
     Row {
-        name: "change feeds",
+        name: "the [change feed](change-feed.md)",
         needs: Needs::Tikv(ServerVersion::release(8, 5, 4)),
         feature: Feature::ChangeFeed,
         calls: &["WatchRange::into_future"],
