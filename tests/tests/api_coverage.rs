@@ -13,8 +13,8 @@ use tikv_mock::{Faults, ServerVersion};
 
 /// Methods that start requests in the background, which their signatures do not show.
 const IN_BACKGROUND: [&str; 2] = ["Barrier::leave", "Gc::worker"];
-/// Types whose futures send no request.
-const WITHOUT_REQUESTS: [&str; 1] = ["Runtime"];
+/// Types whose futures and streams send no request.
+const WITHOUT_REQUESTS: [&str; 2] = ["RequestStream", "Runtime"];
 /// The search ends earlier once every method was called.
 const SEEDS: u64 = 60;
 
