@@ -264,7 +264,7 @@ impl fmt::Debug for WatchRange {
 /// - **Never watch a cluster with API v1 that takes raw writes.** A raw put in a watched region can
 ///   crash the store. The feed refuses the regions in which it finds raw data, but it reads only 16
 ///   keys of each.
-/// - A change arrives about a second after its commit, with API v2 after three to four.
+/// - A change arrives up to a second after its commit, with API v2 after three to four.
 /// - A transaction that has prewritten or flushed a key of the range delays all later changes until
 ///   it ends. So does a region without a leader. The feed removes expired locks.
 /// - TiKV does not report [range deletions](crate::Gc::delete_range), transactions with a
