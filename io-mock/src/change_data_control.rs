@@ -189,7 +189,7 @@ impl ChangeDataControl {
 
     /// Sets whether raw scans with API v1 also return the values of transactions that are longer
     /// than 255 bytes, as in TiKV. Their keys are encoded, and end with a timestamp. A change feed
-    /// must tell them from raw data.
+    /// must distinguish them from raw data.
     ///
     /// The default is `false`, so that a test can use both APIs on one cluster.
     pub fn set_raw_scans_see_transactions(&self, see: bool) {
