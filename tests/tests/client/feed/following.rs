@@ -1,5 +1,7 @@
 //! The start of a feed, its course across changes of the cluster, and its end.
 
+use std::time::Duration;
+
 use tikv_core::error::Feature;
 use tikv_core::{Error, ErrorKind, KeyRange, Timestamp, TransactionOptions};
 use tikv_mock::RegistrationError;
@@ -101,7 +103,7 @@ fn wrong_options_are_refused() {
             (client.watch("a".."b").max_bytes(0), "max_bytes"),
             (client.watch("a".."b").barrier("", MINUTE), "a name"),
             (
-                client.watch("a".."b").barrier("index", MINUTE * 0),
+                client.watch("a".."b").barrier("index", Duration::ZERO),
                 "time to live",
             ),
         ] {
