@@ -35,6 +35,37 @@ impl Display for Interrupted {
 
 impl std::error::Error for Interrupted {}
 
+/// An error of a mirror's target, whose options have other names.
+#[derive(Debug)]
+struct TargetError(tikv::Error);
+
+impl Display for TargetError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "at the target: {}", self.0)
+    }
+}
+
+impl std::error::Error for TargetError {}
+
+/// Marks an error of the client as one of a mirror's target.
+pub(crate) fn of_target(failure: impl Into<Failure>) -> Failure {
+    match failure.into().downcast() {
+        Ok(error) => TargetError(*error).into(),
+        Err(other) => other,
+    }
+}
+
+/// The client's error, of either cluster.
+pub(crate) fn cause(failure: &Failure) -> Option<&tikv::Error> {
+    let of_target = failure.downcast_ref().map(|TargetError(error)| error);
+    of_target.or(failure.downcast_ref())
+}
+
+/// Whether a write may or may not have been applied.
+pub(crate) fn is_undetermined(failure: &Failure) -> bool {
+    failure.is::<UndeterminedRawWrite>() || cause(failure).is_some_and(tikv::Error::is_undetermined)
+}
+
 /// Classifies the error of a raw write. The client repeats such a write after a lost response, and
 /// its error is only that of the last attempt. So the statistics of the call have to show that
 /// there was no earlier one.
@@ -66,37 +97,54 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
         return ExitCode::SUCCESS;
     };
     let message = failure.to_string();
-    let hint = hint(&message);
+    let hint = match failure.is::<TargetError>() {
+        true => hint(&message, &TARGET_HINTS),
+        false => hint(&message, &HINTS),
+    };
     print(format_args!("{ERROR}error:{ERROR:#} "), message + &hint);
-    let is_undetermined = failure.is::<UndeterminedRawWrite>()
-        || failure
-            .downcast_ref()
-            .is_some_and(tikv::Error::is_undetermined);
-    match is_undetermined {
+    match is_undetermined(&failure) {
         true => ExitCode::from(UNDETERMINED),
         false if failure.is::<Interrupted>() => ExitCode::from(INTERRUPTED),
         false => ExitCode::FAILURE,
     }
 }
 
-/// The options that correspond to the parts of the library's API that a message names.
-fn hint(message: &str) -> String {
-    let hints: [(&[&str], &str); 4] = [
-        (
-            &["Config::with_tls", "Config::tls", "Tls::"],
-            "`--ca`, `--cert` and `--client-key` name the TLS files",
-        ),
-        (&["Config::keyspace"], "`--keyspace` names the keyspace"),
-        (
-            &["Config::grpc.address_map"],
-            "`tikv stores` shows which stores are up, and `--address-map` maps an address",
-        ),
-        (&["a raw client"], "`--raw` selects the raw client"),
-    ];
+/// Parts of the library's API that a message may name, and the options that correspond to them.
+type Hint = (&'static [&'static str], &'static str);
+
+const TLS_NAMES: &[&str] = &["Config::with_tls", "Config::tls", "Tls::"];
+const HINTS: [Hint; 4] = [
+    (
+        TLS_NAMES,
+        "`--ca`, `--cert` and `--client-key` name the TLS files",
+    ),
+    (&["Config::keyspace"], "`--keyspace` names the keyspace"),
+    (
+        &["Config::grpc.address_map"],
+        "`tikv stores` shows which stores are up, and `--address-map` maps an address",
+    ),
+    (&["a raw client"], "`--raw` selects the raw client"),
+];
+const TARGET_HINTS: [Hint; 3] = [
+    (
+        TLS_NAMES,
+        "`--target-ca`, `--target-cert` and `--target-client-key` name the TLS files",
+    ),
+    (
+        &["Config::keyspace"],
+        "`--target-keyspace` names the keyspace",
+    ),
+    (
+        &["Config::grpc.address_map"],
+        "`--target-address-map` maps an address",
+    ),
+];
+
+fn hint(message: &str, hints: &[Hint]) -> String {
     let hints = hints
-        .into_iter()
+        .iter()
         .filter(|(names, _)| names.iter().any(|name| message.contains(name)));
-    let hints: Vec<&str> = hints.map(|(_, hint)| hint).collect();
+    let hints: Vec<&str> = hints.map(|(_, hint)| *hint).collect();
     match hints.is_empty() {
         true => String::new(),
         false => format!("; on the command line, {}", hints.join(", and ")),

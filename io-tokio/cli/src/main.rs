@@ -7,9 +7,11 @@
 //! | `units` | durations and sizes as text |
 //! | `output` | text with colours, or JSON |
 //! | `failure` | messages on standard error, and exit statuses |
+//! | `signal` | Ctrl-C |
 //! | `value_limit` | the largest value of a write |
 //! | `data` | `get`, `put`, `delete`, `scan` |
 //! | `watch`, `start`, `feed_events` | `watch`, its `--after`, and its warnings |
+//! | `copy` | `export`, `import`, `mirror` |
 //! | `health` | `stores`, `regions` |
 //! | `cluster` | `locks` |
 //! | `gc` | `gc` |
@@ -19,6 +21,7 @@
 mod args;
 mod bench;
 mod cluster;
+mod copy;
 mod data;
 mod failure;
 mod feed_events;
@@ -26,6 +29,7 @@ mod gc;
 mod health;
 mod key;
 mod output;
+mod signal;
 mod start;
 mod units;
 mod value_limit;
@@ -59,6 +63,12 @@ async fn run(args: Args) -> Result<(), Failure> {
             Err("only the changes of transactions can be watched; leave out `--raw`".into())
         }
         Command::Watch(watch) => watch::run(&args, out, watch).await,
+        Command::Export(export) => copy::export::run(&args, out, export).await,
+        Command::Import(import) => copy::import::run(&args, out, import).await,
+        Command::Mirror(_) if args.raw => {
+            Err("raw data has no change feed; copy it with `export` and `import`".into())
+        }
+        Command::Mirror(mirror) => copy::mirror::run(&args, out, mirror).await,
         Command::Stores { long, check } => health::stores(&args, out, *long, *check).await,
         Command::Regions { range, check } => health::regions(&args, out, range, *check).await,
         Command::Locks { .. } | Command::Gc(_) if args.raw => {

@@ -56,9 +56,13 @@ impl Output {
     }
 }
 
-/// Prints a line of JSON. `serde_json` escapes only the characters below a space. The others can
-/// occur only in strings, whose values JSON's own escapes do not change.
 fn print_json(json: &str) -> io::Result<()> {
+    writeln!(anstream::stdout(), "{}", escape_json(json))
+}
+
+/// Makes JSON safe for a terminal. `serde_json` escapes only the characters below a space. The others can
+/// occur only in strings, whose values JSON's own escapes do not change.
+pub(crate) fn escape_json(json: &str) -> String {
     let mut line = String::with_capacity(json.len());
     for char in json.chars() {
         match needs_escape(char) {
@@ -66,7 +70,7 @@ fn print_json(json: &str) -> io::Result<()> {
             false => line.push(char),
         }
     }
-    writeln!(anstream::stdout(), "{line}")
+    line
 }
 
 /// Adds a field `NAME_str` for each of these fields, with its numbers as strings. Many readers of JSON round numbers

@@ -8,7 +8,7 @@ use tikv::{Error, Key};
 use crate::failure::Failure;
 
 /// Eight times the default of TiKV's `raft-entry-max-size`, which a client can't query.
-const RAW_BYTES_MAX: usize = 64 << 20;
+pub(crate) const RAW_BYTES_MAX: usize = 64 << 20;
 
 pub(crate) enum ValueLimit {
     /// The limit of a raw value.

@@ -9,9 +9,10 @@ use tikv::feed::{Change, ChangeBatch, ChangeFeed};
 use tikv::{Error, Key, KeyRange, Timestamp, TransactionClient, Value};
 
 use crate::args::{Args, WatchArgs};
-use crate::failure::{Failure, INTERRUPTED, warn};
+use crate::failure::{Failure, warn};
 use crate::key::word;
 use crate::output::{Output, with_strings};
+use crate::signal::stop_signal;
 
 /// The time after Ctrl-C in which the reader must take the rest of a batch.
 const LAST_BATCH_TIME: Duration = Duration::from_secs(2);
@@ -21,8 +22,7 @@ pub(crate) async fn run(args: &Args, out: Output, watch: &WatchArgs) -> Result<(
     let client = args.feed_client().await?;
     let feed = start(&client, range, watch).await;
     let feed = feed.map_err(|error| with_flags(error, None))?;
-    let (stop, last_resort) = (stop_signal()?, stop_signal()?);
-    tokio::spawn(exit_after(last_resort));
+    let stop = stop_signal(LAST_BATCH_TIME)?;
     let printer = Printer {
         out,
         old_values: watch.old_values,
@@ -56,36 +56,8 @@ async fn start(
     options.await
 }
 
-/// Waits for Ctrl-C, or for the signal with which service managers stop a process.
-#[cfg(unix)]
-fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
-#[cfg(windows)]
-fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    let mut interrupt = tokio::signal::windows::ctrl_c()?;
-    Ok(async move { _ = interrupt.recv().await })
-}
-
-/// Ends the process if the signal does not, because the output is blocked.
-async fn exit_after(signal: impl Future<Output = ()>) {
-    signal.await;
-    tokio::time::sleep(LAST_BATCH_TIME).await;
-    std::process::exit(INTERRUPTED.into());
-}
-
 /// Adds the flags that avoid an error. `checkpoint` is the last one that was printed.
-fn with_flags(error: Error, checkpoint: Option<Timestamp>) -> Failure {
+pub(crate) fn with_flags(error: Error, checkpoint: Option<Timestamp>) -> Failure {
     let message = error.to_string();
     let flags = match (&error, checkpoint) {
         (Error::ChangesTooLarge { commit_ts, limit }, Some(checkpoint)) => {

@@ -1,5 +1,6 @@
 //! Runs the program against a simulated cluster.
 
+mod copy;
 mod health;
 mod released;
 mod scripting;

@@ -1,5 +1,7 @@
 //! What can be written on the command line.
 
+mod copy;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use tikv::driver::{ProtocolConfig, TokioDriver};
 use tikv::error::Escaped;
 use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Tls, TransactionClient};
 
+pub(crate) use self::copy::{ExportArgs, ImportArgs, MirrorArgs, RateArgs, TargetArgs};
 use crate::failure::{note, warn};
 use crate::feed_events::WarningDriver;
 use crate::key::{ESCAPES, parse};
@@ -19,7 +22,7 @@ use crate::units::{duration, size};
 use crate::value_limit::ValueLimit;
 use crate::ycsb::{Distribution, Workload};
 
-/// Reads and writes keys of a TiKV cluster, shows its regions and locks, collects garbage, and measures.
+/// Reads and writes keys of a TiKV cluster, copies them, shows its regions and locks, collects garbage, and measures.
 ///
 /// The exit status is 0 after success, 1 after a failure or for a missing key, 2 for a syntax error, and 3 if a write may
 /// or may not have been applied.
@@ -57,9 +60,10 @@ pub(crate) struct Args {
     /// Use raw data instead of transactions.
     #[arg(long, global = true)]
     pub(crate) raw: bool,
-    /// The largest raw value to write, for a TiKV whose raft-entry-max-size is larger [default: 67108864]
+    /// The largest raw value to write, or row to import, for a TiKV whose raft-entry-max-size is larger [default:
+    /// 67108864, and 6291456 in transactions]
     #[arg(long, value_name = "BYTES", value_parser = size, global = true)]
-    max_value_bytes: Option<usize>,
+    pub(crate) max_value_bytes: Option<usize>,
     /// Print JSON, one value in each line.
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -102,6 +106,29 @@ pub(crate) enum Command {
     /// the start.
     #[command(after_long_help = ESCAPES)]
     Watch(WatchArgs),
+    /// Write one snapshot of a range to a file, as JSON Lines.
+    ///
+    /// It holds back garbage collection while it runs. The file is FILE.partial until it is complete, and repeating the
+    /// command resumes it. With --raw, it writes raw data with its TTLs, which is no snapshot.
+    #[command(after_long_help = ESCAPES)]
+    Export(ExportArgs),
+    /// Write a file of `export` into the cluster, or compare the two.
+    ///
+    /// The file is checked before anything is written, unless it is a pipe. The range must have no other rows than the
+    /// file's, so an interrupted import can be repeated.
+    ///
+    /// It is not atomic: readers see the rows appear in batches of about 1 MiB, in any order.
+    Import(ImportArgs),
+    /// Copy a range to another cluster or keyspace, and then its changes. The source must not be an API v1 cluster that
+    /// takes raw writes.
+    ///
+    /// After the first copy, readers of the target see each transaction of the source whole or not at all. Nothing else
+    /// may write that range of the target.
+    ///
+    /// It prints its lag every second, until Ctrl-C. Repeating the command resumes it, and ends a mirror of the same
+    /// range that still runs. --pd, --keyspace and the TLS options are those of the source.
+    #[command(after_long_help = ESCAPES)]
+    Mirror(Box<MirrorArgs>),
     /// Print the stores of the cluster, and check whether they respond.
     Stores {
         /// Print the state, last heartbeat and version of healthy stores, too. The default on a terminal.
@@ -321,6 +348,34 @@ fn address_pair(text: &str) -> Result<(String, String), &'static str> {
     pair.ok_or("write FROM=TO, such as pd0:2379=127.0.0.1:2379")
 }
 
+fn tls(ca: &Option<PathBuf>, cert: &Option<PathBuf>, key: &Option<PathBuf>) -> Option<Tls> {
+    let tls = Tls::ca_file(ca.as_ref()?);
+    Some(match (cert, key) {
+        (Some(cert), Some(key)) => tls.identity_files(cert, key),
+        _ => tls,
+    })
+}
+
+/// Waits for a connection to the PD that `option` names, and says so if that takes long.
+async fn connected<C>(
+    pd: &str,
+    option: &str,
+    connecting: impl Future<Output = tikv::Result<C>>,
+) -> tikv::Result<C> {
+    let mut connecting = std::pin::pin!(connecting);
+    match tokio::time::timeout(Duration::from_secs(1), connecting.as_mut()).await {
+        Ok(connected) => connected,
+        Err(_) => {
+            // The client has accepted the addresses by now, so they contain no secret.
+            let pd = Escaped::new(pd);
+            note(format_args!(
+                "waiting for PD at {pd} (`{option}` names another)"
+            ));
+            connecting.await
+        }
+    }
+}
+
 /// Escapes the arguments that a syntax error repeats.
 fn with_escapes(mut error: clap::Error) -> clap::Error {
     let escaped = |(kind, value): (ContextKind, &ContextValue)| match value {
@@ -368,7 +423,8 @@ impl Args {
                 return Err("`--barrier-ttl` must be longer than zero");
             }
         }
-        if self.max_value_bytes.is_some() && !self.raw {
+        let is_import = matches!(self.command, Command::Import(_));
+        if self.max_value_bytes.is_some() && !self.raw && !is_import {
             return Err("`--max-value-bytes` needs `--raw`");
         }
         if let Command::Get {
@@ -416,7 +472,7 @@ impl Args {
         (self.timeout / 2).clamp(Duration::from_millis(1), Duration::from_secs(2))
     }
 
-    fn config(&self) -> Config {
+    pub(crate) fn config(&self) -> Config {
         let mut config = Config::default();
         if matches!(
             self.command,
@@ -427,38 +483,31 @@ impl Args {
         config.connect_timeout = self.timeout;
         config.grpc.address_map = self.address_map.iter().cloned().collect();
         config.keyspace = self.keyspace.as_deref().map(Into::into);
-        config.tls = self.ca.as_ref().map(|ca| {
-            let tls = Tls::ca_file(ca);
-            match (&self.cert, &self.client_key) {
-                (Some(cert), Some(key)) => tls.identity_files(cert, key),
-                _ => tls,
-            }
-        });
+        config.tls = tls(&self.ca, &self.cert, &self.client_key);
+        if let (Some(bytes), Command::Import(_)) = (self.max_value_bytes, &self.command) {
+            (config.txn.max_entry_bytes, config.txn.max_bytes) = (bytes, usize::MAX);
+        }
         config
     }
 
-    /// Waits for a connection, and says so if that takes long.
-    async fn connected<C>(
+    /// A client of the target of a mirror.
+    pub(crate) async fn target_client(
         &self,
-        connecting: impl Future<Output = tikv::Result<C>>,
-    ) -> tikv::Result<C> {
-        let mut connecting = std::pin::pin!(connecting);
-        match tokio::time::timeout(Duration::from_secs(1), connecting.as_mut()).await {
-            Ok(connected) => connected,
-            Err(_) => {
-                // The client has accepted the addresses by now, so they contain no secret.
-                note(format_args!(
-                    "waiting for PD at {} (`--pd` names another)",
-                    Escaped::new(&self.pd)
-                ));
-                connecting.await
-            }
-        }
+        target: &TargetArgs,
+    ) -> tikv::Result<TransactionClient> {
+        let config = target.config(self.timeout);
+        let client = connected(
+            &target.address,
+            "--target",
+            config.connect(&*target.address),
+        )
+        .await?;
+        Ok(client.with_timeout(self.timeout))
     }
 
     /// A client of transactions.
     pub(crate) async fn client(&self) -> tikv::Result<TransactionClient> {
-        let client = self.connected(self.config().connect(&*self.pd)).await?;
+        let client = connected(&self.pd, "--pd", self.config().connect(&*self.pd)).await?;
         Ok(client.with_timeout(self.timeout))
     }
 
@@ -470,12 +519,14 @@ impl Args {
         let mut protocol = ProtocolConfig::default();
         (protocol.keyspace, protocol.connect_timeout) = (config.keyspace, config.connect_timeout);
         let connecting = TransactionClient::connect_on(driver, pd, protocol);
-        Ok(self.connected(connecting).await?.with_timeout(self.timeout))
+        Ok(connected(&self.pd, "--pd", connecting)
+            .await?
+            .with_timeout(self.timeout))
     }
 
     /// A client of raw data.
     pub(crate) async fn raw_client(&self) -> tikv::Result<RawClient> {
-        let client = self.connected(self.config().connect_raw(&*self.pd)).await?;
+        let client = connected(&self.pd, "--pd", self.config().connect_raw(&*self.pd)).await?;
         Ok(client.with_timeout(self.timeout))
     }
 }

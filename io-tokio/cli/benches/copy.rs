@@ -1,0 +1,136 @@
+//! Compares `tikv export` with a bare scan, and `tikv import` with concurrent `batch_put`.
+//!
+//! `cargo bench -p tikv-cli --bench copy -- [ROWS]...` uses a simulated cluster in this process, or the cluster at
+//! `PD_ADDRS`, in which it destroys the keys that begin with `tikv-bench/copy/`. Memory is measured only on Linux.
+
+use std::error::Error;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tikv::{KeyRange, TransactionClient, Value};
+use tikv_mock::server::GrpcCluster;
+
+const PREFIX: &str = "tikv-bench/copy/";
+const VALUE_BYTES: usize = 1000;
+/// As `import` has: batches of about 1 MiB, eight at once.
+const BATCH_ROWS: usize = 1000;
+const CONCURRENT_BATCHES: usize = 8;
+const ROUNDS: usize = 3;
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let sizes = std::env::args().skip(1).filter(|it| it != "--bench");
+    let mut sizes: Vec<usize> = sizes.map(|it| it.parse()).collect::<Result<_, _>>()?;
+    if sizes.is_empty() {
+        sizes = vec![100_000, 1_000_000];
+    }
+    println!("medians of {ROUNDS} rounds, in seconds; the highest memory, in MiB");
+    println!(
+        "| rows | values | scan | export | ratio | memory | `batch_put` | import | ratio | memory |"
+    );
+    let cases = sizes.iter().map(|rows| (*rows, false));
+    for (rows, is_binary) in cases.chain([(sizes[0], true)]) {
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            rounds.push(round(rows, is_binary).await?);
+        }
+        let sorted = |index: usize| {
+            let mut all: Vec<f64> = rounds.iter().map(|round| round[index]).collect();
+            all.sort_by(f64::total_cmp);
+            all
+        };
+        print!("| {rows} | {} |", if is_binary { "binary" } else { "text" });
+        for first in [0, 3] {
+            let (bare, command) = (sorted(first)[ROUNDS / 2], sorted(first + 1)[ROUNDS / 2]);
+            let (ratio, memory) = (bare / command, sorted(first + 2)[ROUNDS - 1]);
+            print!(" {bare:.2} | {command:.2} | {ratio:.2} | {memory:.0} |");
+        }
+        println!();
+    }
+    Ok(())
+}
+
+/// The time of the library, and the time and memory of the command: for reading, then for writing.
+async fn round(rows: usize, is_binary: bool) -> Result<[f64; 6], Box<dyn Error>> {
+    let served = GrpcCluster::builder().start().await?;
+    let pd = std::env::var("PD_ADDRS").unwrap_or_else(|_| served.pd_address().to_string());
+    let (client, folder) = (tikv::connect(&*pd).await?, tempfile::tempdir()?);
+    let file = folder.path().join("export.jsonl").display().to_string();
+    let destroy = async || {
+        client
+            .gc()
+            .unsafe_destroy_range(KeyRange::prefix(PREFIX))
+            .await
+    };
+    destroy().await?;
+    let put = put(&client, rows, is_binary).await?;
+    let scan = scan(&client, rows).await?;
+    let export = command(&["export", "--pd", &pd, "--prefix", PREFIX, "--output", &file]).await?;
+    destroy().await?;
+    let import = command(&["import", "--pd", &pd, &file]).await?;
+    let imported = client.snapshot().await?.scan(KeyRange::prefix(PREFIX));
+    assert_eq!(imported.count().await?, rows as u64);
+    destroy().await?;
+    served.stop().await;
+    Ok([scan, export.0, export.1, put, import.0, import.1])
+}
+
+async fn put(client: &TransactionClient, rows: usize, is_binary: bool) -> tikv::Result<f64> {
+    let mut random = oorandom::Rand32::new(1);
+    let mut byte = || match is_binary {
+        true => random.rand_range(0..256) as u8,
+        false => b'a' + random.rand_range(0..26) as u8,
+    };
+    let mut value = || Value::from((0..VALUE_BYTES).map(|_| byte()).collect::<Vec<u8>>());
+    let values: Vec<Value> = (0..BATCH_ROWS).map(|_| value()).collect();
+    let start = Instant::now();
+    let batches = stream::iter((0..rows).step_by(BATCH_ROWS)).map(|first| {
+        let keys = (first..rows).map(|index| format!("{PREFIX}{index:08}"));
+        client.batch_put(keys.zip(&values))
+    });
+    let batches = batches.buffer_unordered(CONCURRENT_BATCHES);
+    batches.try_for_each(async |_| Ok(())).await?;
+    Ok(start.elapsed().as_secs_f64())
+}
+
+/// The faster of two scans, since the first one may resolve locks or fill caches.
+async fn scan(client: &TransactionClient, rows: usize) -> tikv::Result<f64> {
+    let mut best = f64::MAX;
+    for _ in 0..2 {
+        let (start, mut count) = (Instant::now(), 0);
+        let mut scan = client.snapshot().await?.scan(KeyRange::prefix(PREFIX));
+        while scan.try_next().await?.is_some() {
+            count += 1;
+        }
+        assert_eq!(count, rows);
+        best = best.min(start.elapsed().as_secs_f64());
+    }
+    Ok(best)
+}
+
+/// The time and the peak memory of a process.
+async fn command(args: &[&str]) -> Result<(f64, f64), Box<dyn Error>> {
+    let (start, mut peak) = (Instant::now(), f64::NAN);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
+    let mut child = command
+        .args(args)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    while child.try_wait()?.is_none() {
+        peak = peak_mib(child.id()).unwrap_or(peak);
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let (time, ended) = (start.elapsed(), child.wait_with_output()?);
+    match ended.status.success() {
+        true => Ok((time.as_secs_f64(), peak)),
+        false => Err(String::from_utf8_lossy(&ended.stderr).into()),
+    }
+}
+
+fn peak_mib(process: u32) -> Option<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    let kib = status.split_once("VmHWM:")?.1.split_whitespace().next()?;
+    Some(kib.parse::<f64>().ok()? / 1024.0)
+}

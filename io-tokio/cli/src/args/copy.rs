@@ -1,0 +1,131 @@
+//! The options of `export`, `import` and `mirror`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tikv::Config;
+
+use super::{RangeArgs, address_pair, tls};
+use crate::units::{duration, size};
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ExportArgs {
+    #[command(flatten)]
+    pub(crate) range: RangeArgs,
+    /// The file to write, compressed if its name ends in .gz; `-` is standard output.
+    #[arg(long, short, value_name = "FILE", default_value = "-")]
+    pub(crate) output: PathBuf,
+    /// Replace FILE if it exists, once the export is complete.
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// How long an interrupted export holds back garbage collection, so that it can resume.
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = barrier_ttl)]
+    pub(crate) barrier_ttl: Duration,
+    #[command(flatten)]
+    pub(crate) limit: RateArgs,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ImportArgs {
+    /// A file of `tikv export`, which may be compressed with gzip; `-` is standard input.
+    pub(crate) file: PathBuf,
+    /// Make the range equal to the file: replace values, and DELETE the keys that the file lacks.
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// Write nothing. Print the first differences between the file and the cluster, and fail if there is one.
+    #[arg(long, conflicts_with = "overwrite")]
+    pub(crate) verify: bool,
+    /// Read rows as `tikv scan --json` prints them. They have no range, so no other key is compared or deleted.
+    #[arg(long)]
+    pub(crate) no_header: bool,
+    #[command(flatten)]
+    pub(crate) limit: RateArgs,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct MirrorArgs {
+    #[command(flatten)]
+    pub(crate) range: RangeArgs,
+    /// Let the first copy replace the data that the target has in the range, and DELETE the keys that the source lacks.
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// End when the target has everything that was committed before this command began.
+    #[arg(long)]
+    pub(crate) once: bool,
+    /// Remove the mirror's checkpoint from the target and its barrier from the source, and end. The data stays.
+    #[arg(long)]
+    pub(crate) forget: bool,
+    /// How long a stopped mirror holds back garbage collection at the source, so that it can resume.
+    ///
+    /// A mirror also ends after errors if it has made no progress for this time.
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = barrier_ttl)]
+    pub(crate) barrier_ttl: Duration,
+    /// The memory for changes that are not written yet. Those of one commit must fit.
+    #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = positive_size)]
+    pub(crate) max_bytes: usize,
+    /// Fail instead of splitting a region in which writes of keys that begin with `r` keep interrupting the feed.
+    #[arg(long)]
+    pub(crate) no_split: bool,
+    #[command(flatten)]
+    pub(crate) limit: RateArgs,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
+}
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct RateArgs {
+    /// Copy at most so many bytes of keys and values per second, such as 20MiB.
+    #[arg(long, value_name = "BYTES", value_parser = rate)]
+    pub(crate) rate: Option<usize>,
+}
+
+/// The connection to the target, which inherits no option of the source.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct TargetArgs {
+    /// Addresses of the target's PD, separated by commas.
+    #[arg(long = "target", value_name = "ADDRESS")]
+    pub(crate) address: String,
+    /// As --keyspace, for the target.
+    #[arg(long, value_name = "NAME")]
+    target_keyspace: Option<String>,
+    /// As --ca, for the target.
+    #[arg(long, value_name = "FILE")]
+    target_ca: Option<PathBuf>,
+    /// As --cert, for the target.
+    #[arg(long, value_name = "FILE", requires_all = ["target_ca", "target_client_key"])]
+    target_cert: Option<PathBuf>,
+    /// As --client-key, for the target.
+    #[arg(long, value_name = "FILE", requires = "target_cert")]
+    target_client_key: Option<PathBuf>,
+    /// As --address-map, for the target.
+    #[arg(long, value_name = "FROM=TO", value_parser = address_pair, value_delimiter = ',')]
+    target_address_map: Vec<(String, String)>,
+}
+
+impl TargetArgs {
+    pub(crate) fn config(&self, timeout: Duration) -> Config {
+        let mut config = Config::default();
+        config.connect_timeout = timeout;
+        config.grpc.address_map = self.target_address_map.iter().cloned().collect();
+        config.keyspace = self.target_keyspace.as_deref().map(Into::into);
+        config.tls = tls(&self.target_ca, &self.target_cert, &self.target_client_key);
+        // The source has accepted each entry and transaction, and `--max-bytes` bounds them.
+        (config.txn.max_entry_bytes, config.txn.max_bytes) = (1 << 30, usize::MAX);
+        config
+    }
+}
+
+fn barrier_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = Some(duration(text)?).filter(|ttl| !ttl.is_zero());
+    ttl.ok_or_else(|| "it must be longer than zero".into())
+}
+
+fn positive_size(text: &str) -> Result<usize, String> {
+    let size = Some(size(text)?).filter(|size| *size > 0);
+    size.ok_or_else(|| "it must be more than zero".into())
+}
+
+fn rate(text: &str) -> Result<usize, String> {
+    let text = text.trim_end();
+    positive_size(text.strip_suffix("/s").unwrap_or(text))
+}

@@ -1,0 +1,185 @@
+//! Reads an export file: compressed or not, in UTF-8 or after a byte order mark, with any line ends.
+
+use std::io::{self, BufRead, BufReader, Read};
+
+use encoding_rs_io::DecodeReaderBytesBuilder;
+use flate2::read::MultiGzDecoder;
+use futures_util::{Stream, stream};
+use tikv::Error;
+
+use super::batch::{Batch, Batcher, RESERVED, Row};
+use super::format::{Header, Kind, Lines, read_bare_row};
+use crate::failure::Failure;
+
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// More than a header has, and than a row has besides its key and value.
+const SYNTAX_BYTES: usize = 1 << 20;
+/// The longest spelling of one byte: `\u003c`.
+const ESCAPE_BYTES: usize = 6;
+
+/// The rows that a cluster accepts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) kind: Kind,
+    pub(super) key_bytes: usize,
+    /// The limit of a key together with its value.
+    pub(super) entry_bytes: usize,
+    pub(super) has_ttl: bool,
+}
+
+pub(super) struct Input {
+    name: String,
+    reader: Box<dyn BufRead + Send>,
+    line: Vec<u8>,
+    number: u64,
+    /// `None` without a header.
+    lines: Option<Lines>,
+}
+
+impl Input {
+    /// Reads the header, if the file must have one. `name` is for errors.
+    pub(super) fn open(
+        name: &str,
+        source: impl Read + Send + 'static,
+        has_header: bool,
+    ) -> Result<Self, Failure> {
+        let mut input = Input {
+            name: name.to_owned(),
+            reader: decoded(source).map_err(|error| format!("can't read {name}: {error}"))?,
+            line: Vec::new(),
+            number: 0,
+            lines: None,
+        };
+        if has_header {
+            let lines = match input.next_line(0) {
+                Ok(true) => Lines::read_header(&input.line),
+                Ok(false) => Err("the file is empty".into()),
+                // Only a row is too long.
+                Err(_) if input.line.len() >= SYNTAX_BYTES => Lines::read_header(b"{}"),
+                Err(cause) => Err(cause),
+            };
+            input.lines = Some(lines.map_err(|cause| input.error(cause))?);
+        }
+        Ok(input)
+    }
+
+    pub(super) fn header(&self) -> Option<&Header> {
+        self.lines.as_ref().map(|lines| &lines.header)
+    }
+
+    /// Reads the rows on a thread, since a pipe may block for ever. The last batch comes only from an intact file.
+    pub(super) fn batches(
+        mut self,
+        limits: Limits,
+        batch_bytes: usize,
+    ) -> impl Stream<Item = Result<Batch, Failure>> {
+        let (sender, mut receiver) = tokio::sync::mpsc::channel(2);
+        let mut batcher = Batcher::new(self.header().map(|it| it.bounds.range()), batch_bytes);
+        std::thread::spawn(move || {
+            loop {
+                let row = self.next_row(limits).map_err(|cause| self.error(cause));
+                if let Some(batch) = row.map(|row| batcher.push(row)).transpose() {
+                    let is_last = batch.as_ref().map_or(true, |batch| batch.is_last);
+                    if sender.blocking_send(batch).is_err() || is_last {
+                        return;
+                    }
+                }
+            }
+        });
+        stream::poll_fn(move |cx| receiver.poll_recv(cx))
+    }
+
+    fn next_row(&mut self, limits: Limits) -> Result<Option<Row>, String> {
+        while self.next_line(limits.entry_bytes)? {
+            let row = match &mut self.lines {
+                Some(lines) => lines.read(&self.line)?,
+                None => Some(read_bare_row(&self.line, limits.kind)?),
+            };
+            let Some(row) = row.filter(|row| !row.key.starts_with(RESERVED)) else {
+                continue;
+            };
+            let (size, limit) = (row.key.len(), limits.key_bytes);
+            if size > limit {
+                return Err(Error::KeyTooLarge { size, limit }.to_string());
+            } else if row.size() > limits.entry_bytes {
+                return Err(too_large(limits.entry_bytes));
+            } else if row.expires_at.is_some() && !limits.has_ttl {
+                return Err(
+                    "the row has a TTL, and the cluster has no `storage.enable-ttl`".into(),
+                );
+            }
+            return Ok(Some(row));
+        }
+        match &self.lines {
+            Some(lines) if !lines.is_complete => {
+                Err("the file is cut short: the last line, with the checksum, is missing".into())
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Reads the next line that is not blank. Returns `false` at the end.
+    fn next_line(&mut self, entry_bytes: usize) -> Result<bool, String> {
+        loop {
+            self.number += 1;
+            read_line(&mut self.reader, &mut self.line, entry_bytes)?;
+            if self.line.is_empty() || !self.line.trim_ascii().is_empty() {
+                return Ok(!self.line.is_empty());
+            }
+        }
+    }
+
+    fn error(&self, cause: String) -> Failure {
+        format!("{}, line {}: {cause}", self.name, self.number).into()
+    }
+}
+
+fn decoded(mut source: impl Read + Send + 'static) -> io::Result<Box<dyn BufRead + Send>> {
+    let mut start = Vec::new();
+    source.by_ref().take(2).read_to_end(&mut start)?;
+    let is_gzip = start == GZIP_MAGIC;
+    let source = io::Cursor::new(start).chain(source);
+    let source: Box<dyn Read + Send> = match is_gzip {
+        true => Box::new(MultiGzDecoder::new(source)),
+        false => Box::new(source),
+    };
+    let mut builder = DecodeReaderBytesBuilder::new();
+    let text = builder.utf8_passthru(true).strip_bom(true).build(source);
+    Ok(Box::new(BufReader::with_capacity(1 << 18, text)))
+}
+
+/// Replaces `line` by the next one. Stops as soon as it is too long for an entry of this size.
+pub(super) fn read_line(
+    reader: &mut impl BufRead,
+    line: &mut Vec<u8>,
+    entry_bytes: usize,
+) -> Result<(), String> {
+    line.clear();
+    let mut escapes = 0;
+    loop {
+        let longest = entry_bytes.saturating_add(escapes.min(entry_bytes) * (ESCAPE_BYTES - 1));
+        let (start, room) = (
+            line.len(),
+            longest.saturating_add(SYNTAX_BYTES) - line.len(),
+        );
+        if room == 0 {
+            return Err(too_large(entry_bytes));
+        }
+        let read = reader.take(room as u64).read_until(b'\n', line);
+        let read = read.map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => "the compressed file is cut short".into(),
+            _ => format!("can't read it: {error}"),
+        })?;
+        if read < room || line.ends_with(b"\n") {
+            return Ok(());
+        }
+        escapes += line[start..].iter().filter(|byte| **byte == b'\\').count();
+    }
+}
+
+fn too_large(limit: usize) -> String {
+    format!(
+        "the row is too large, the limit is {limit} bytes; raise `--max-value-bytes` if TiKV's \
+         raftstore.raft-entry-max-size allows more"
+    )
+}

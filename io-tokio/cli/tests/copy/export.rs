@@ -1,0 +1,194 @@
+//! Round trips, and the files and barriers of `export`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+
+use tikv::{KeyRange, Ttl};
+
+use super::{Process, Site, size};
+
+/// Binary keys and values, also empty ones, and one value of 5 MiB.
+fn random_rows(seed: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let mut random = oorandom::Rand32::new(seed);
+    let mut bytes = |longest| -> Vec<u8> {
+        let len = random.rand_range(0..longest);
+        (0..len).map(|_| random.rand_u32() as u8).collect()
+    };
+    let mut rows: BTreeMap<_, _> = (0..300)
+        .map(|index| (bytes(12), bytes(1 + index % 5 * 40)))
+        .collect();
+    let mut large = bytes(100_000);
+    large.resize(5 << 20, b'x');
+    rows.insert(bytes(12), large);
+    rows
+}
+
+#[test]
+fn a_round_trip_returns_the_same_bytes() {
+    let (source, target) = (
+        Site::from_variable("COPY_SOURCE"),
+        Site::from_variable("COPY_TARGET"),
+    );
+    let rows = random_rows(1).into_iter();
+    let rows = rows.map(|(key, value)| ([b"trip/", &*key].concat(), value));
+    source.wait(source.client.batch_put(rows));
+    let file = source.path("f").display().to_string();
+    let count = source.rows("trip/").len();
+    let printed = source.run("export --prefix trip/ --output f");
+    assert!(
+        printed.starts_with(&format!("exported  {count} rows as of ")),
+        "{printed}"
+    );
+    target.run(&format!("import {file}"));
+    assert!(source.rows("trip/") == target.rows("trip/"));
+    let verified = target.run(&format!("import --verify {file}"));
+    assert_eq!(
+        verified,
+        format!("verified  {count} rows, no differences\n")
+    );
+    assert!(!source.barriers().iter().any(|name| name.contains("export")));
+}
+
+#[test]
+fn raw_data_keeps_its_ttls_in_another_keyspace() {
+    let site = Site::with_keyspaces();
+    let (source, target) = (site.raw_client(Some("a")), site.raw_client(Some("b")));
+    let ttl = |key: &[u8]| match key.len() % 3 {
+        0 => Ttl::Never,
+        hours => Ttl::In(Duration::from_secs(hours as u64 * 3600)),
+    };
+    let rows = random_rows(2);
+    site.wait(source.batch_put_with_expiry(rows.iter().map(|(key, value)| (key, value, ttl(key)))));
+    site.start("export --raw --keyspace a -o f.gz")
+        .ends(0, "raw data has no snapshots");
+    assert!(size(&site.path("f.gz")) < 1 << 20);
+    site.run("import --keyspace b f.gz");
+    let all = |client: &tikv::RawClient| site.wait(client.scan(KeyRange::all()).into_vec());
+    assert!(all(&source) == all(&target));
+    for key in rows.keys() {
+        match (ttl(key), site.wait(target.ttl(key)).unwrap()) {
+            (Ttl::In(wanted), Ttl::In(left)) => assert!(wanted.abs_diff(left).as_secs() < 600),
+            (wanted, found) => assert_eq!(wanted, found),
+        }
+    }
+}
+
+#[test]
+fn raw_data_needs_no_ttl_support() {
+    let (source, target) = (Site::new(), Site::new());
+    source.run("put --raw a 1");
+    let file = source.run("export --raw");
+    target.start("import --raw -").input(file).ends(0, "");
+    assert_eq!(target.run("scan --raw"), "a  1\n");
+}
+
+#[test]
+fn the_rows_are_those_of_scan() {
+    let site = Site::new();
+    site.put("a\n\u{2028}", "\"\\ü");
+    let file = site.start("export").ends(0, "exported 1 rows");
+    let row = site.run("scan --json").replace("}\n", ",\"crc\":");
+    assert!(file.lines().nth(1).unwrap().starts_with(&row), "{file}");
+}
+
+/// Starts an export that would take 100 s, and waits for its first rows.
+fn slow_export(site: &Site, name: &str) -> Process {
+    let partial = site.path(&format!("{name}.partial"));
+    let export = site.start(&format!("export --prefix k/ -o {name} --rate 4KB/s"));
+    export.until(|_| size(&partial) > 0)
+}
+
+#[test]
+fn a_killed_export_resumes_its_snapshot_after_gc() {
+    for name in ["f", "f.gz"] {
+        let (source, target) = (Site::new(), Site::new());
+        source.fill(400);
+        let (rows, line) = (source.rows("k/"), format!("export --prefix k/ -o {name}"));
+        let running = slow_export(&source, name);
+        source.fails(&line, "another export is writing it");
+        drop(running);
+        assert!(!source.path(name).exists());
+        source.put("k/399", "later");
+        source.collect_garbage();
+        source.fails(
+            &line.replace("k/", "k/1"),
+            "an interrupted export of another range",
+        );
+        source.start(&line).ends(0, "resuming the export of ");
+        assert_eq!(
+            (
+                source.barriers().len(),
+                fs::read_dir(&source.folder).unwrap().count()
+            ),
+            (0, 1)
+        );
+        target.run(&format!("import {}", source.path(name).display()));
+        assert!(target.rows("k/") == rows);
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn ctrl_c_leaves_a_barrier_only_if_the_export_can_resume() {
+    let site = Site::new();
+    site.fill(400);
+    let piped = site.start("export --rate 4KB");
+    piped
+        .until(|it| !it.printed("out").is_empty())
+        .interrupt()
+        .ends(130, "interrupted");
+    assert_eq!(site.barriers(), [""; 0]);
+    slow_export(&site, "f").interrupt().ends(
+        130,
+        "f.partial is incomplete; to resume, repeat the command within 1h",
+    );
+    assert!(site.barriers()[0].starts_with("tikv export "));
+
+    site.cluster().advance_time(Duration::from_secs(2 * 3600));
+    site.put("k/000", "later");
+    site.collect_garbage();
+    site.start("export --prefix k/ -o f")
+        .ends(0, "GC has passed the interrupted export");
+    site.run("import --verify f");
+}
+
+#[cfg(unix)]
+#[test]
+fn an_existing_file_is_replaced_only_on_request() {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
+    let site = Site::new();
+    fs::write(site.path("f"), "old").unwrap();
+    fs::set_permissions(site.path("f"), fs::Permissions::from_mode(0o600)).unwrap();
+    symlink("f", site.path("link")).unwrap();
+    site.fails(
+        "export -o link",
+        "can't write link: it exists; `--overwrite` replaces it",
+    );
+    site.run("export -o link --overwrite");
+    assert_eq!(
+        site.run("import --verify f"),
+        "verified  0 rows, no differences\n"
+    );
+    assert_eq!(
+        fs::metadata(site.path("f")).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    for (line, part) in [
+        ("export -o .", "can't write .: "),
+        ("export -o none/", "can't write none/: "),
+        ("export -o none/f", "can't write none/f: "),
+        ("export --from b --to a", "the range is empty"),
+    ] {
+        site.fails(line, part);
+    }
+    site.start("export --rate 0").ends(2, "more than zero");
+    assert_eq!(
+        (
+            site.barriers().len(),
+            fs::read_dir(&site.folder).unwrap().count()
+        ),
+        (0, 2)
+    );
+}

@@ -1,0 +1,248 @@
+//! The refusals, repetitions and comparisons of `import`.
+
+use std::fs;
+
+use super::Site;
+
+/// Files of version 1, which all later releases must read.
+const SAMPLE: &str = include_str!("samples/v1-transactional.jsonl");
+const RAW_SAMPLE: &str = include_str!("samples/v1-raw.jsonl");
+
+fn with_file(text: &str) -> Site {
+    let site = Site::new();
+    fs::write(site.path("f"), text).unwrap();
+    site
+}
+
+#[test]
+fn the_samples_of_version_1_are_imported() {
+    let site = with_file(SAMPLE);
+    site.fails("import --raw f", "leave out `--raw`");
+    site.run("import f");
+    let expected: [(&[u8], &[u8]); 5] = [
+        (b"user/1", b"ann"),
+        (b"user/2", "{\"name\":\"Jürgen\"}".as_bytes()),
+        (b"user/3", b""),
+        (b"user/4", "a\\b\n\u{85}\u{2028}".as_bytes()),
+        (b"user/\xff\0", b"\0\x80"),
+    ];
+    assert_eq!(
+        site.rows(""),
+        expected.map(|(key, value)| tikv::KvPair::new(key, value))
+    );
+
+    let site = Site::with_keyspaces();
+    let printed = site
+        .start("import --keyspace a -")
+        .input(RAW_SAMPLE)
+        .ends(0, "");
+    assert_eq!(
+        printed,
+        "imported  2 rows written, 0 deleted, 0 unchanged, 1 expired\n"
+    );
+    assert_eq!(
+        site.run("scan --raw --keyspace a"),
+        "config  kept\nsession/2  live\n"
+    );
+    site.start("import --keyspace a --verify -")
+        .input(RAW_SAMPLE)
+        .ends(0, "");
+}
+
+#[test]
+fn a_file_is_checked_before_anything_is_written() {
+    // Each row is a batch of its own.
+    let line = "import f --rate 1000";
+    for (text, part) in [
+        (
+            SAMPLE.replace("u{85}", "u{86}"),
+            "f, line 5: the row was changed",
+        ),
+        (
+            SAMPLE.rsplit_once("{\"rows").unwrap().0.into(),
+            "f, line 7: the file is cut short",
+        ),
+        (RAW_SAMPLE.into(), "f, line 3: the row has a TTL"),
+    ] {
+        let site = with_file(&text);
+        site.fails(line, part);
+        assert_eq!(site.run("scan") + &site.run("scan --raw"), "");
+    }
+    let site = with_file(SAMPLE);
+    site.fails(
+        "import f --max-value-bytes 20",
+        "f, line 3: the row is too large, the limit is 20",
+    );
+    site.fails("import none", "can't read none: ");
+    site.fails("import .", "can't read .: ");
+    assert_eq!(site.rows(""), []);
+}
+
+#[test]
+fn the_longest_key_is_that_of_the_client() {
+    let site = Site::with_keyspaces();
+    let import = |len| {
+        let row = format!(r#"{{"key":"{}","value":""}}"#, "k".repeat(len));
+        site.start("import --keyspace a --no-header -").input(row)
+    };
+    import(7275).ends(0, "");
+    import(7276).ends(1, "line 1: key is 7276 bytes, the limit is 7275");
+    assert!(
+        site.runtime
+            .block_on(site.client.put("k".repeat(7276), ""))
+            .is_err()
+    );
+}
+
+#[test]
+fn a_pipe_says_how_much_was_written_and_deletes_nothing_beyond_its_end() {
+    let site = Site::new();
+    site.put("user/9", "other");
+    site.start("import -")
+        .input(SAMPLE)
+        .ends(1, "can't be compared with a pipe");
+    let cut: String = SAMPLE.split_inclusive('\n').take(4).collect();
+    let import = site.start("import - --overwrite --rate 1000").input(cut);
+    let import = import.exited();
+    assert!(
+        import
+            .printed("error")
+            .contains("can be run again: 3 rows written, 0 deleted")
+    );
+    import.ends(1, "standard input, line 5: the file is cut short");
+    assert_eq!(
+        site.run("scan --keys-only"),
+        "user/1\nuser/2\nuser/3\nuser/9\n"
+    );
+}
+
+#[test]
+fn other_data_is_reported_refused_or_replaced() {
+    let site = with_file(SAMPLE);
+    for (key, value) in [
+        ("user", "a"),
+        ("user/1", "ann"),
+        ("user/2", "b"),
+        ("user/9", "c"),
+        ("user0", "d"),
+    ] {
+        site.put(key, value);
+    }
+    let before = site.rows("");
+    site.fails(
+        "import f",
+        "holds other data, such as key user/2; `--overwrite` replaces the whole range",
+    );
+    let printed = site.fails("import --verify f", "differs from the file at 5 keys");
+    let expected = "changed  user/2\nmissing  user/3\nmissing  user/4\nextra  user/9\nmissing  user/\\xff\\x00\n";
+    assert_eq!((&*printed, site.rows("")), (expected, before));
+    let printed = site.run("import --overwrite f --json");
+    assert_eq!(
+        printed,
+        "{\"deleted\":1,\"expired\":0,\"rows\":5,\"unchanged\":1,\"written\":4}\n"
+    );
+    site.run("import --verify f");
+    assert_eq!(site.run("get user user0"), "user  a\nuser0  d\n");
+}
+
+#[test]
+fn only_the_first_differences_are_printed() {
+    let (source, target) = (Site::new(), Site::new());
+    source.fill(50);
+    let verify = target
+        .start("import --verify --json -")
+        .input(source.run("export"));
+    let printed = verify.ends(1, "at 50 keys");
+    assert_eq!(
+        printed.lines().last(),
+        Some(r#"{"difference":"missing","key":"k/019"}"#)
+    );
+}
+
+#[cfg(unix)]
+#[test]
+fn an_interrupted_import_is_completed_by_the_same_command() {
+    let source = Site::new();
+    source.fill(400);
+    let target = with_file(&source.run("export --prefix k/"));
+    let import = target
+        .start("import f --rate 4KB")
+        .until(|_| !target.rows("k/").is_empty());
+    let import = import.interrupt().exited();
+    let written = target.rows("k/").len();
+    import.ends(130, &format!("can be run again: {written} rows written"));
+    target.cluster().assert_no_locks();
+    let printed = target.run("import f");
+    assert!(
+        printed.ends_with(&format!("0 deleted, {written} unchanged, 0 expired\n")),
+        "{printed}"
+    );
+    assert!(target.rows("") == source.rows(""));
+}
+
+#[test]
+fn a_write_of_unknown_outcome_has_its_exit_status() {
+    let site = with_file(SAMPLE);
+    let lose = |request: &tikv_mock::RequestInfo<'_>| {
+        (request.command == "Prewrite").then_some(tikv_mock::Failure::LoseReply)
+    };
+    site.cluster().on_request(lose);
+    site.start("import f --timeout 3s")
+        .ends(3, "the import is incomplete");
+}
+
+#[test]
+fn rows_of_scan_are_imported_with_a_flag() {
+    for raw in ["", "--raw"] {
+        let source = Site::new();
+        source.run(&format!("put a\\xff 1 {raw}"));
+        source.run(&format!("put b 2 {raw}"));
+        let target = with_file(&source.run(&format!("scan --json --reverse {raw}")));
+        target.run(&format!("put b 0 {raw}"));
+        target.run(&format!("put ab 3 {raw}"));
+        target.fails(&format!("import f {raw}"), "pass `--no-header`");
+        target.fails(
+            &format!("import f --no-header {raw}"),
+            "such as key b; `--overwrite` replaces the values",
+        );
+        target.run(&format!("import f --no-header --overwrite {raw}"));
+        assert_eq!(
+            target.run(&format!("scan {raw}")),
+            "ab  3\na\\xff  1\nb  2\n"
+        );
+    }
+}
+
+/// `script` of util-linux provides the terminal.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_terminal_shows_the_progress() {
+    let site = Site::new();
+    site.fill(400);
+    fs::write(site.path("f"), site.run("export")).unwrap();
+    let target = Site::new();
+    for (line, part) in [
+        ("export -o g".into(), "exporting: "),
+        ("import --verify f".into(), "verifying: "),
+        (
+            format!("mirror --prefix k/ --target {}", target.pd),
+            "copying, lag ",
+        ),
+    ] {
+        let line: String = format!("exec \"$TIKV\" --pd {} {line} --rate 2KB", site.pd);
+        let mut script = std::process::Command::new("script");
+        script
+            .args(["-qec", &line, "/dev/null"])
+            .current_dir(&site.folder);
+        script.envs([
+            ("TIKV", env!("CARGO_BIN_EXE_tikv")),
+            ("SHELL", "/bin/sh"),
+            ("TERM", "xterm"),
+        ]);
+        super::Process::start(script).until(|it| {
+            [part, " rows, "]
+                .iter()
+                .all(|part| it.printed("out").contains(part))
+        });
+    }
+}
