@@ -49,7 +49,9 @@ pub(crate) fn parse(text: &str) -> Result<Key, String> {
     }
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some((plain, escape)) = rest.split_once('\\') {
+    // Binary data has an escape every few bytes, for which `split_once` is slow.
+    while let Some(index) = rest.bytes().position(|byte| byte == b'\\') {
+        let (plain, escape) = (&rest[..index], &rest[index + 1..]);
         bytes.extend_from_slice(plain.as_bytes());
         let mut letters = escape.chars();
         match letters.next() {

@@ -1,7 +1,6 @@
 //! Writes a range to a file.
 
-use std::path::Path;
-use std::pin::pin;
+use std::io::{self, IsTerminal};
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
@@ -9,7 +8,7 @@ use humantime::{format_duration, format_rfc3339_seconds};
 use serde_json::json;
 use tikv::error::Escaped;
 use tikv::gc::Barrier;
-use tikv::{Error, Timestamp, TransactionClient};
+use tikv::{Error, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 
 use super::STOP_GRACE;
@@ -60,7 +59,7 @@ async fn export_to_file(
     out: Output,
 ) -> Result<(), Failure> {
     let mut destination = Destination::open(&export.output, export.overwrite)?;
-    let partial = destination.partial().map(Path::to_owned);
+    let partial = destination.partial().map(|partial| partial.path.clone());
     let earlier = destination.earlier_rows();
     let stop = stop_signal(STOP_GRACE)?;
     let (lines, position, barrier) = start(store, header, earlier, export).await?;
@@ -72,7 +71,7 @@ async fn export_to_file(
         }
         Store::Raw { .. } => store.scan(lines.remaining()).await?,
     };
-    let is_on_terminal = partial.is_none() && std::io::IsTerminal::is_terminal(&std::io::stdout());
+    let is_on_terminal = partial.is_none() && io::stdout().is_terminal();
     let meter = Meter::new("exporting", export.limit, !is_on_terminal);
     meter.add(earlier_rows as usize, 0);
     let copied = copy(rows, lines, destination, &meter, stop).await;
@@ -109,18 +108,17 @@ async fn start(
     earlier: Option<(Lines, u64)>,
     export: &ExportArgs,
 ) -> Result<(Lines, u64, Option<Barrier>), Failure> {
-    let protect = async |at| match store {
-        Store::Transactional(client) => barrier(client, at, export.barrier_ttl).await.map(Some),
-        Store::Raw { .. } => Ok(None),
+    let protect = async |at| {
+        let Store::Transactional(client) = store else {
+            return Ok(None);
+        };
+        let (name, ttl) = (format!("tikv export {at}"), export.barrier_ttl);
+        client.gc().barrier(&name, at, ttl).await.map(Some)
     };
     if let Some((lines, position)) = earlier {
-        let (timestamp, at) = (lines.header.timestamp, lines.header.timestamp());
-        if lines.header
-            != (Header {
-                timestamp,
-                ..header.clone()
-            })
-        {
+        let (mut expected, at) = (header.clone(), lines.header.timestamp());
+        expected.timestamp = lines.header.timestamp;
+        if lines.header != expected {
             let name = Escaped::new(export.output.display());
             return Err(format!(
                 "{name}.partial is an interrupted export of another range, cluster, keyspace or \
@@ -146,17 +144,6 @@ async fn start(
     Ok((Lines::new(header), 0, barrier))
 }
 
-async fn barrier(
-    client: &TransactionClient,
-    at: Timestamp,
-    ttl: Duration,
-) -> tikv::Result<Barrier> {
-    client
-        .gc()
-        .barrier(&format!("tikv export {at}"), at, ttl)
-        .await
-}
-
 /// Reads rows while a thread writes them, since a pipe may block for ever.
 async fn copy(
     mut rows: Rows,
@@ -179,13 +166,11 @@ async fn copy(
         }
         Ok(())
     };
-    let (mut stop, mut written) = (pin!(stop), written.map(|it| it.map_err(Failure::from)?));
+    let mut written = written.map(|result| result.map_err(Failure::from)?);
     tokio::select! {
         biased;
-        () = &mut stop => {}
-        ended = async { read.await.map_err(|error: Error| error.into()).and((&mut written).await) } => {
-            return ended;
-        }
+        () = stop => {}
+        ended = async { read.await.and((&mut written).await) } => return ended,
     }
     // The writer finishes its lines, unless it is blocked.
     match tokio::time::timeout(Duration::from_secs(1), written).await {
@@ -210,10 +195,9 @@ fn write(
         }
         if batch.is_last {
             lines.write_end(&mut text)?;
-            destination.write(&text)?;
-            return destination.finish();
+            return destination.write(&text, true);
         }
-        destination.write(&text)?;
+        destination.write(&text, false)?;
         text.clear();
     }
     Err(Interrupted.into())

@@ -1,6 +1,7 @@
 //! Writes an export file into a cluster, or compares the two.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek};
 use std::path::Path;
@@ -27,7 +28,7 @@ use crate::value_limit::RAW_BYTES_MAX;
 
 const BATCH_BYTES: usize = 1 << 20;
 const CONCURRENT_BATCHES: usize = 8;
-const DIFFERENCES_PRINTED: u64 = 20;
+const DIFFERENCES_PRINTED: usize = 20;
 
 pub(crate) async fn run(args: &Args, out: Output, import: &ImportArgs) -> Result<(), Failure> {
     let (input, second_input) = open(import)?;
@@ -73,10 +74,8 @@ fn open(
         if io::stdin().is_terminal() {
             note("reading from the terminal");
         }
-        return Ok((
-            Input::open("standard input", io::stdin(), has_header)?,
-            None,
-        ));
+        let input = Input::open("standard input", io::stdin(), has_header)?;
+        return Ok((input, None));
     }
     let name = Escaped::new(import.file.display()).to_string();
     let failed = |error| format!("can't read {name}: {error}");
@@ -138,18 +137,15 @@ impl Importer<'_> {
         let write = async |differences: &[Difference]| {
             self.permit(differences)?;
             self.store.apply(differences).await?;
-            let (wanted, now) = (
-                differences.iter().filter_map(Difference::wanted),
-                unix_time(),
-            );
+            let now = unix_time();
+            let wanted = differences.iter().filter_map(Difference::wanted);
             let puts = wanted.filter(|row| !row.is_expired(now)).count();
             written.set(written.get() + puts as u64);
             deleted.set(deleted.get() + (differences.len() - puts) as u64);
             Ok(())
         };
-        let ended = self
-            .pass(input, &meter, !self.is_empty().await?, write)
-            .await;
+        let compares = !self.is_empty().await?;
+        let ended = self.pass(input, &meter, compares, write).await;
         meter.finish();
         let (rows, written, deleted) = (meter.rows(), written.get(), deleted.get());
         let counts = format!("{written} rows written, {deleted} deleted");
@@ -167,12 +163,10 @@ impl Importer<'_> {
     }
 
     async fn verify(&self, input: Input) -> Result<(), Failure> {
-        let (meter, count) = (
-            Meter::new("verifying", self.import.limit, true),
-            Cell::new(0),
-        );
+        let meter = Meter::new("verifying", self.import.limit, true);
+        let count = Cell::new(0);
         // Batches finish in any order.
-        let first = std::cell::RefCell::new(std::collections::BTreeMap::new());
+        let first = RefCell::new(BTreeMap::new());
         let collect = async |differences: &[Difference]| {
             let mut first = first.borrow_mut();
             for difference in differences {
@@ -182,7 +176,7 @@ impl Importer<'_> {
                     Difference::Extra(_) => "extra",
                 };
                 first.insert(difference.key().clone(), name);
-                if first.len() as u64 > DIFFERENCES_PRINTED {
+                if first.len() > DIFFERENCES_PRINTED {
                     first.pop_last();
                 }
             }
@@ -196,16 +190,10 @@ impl Importer<'_> {
             self.out.line(name, word(&key), &json)
         });
         ignore_closed_pipe(printed.map_err(Into::into)).and(ended)?;
-        let (rows, json) = (
-            meter.rows(),
-            json!({ "rows": meter.rows(), "differences": 0 }),
-        );
+        let text = format!("{} rows, no differences", meter.rows());
+        let json = json!({ "rows": meter.rows(), "differences": 0 });
         match count.get() {
-            0 => Ok(self.out.line(
-                "verified",
-                format_args!("{rows} rows, no differences"),
-                &json,
-            )?),
+            0 => Ok(self.out.line("verified", text, &json)?),
             count => Err(format!("the cluster differs from the file at {count} keys").into()),
         }
     }
@@ -229,10 +217,8 @@ impl Importer<'_> {
             None => "replaces the values of the file's keys",
         };
         let key = Escaped::new(word(found.key()));
-        Err(
-            format!("the cluster holds other data, such as key {key}; `--overwrite` {effect}")
-                .into(),
-        )
+        let cause = format!("the cluster holds other data, such as key {key}");
+        Err(format!("{cause}; `--overwrite` {effect}").into())
     }
 
     /// Passes the differences of all batches to `handle`; all rows count as missing unless it `compares`. Returns the
@@ -279,10 +265,8 @@ impl Importer<'_> {
         };
         // Without a header, a key may occur in several batches, and the last one must win.
         let concurrency = self.range.as_ref().map_or(1, |_| CONCURRENT_BATCHES);
-        let (mut results, mut failure) = (
-            pin!(batches.map(process).buffer_unordered(concurrency)),
-            None,
-        );
+        let mut results = pin!(batches.map(process).buffer_unordered(concurrency));
+        let mut failure = None;
         while let Some(result) = results.next().await {
             if let Err(error) = result {
                 feeding.abort();

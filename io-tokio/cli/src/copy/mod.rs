@@ -5,7 +5,7 @@
 //! | `batch` | rows, and their division into batches |
 //! | `text` | keys and large numbers in JSON |
 //! | `format` | the lines of an export file |
-//! | `input`, `destination` | reading such a file; writing and resuming one |
+//! | `input`, `destination`, `partial` | reading such a file, writing one, and resuming that |
 //! | `store` | the rows of a cluster, and their differences from a batch |
 //! | `meter` | progress and the rate limit |
 //! | `checkpoint` | the state of a mirror in its target |
@@ -21,6 +21,7 @@ pub(crate) mod import;
 mod input;
 mod meter;
 pub(crate) mod mirror;
+mod partial;
 mod replicator;
 mod store;
 #[cfg(test)]

@@ -82,27 +82,39 @@ impl std::fmt::Display for Bounds {
 
 /// Appends what `scan --json` prints between the quotes. It is several times as fast as serializing a [`Text`].
 pub(super) fn write_text(out: &mut Vec<u8>, bytes: &[u8]) {
-    /// The text of each byte that is ASCII or no part of a character.
-    static SINGLE: LazyLock<[Vec<u8>; 256]> =
-        LazyLock::new(|| std::array::from_fn(|byte| as_scan_prints(&[byte as u8])));
+    /// The text of each byte that is ASCII or no part of a character, in a size that is fast to copy; and its length.
+    static SINGLE: LazyLock<[([u8; 8], usize); 256]> = LazyLock::new(|| {
+        std::array::from_fn(|byte| {
+            let text = as_scan_prints(&[byte as u8]);
+            (
+                std::array::from_fn(|index| text[index % text.len()]),
+                text.len(),
+            )
+        })
+    });
 
-    let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\');
     // Without a branch for each byte, the compiler vectorizes this.
+    let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\');
     if bytes.iter().fold(true, |all, byte| all & is_plain(*byte)) {
         return out.extend_from_slice(bytes);
     }
-    let single = &*SINGLE;
-    for chunk in bytes.utf8_chunks() {
-        for char in chunk.valid().chars() {
-            match char {
-                '\0'..='\x7f' if is_plain(char as u8) => out.push(char as u8),
-                '\0'..='\x7f' => out.extend(&single[char as usize]),
-                _ if needs_escape(char) => out.extend(as_scan_prints(char.to_string().as_bytes())),
-                _ => out.extend(char.encode_utf8(&mut [0; 4]).as_bytes()),
+    let (single, mut rest) = (&*SINGLE, bytes);
+    while let [byte, after @ ..] = rest {
+        // A character beyond ASCII begins with a lead byte and a continuation byte.
+        if (*byte >= 0xc2) & (after.first().unwrap_or(&0) & 0xc0 == 0x80)
+            && let Some((encoded, after)) = rest.split_at_checked(byte.leading_ones() as usize)
+            && let Ok(char) = str::from_utf8(encoded)
+        {
+            match char.contains(needs_escape) {
+                true => out.extend(as_scan_prints(encoded)),
+                false => out.extend(encoded),
             }
-        }
-        for byte in chunk.invalid() {
-            out.extend(&single[usize::from(*byte)]);
+            rest = after;
+        } else {
+            let (text, len) = &single[usize::from(*byte)];
+            out.extend(text);
+            out.truncate(out.len() - text.len() + len);
+            rest = after;
         }
     }
 }

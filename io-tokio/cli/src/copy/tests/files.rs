@@ -278,11 +278,16 @@ async fn an_export_resumes_wherever_it_was_cut() {
             let remaining = lines.remaining();
             for row in rows.iter().filter(|row| remaining.contains(&row.key)) {
                 lines.write_row(&mut text, row).unwrap();
-                destination.write(&std::mem::take(&mut text)).unwrap();
+                destination
+                    .write(&std::mem::take(&mut text), false)
+                    .unwrap();
             }
             lines.write_end(&mut text).unwrap();
-            destination.write(&text).unwrap();
-            (kept, std::fs::read(destination.partial().unwrap()).unwrap())
+            destination.write(&text, false).unwrap();
+            (
+                kept,
+                std::fs::read(&destination.partial().unwrap().path).unwrap(),
+            )
         };
         let (_, whole) = finish(b"");
         assert_eq!(read(whole.clone()).await.unwrap(), rows);
