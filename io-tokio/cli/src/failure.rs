@@ -12,40 +12,24 @@ use tikv::stats::Stats;
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A failed raw write that may have been applied.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the result of the write is undetermined: {0}")]
 struct UndeterminedRawWrite(tikv::Error);
 
-impl Display for UndeterminedRawWrite {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the result of the write is undetermined: {}", self.0)
-    }
-}
-
-impl std::error::Error for UndeterminedRawWrite {}
-
 /// Ctrl-C has ended a command that cleans up first.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("interrupted")]
 pub(crate) struct Interrupted;
 
-impl Display for Interrupted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("interrupted")
-    }
-}
-
-impl std::error::Error for Interrupted {}
+/// Ctrl-C has ended a command whose requests got no response in time.
+#[derive(Debug, thiserror::Error)]
+#[error("interrupted while the cluster did not respond; writes in flight may still be applied")]
+pub(crate) struct UnfinishedWrites;
 
 /// An error of a mirror's target, whose options have other names.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("at the target: {0}")]
 struct TargetError(tikv::Error);
-
-impl Display for TargetError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "at the target: {}", self.0)
-    }
-}
-
-impl std::error::Error for TargetError {}
 
 /// Marks an error of the client as one of a mirror's target.
 pub(crate) fn of_target(failure: impl Into<Failure>) -> Failure {
@@ -63,7 +47,9 @@ pub(crate) fn cause(failure: &Failure) -> Option<&tikv::Error> {
 
 /// Whether a write may or may not have been applied.
 pub(crate) fn is_undetermined(failure: &Failure) -> bool {
-    failure.is::<UndeterminedRawWrite>() || cause(failure).is_some_and(tikv::Error::is_undetermined)
+    failure.is::<UndeterminedRawWrite>()
+        || failure.is::<UnfinishedWrites>()
+        || cause(failure).is_some_and(tikv::Error::is_undetermined)
 }
 
 /// Classifies the error of a raw write. The client repeats such a write after a lost response, and
@@ -113,12 +99,21 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
 type Hint = (&'static [&'static str], &'static str);
 
 const TLS_NAMES: &[&str] = &["Config::with_tls", "Config::tls", "Tls::"];
-const HINTS: [Hint; 4] = [
+const HINTS: [Hint; 6] = [
     (
         TLS_NAMES,
         "`--ca`, `--cert` and `--client-key` name the TLS files",
     ),
-    (&["Config::keyspace"], "`--keyspace` names the keyspace"),
+    (
+        &["Config::keyspace", "has raw data, such as"],
+        "`--keyspace` names the keyspace",
+    ),
+    (
+        &["watch a range within"],
+        "`--prefix`, `--from` and `--to` set the range, such as `--to r` or `--from s`, and \
+         `--keyspace` names the keyspace",
+    ),
+    (&["let the feed do so"], "leave out `--no-split`"),
     (
         &["Config::grpc.address_map"],
         "`tikv stores` shows which stores are up, and `--address-map` maps an address",
@@ -163,7 +158,12 @@ pub(crate) fn note(message: impl Display) {
 
 /// Escapes the message. If printing fails, the exit status must still be the command's own.
 fn print(label: impl Display, message: impl Display) {
-    let _ = writeln!(anstream::stderr(), "{label}{}", Escaped::whole(message));
+    let line = format!("{label}{}", Escaped::whole(message));
+    match cfg!(test) {
+        // The test harness captures only the output of this macro.
+        true => eprintln!("{line}"),
+        false => drop(writeln!(anstream::stderr(), "{line}")),
+    }
 }
 
 /// The exit status after a write that may have been applied. Clap uses 2 for syntax errors.

@@ -9,7 +9,8 @@ use tikv::driver::{
 use crate::failure::warn;
 
 /// A driver that prints a warning when a server is lost, or a feed waits for long or splits a region.
-pub(crate) struct WarningDriver(pub(crate) TokioDriver);
+/// Its text begins each warning about a server.
+pub(crate) struct WarningDriver(pub(crate) TokioDriver, pub(crate) &'static str);
 
 impl Driver for WarningDriver {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
@@ -60,7 +61,9 @@ impl Driver for WarningDriver {
                 "split region {region} at `r` and `s`, since writes of keys that begin with `r` \
                  kept interrupting the feed (`--no-split`)"
             )),
-            Event::StoreUnreachable { cause, .. } | Event::PdUnavailable { cause } => warn(cause),
+            Event::StoreUnreachable { cause, .. } | Event::PdUnavailable { cause } => {
+                warn(format_args!("{}{cause}", self.1))
+            }
             Event::BarrierLost { name, cause } => {
                 warn(format_args!("the barrier {name:?} has expired: {cause}"));
             }

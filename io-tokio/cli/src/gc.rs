@@ -1,4 +1,4 @@
-//! Runs one round of garbage collection, or shows its state.
+//! Runs one round of garbage collection, shows its state, or removes a barrier.
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::time::Duration;
@@ -74,6 +74,24 @@ async fn confirm(client: &TransactionClient) -> Result<Duration, Failure> {
     let now_ms = client.current_timestamp().await?.physical_ms();
     let keep_ms = now_ms.saturating_sub(safe_point.physical_ms());
     Ok(Duration::from_millis(keep_ms))
+}
+
+/// Removes a barrier that another process has left, and closes the client. Returns whether there was one.
+pub(crate) async fn remove_barrier(client: TransactionClient, name: &str) -> Result<bool, Failure> {
+    const SHORT: Duration = Duration::from_secs(1);
+    let status = client.gc().status().await?;
+    // A client in a keyspace appends this to the names of its barriers.
+    let suffix = client.codec().keyspace_id().map(|id| format!("@{id}"));
+    let suffix = suffix.unwrap_or_default();
+    let name = name.strip_suffix(&suffix).unwrap_or(name);
+    let is_named = |it: &BarrierInfo| it.name.strip_suffix(&suffix) == Some(name) && !it.is_global;
+    let exists = status.barriers.iter().any(is_named);
+    if exists {
+        // It replaces the barrier, and expires soon if its removal fails.
+        drop(client.gc().barrier(name, status.now, SHORT).await?);
+        client.close(SHORT * 4).await;
+    }
+    Ok(exists)
 }
 
 pub(crate) async fn status(args: &Args, out: Output) -> Result<(), Failure> {

@@ -38,7 +38,7 @@ mod ycsb;
 
 use std::process::ExitCode;
 
-use args::{Args, Command};
+use args::{Args, Command, GcArgs};
 use failure::Failure;
 use output::Output;
 
@@ -79,6 +79,13 @@ async fn run(args: Args) -> Result<(), Failure> {
             older_than,
             resolve,
         } => cluster::locks(&args, out, range, *older_than, *resolve).await,
+        Command::Gc(GcArgs {
+            remove_barrier: Some(name),
+            ..
+        }) => match gc::remove_barrier(args.client().await?, name).await? {
+            true => Ok(()),
+            false => Err(format!("there is no barrier {name:?}; `gc --status` lists them").into()),
+        },
         Command::Gc(gc) if gc.status => gc::status(&args, out).await,
         Command::Gc(gc) => gc::run(&args, out, gc).await,
         Command::Bench(bench) => bench::run(&args, out, bench).await,

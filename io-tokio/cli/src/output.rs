@@ -89,3 +89,8 @@ fn as_strings(value: &Value) -> Value {
         other => other.clone(),
     }
 }
+
+/// A number with its noun, such as `1 row` or `2 rows`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -40,7 +40,7 @@ async fn start(
     range: KeyRange,
     watch: &WatchArgs,
 ) -> tikv::Result<ChangeFeed> {
-    let mut options = client.watch(range).max_bytes(watch.max_bytes);
+    let mut options = watch.feed.apply(client.watch(range));
     if let Some(after) = watch.after {
         options = options.after(after.timestamp(client).await?);
     }
@@ -50,54 +50,34 @@ async fn start(
     if watch.old_values {
         options = options.old_values();
     }
-    if watch.no_split {
-        options = options.without_splits();
-    }
     options.await
 }
 
 /// Adds the flags that avoid an error. `checkpoint` is the last one that was printed.
-pub(crate) fn with_flags(error: Error, checkpoint: Option<Timestamp>) -> Failure {
-    let message = error.to_string();
-    let flags = match (&error, checkpoint) {
-        (Error::ChangesTooLarge { commit_ts, limit }, Some(checkpoint)) => {
-            return format!(
-                "the changes committed at {commit_ts} exceed the limit of {limit} bytes; resume \
-                 with `--after {checkpoint}` and a higher `--max-bytes`, or skip them with \
-                 `--after {commit_ts}`"
-            )
-            .into();
-        }
+fn with_flags(error: Error, checkpoint: Option<Timestamp>) -> Failure {
+    let message = match (&error, checkpoint) {
+        (Error::ChangesTooLarge { commit_ts, limit }, Some(checkpoint)) => format!(
+            "the changes committed at {commit_ts} exceed the limit of {limit} bytes; resume with \
+             `--after {checkpoint}` and a higher `--max-bytes`, or skip them with \
+             `--after {commit_ts}`"
+        ),
         (
             Error::SnapshotTooOld {
                 start_ts,
                 safe_point,
             },
             _,
-        ) => {
-            return format!(
-                "the changes after {start_ts} are incomplete, since the GC safe point is \
-                 {safe_point}; start with a later `--after` or without one, and hold back GC with \
-                 `--barrier`"
-            )
-            .into();
-        }
-        (Error::InvalidArgument { .. }, _) if message.contains("watch a range within") => {
-            "`--prefix`, `--from` and `--to` set the range, such as `--to r` or `--from s`, and \
-             `--keyspace` names the keyspace"
-        }
-        (Error::InvalidArgument { .. }, _) if message.contains("let the feed do so") => {
-            "leave out `--no-split`"
-        }
-        (Error::InvalidArgument { .. }, _) if message.contains("is in the future") => {
-            "`--after` sets the start"
-        }
-        (Error::InvalidArgument { .. }, _) if message.contains("has raw data") => {
-            "`--keyspace` names the keyspace"
+        ) => format!(
+            "the changes after {start_ts} are incomplete, since the GC safe point is \
+             {safe_point}; start with a later `--after` or without one, and hold back GC with \
+             `--barrier`"
+        ),
+        (Error::InvalidArgument { message }, _) if message.contains("is in the future") => {
+            format!("{error}; on the command line, `--after` sets the start")
         }
         _ => return error.into(),
     };
-    format!("{message}; on the command line, {flags}").into()
+    message.into()
 }
 
 #[derive(Clone, Copy)]

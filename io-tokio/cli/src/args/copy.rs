@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tikv::Config;
+use tikv::config::PageSizing;
 
-use super::{RangeArgs, address_pair, tls};
+use super::{FeedArgs, RangeArgs, address_pair, tls};
 use crate::units::{duration, size};
 
 #[derive(Clone, Debug, clap::Args)]
@@ -18,11 +19,11 @@ pub(crate) struct ExportArgs {
     /// Replace FILE if it exists, once the export is complete.
     #[arg(long)]
     pub(crate) overwrite: bool,
-    /// How long an interrupted export holds back garbage collection, so that it can resume.
+    /// How long an interrupted export can be resumed. It holds back garbage collection for up to a third longer.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = barrier_ttl)]
     pub(crate) barrier_ttl: Duration,
     #[command(flatten)]
-    pub(crate) limit: RateArgs,
+    pub(crate) limit: LimitArgs,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -35,11 +36,11 @@ pub(crate) struct ImportArgs {
     /// Write nothing. Print the first differences between the file and the cluster, and fail if there is one.
     #[arg(long, conflicts_with = "overwrite")]
     pub(crate) verify: bool,
-    /// Read rows as `tikv scan --json` prints them. They have no range, so no other key is compared or deleted.
+    /// Read rows of `tikv scan --json`, or a part of an export. They have no range, so no other key is compared or deleted.
     #[arg(long)]
     pub(crate) no_header: bool,
     #[command(flatten)]
-    pub(crate) limit: RateArgs,
+    pub(crate) limit: LimitArgs,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -55,31 +56,39 @@ pub(crate) struct MirrorArgs {
     /// Remove the mirror's checkpoint from the target and its barrier from the source, and end. The data stays.
     #[arg(long)]
     pub(crate) forget: bool,
-    /// How long a stopped mirror holds back garbage collection at the source, so that it can resume.
+    /// How long a stopped mirror can be resumed. It holds back the source's garbage collection for up to a third longer.
     ///
     /// A mirror also ends after errors if it has made no progress for this time.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = barrier_ttl)]
     pub(crate) barrier_ttl: Duration,
-    /// The memory for changes that are not written yet. Those of one commit must fit.
-    #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = positive_size)]
-    pub(crate) max_bytes: usize,
-    /// Fail instead of splitting a region in which writes of keys that begin with `r` keep interrupting the feed.
-    #[arg(long)]
-    pub(crate) no_split: bool,
     #[command(flatten)]
-    pub(crate) limit: RateArgs,
+    pub(crate) feed: FeedArgs,
+    #[command(flatten)]
+    pub(crate) limit: LimitArgs,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }
 
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct RateArgs {
+pub(crate) struct LimitArgs {
     /// Copy at most so many bytes of keys and values per second, such as 20MiB.
     #[arg(long, value_name = "BYTES", value_parser = rate)]
     pub(crate) rate: Option<usize>,
+    /// Read so many rows at once, to limit the memory if very large rows follow small ones [default: about 4 MiB,
+    /// judging by the rows so far]
+    #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    page_size: Option<u32>,
 }
 
-/// The connection to the target, which inherits no option of the source.
+impl LimitArgs {
+    pub(super) fn apply(self, config: &mut Config) {
+        if let Some(rows) = self.page_size {
+            (config.requests.page_size, config.requests.page_sizing) = (rows, PageSizing::Fixed);
+        }
+    }
+}
+
+/// The connection to the target, which inherits none of the source's options for it.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct TargetArgs {
     /// Addresses of the target's PD, separated by commas.
@@ -103,9 +112,8 @@ pub(crate) struct TargetArgs {
 }
 
 impl TargetArgs {
-    pub(crate) fn config(&self, timeout: Duration) -> Config {
-        let mut config = Config::default();
-        config.connect_timeout = timeout;
+    /// Replaces the connection in the source's configuration.
+    pub(super) fn config(&self, mut config: Config) -> Config {
         config.grpc.address_map = self.target_address_map.iter().cloned().collect();
         config.keyspace = self.target_keyspace.as_deref().map(Into::into);
         config.tls = tls(&self.target_ca, &self.target_cert, &self.target_client_key);
@@ -120,12 +128,8 @@ fn barrier_ttl(text: &str) -> Result<Duration, String> {
     ttl.ok_or_else(|| "it must be longer than zero".into())
 }
 
-fn positive_size(text: &str) -> Result<usize, String> {
-    let size = Some(size(text)?).filter(|size| *size > 0);
-    size.ok_or_else(|| "it must be more than zero".into())
-}
-
 fn rate(text: &str) -> Result<usize, String> {
-    let text = text.trim_end();
-    positive_size(text.strip_suffix("/s").unwrap_or(text))
+    let rate = size(text.trim_end().trim_end_matches("/s"))?;
+    let rate = Some(rate).filter(|rate| *rate > 0);
+    rate.ok_or_else(|| "it must be more than zero".into())
 }

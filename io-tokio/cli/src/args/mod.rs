@@ -11,9 +11,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 use tikv::driver::{ProtocolConfig, TokioDriver};
 use tikv::error::Escaped;
+use tikv::feed::WatchRange;
 use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Tls, TransactionClient};
 
-pub(crate) use self::copy::{ExportArgs, ImportArgs, MirrorArgs, RateArgs, TargetArgs};
+pub(crate) use self::copy::{ExportArgs, ImportArgs, MirrorArgs, TargetArgs};
 use crate::failure::{note, warn};
 use crate::feed_events::WarningDriver;
 use crate::key::{ESCAPES, parse};
@@ -115,7 +116,7 @@ pub(crate) enum Command {
     /// Write a file of `export` into the cluster, or compare the two.
     ///
     /// The file is checked before anything is written, unless it is a pipe. The range must have no other rows than the
-    /// file's, so an interrupted import can be repeated.
+    /// file's, so an interrupted import can be repeated; one from a pipe needs --overwrite for that.
     ///
     /// It is not atomic: readers see the rows appear in batches of about 1 MiB, in any order.
     Import(ImportArgs),
@@ -126,7 +127,8 @@ pub(crate) enum Command {
     /// may write that range of the target.
     ///
     /// It prints its lag every second, until Ctrl-C. Repeating the command resumes it, and ends a mirror of the same
-    /// range that still runs. --pd, --keyspace and the TLS options are those of the source.
+    /// range that still runs. --pd, --keyspace and the TLS options are those of the source. --timeout does not limit its
+    /// writes.
     #[command(after_long_help = ESCAPES)]
     Mirror(Box<MirrorArgs>),
     /// Print the stores of the cluster, and check whether they respond.
@@ -198,6 +200,9 @@ pub(crate) struct GcArgs {
     /// Print the safe points and barriers, and change nothing.
     #[arg(long, conflicts_with_all = ["keep", "yes"])]
     pub(crate) status: bool,
+    /// Only remove the barrier of this name, which --status shows. Its owner may then be unable to resume.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["keep", "yes", "status"])]
+    pub(crate) remove_barrier: Option<String>,
 }
 
 /// Which keys a command is about. All, if nothing is given.
@@ -206,7 +211,7 @@ pub(crate) struct RangeArgs {
     /// Keys that begin like this.
     #[arg(long, value_parser = parse, conflicts_with_all = ["from", "to"])]
     prefix: Option<Key>,
-    /// The lowest key, also in a reverse scan.
+    /// The lowest key, which is included.
     #[arg(long, value_parser = parse)]
     from: Option<Key>,
     /// The end, which is not included.
@@ -257,7 +262,7 @@ pub(crate) struct ScanArgs {
     /// Print all rows, without a limit.
     #[arg(long, conflicts_with = "limit")]
     pub(crate) all: bool,
-    /// Begin with the last row.
+    /// Begin with the last row. --from is still the lowest key.
     #[arg(long)]
     pub(crate) reverse: bool,
     /// Print no values.
@@ -277,19 +282,35 @@ pub(crate) struct WatchArgs {
     pub(crate) old_values: bool,
     /// Hold back garbage collection with a barrier of this name, so that --after can resume later.
     ///
-    /// It follows the printed checkpoints, even if a pipe has not passed them on yet. Each consumer needs its own name. To
-    /// remove a barrier, watch once more with its name and --barrier-ttl 1s.
+    /// It follows the printed checkpoints, even if a pipe has not passed them on yet. Each consumer needs its own name.
+    /// `gc --remove-barrier` removes it.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) barrier: Option<String>,
     /// How long the barrier stays, at least, after the command has ended.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration, requires = "barrier")]
     pub(crate) barrier_ttl: Duration,
-    /// The memory for changes that are not printed yet. Those of one commit must fit.
+    #[command(flatten)]
+    pub(crate) feed: FeedArgs,
+}
+
+/// The options of every change feed.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct FeedArgs {
+    /// The memory for changes that are not printed or written yet. Those of one commit must fit.
     #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = size)]
-    pub(crate) max_bytes: usize,
+    max_bytes: usize,
     /// Fail instead of splitting a region in which writes of keys that begin with `r` keep interrupting the feed.
     #[arg(long)]
-    pub(crate) no_split: bool,
+    no_split: bool,
+}
+
+impl FeedArgs {
+    pub(crate) fn apply(self, watch: WatchRange) -> WatchRange {
+        match self.no_split {
+            true => watch.max_bytes(self.max_bytes).without_splits(),
+            false => watch.max_bytes(self.max_bytes),
+        }
+    }
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -356,6 +377,23 @@ fn tls(ca: &Option<PathBuf>, cert: &Option<PathBuf>, key: &Option<PathBuf>) -> O
     })
 }
 
+/// Connects with a [`WarningDriver`]. Calls have the timeout of connecting.
+async fn warning_client(
+    config: Config,
+    pd: &str,
+    option: &str,
+    label: &'static str,
+) -> tikv::Result<TransactionClient> {
+    let driver = Arc::new(WarningDriver(TokioDriver::new(&config)?, label));
+    let endpoints = Endpoints::from(pd).with_tls(config.tls.is_some());
+    let mut protocol = ProtocolConfig::default();
+    (protocol.keyspace, protocol.connect_timeout) = (config.keyspace, config.connect_timeout);
+    (protocol.requests, protocol.txn) = (config.requests, config.txn);
+    let connecting = TransactionClient::connect_on(driver, endpoints, protocol);
+    let client = connected(pd, option, connecting).await?;
+    Ok(client.with_timeout(config.connect_timeout))
+}
+
 /// Waits for a connection to the PD that `option` names, and says so if that takes long.
 async fn connected<C>(
     pd: &str,
@@ -415,13 +453,16 @@ impl Args {
         if self.timeout.is_zero() {
             return Err("`--timeout` must be longer than zero");
         }
-        if let Command::Watch(watch) = &self.command {
-            if watch.max_bytes == 0 {
-                return Err("`--max-bytes` must be more than zero");
-            }
-            if watch.barrier_ttl.is_zero() {
+        let feed = match &self.command {
+            Command::Watch(watch) if watch.barrier_ttl.is_zero() => {
                 return Err("`--barrier-ttl` must be longer than zero");
             }
+            Command::Watch(watch) => Some(watch.feed),
+            Command::Mirror(mirror) => Some(mirror.feed),
+            _ => None,
+        };
+        if feed.is_some_and(|feed| feed.max_bytes == 0) {
+            return Err("`--max-bytes` must be more than zero");
         }
         let is_import = matches!(self.command, Command::Import(_));
         if self.max_value_bytes.is_some() && !self.raw && !is_import {
@@ -484,25 +525,18 @@ impl Args {
         config.grpc.address_map = self.address_map.iter().cloned().collect();
         config.keyspace = self.keyspace.as_deref().map(Into::into);
         config.tls = tls(&self.ca, &self.cert, &self.client_key);
-        if let (Some(bytes), Command::Import(_)) = (self.max_value_bytes, &self.command) {
-            (config.txn.max_entry_bytes, config.txn.max_bytes) = (bytes, usize::MAX);
+        match &self.command {
+            Command::Export(export) => export.limit.apply(&mut config),
+            Command::Mirror(mirror) => mirror.limit.apply(&mut config),
+            Command::Import(import) => {
+                import.limit.apply(&mut config);
+                if let Some(bytes) = self.max_value_bytes {
+                    (config.txn.max_entry_bytes, config.txn.max_bytes) = (bytes, usize::MAX);
+                }
+            }
+            _ => {}
         }
         config
-    }
-
-    /// A client of the target of a mirror.
-    pub(crate) async fn target_client(
-        &self,
-        target: &TargetArgs,
-    ) -> tikv::Result<TransactionClient> {
-        let config = target.config(self.timeout);
-        let client = connected(
-            &target.address,
-            "--target",
-            config.connect(&*target.address),
-        )
-        .await?;
-        Ok(client.with_timeout(self.timeout))
     }
 
     /// A client of transactions.
@@ -513,15 +547,20 @@ impl Args {
 
     /// A client of transactions that prints the warnings of its change feeds.
     pub(crate) async fn feed_client(&self) -> tikv::Result<TransactionClient> {
-        let config = self.config();
-        let driver = Arc::new(WarningDriver(TokioDriver::new(&config)?));
-        let pd = Endpoints::from(&*self.pd).with_tls(config.tls.is_some());
-        let mut protocol = ProtocolConfig::default();
-        (protocol.keyspace, protocol.connect_timeout) = (config.keyspace, config.connect_timeout);
-        let connecting = TransactionClient::connect_on(driver, pd, protocol);
-        Ok(connected(&self.pd, "--pd", connecting)
-            .await?
-            .with_timeout(self.timeout))
+        let label = match self.command {
+            Command::Mirror(_) => "at the source: ",
+            _ => "",
+        };
+        warning_client(self.config(), &self.pd, "--pd", label).await
+    }
+
+    /// A client of the target of a mirror.
+    pub(crate) async fn target_client(
+        &self,
+        target: &TargetArgs,
+    ) -> tikv::Result<TransactionClient> {
+        let config = target.config(self.config());
+        warning_client(config, &target.address, "--target", "at the target: ").await
     }
 
     /// A client of raw data.

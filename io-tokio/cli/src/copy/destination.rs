@@ -8,7 +8,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use tikv::error::Escaped;
 
-use super::format::Lines;
+use super::format::FileState;
 use super::partial::Partial;
 use crate::failure::Failure;
 
@@ -62,7 +62,7 @@ impl Destination {
     }
 
     /// The intact rows of an interrupted export, and their end in the file.
-    pub(super) fn earlier_rows(&self) -> Option<(Lines, u64)> {
+    pub(super) fn earlier_rows(&self) -> Option<(FileState, u64)> {
         self.partial()?.earlier_rows(self.is_gzip)
     }
 

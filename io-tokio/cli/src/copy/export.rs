@@ -13,10 +13,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::STOP_GRACE;
 use super::batch::{Batch, Batcher};
+use super::client::{Client, Rows, rows_of};
 use super::destination::Destination;
-use super::format::{Header, Kind, Lines};
+use super::format::{FileState, Header, Kind};
 use super::meter::Meter;
-use super::store::{Rows, Store, rows_of};
+use super::partial::Partial;
 use super::text::{Bounds, Digits};
 use crate::args::{Args, ExportArgs};
 use crate::failure::{Failure, Interrupted, note, warn};
@@ -27,98 +28,96 @@ const BATCH_BYTES: usize = 1 << 20;
 
 pub(crate) async fn run(args: &Args, out: Output, export: &ExportArgs) -> Result<(), Failure> {
     let range = export.range.nonempty_range()?;
-    let (store, kind, cluster_id, now) = if args.raw {
-        let client = args.raw_client().await?;
-        let (id, now) = (client.cluster_id(), Timestamp::from_time(SystemTime::now()));
-        warn("raw data has no snapshots: writes during the export may be partly included");
-        (Store::raw(client, &range).await?, Kind::Raw, id, now)
+    let kind = if args.raw {
+        Kind::Raw
     } else {
-        let client = args.client().await?;
-        let (id, now) = (client.cluster_id(), client.current_timestamp().await?);
-        (Store::Transactional(client), Kind::Transactional, id, now)
+        Kind::Transactional
+    };
+    let client = Client::connect(args, kind, &range).await?;
+    let (cluster_id, now) = match &client {
+        Client::Transactional(client) => (client.cluster_id(), client.current_timestamp().await?),
+        Client::Raw { client, .. } => {
+            warn("raw data has no snapshots: writes during the export may be partly included");
+            (client.cluster_id(), Timestamp::from_time(SystemTime::now()))
+        }
     };
     let header = Header {
         kind,
         bounds: Bounds::of(&range),
         timestamp: Digits(now.as_u64()),
         cluster_id: Digits(cluster_id),
-        keyspace_id: store.codec().keyspace_id(),
+        keyspace_id: client.codec().keyspace_id(),
     };
-    let exported = export_to_file(&store, header, export, out).await;
-    if let Store::Transactional(client) = store {
-        // Waits for the removal of the barrier.
-        client.close(args.timeout).await;
-    }
-    exported
+    let ended = export_to_file(&client, header, export, out).await;
+    client.close(args, ended).await
 }
 
 async fn export_to_file(
-    store: &Store,
+    client: &Client,
     header: Header,
     export: &ExportArgs,
     out: Output,
 ) -> Result<(), Failure> {
     let mut destination = Destination::open(&export.output, export.overwrite)?;
     let partial = destination.partial().map(|partial| partial.path.clone());
-    let earlier = destination.earlier_rows();
+    let (state, barrier) = start(client, header, &mut destination, export).await?;
     let stop = stop_signal(STOP_GRACE)?;
-    let (lines, position, barrier) = start(store, header, earlier, export).await?;
-    destination.start_at(position)?;
-    let (at, earlier_rows) = (lines.header.timestamp(), lines.rows);
-    let rows = match store {
-        Store::Transactional(client) => {
-            rows_of(client.snapshot_at(at).scan(lines.remaining()).prefetch(1))
-        }
-        Store::Raw { .. } => store.scan(lines.remaining()).await?,
+    let (at, rest) = (state.header.timestamp(), state.remaining());
+    let rows = match client {
+        Client::Transactional(client) => rows_of(client.snapshot_at(at).scan(rest).prefetch(1)),
+        Client::Raw { .. } => client.scan(rest).await?,
     };
     let is_on_terminal = partial.is_none() && io::stdout().is_terminal();
-    let meter = Meter::new("exporting", export.limit, !is_on_terminal);
-    meter.add(earlier_rows as usize, 0);
-    let copied = copy(rows, lines, destination, &meter, stop).await;
-    let (rows, _) = (meter.rows(), meter.finish());
-    match (&copied, partial) {
-        (Ok(()), partial) => {
-            let text = format!("{rows} rows as of {}", format_rfc3339_seconds(at.to_time()));
-            let json = json!({ "rows": rows, "timestamp": at.as_u64() });
-            match partial {
-                Some(_) => out.line("exported", text, &with_strings(json, &["timestamp"]))?,
-                // The output may be standard output under any name.
-                None => note(format_args!("exported {text}")),
-            }
-        }
-        (Err(_), Some(partial)) if rows > 0 => {
-            let time = barrier.map(|barrier| {
-                barrier.leave();
-                format!(" within {}", format_duration(export.barrier_ttl))
-            });
-            let (name, time) = (Escaped::new(partial.display()), time.unwrap_or_default());
-            note(format_args!(
-                "{name} is incomplete; to resume, repeat the command{time}"
+    let meter = Meter::new("exporting", export.limit.rate, !is_on_terminal);
+    meter.add(state.rows as usize, 0);
+    let copied = copy(rows, state, destination, &meter, stop).await;
+    meter.finish();
+    if let Err(failure) = copied {
+        if let Some(partial) = partial.filter(|partial| partial.exists()) {
+            barrier.into_iter().for_each(Barrier::leave);
+            let name = Escaped::new(partial.display());
+            let ttl = format_duration(export.barrier_ttl);
+            note(format!(
+                "{name} is incomplete; to resume, repeat the command within {ttl}"
             ));
+        } else if failure.is::<io::Error>() {
+            warn("the export is incomplete, since its reader has closed the pipe");
         }
-        (Err(_), _) => {}
+        return Err(failure);
     }
-    copied
+    if meter.rows() == 0 {
+        warn("the range has no rows; check it, `--keyspace` and `--raw`");
+    }
+    let text = format!("{meter} as of {}", format_rfc3339_seconds(at.to_time()));
+    let json = json!({ "rows": meter.rows(), "timestamp": at.as_u64() });
+    match partial {
+        Some(_) => out.line("exported", text, &with_strings(json, &["timestamp"]))?,
+        // The output may be standard output under any name.
+        None => note(format!("exported {text}")),
+    }
+    Ok(())
 }
 
-/// Resumes an earlier export if its snapshot still exists. Returns the position in the file, too.
+/// Resumes an earlier export if it is recent and its snapshot still exists, or starts a new one.
 async fn start(
-    store: &Store,
+    client: &Client,
     header: Header,
-    earlier: Option<(Lines, u64)>,
+    destination: &mut Destination,
     export: &ExportArgs,
-) -> Result<(Lines, u64, Option<Barrier>), Failure> {
+) -> Result<(FileState, Option<Barrier>), Failure> {
     let protect = async |at| {
-        let Store::Transactional(client) = store else {
+        let Client::Transactional(client) = client else {
             return Ok(None);
         };
         let (name, ttl) = (format!("tikv export {at}"), export.barrier_ttl);
         client.gc().barrier(&name, at, ttl).await.map(Some)
     };
-    if let Some((lines, position)) = earlier {
-        let (mut expected, at) = (header.clone(), lines.header.timestamp());
-        expected.timestamp = lines.header.timestamp;
-        if lines.header != expected {
+    // Otherwise a nightly job would finish the snapshot of the night before.
+    let is_stale = destination.partial().and_then(Partial::idle_time) > Some(export.barrier_ttl);
+    if let Some((state, position)) = destination.earlier_rows() {
+        let (mut expected, at) = (header.clone(), state.header.timestamp());
+        expected.timestamp = state.header.timestamp;
+        if state.header != expected {
             let name = Escaped::new(export.output.display());
             return Err(format!(
                 "{name}.partial is an interrupted export of another range, cluster, keyspace or \
@@ -126,35 +125,37 @@ async fn start(
             )
             .into());
         }
-        let (time, rows) = (format_rfc3339_seconds(at.to_time()), lines.rows);
-        match protect(at).await {
-            Ok(barrier) => {
-                note(format_args!(
-                    "resuming the export of {time} after {rows} rows"
-                ));
-                return Ok((lines, position, barrier));
-            }
-            Err(Error::SnapshotTooOld { .. }) => warn(format_args!(
-                "GC has passed the interrupted export of {time}; starting again"
-            )),
+        let earlier = format!("the export of {}", format_rfc3339_seconds(at.to_time()));
+        let reason = match protect(at).await {
+            Ok(_) if is_stale => "it was interrupted more than `--barrier-ttl` ago",
+            Err(Error::SnapshotTooOld { .. }) => "GC has passed it",
             Err(error) => return Err(error.into()),
-        }
+            Ok(barrier) => {
+                note(format!("resuming {earlier} after row {}", state.rows));
+                destination.start_at(position)?;
+                return Ok((state, barrier));
+            }
+        };
+        warn(format!(
+            "starting again instead of resuming {earlier}: {reason}"
+        ));
     }
+    destination.start_at(0)?;
     let barrier = protect(header.timestamp()).await?;
-    Ok((Lines::new(header), 0, barrier))
+    Ok((FileState::new(header), barrier))
 }
 
 /// Reads rows while a thread writes them, since a pipe may block for ever.
 async fn copy(
     mut rows: Rows,
-    lines: Lines,
+    state: FileState,
     destination: Destination,
     meter: &Meter,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
-    let mut batcher = Batcher::new(Some(lines.remaining()), meter.batch_bytes(BATCH_BYTES));
+    let mut batcher = Batcher::new(Some(state.remaining()), meter.batch_bytes(BATCH_BYTES));
     let ((sender, receiver), (done, written)) = (mpsc::channel(4), oneshot::channel());
-    std::thread::spawn(move || done.send(write(receiver, lines, destination)));
+    std::thread::spawn(move || done.send(write(receiver, state, destination)));
     let read = async move {
         while let Some(batch) = batcher.next(&mut rows).await? {
             let (count, bytes) = (batch.rows.len(), batch.size());
@@ -182,22 +183,29 @@ async fn copy(
 /// Succeeds only after the last batch.
 fn write(
     mut batches: mpsc::Receiver<Batch>,
-    mut lines: Lines,
+    mut state: FileState,
     mut destination: Destination,
 ) -> Result<(), Failure> {
     let mut text = Vec::new();
-    if lines.rows == 0 {
-        lines.write_header(&mut text)?;
-    }
     while let Some(batch) = batches.blocking_recv() {
+        let is_first = state.rows == 0;
+        if is_first {
+            state.write_header(&mut text)?;
+        }
         for row in &batch.rows {
-            lines.write_row(&mut text, row)?;
+            state.write_row(&mut text, row)?;
         }
         if batch.is_last {
-            lines.write_end(&mut text)?;
-            return destination.write(&text, true);
+            state.write_end(&mut text)?;
         }
-        destination.write(&text, false)?;
+        let written = destination.write(&text, batch.is_last);
+        if written.is_err() && is_first {
+            // With nothing to resume, neither the file nor the barrier stays.
+            let _ = destination.start_at(0);
+        }
+        if written.is_err() || batch.is_last {
+            return written;
+        }
         text.clear();
     }
     Err(Interrupted.into())

@@ -15,6 +15,7 @@ use crate::output::escape_json;
 
 const FORMAT: &str = "tikv-export";
 const VERSION: u64 = 1;
+const CHANGED: &str = "the row was changed: its `crc` does not match";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -83,9 +84,9 @@ struct Line {
 impl Line {
     fn parse(line: &[u8]) -> Result<Line, String> {
         serde_json::from_slice(line).map_err(|error| match signature(line) {
-            Some(_) => {
-                "a header is not expected here; import one file at a time, without `--no-header`"
-                    .into()
+            Some(_) => "this is a second header; import one file at a time".into(),
+            None if str::from_utf8(line).is_err() && !error.is_eof() => {
+                "the line is not UTF-8".into()
             }
             None => json_error(&error),
         })
@@ -107,14 +108,29 @@ impl Line {
     }
 }
 
-/// Reads a row of a file without a header. Its `crc` is ignored, so that the rows of an export can be edited.
-pub(super) fn read_bare_row(line: &[u8], kind: Kind) -> Result<Row, String> {
-    Line::parse(line)?.into_row(kind)
+/// Reads a line of a file that needs no header. Returns `None` for the first and last line of an export, which a
+/// filter may have kept.
+pub(super) fn read_bare_row(line: &[u8], kind: Kind) -> Result<Option<Row>, String> {
+    let line = match Line::parse(line) {
+        Ok(line) if line.rows.is_some() && line.key.is_none() => return Ok(None),
+        Ok(line) => line,
+        Err(_) if signature(line).is_some() => {
+            let is_same = FileState::read_header(line)?.header.kind == kind;
+            let message = "the export has the other kind of data; add or leave out `--raw`";
+            return is_same.then_some(None).ok_or(message.into());
+        }
+        Err(cause) => return Err(cause),
+    };
+    let (stated, row) = (line.crc, line.into_row(kind)?);
+    match stated.is_none_or(|crc| crc == row_crc(&row)) {
+        true => Ok(Some(row)),
+        false => Err(format!("{CHANGED}; if that was intended, remove the `crc`")),
+    }
 }
 
 /// The state of a file after the lines that were read or written so far.
 #[derive(Clone, Debug)]
-pub(super) struct Lines {
+pub(super) struct FileState {
     pub(super) header: Header,
     pub(super) rows: u64,
     pub(super) is_complete: bool,
@@ -124,9 +140,9 @@ pub(super) struct Lines {
     checksum: u32,
 }
 
-impl Lines {
+impl FileState {
     pub(super) fn new(header: Header) -> Self {
-        Lines {
+        FileState {
             rows: 0,
             is_complete: false,
             range: header.bounds.range(),
@@ -149,7 +165,7 @@ impl Lines {
             Some(VERSION) => {}
             Some(version) => {
                 return Err(format!(
-                    "the file has version {version}, and this program reads version {VERSION}; upgrade it"
+                    "the file has version {version}, but this `tikv` reads only version {VERSION}"
                 ));
             }
             None if Line::parse(line).is_ok() => {
@@ -165,9 +181,9 @@ impl Lines {
             }
         }
         let line: HeaderLine = serde_json::from_slice(line).map_err(|it| json_error(&it))?;
-        let lines = Lines::new(line.header);
-        match lines.checksum == line.crc && !lines.range.is_empty() {
-            true => Ok(lines),
+        let state = FileState::new(line.header);
+        match state.checksum == line.crc && !state.range.is_empty() {
+            true => Ok(state),
             false => Err("the header was changed: its `crc` does not match".into()),
         }
     }
@@ -175,13 +191,15 @@ impl Lines {
     /// Reads a line after the header. Returns `None` for the last one.
     pub(super) fn read(&mut self, line: &[u8]) -> Result<Option<Row>, String> {
         if self.is_complete {
-            return Err("the export has ended before this line; import one file at a time".into());
+            return Err(
+                "the export has ended before this line; remove what follows its last line".into(),
+            );
         }
         let line = Line::parse(line)?;
         if let Some(rows) = line.rows {
             if rows != self.rows {
                 return Err(format!(
-                    "the export has {rows} rows, but {} come before this line",
+                    "the export has {rows} rows, but {} come before this line; to import a part, pass `--no-header`",
                     self.rows
                 ));
             } else if line.checksum != Some(self.checksum) {
@@ -195,7 +213,7 @@ impl Lines {
         let (stated, row) = (line.crc, line.into_row(self.header.kind)?);
         let is_in_order = self.last_key.as_ref().is_none_or(|last| *last < row.key);
         if stated != Some(self.add(&row)) {
-            return Err("the row was changed: its `crc` does not match".into());
+            return Err(CHANGED.into());
         } else if !is_in_order || !self.range.contains(&row.key) {
             return Err("the row is repeated, out of order, or outside the header's range".into());
         }
@@ -231,7 +249,7 @@ impl Lines {
 
     /// Counts a row, and returns its `crc`.
     fn add(&mut self, row: &Row) -> u32 {
-        let crc = crc(&[&row.key, &row.value, decimal(row.expires_at).as_bytes()]);
+        let crc = row_crc(row);
         (self.rows, self.checksum) = (self.rows + 1, self.checksum.wrapping_add(crc));
         self.last_key = Some(row.key.clone());
         crc
@@ -241,6 +259,10 @@ impl Lines {
 fn signature(line: &[u8]) -> Option<Signature> {
     let signature = serde_json::from_slice::<Signature>(line).ok();
     signature.filter(|signature| signature.format == FORMAT)
+}
+
+fn row_crc(row: &Row) -> u32 {
+    crc(&[&row.key, &row.value, decimal(row.expires_at).as_bytes()])
 }
 
 /// The CRC-32 of fields, each after its length.
@@ -259,7 +281,7 @@ fn decimal(number: Option<u64>) -> String {
 
 fn json_error(error: &serde_json::Error) -> String {
     if error.is_eof() {
-        return "the line is cut short".into();
+        return "the line is cut short, or its JSON continues on the next (`jq -c`)".into();
     }
     // The parser sees one line, so its own line number is wrong.
     let message = error.to_string();

@@ -10,19 +10,21 @@ use std::pin::pin;
 use futures_util::future::{LocalBoxFuture, Shared};
 use futures_util::{FutureExt, StreamExt, stream};
 use serde_json::json;
+use tikv::KeyRange;
 use tikv::error::Escaped;
-use tikv::{Config, KeyRange};
 
-use super::STOP_GRACE;
 use super::batch::{Batch, unix_time};
+use super::client::{Client, Comparison, Difference, EXPIRY_TOLERANCE};
 use super::format::Kind;
 use super::input::{Input, Limits};
 use super::meter::Meter;
-use super::store::{Comparison, Difference, Store};
-use crate::args::{Args, ImportArgs, RateArgs};
-use crate::failure::{Failure, Interrupted, ignore_closed_pipe, is_undetermined, note};
+use super::text::Bounds;
+use super::{CLEAN_UP_TIME, STOP_GRACE};
+use crate::args::{Args, ImportArgs};
+use crate::failure::{Failure, Interrupted, UnfinishedWrites};
+use crate::failure::{ignore_closed_pipe, is_undetermined, note};
 use crate::key::word;
-use crate::output::Output;
+use crate::output::{Output, counted};
 use crate::signal::stop_signal;
 use crate::value_limit::RAW_BYTES_MAX;
 
@@ -31,7 +33,7 @@ const CONCURRENT_BATCHES: usize = 8;
 const DIFFERENCES_PRINTED: usize = 20;
 
 pub(crate) async fn run(args: &Args, out: Output, import: &ImportArgs) -> Result<(), Failure> {
-    let (input, second_input) = open(import)?;
+    let (input, file) = open(import)?;
     let kind = match (input.header().map(|header| header.kind), args.raw) {
         (Some(Kind::Transactional), true) => {
             return Err("the file has transactional data; leave out `--raw`".into());
@@ -40,77 +42,60 @@ pub(crate) async fn run(args: &Args, out: Output, import: &ImportArgs) -> Result
         (_, false) => Kind::Transactional,
     };
     let range = input.header().map(|header| header.bounds.range());
-    let store = match kind {
-        Kind::Raw => {
-            Store::raw(args.raw_client().await?, &range.clone().unwrap_or_default()).await?
-        }
-        Kind::Transactional => Store::Transactional(args.client().await?),
-    };
+    let client = Client::connect(args, kind, &range.clone().unwrap_or_default()).await?;
     let importer = Importer {
-        limits: limits(&store, kind, &args.config(), args.max_value_bytes),
+        limits: limits(&client, kind, args),
         stop: stop_signal(STOP_GRACE)?.boxed_local().shared(),
-        store,
+        client,
         range,
         import,
-        out,
     };
     let ended = match import.verify {
-        true => importer.verify(input).await,
-        false => importer.import(input, second_input).await,
+        true => importer.verify(input, out).await,
+        false => importer.import(input, file, out).await,
     };
-    if let Store::Transactional(client) = importer.store {
-        client.close(args.timeout).await;
-    }
-    ended
+    importer.client.close(args, ended).await
 }
 
-/// Opens the input. Unless it is a pipe, it also returns a function that starts it again.
-#[expect(clippy::type_complexity)]
-fn open(
-    import: &ImportArgs,
-) -> Result<(Input, Option<impl FnOnce() -> Result<Input, Failure>>), Failure> {
-    let has_header = !import.no_header;
+/// Opens the input. Unless it is a pipe, it also returns the file, to read it again.
+fn open(import: &ImportArgs) -> Result<(Input, Option<File>), Failure> {
     if import.file == Path::new("-") {
         if io::stdin().is_terminal() {
             note("reading from the terminal");
         }
-        let input = Input::open("standard input", io::stdin(), has_header)?;
+        let input = Input::open("standard input", io::stdin(), !import.no_header)?;
         return Ok((input, None));
     }
     let name = Escaped::new(import.file.display()).to_string();
     let failed = |error| format!("can't read {name}: {error}");
-    let mut file = File::open(&import.file).map_err(failed)?;
+    let file = File::open(&import.file).map_err(failed)?;
     let is_file = file.metadata().map_err(failed)?.is_file();
-    let input = Input::open(&name, file.try_clone().map_err(failed)?, has_header)?;
-    let again = move || {
-        file.rewind()?;
-        Input::open(&name, file, has_header)
-    };
-    Ok((input, is_file.then_some(again)))
+    let input = Input::open(&name, file.try_clone().map_err(failed)?, !import.no_header)?;
+    Ok((input, is_file.then_some(file)))
 }
 
-fn limits(store: &Store, kind: Kind, config: &Config, chosen: Option<usize>) -> Limits {
+fn limits(client: &Client, kind: Kind, args: &Args) -> Limits {
+    let config = args.config();
     let stored = config.requests.max_key_bytes;
     let (key_bytes, entry_bytes) = match kind {
-        Kind::Raw => (stored, chosen.unwrap_or(RAW_BYTES_MAX)),
+        Kind::Raw => (stored, args.max_value_bytes.unwrap_or(RAW_BYTES_MAX)),
         // The encoding of a key has nine bytes for every eight, and at least one of padding.
         Kind::Transactional => (stored / 9 * 8 - 1, config.txn.max_entry_bytes),
     };
     Limits {
         kind,
-        key_bytes: key_bytes - store.codec().encode_key(b"").len(),
+        key_bytes: key_bytes - client.codec().encode_key(b"").len(),
         entry_bytes,
-        has_ttl: matches!(store, Store::Raw { has_ttl: true, .. }),
+        has_ttl: matches!(client, Client::Raw { has_ttl: true, .. }),
     }
 }
 
 struct Importer<'a> {
-    store: Store,
+    client: Client,
     /// `None` without a header.
     range: Option<KeyRange>,
     limits: Limits,
     import: &'a ImportArgs,
-    out: Output,
     stop: Shared<LocalBoxFuture<'static, ()>>,
 }
 
@@ -118,167 +103,191 @@ impl Importer<'_> {
     async fn import(
         &self,
         mut input: Input,
-        again: Option<impl FnOnce() -> Result<Input, Failure>>,
+        file: Option<File>,
+        out: Output,
     ) -> Result<(), Failure> {
+        let (rate, is_pipe) = (self.import.limit.rate, file.is_none());
         let needs_check = !self.import.overwrite && !self.is_empty().await?;
-        if let Some(again) = again {
+        if let Some(mut file) = file {
             // The rows of an interrupted import are no obstacle, since they equal the file's.
-            let meter = Meter::new("checking", RateArgs { rate: None }, true);
-            let check = async |differences: &[Difference]| self.permit(differences);
-            self.pass(input, &meter, needs_check, check).await?;
-            input = again()?;
+            let meter = Meter::new("checking", rate.filter(|_| needs_check), true);
+            let check = async |differences: &[Difference]| self.check_overwrite(differences);
+            let name = input.name.clone();
+            self.compare(input, &meter, needs_check, check).await?;
+            file.rewind()?;
+            input = Input::open(&name, file, !self.import.no_header)?;
         } else if needs_check && self.range.is_some() {
-            let message = "the range holds data, which can't be compared with a pipe beforehand; \
-                           `--overwrite` replaces it, and also completes an interrupted import";
-            return Err(message.into());
+            return Err(self.refusal("data, which can't be compared with a pipe beforehand"));
         }
-        let meter = Meter::new("importing", self.import.limit, true);
-        let (written, deleted) = (Cell::new(0_u64), Cell::new(0_u64));
+        let meter = Meter::new("importing", rate, true);
+        let (written, deleted, in_flight) = (Cell::new(0), Cell::new(0), Cell::new(0));
         let write = async |differences: &[Difference]| {
-            self.permit(differences)?;
-            self.store.apply(differences).await?;
-            let now = unix_time();
-            let wanted = differences.iter().filter_map(Difference::wanted);
-            let puts = wanted.filter(|row| !row.is_expired(now)).count();
+            // In a checked file without a header, a changed key is one that occurs again.
+            if is_pipe || self.range.is_some() {
+                self.check_overwrite(differences)?;
+            }
+            in_flight.set(in_flight.get() + 1);
+            let puts = self.client.write(differences).await;
+            in_flight.set(in_flight.get() - 1);
+            let puts = puts?;
             written.set(written.get() + puts as u64);
             deleted.set(deleted.get() + (differences.len() - puts) as u64);
             Ok(())
         };
-        let compares = !self.is_empty().await?;
-        let ended = self.pass(input, &meter, compares, write).await;
+        let may_have_rows = !self.is_empty().await?;
+        let mut ended = self.compare(input, &meter, may_have_rows, write).await;
+        if in_flight.get() > 0 {
+            ended = Err(UnfinishedWrites.into());
+        }
         meter.finish();
         let (rows, written, deleted) = (meter.rows(), written.get(), deleted.get());
-        let counts = format!("{written} rows written, {deleted} deleted");
-        let expired = ended.inspect_err(|_| {
-            note(format_args!(
-                "the import is incomplete, and can be run again: {counts}"
-            ))
-        })?;
+        let counts = format!("{} written, {deleted} deleted", counted(written, "row"));
+        // A failed write may have been applied, too.
+        let needs_flag = is_pipe && self.range.is_some();
+        let flag = if needs_flag {
+            " with `--overwrite`"
+        } else {
+            ""
+        };
+        let advice = format!("the import is incomplete: {counts}; repeat it{flag}");
+        let expired = ended.inspect_err(|_| note(advice))?;
         let unchanged = rows.saturating_sub(written + expired);
         let json = json!({
             "rows": rows, "written": written, "deleted": deleted, "unchanged": unchanged, "expired": expired,
         });
         let text = format!("{counts}, {unchanged} unchanged, {expired} expired");
-        Ok(self.out.line("imported", text, &json)?)
+        Ok(out.line("imported", text, &json)?)
     }
 
-    async fn verify(&self, input: Input) -> Result<(), Failure> {
-        let meter = Meter::new("verifying", self.import.limit, true);
-        let count = Cell::new(0);
+    async fn verify(&self, input: Input, out: Output) -> Result<(), Failure> {
+        let meter = Meter::new("verifying", self.import.limit.rate, true);
         // Batches finish in any order.
-        let first = RefCell::new(BTreeMap::new());
+        let (first, count) = (RefCell::new(BTreeMap::new()), Cell::new(0));
         let collect = async |differences: &[Difference]| {
-            let mut first = first.borrow_mut();
+            let (mut first, soon) = (first.borrow_mut(), unix_time() + EXPIRY_TOLERANCE);
             for difference in differences {
                 let name = match difference {
+                    Difference::Missing(row) if row.is_expired(soon) => continue,
                     Difference::Missing(_) => "missing",
                     Difference::Changed(_) => "changed",
                     Difference::Extra(_) => "extra",
                 };
+                count.set(count.get() + 1);
                 first.insert(difference.key().clone(), name);
                 if first.len() > DIFFERENCES_PRINTED {
                     first.pop_last();
                 }
             }
-            count.set(count.get() + differences.len());
             Ok(())
         };
-        let ended = self.pass(input, &meter, true, collect).await;
+        let ended = self.compare(input, &meter, true, collect).await;
         meter.finish();
         let printed = first.into_inner().into_iter().try_for_each(|(key, name)| {
             let json = json!({ "difference": name, "key": key.to_string() });
-            self.out.line(name, word(&key), &json)
+            out.line(name, word(&key), &json)
         });
         ignore_closed_pipe(printed.map_err(Into::into)).and(ended)?;
-        let text = format!("{} rows, no differences", meter.rows());
-        let json = json!({ "rows": meter.rows(), "differences": 0 });
-        match count.get() {
-            0 => Ok(self.out.line("verified", text, &json)?),
-            count => Err(format!("the cluster differs from the file at {count} keys").into()),
+        if count.get() > 0 {
+            let keys = counted(count.get(), "key");
+            return Err(format!("the cluster differs from the file at {keys}").into());
         }
+        let json = json!({ "rows": meter.rows(), "differences": 0 });
+        Ok(out.line("verified", format!("{meter}, no differences"), &json)?)
     }
 
     async fn is_empty(&self) -> tikv::Result<bool> {
         match &self.range {
-            Some(range) => self.store.is_empty(range.clone()).await,
+            Some(range) => self.client.is_empty(range.clone()).await,
             None => Ok(false),
         }
     }
 
-    /// Fails if removing the differences would destroy data without `--overwrite`.
-    fn permit(&self, differences: &[Difference]) -> Result<(), Failure> {
+    /// Fails if writing the differences would destroy data without `--overwrite`.
+    fn check_overwrite(&self, differences: &[Difference]) -> Result<(), Failure> {
         let is_destructive = |it: &&Difference| !matches!(it, Difference::Missing(_));
         let found = differences.iter().find(is_destructive);
         let Some(found) = found.filter(|_| !self.import.overwrite) else {
             return Ok(());
         };
-        let effect = match self.range {
-            Some(_) => "replaces the whole range, and deletes the keys that the file lacks",
-            None => "replaces the values of the file's keys",
-        };
         let key = Escaped::new(word(found.key()));
-        let cause = format!("the cluster holds other data, such as key {key}");
-        Err(format!("{cause}; `--overwrite` {effect}").into())
+        Err(self.refusal(&format!("other data, such as key {key}")))
     }
 
-    /// Passes the differences of all batches to `handle`; all rows count as missing unless it `compares`. Returns the
-    /// number of expired rows.
-    ///
-    /// After a failure or Ctrl-C, the calls of `handle` that have begun are finished, so that their results are known.
-    async fn pass(
+    fn refusal(&self, data: &str) -> Failure {
+        let effect = match self.range.as_ref().map(Bounds::of).map(Escaped::new) {
+            Some(bounds) => format!("{bounds}, and deletes those that the file lacks"),
+            None => "the values of the file's keys".into(),
+        };
+        format!("the cluster holds {data}; `--overwrite` replaces {effect}").into()
+    }
+
+    /// Passes the differences of all batches to `handle`, and returns the number of expired rows. Unless the cluster
+    /// `may_have_rows`, it is not read, and all rows are missing.
+    async fn compare(
         &self,
         input: Input,
         meter: &Meter,
-        compares: bool,
+        may_have_rows: bool,
         handle: impl AsyncFn(&[Difference]) -> Result<(), Failure>,
     ) -> Result<u64, Failure> {
+        let expired = Cell::new(0);
+        let compare = async |batch: Batch| {
+            let (rows, bytes, now) = (batch.rows.len(), batch.size(), unix_time());
+            let gone = batch.rows.iter().filter(|row| row.is_expired(now)).count();
+            expired.set(expired.get() + gone as u64);
+            let found = match may_have_rows {
+                true => self.client.current_rows(&batch).await?,
+                false => stream::empty().boxed_local(),
+            };
+            let mut comparison = Comparison::new(batch.rows, found);
+            while let Some(chunk) = comparison.next_chunk().await? {
+                if self.stop.peek().is_some() {
+                    return Err(Interrupted.into());
+                } else if !chunk.is_empty() {
+                    handle(&chunk).await?;
+                }
+            }
+            meter.add(rows, bytes);
+            Ok(())
+        };
+        self.for_each_batch(input, meter, compare).await?;
+        Ok(expired.get())
+    }
+
+    /// After a failure or Ctrl-C, the batches that have begun may finish, so that their results are known.
+    async fn for_each_batch(
+        &self,
+        input: Input,
+        meter: &Meter,
+        process: impl AsyncFn(Batch) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let batches = input.batches(self.limits, meter.batch_bytes(BATCH_BYTES));
         let batches = batches.then(async |batch| {
             meter.pace(batch.as_ref().map_or(0, Batch::size)).await;
             batch
         });
         let (batches, feeding) = stream::abortable(batches.take_until(self.stop.clone()));
-        let (expired, has_last) = (Cell::new(0), Cell::new(false));
-        let process = async |batch: Result<Batch, Failure>| {
-            let (batch, now) = (batch?, unix_time());
-            let (rows, bytes) = (batch.rows.len(), batch.size());
-            let gone = batch.rows.iter().filter(|row| row.is_expired(now)).count();
-            expired.set(expired.get() + gone as u64);
-            let found = match compares {
-                true => self.store.counterpart(&batch).await?,
-                false => stream::empty().boxed_local(),
-            };
-            let mut comparison = Comparison::new(batch.rows, found);
-            while !comparison.is_finished {
-                let differences = tokio::select! {
-                    biased;
-                    () = self.stop.clone() => return Err(Failure::from(Interrupted)),
-                    differences = comparison.next_chunk() => differences?,
-                };
-                if !differences.is_empty() {
-                    handle(&differences).await?;
-                }
-            }
-            meter.add(rows, bytes);
-            has_last.set(has_last.get() || batch.is_last);
-            Ok(())
-        };
         // Without a header, a key may occur in several batches, and the last one must win.
         let concurrency = self.range.as_ref().map_or(1, |_| CONCURRENT_BATCHES);
-        let mut results = pin!(batches.map(process).buffer_unordered(concurrency));
+        let results = batches.map(async |batch| process(batch?).await);
+        let mut results = pin!(results.buffer_unordered(concurrency));
         let mut failure = None;
-        while let Some(result) = results.next().await {
-            if let Err(error) = result {
-                feeding.abort();
+        let drain = async {
+            while let Some(result) = results.next().await {
                 // The exit status must report a write whose result is unknown.
-                if failure.is_none() || is_undetermined(&error) {
+                if let Err(error) = result
+                    && (failure.is_none() || is_undetermined(&error))
+                {
+                    feeding.abort();
                     failure = Some(error);
                 }
             }
+        };
+        tokio::select! {
+            () = drain => {}
+            () = self.stop.clone().then(|()| tokio::time::sleep(CLEAN_UP_TIME)) => {}
         }
-        match failure {
-            None if has_last.get() => Ok(expired.get()),
-            failure => Err(failure.unwrap_or(Interrupted.into())),
-        }
+        let interrupted = self.stop.peek().map(|()| Interrupted.into());
+        failure.or(interrupted).map_or(Ok(()), Err)
     }
 }

@@ -8,7 +8,7 @@ use futures_util::{Stream, stream};
 use tikv::Error;
 
 use super::batch::{Batch, Batcher, RESERVED, Row};
-use super::format::{Header, Kind, Lines, read_bare_row};
+use super::format::{FileState, Header, Kind, read_bare_row};
 use crate::failure::Failure;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
@@ -28,12 +28,12 @@ pub(super) struct Limits {
 }
 
 pub(super) struct Input {
-    name: String,
+    pub(super) name: String,
     reader: Box<dyn BufRead + Send>,
     line: Vec<u8>,
     number: u64,
     /// `None` without a header.
-    lines: Option<Lines>,
+    state: Option<FileState>,
 }
 
 impl Input {
@@ -48,23 +48,24 @@ impl Input {
             reader: decoded(source).map_err(|error| format!("can't read {name}: {error}"))?,
             line: Vec::new(),
             number: 0,
-            lines: None,
+            state: None,
         };
         if has_header {
-            let lines = match input.next_line(0) {
-                Ok(true) => Lines::read_header(&input.line),
+            let state = match input.next_line(0) {
+                Ok(true) => FileState::read_header(&input.line),
                 Ok(false) => Err("the file is empty".into()),
-                // Only a row is too long.
-                Err(_) if input.line.len() >= SYNTAX_BYTES => Lines::read_header(b"{}"),
+                Err(_) if input.line.len() >= SYNTAX_BYTES => {
+                    Err("the line is too long for a header; a row needs `--no-header`".into())
+                }
                 Err(cause) => Err(cause),
             };
-            input.lines = Some(lines.map_err(|cause| input.error(cause))?);
+            input.state = Some(state.map_err(|cause| input.error(cause))?);
         }
         Ok(input)
     }
 
     pub(super) fn header(&self) -> Option<&Header> {
-        self.lines.as_ref().map(|lines| &lines.header)
+        self.state.as_ref().map(|state| &state.header)
     }
 
     /// Reads the rows on a thread, since a pipe may block for ever. The last batch comes only from an intact file.
@@ -91,9 +92,9 @@ impl Input {
 
     fn next_row(&mut self, limits: Limits) -> Result<Option<Row>, String> {
         while self.next_line(limits.entry_bytes)? {
-            let row = match &mut self.lines {
-                Some(lines) => lines.read(&self.line)?,
-                None => Some(read_bare_row(&self.line, limits.kind)?),
+            let row = match &mut self.state {
+                Some(state) => state.read(&self.line)?,
+                None => read_bare_row(&self.line, limits.kind)?,
             };
             let Some(row) = row.filter(|row| !row.key.starts_with(RESERVED)) else {
                 continue;
@@ -110,8 +111,8 @@ impl Input {
             }
             return Ok(Some(row));
         }
-        match &self.lines {
-            Some(lines) if !lines.is_complete => {
+        match &self.state {
+            Some(state) if !state.is_complete => {
                 Err("the file is cut short: the last line, with the checksum, is missing".into())
             }
             _ => Ok(None),

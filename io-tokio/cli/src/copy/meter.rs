@@ -1,15 +1,21 @@
 //! Counts the rows of a copy, shows them on a terminal, and limits their rate.
 
 use std::cell::Cell;
+use std::fmt::{self, Display};
 use std::time::Duration;
 
-use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use tokio::time::{Instant, sleep_until};
 
-use crate::args::RateArgs;
+use crate::failure::warn;
+use crate::output::counted;
 
+/// The idle time whose rate later batches may use.
+const BURST: Duration = Duration::from_secs(1);
+
+/// Prints as its number of rows.
 pub(super) struct Meter {
-    pub(super) bar: ProgressBar,
+    bar: ProgressBar,
     /// In bytes per second.
     rate: Option<usize>,
     /// The time until which earlier batches have used the rate.
@@ -19,20 +25,20 @@ pub(super) struct Meter {
 
 impl Meter {
     /// The progress is visible only if standard error is a terminal.
-    pub(super) fn new(activity: &'static str, limit: RateArgs, is_visible: bool) -> Self {
+    pub(super) fn new(activity: &'static str, rate: Option<usize>, is_visible: bool) -> Self {
         let bar = match is_visible {
             true => ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear),
             false => ProgressBar::hidden(),
         };
-        let template = "{spinner} {prefix}: {msg} {bytes}, {bytes_per_sec}, {elapsed}";
+        let template = "{spinner} {prefix}: {msg}, {bytes}, {bytes_per_sec}, {elapsed}";
         bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| bar.style()));
-        bar.set_prefix(activity);
+        let bar = bar.with_prefix(activity).with_message("0 rows");
         if !bar.is_hidden() {
             bar.enable_steady_tick(Duration::from_millis(200));
         }
         Meter {
             bar,
-            rate: limit.rate,
+            rate,
             used_until: Cell::new(Instant::now()),
             rows: Cell::new(0),
         }
@@ -43,22 +49,20 @@ impl Meter {
         self.rate.map_or(bytes, |rate| bytes.min(rate / 4))
     }
 
-    /// Waits until the rate allows so many more bytes. Of an idle time, only a second is made up for.
+    /// Waits until the rate allows so many more bytes.
     pub(super) async fn pace(&self, bytes: usize) {
         if let Some(rate) = self.rate {
-            let now = Instant::now();
-            let earliest = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);
-            let time = Duration::from_secs_f64(bytes as f64 / rate as f64);
-            self.used_until
-                .set(self.used_until.get().max(earliest) + time);
-            sleep_until(self.used_until.get()).await;
+            let (now, used) = (Instant::now(), self.used_until.get());
+            let start = used.max(now.checked_sub(BURST).unwrap_or(now));
+            let end = start + Duration::from_secs_f64(bytes as f64 / rate as f64);
+            self.used_until.set(end);
+            sleep_until(end).await;
         }
     }
 
     pub(super) fn add(&self, rows: usize, bytes: usize) {
         self.rows.set(self.rows() + rows as u64);
-        self.bar
-            .set_message(format!("{} rows,", HumanCount(self.rows())));
+        self.bar.set_message(self.to_string());
         self.bar.inc(bytes as u64);
     }
 
@@ -66,10 +70,27 @@ impl Meter {
         self.rows.get()
     }
 
-    /// Removes the progress from the terminal, and returns the bytes so far.
-    pub(super) fn finish(&self) -> HumanBytes {
-        let bytes = self.bar.position();
+    pub(super) fn is_visible(&self) -> bool {
+        !self.bar.is_hidden()
+    }
+
+    pub(super) fn set_activity(&self, activity: String) {
+        self.bar.set_prefix(activity);
+    }
+
+    /// Prints a warning above the progress.
+    pub(super) fn warn(&self, message: impl Display) {
+        self.bar.suspend(|| warn(message));
+    }
+
+    /// Removes the progress from the terminal.
+    pub(super) fn finish(&self) {
         self.bar.finish_and_clear();
-        HumanBytes(bytes)
+    }
+}
+
+impl Display for Meter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&counted(self.rows(), "row"))
     }
 }

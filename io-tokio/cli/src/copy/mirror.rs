@@ -1,35 +1,38 @@
 //! Keeps a range of another cluster equal to that of this one: the command, its output and its errors.
 
 use std::io::{self, IsTerminal};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
+use humantime::format_duration;
 use serde_json::json;
-use tikv::{Error, KeyRange, TransactionClient};
+use tikv::{Error, TransactionClient};
 use tokio::time::sleep;
 
-use super::STOP_GRACE;
-use super::checkpoint::{self, Checkpoint, Lost};
+use super::meter::Meter;
+use super::mirror_state::{self, Location, MirrorState, OwnershipLost};
 use super::replicator::Replicator;
+use super::{CLEAN_UP_TIME, STOP_GRACE};
 use crate::args::{Args, MirrorArgs};
 use crate::failure::{Failure, Interrupted, note, of_target};
+use crate::gc::remove_barrier;
 use crate::output::{Output, with_strings};
 use crate::signal::stop_signal;
-use crate::watch::with_flags;
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A line of the output: its name, its text, and its JSON.
+type Status = (&'static str, String, serde_json::Value);
+
 pub(crate) async fn run(args: &Args, out: Output, mirror: &MirrorArgs) -> Result<(), Failure> {
-    let range = mirror.range.nonempty_range()?;
-    let target = args
-        .target_client(&mirror.target)
-        .await
-        .map_err(of_target)?;
+    let target = args.target_client(&mirror.target).await;
+    let target = target.map_err(of_target)?;
     let ended = match mirror.forget {
-        true => forget(args, out, &target, &range).await,
-        false => follow(args, out, &target, range, mirror).await,
+        true => forget(args, out, &target, mirror).await,
+        false => follow(args, out, &target, mirror).await,
     };
     // A commit that has begun finishes, so that it leaves no locks.
-    target.close(STOP_GRACE / 2).await;
+    target.close(CLEAN_UP_TIME).await;
     ended
 }
 
@@ -37,81 +40,93 @@ async fn follow(
     args: &Args,
     out: Output,
     target: &TransactionClient,
-    range: KeyRange,
     mirror: &MirrorArgs,
 ) -> Result<(), Failure> {
     let source = args.feed_client().await?;
-    let replicator = Replicator::new(&source, target, range, mirror).await;
+    // A terminal shows either the progress or the lines.
+    let is_terminal = io::stdout().is_terminal();
+    let meter = Meter::new("starting", mirror.limit.rate, !(is_terminal && out.json));
+    let has_lines = !(is_terminal && meter.is_visible());
+    let replicator = Replicator::new(&source, target, mirror, &meter).await;
     let replicator = replicator.map_err(explain)?;
-    let report = async {
-        loop {
-            sleep(STATUS_INTERVAL).await;
-            // The progress line has the same facts.
-            let is_shown = !replicator.meter.bar.is_hidden() && io::stdout().is_terminal();
-            print_status(&replicator, Some(out).filter(|out| out.json || !is_shown))?;
-        }
-    };
+    // An output that is blocked or closed loses lines, and does not stop the mirror.
+    let (sender, lines) = sync_channel::<Status>(1);
+    let print = move |(name, text, json): Status| out.line(name, text, &json);
+    let printer = std::thread::spawn(move || lines.iter().try_for_each(print));
     let ended = tokio::select! {
         biased;
         () = stop_signal(STOP_GRACE)? => Err(Interrupted.into()),
-        ended = report => ended,
         ended = replicator.run() => ended.map_err(explain),
+        never = report(&replicator, &meter, has_lines.then_some(sender), args.timeout) => match never {},
     };
-    replicator.meter.finish();
-    let Some((state, _)) = replicator.status() else {
+    meter.finish();
+    let Some((state, lag)) = replicator.status() else {
         return ended;
     };
-    match ended {
-        Ok(()) => Ok(print_status(&replicator, Some(out))?),
-        Err(failure) if failure.is::<Interrupted>() => {
-            let ttl = humantime::format_duration(mirror.barrier_ttl);
-            note(format_args!(
-                "to resume, repeat the command within {ttl}; until then GC is held back, unless you `--forget` the mirror"
+    let Err(failure) = ended else {
+        let _ = printer.join();
+        return Ok(print(status(&state, lag, &meter))?);
+    };
+    if failure.downcast_ref() == Some(&OwnershipLost::Forgotten) {
+        // This process may have set it again after its removal.
+        remove_barrier(source.clone(), &state.barrier_name()).await?;
+    } else if failure.is::<Interrupted>() {
+        let ttl = format_duration(mirror.barrier_ttl);
+        let hint = "GC is held back until then, unless you `--forget` the mirror";
+        note(format!(
+            "to resume, repeat the command within {ttl}; {hint}"
+        ));
+        if !mirror.once && state.copy_from.is_none() {
+            return Ok(());
+        }
+    }
+    Err(failure)
+}
+
+/// Shows the status every second, and warns after each `timeout` without progress.
+async fn report(
+    replicator: &Replicator<'_>,
+    meter: &Meter,
+    lines: Option<SyncSender<Status>>,
+    timeout: Duration,
+) -> std::convert::Infallible {
+    // An idle feed has a batch only about every second.
+    let (limit, mut warnings) = (timeout.as_secs().max(5), 0);
+    loop {
+        sleep(STATUS_INTERVAL).await;
+        let stalled = replicator.stalled_for().as_secs();
+        if stalled / limit > std::mem::replace(&mut warnings, stalled / limit) {
+            meter.warn(format!(
+                "no progress for {stalled}s; `tikv stores` checks a cluster"
             ));
-            match mirror.once || state.copy_from.is_some() {
-                true => Err(failure),
-                false => Ok(()),
-            }
         }
-        Err(failure) if failure.downcast_ref() == Some(&Lost::Forgotten) => {
-            // This process may have renewed it after its removal.
-            remove_barrier(source.clone(), &state)
-                .await
-                .and(Err(failure))
+        if let Some((state, lag)) = replicator.status() {
+            let line = status(&state, lag, meter);
+            meter.set_activity(format!("{}, lag {:.1}s", line.0, lag.as_secs_f64()));
+            let _ = lines.as_ref().map(|lines| lines.try_send(line));
         }
-        Err(failure) => Err(failure),
     }
 }
 
-/// Updates the progress line, and prints a line if there is an output.
-fn print_status(replicator: &Replicator<'_>, out: Option<Output>) -> io::Result<()> {
-    let Some((state, lag)) = replicator.status() else {
-        return Ok(());
-    };
+fn status(state: &MirrorState, lag: Duration, meter: &Meter) -> Status {
     let name = state.copy_from.as_ref().map_or("following", |_| "copying");
-    let (at, rows, lag) = (
-        state.timestamp(),
-        replicator.meter.rows(),
-        lag.as_millis() as f64 / 1e3,
-    );
-    let bar = &replicator.meter.bar;
-    bar.set_prefix(format!("{name}, lag {lag:.1}s"));
-    let json =
-        json!({ "state": name, "checkpoint": at.as_u64(), "lag_seconds": lag, "rows": rows });
-    let text = format_args!("lag {lag:.1}s, {rows} rows, checkpoint {at}").to_string();
-    out.map_or(Ok(()), |out| {
-        bar.suspend(|| out.line(name, text, &with_strings(json, &["checkpoint"])))
-    })
+    let (at, rows) = (state.timestamp().as_u64(), meter.rows());
+    let lag = lag.as_millis() as f64 / 1e3;
+    let json = json!({ "state": name, "checkpoint": at, "lag_seconds": lag, "rows": rows });
+    let text = format!("lag {lag:.1}s, {meter}, checkpoint {at}");
+    (name, text, with_strings(json, &["checkpoint"]))
 }
 
-/// The target comes first, since the source may be lost.
+/// Removes the checkpoint, and then the barrier. In this order, it also works if the source is lost.
 async fn forget(
     args: &Args,
     out: Output,
     target: &TransactionClient,
-    range: &KeyRange,
+    mirror: &MirrorArgs,
 ) -> Result<(), Failure> {
-    let state = checkpoint::forget(target, range).await.map_err(of_target)?;
+    let range = mirror.range.nonempty_range()?;
+    let state = mirror_state::forget(target, &range).await;
+    let state = state.map_err(of_target)?;
     let (at, is_complete) = (state.timestamp(), state.copy_from.is_none());
     let json = json!({ "checkpoint": at.as_u64(), "complete": is_complete });
     let text = match is_complete {
@@ -119,47 +134,46 @@ async fn forget(
         false => "the target has an incomplete first copy".into(),
     };
     let printed = out.line("forgotten", text, &with_strings(json, &["checkpoint"]));
-    let removed = async { remove_barrier(args.client().await?, &state).await };
-    removed
-        .await
-        .inspect_err(|_| note("the barrier stays at the source until it expires"))?;
+    let name = state.barrier_name();
+    let advice = || {
+        let command = format!("`tikv gc --remove-barrier '{name}'`");
+        note(format!(
+            "if the mirror's source still has its barrier, run {command} there"
+        ));
+    };
+    let removed = async {
+        let source = args.client().await?;
+        if Location::of(&source) != state.source {
+            return Err("`--pd` and `--keyspace` do not name the source of this mirror".into());
+        }
+        remove_barrier(source, &name).await
+    };
+    if !removed.await.inspect_err(|_| advice())? {
+        advice();
+    }
     Ok(printed?)
-}
-
-async fn remove_barrier(source: TransactionClient, state: &Checkpoint) -> Result<(), Failure> {
-    let (name, now) = (state.barrier_name(), source.current_timestamp().await?);
-    drop(
-        source
-            .gc()
-            .barrier(&name, now, Duration::from_secs(1))
-            .await?,
-    );
-    source.close(STOP_GRACE).await;
-    Ok(())
 }
 
 /// Adds the next step to an error of the source.
 fn explain(failure: Failure) -> Failure {
     const START_AGAIN: &str =
         "to start again, repeat the command with `--forget`, and then with `--overwrite`";
-    let error = match failure.downcast::<Error>() {
-        Ok(error) => *error,
-        Err(other) => return other,
-    };
-    match &error {
-        Error::SnapshotTooOld { start_ts, safe_point } => format!(
-            "the backlog is lost: the source's GC safe point {safe_point} has passed the checkpoint {start_ts}; \
-             {START_AGAIN}, and raise `--barrier-ttl`"
-        )
-        .into(),
-        Error::ChangesTooLarge { commit_ts, limit } => format!(
-            "the changes committed at {commit_ts} exceed the limit of {limit} bytes; resume with a higher `--max-bytes`"
-        )
-        .into(),
-        Error::Protocol { .. } => format!("{error}; the target may lack changes; {START_AGAIN}").into(),
-        Error::InvalidArgument { message } if message.contains("is in the future") => {
-            format!("the checkpoint is ahead of the source's clock; {START_AGAIN}").into()
+    let message = match failure.downcast_ref() {
+        Some(error @ Error::SnapshotTooOld { .. }) => format!(
+            "GC has removed the backlog at the source ({error}); {START_AGAIN} and a longer \
+             `--barrier-ttl`"
+        ),
+        Some(Error::ChangesTooLarge { commit_ts, limit }) => format!(
+            "the changes committed at {commit_ts} exceed the limit of {limit} bytes; resume with \
+             a higher `--max-bytes`"
+        ),
+        Some(error @ Error::Protocol { .. }) => {
+            format!("{error}; the target may lack changes; {START_AGAIN}")
         }
-        _ => with_flags(error, None),
-    }
+        Some(Error::InvalidArgument { message }) if message.contains("is in the future") => {
+            format!("the checkpoint is ahead of the source's clock; {START_AGAIN}")
+        }
+        _ => return failure,
+    };
+    message.into()
 }

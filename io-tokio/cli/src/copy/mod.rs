@@ -6,14 +6,14 @@
 //! | `text` | keys and large numbers in JSON |
 //! | `format` | the lines of an export file |
 //! | `input`, `destination`, `partial` | reading such a file, writing one, and resuming that |
-//! | `store` | the rows of a cluster, and their differences from a batch |
+//! | `client` | the rows of a cluster, and their differences from a batch |
 //! | `meter` | progress and the rate limit |
-//! | `checkpoint` | the state of a mirror in its target |
+//! | `mirror_state` | the state of a mirror in its target |
 //! | `replicator` | the first copy of a mirror, its feed and its retries |
 //! | `export`, `import`, `mirror` | the commands |
 
 mod batch;
-mod checkpoint;
+mod client;
 mod destination;
 pub(crate) mod export;
 mod format;
@@ -21,12 +21,16 @@ pub(crate) mod import;
 mod input;
 mod meter;
 pub(crate) mod mirror;
+mod mirror_state;
 mod partial;
 mod replicator;
-mod store;
 #[cfg(test)]
 mod tests;
 mod text;
 
-/// The time after Ctrl-C in which a command must finish its writes and clean up.
-const STOP_GRACE: std::time::Duration = std::time::Duration::from_secs(10);
+use std::time::Duration;
+
+/// The time after Ctrl-C at which the process exits in any case.
+const STOP_GRACE: Duration = Duration::from_secs(10);
+/// The time for each step after Ctrl-C or a failure: finishing writes, and closing the client.
+const CLEAN_UP_TIME: Duration = Duration::from_secs(4);

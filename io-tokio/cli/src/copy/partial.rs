@@ -5,10 +5,11 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use flate2::bufread::GzDecoder;
 
-use super::format::Lines;
+use super::format::FileState;
 use super::input::read_line;
 
 /// Resuming starts before a row or gzip member that is longer than this.
@@ -48,16 +49,21 @@ impl Partial {
     }
 
     /// The intact rows of an interrupted export, and their end in the file.
-    pub(super) fn earlier_rows(&self, is_gzip: bool) -> Option<(Lines, u64)> {
+    pub(super) fn earlier_rows(&self, is_gzip: bool) -> Option<(FileState, u64)> {
         let (mut reader, mut part) = (BufReader::new(&self.file), Vec::new());
-        let mut intact: Option<(Lines, u64)> = None;
+        let mut intact: Option<(FileState, u64)> = None;
         while read_part(&mut reader, &mut part, is_gzip)
-            && let Some(lines) = after(intact.as_ref().map(|(lines, _)| lines.clone()), &part)
+            && let Some(state) = parse_part(intact.as_ref().map(|(state, _)| state.clone()), &part)
             && let Ok(end) = reader.stream_position()
         {
-            intact = Some((lines, end));
+            intact = Some((state, end));
         }
-        intact.filter(|(lines, _)| lines.rows > 0)
+        intact.filter(|(state, _)| state.rows > 0)
+    }
+
+    /// The time since the last write.
+    pub(super) fn idle_time(&self) -> Option<Duration> {
+        self.file.metadata().ok()?.modified().ok()?.elapsed().ok()
     }
 
     /// Discards the bytes after this position.
@@ -111,12 +117,12 @@ fn read_part(reader: &mut impl BufRead, part: &mut Vec<u8>, is_gzip: bool) -> bo
 }
 
 /// The state after a part that has only the header and intact rows.
-fn after(mut lines: Option<Lines>, part: &[u8]) -> Option<Lines> {
+fn parse_part(mut state: Option<FileState>, part: &[u8]) -> Option<FileState> {
     for line in part.split_inclusive(|byte| *byte == b'\n') {
-        match &mut lines {
-            Some(lines) => drop(lines.read(line).ok()??),
-            None => lines = Some(Lines::read_header(line).ok()?),
+        match &mut state {
+            Some(state) => drop(state.read(line).ok()??),
+            None => state = Some(FileState::read_header(line).ok()?),
         }
     }
-    lines
+    state
 }

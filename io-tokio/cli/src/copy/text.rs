@@ -68,14 +68,15 @@ impl Bounds {
     }
 }
 
-/// Prints the options that select the range.
+/// Describes the keys, by the options that select them.
 impl std::fmt::Display for Bounds {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let quoted = |text: &Text| crate::key::word(&text.0).replace('\'', r"\x27");
-        write!(f, "`--from '{}'", quoted(&self.from))?;
-        match &self.to {
-            Some(to) => write!(f, " --to '{}'`", quoted(to)),
-            None => f.write_str("`"),
+        let from = quoted(&self.from);
+        match self.to.as_ref().map(quoted) {
+            Some(to) => write!(f, "the keys `--from '{from}' --to '{to}'`"),
+            None if self.from.0.is_empty() => f.write_str("ALL keys"),
+            None => write!(f, "all keys `--from '{from}'`"),
         }
     }
 }

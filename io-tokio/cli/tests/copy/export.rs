@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::{Duration, SystemTime};
 
+use tikv::request::Command;
 use tikv::{KeyRange, Ttl};
 
 use super::{Process, Site, size};
@@ -87,7 +90,7 @@ fn raw_data_needs_no_ttl_support() {
 fn the_rows_are_those_of_scan() {
     let site = Site::new();
     site.put("a\n\u{2028}", "\"\\ü");
-    let file = site.start("export").ends(0, "exported 1 rows");
+    let file = site.start("export").ends(0, "exported 1 row as");
     let row = site.run("scan --json").replace("}\n", ",\"crc\":");
     assert!(file.lines().nth(1).unwrap().starts_with(&row), "{file}");
 }
@@ -149,7 +152,7 @@ fn ctrl_c_leaves_a_barrier_only_if_the_export_can_resume() {
     site.put("k/000", "later");
     site.collect_garbage();
     site.start("export --prefix k/ -o f")
-        .ends(0, "GC has passed the interrupted export");
+        .ends(0, "GC has passed it");
     site.run("import --verify f");
 }
 
@@ -191,4 +194,97 @@ fn an_existing_file_is_replaced_only_on_request() {
         ),
         (0, 2)
     );
+}
+
+#[test]
+fn an_export_that_was_interrupted_long_ago_starts_again() {
+    let site = Site::new();
+    site.fill(400);
+    drop(slow_export(&site, "f"));
+    let partial = fs::File::options().write(true).open(site.path("f.partial"));
+    let yesterday = SystemTime::now() - Duration::from_secs(24 * 3600);
+    partial.unwrap().set_modified(yesterday).unwrap();
+    site.put("k/000", "today");
+    site.start("export --prefix k/ -o f")
+        .ends(0, "more than `--barrier-ttl` ago");
+    site.run("import --verify f");
+    assert_eq!(site.barriers(), [""; 0]);
+}
+
+#[cfg(unix)]
+#[test]
+fn a_full_disk_leaves_a_barrier_only_with_rows_to_resume_from() {
+    let site = Site::new();
+    site.fill(100);
+    // The limit counts blocks of 512 bytes, and the low rate makes batches of about 20 KB.
+    for (blocks, left) in [(1, 0), (100, 1)] {
+        let line =
+            format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$0\" export -o f --rate 100KB");
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", &line, env!("CARGO_BIN_EXE_tikv")]);
+        shell.env("PD_ADDRS", &site.pd).current_dir(&site.folder);
+        Process::start(shell).ends(1, "can't write f: ");
+        assert_eq!(
+            (
+                site.barriers().len(),
+                fs::read_dir(&site.folder).unwrap().count()
+            ),
+            (left, left)
+        );
+    }
+}
+
+#[test]
+fn an_export_that_is_empty_or_unread_warns() {
+    let site = Site::new();
+    site.start("export")
+        .ends(0, "warning: the range has no rows");
+    let closed = Process::with_output(site.command("export"), Some(super::closed_pipe()));
+    closed.ends(0, "warning: the export is incomplete");
+    assert_eq!(site.barriers(), [""; 0]);
+}
+
+#[test]
+fn a_slow_export_does_not_postpone_expiry() {
+    let site = Site::with_keyspaces();
+    let (client, ttl) = (site.raw_client(Some("a")), Duration::from_secs(3600));
+    site.wait(client.batch_put_with_ttl([("a", "v".repeat(6000), ttl), ("b", "v".into(), ttl)]));
+    // The second response comes while the first row waits for the rate.
+    site.cluster().on_request(|request| {
+        let delay = tikv_mock::Failure::Delay(Duration::from_millis(300));
+        let is_second =
+            matches!(request.message, Command::RawGetKeyTtl(it) if it.key.ends_with(b"b"));
+        is_second.then_some(delay)
+    });
+    let file = site.run("export --raw --keyspace a --rate 1000");
+    let expiry =
+        |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["expires_at"].as_u64();
+    let times: Vec<u64> = file.lines().filter_map(expiry).collect();
+    assert!(
+        times.len() == 2 && times[1].abs_diff(times[0]) < 4,
+        "{times:?}"
+    );
+}
+
+#[test]
+fn the_page_size_limits_every_scan() {
+    let (source, target) = (Site::new(), Site::new());
+    source.fill(20);
+    let largest = Arc::new(AtomicU32::new(0));
+    for site in [&source, &target] {
+        let largest = largest.clone();
+        site.cluster().on_request(move |request| {
+            if let Command::Scan(scan) = request.message {
+                largest.fetch_max(scan.limit, Relaxed);
+            }
+            None
+        });
+    }
+    source.run("export -o f --page-size 3");
+    source.run("import f --verify --page-size 3");
+    source.run(&format!(
+        "mirror --prefix k/ --once --target {} --page-size 3",
+        target.pd
+    ));
+    assert_eq!(largest.load(Relaxed), 3);
 }

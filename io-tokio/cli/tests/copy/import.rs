@@ -107,7 +107,7 @@ fn a_pipe_says_how_much_was_written_and_deletes_nothing_beyond_its_end() {
     assert!(
         import
             .printed("error")
-            .contains("can be run again: 3 rows written, 0 deleted")
+            .contains("3 rows written, 0 deleted; repeat it with `--overwrite`")
     );
     import.ends(1, "standard input, line 5: the file is cut short");
     assert_eq!(
@@ -131,7 +131,7 @@ fn other_data_is_reported_refused_or_replaced() {
     let before = site.rows("");
     site.fails(
         "import f",
-        "holds other data, such as key user/2; `--overwrite` replaces the whole range",
+        "holds other data, such as key user/2; `--overwrite` replaces the keys `--from 'user/' --to 'user0'`",
     );
     let printed = site.fails("import --verify f", "differs from the file at 5 keys");
     let expected = "changed  user/2\nmissing  user/3\nmissing  user/4\nextra  user/9\nmissing  user/\\xff\\x00\n";
@@ -170,7 +170,7 @@ fn an_interrupted_import_is_completed_by_the_same_command() {
         .until(|_| !target.rows("k/").is_empty());
     let import = import.interrupt().exited();
     let written = target.rows("k/").len();
-    import.ends(130, &format!("can be run again: {written} rows written"));
+    import.ends(130, &format!("the import is incomplete: {written} row"));
     target.cluster().assert_no_locks();
     let printed = target.run("import f");
     assert!(
@@ -245,4 +245,44 @@ fn a_terminal_shows_the_progress() {
                 .all(|part| it.printed("out").contains(part))
         });
     }
+}
+
+#[test]
+fn the_last_row_of_a_repeated_key_wins_across_batches() {
+    let site = with_file("{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"a\",\"value\":\"2\"}");
+    site.run("import f --no-header --rate 1000");
+    assert_eq!(site.run("scan"), "a  2\n");
+}
+
+#[test]
+fn a_row_that_is_about_to_expire_may_be_missing() {
+    let site = Site::with_keyspaces();
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    for (seconds, status) in [(50, 0), (3600, 1)] {
+        let row = format!(r#"{{"key":"a","value":"","expires_at":{}}}"#, now + seconds);
+        let verify = site.start("import - --raw --keyspace a --no-header --verify");
+        verify.input(row).ends(status, "");
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn ctrl_c_during_a_write_without_a_response_has_an_unknown_outcome() {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    static IS_SENT: AtomicBool = AtomicBool::new(false);
+    let site = with_file(SAMPLE);
+    site.cluster().on_request(|request| {
+        let is_write = request.command == "Prewrite";
+        IS_SENT.fetch_or(is_write, Relaxed);
+        is_write.then_some(tikv_mock::Failure::Delay(super::PATIENCE))
+    });
+    let import = site.start("import f").until(|_| IS_SENT.load(Relaxed));
+    let import = import.interrupt().exited();
+    assert!(
+        import
+            .printed("error")
+            .contains("the import is incomplete: 0 rows written")
+    );
+    import.ends(3, "writes in flight may still be applied");
 }

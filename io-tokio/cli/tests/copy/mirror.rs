@@ -145,6 +145,9 @@ fn a_first_copy_resumes_where_it_was_interrupted() {
         printed.contains(&format!(" {} rows", left + 1)),
         "{left}: {printed}"
     );
+    source
+        .start(&line(&target, "--once --overwrite"))
+        .ends(0, "to copy again, `--forget` it first");
     assert!(source.rows("k/") == target.rows("k/"));
 }
 
@@ -185,4 +188,62 @@ fn a_commit_above_the_memory_limit_names_the_option() {
     );
     source.run(&line(&target, "--once --no-split"));
     assert_eq!(target.rows("k/").len(), 100);
+}
+
+#[cfg(unix)]
+#[test]
+fn an_output_that_is_closed_or_full_does_not_stop_the_mirror() {
+    let (source, target) = (Site::new(), Site::new());
+    source.fill(12);
+    let once = source.command(&line(&target, "--once --rate 5KB"));
+    Process::with_output(once, Some(super::closed_pipe())).ends(0, "");
+    assert_eq!(target.rows("k/").len(), 12);
+
+    let (mut full, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
+    full.set_nonblocking(true).unwrap();
+    while std::io::Write::write_all(&mut full, &[0; 64]).is_ok() {}
+    full.set_nonblocking(false).unwrap();
+    source.fill(24);
+    let output = std::os::fd::OwnedFd::from(full).into();
+    let mirror = Process::with_output(source.command(&line(&target, "--rate 10KB")), Some(output));
+    mirror
+        .until(|_| target.rows("k/").len() == 24)
+        .interrupt()
+        .ends(0, "to resume");
+}
+
+#[test]
+fn a_target_that_hangs_causes_a_warning() {
+    let (source, target) = (Site::new(), Site::new());
+    let mirror = follow(&source, &target, "--timeout 5s");
+    let delay = tikv_mock::Failure::Delay(super::PATIENCE);
+    target
+        .cluster()
+        .on_request(move |request| request.store.map(|_| delay.clone()));
+    mirror.until(|it| it.printed("error").contains("warning: no progress for "));
+}
+
+#[test]
+fn a_barrier_that_forgetting_missed_can_be_removed() {
+    let site = Site::with_keyspaces();
+    let line = format!("mirror --target {} --target-keyspace b", site.pd);
+    site.run(&format!("{line} --keyspace a --once"));
+    site.run(&format!("{line} --keyspace a --forget"));
+    // The name as it is listed, with the keyspace's id, or as the mirror has chosen it.
+    for (keyspace, is_listed) in [("", true), ("--keyspace a", true), ("--keyspace a", false)] {
+        assert_eq!(site.barriers(), [""; 0]);
+        site.run(&format!("{line} --keyspace a --once"));
+        let listed = site.barriers().remove(0);
+        let name = listed.split_once('@').unwrap().0;
+        site.fails(
+            &format!("{line} --keyspace b --forget"),
+            &format!("`tikv gc --remove-barrier '{name}'`"),
+        );
+        for (status, part) in [(0, ""), (1, "there is no barrier")] {
+            let mut remove = site.command(&format!("gc {keyspace} --remove-barrier"));
+            remove.arg(if is_listed { &listed } else { name });
+            Process::start(remove).ends(status, part);
+        }
+    }
+    assert_eq!(site.barriers(), [""; 0]);
 }

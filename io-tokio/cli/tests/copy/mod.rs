@@ -179,12 +179,16 @@ struct Process {
 }
 
 impl Process {
-    fn start(mut command: Command) -> Self {
+    fn start(command: Command) -> Self {
+        Process::with_output(command, None)
+    }
+
+    fn with_output(mut command: Command, output: Option<Stdio>) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let file = |name| File::create(folder.path().join(name)).unwrap();
         command
             .stdin(Stdio::piped())
-            .stdout(file("out"))
+            .stdout(output.unwrap_or(file("out").into()))
             .stderr(file("error"));
         let child = command.spawn().unwrap();
         Process { child, folder }
@@ -265,4 +269,12 @@ fn eventually(mut is_so: impl FnMut() -> bool) {
 
 fn size(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |metadata| metadata.len())
+}
+
+fn closed_pipe() -> Stdio {
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    drop(reader);
+    // A process that another test is starting may briefly have a copy of the reader.
+    while std::io::Write::write_all(&mut writer, b"\n").is_ok() {}
+    writer.into()
 }

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use super::row;
 use crate::copy::batch::Row;
 use crate::copy::destination::Destination;
-use crate::copy::format::{Kind, Lines};
+use crate::copy::format::{FileState, Kind};
 use crate::copy::input::{Input, Limits, read_line};
 use crate::failure::Failure;
 
@@ -42,19 +42,19 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-fn header(sample: &str) -> Lines {
-    Lines::read_header(sample.lines().next().unwrap().as_bytes()).unwrap()
+fn header(sample: &str) -> FileState {
+    FileState::read_header(sample.lines().next().unwrap().as_bytes()).unwrap()
 }
 
 #[tokio::test]
 async fn the_samples_are_written_as_they_are() {
     for sample in [SAMPLE, RAW_SAMPLE] {
-        let (mut lines, mut text) = (header(sample), Vec::new());
-        lines.write_header(&mut text).unwrap();
+        let (mut state, mut text) = (header(sample), Vec::new());
+        state.write_header(&mut text).unwrap();
         for row in read(sample).await.unwrap() {
-            lines.write_row(&mut text, &row).unwrap();
+            state.write_row(&mut text, &row).unwrap();
         }
-        lines.write_end(&mut text).unwrap();
+        state.write_end(&mut text).unwrap();
         assert_eq!(String::from_utf8(text).unwrap(), sample);
     }
 }
@@ -127,8 +127,8 @@ async fn each_cut_and_each_changed_byte_is_an_error_at_its_line() {
 
 #[tokio::test]
 async fn damage_is_named() {
-    let lines: Vec<&str> = SAMPLE.split_inclusive('\n').collect();
-    let of = |order: &[usize]| order.iter().map(|index| lines[*index]).collect::<String>();
+    let state: Vec<&str> = SAMPLE.split_inclusive('\n').collect();
+    let of = |order: &[usize]| order.iter().map(|index| state[*index]).collect::<String>();
     let other_row = r#"{"key":"user/1","value":"eve","crc":1}"#;
     for (file, expected) in [
         (String::new(), "line 1: the file is empty"),
@@ -157,7 +157,7 @@ async fn damage_is_named() {
             of(&[0]) + RAW_SAMPLE.lines().nth(1).unwrap(),
             "outside the header's range",
         ),
-        (of(&[0, 0]), "line 2: a header is not expected here"),
+        (of(&[0, 0]), "line 2: this is a second header"),
         (
             SAMPLE.repeat(2),
             "line 8: the export has ended before this line",
@@ -215,7 +215,13 @@ async fn rows_without_a_header_are_checked_against_the_cluster() {
             limits,
             "for a backslash",
         ),
-        (SAMPLE, limits, "without `--no-header`"),
+        (RAW_SAMPLE, limits, "add or leave out `--raw`"),
+        (
+            r#"{"key":"a","value":"b","crc":7}"#,
+            limits,
+            "remove the `crc`",
+        ),
+        ("{\n", limits, "`jq -c`"),
     ] {
         let error = read_as(file, false, limits).await.unwrap_err();
         assert!(
@@ -227,10 +233,21 @@ async fn rows_without_a_header_are_checked_against_the_cluster() {
     let file = format!(
         "{}\n{checkpoint}\n{}",
         line(20, 80),
-        r#"{"key":"a","value":"b","crc":7}"#
+        r#"{"key":"a","value":"b"}"#
     );
     let rows = read_as(file, false, limits).await.unwrap();
     assert_eq!(rows, [row(&"k".repeat(20), &"v".repeat(80)), row("a", "b")]);
+    let part = SAMPLE
+        .split_inclusive('\n')
+        .filter(|it| !it.contains("ann"));
+    let rows = read_as(part.collect::<String>(), false, limits)
+        .await
+        .unwrap();
+    assert_eq!(rows, read(SAMPLE).await.unwrap()[1..]);
+    let error = read_as(*b"{\"key\":\"\xfc\"}", false, limits)
+        .await
+        .unwrap_err();
+    assert_eq!(error, "f, line 1: the line is not UTF-8");
 }
 
 #[tokio::test]
@@ -269,20 +286,20 @@ async fn an_export_resumes_wherever_it_was_cut() {
         let finish = |partial: &[u8]| {
             std::fs::write(folder.path().join(format!("{name}.partial")), partial).unwrap();
             let mut destination = Destination::open(&path, true).unwrap();
-            let (mut lines, position) = destination.earlier_rows().unwrap_or((header(SAMPLE), 0));
+            let (mut state, position) = destination.earlier_rows().unwrap_or((header(SAMPLE), 0));
             destination.start_at(position).unwrap();
-            let (kept, mut text) = (lines.rows, Vec::new());
+            let (kept, mut text) = (state.rows, Vec::new());
             if kept == 0 {
-                lines.write_header(&mut text).unwrap();
+                state.write_header(&mut text).unwrap();
             }
-            let remaining = lines.remaining();
+            let remaining = state.remaining();
             for row in rows.iter().filter(|row| remaining.contains(&row.key)) {
-                lines.write_row(&mut text, row).unwrap();
+                state.write_row(&mut text, row).unwrap();
                 destination
                     .write(&std::mem::take(&mut text), false)
                     .unwrap();
             }
-            lines.write_end(&mut text).unwrap();
+            state.write_end(&mut text).unwrap();
             destination.write(&text, false).unwrap();
             (
                 kept,

@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::args::{Args, Command, MirrorArgs};
 use crate::copy::batch::RESERVED;
-use crate::copy::checkpoint::{self, Checkpoint, Claim, Location, Lost};
+use crate::copy::meter::Meter;
+use crate::copy::mirror_state::{self, Claim, Location, MirrorState, OwnershipLost};
 use crate::copy::replicator::Replicator;
 use crate::failure::{Failure, cause};
 
@@ -18,7 +19,7 @@ use crate::failure::{Failure, cause};
 const SAMPLE: &str = include_str!("../../../tests/copy/samples/v1-checkpoint.json");
 
 fn options(flags: &str) -> MirrorArgs {
-    let line = format!("tikv mirror --target none {flags}");
+    let line = format!("tikv mirror --prefix k/ --target none {flags}");
     match Args::parse_from(line.split_whitespace()).command {
         Command::Mirror(options) => *options,
         other => panic!("{other:?}"),
@@ -35,7 +36,8 @@ async fn mirror(
     flags: &str,
 ) -> Result<(), Failure> {
     let options = options(flags);
-    Replicator::new(source, target, range(), &options)
+    let meter = Meter::new("", options.limit.rate, false);
+    Replicator::new(source, target, &options, &meter)
         .await?
         .run()
         .await
@@ -45,7 +47,7 @@ async fn mirror(
 async fn observe(target: &TransactionClient) -> tikv::Result<Option<(Timestamp, Vec<KvPair>)>> {
     let snapshot = target.snapshot().await?;
     let stored = snapshot.get([RESERVED, b"k/"].concat()).await?;
-    let state = stored.map(|it| serde_json::from_slice::<Checkpoint>(&it).unwrap());
+    let state = stored.map(|it| serde_json::from_slice::<MirrorState>(&it).unwrap());
     match state.filter(|state| state.copy_from.is_none()) {
         Some(state) => Ok(Some((
             state.timestamp(),
@@ -109,7 +111,7 @@ async fn workload(sim: Sim, is_source_faulty: bool) -> Result<(), Failure> {
                         let failure = ended.unwrap_err();
                         // Only the checks at its start give up after a temporary error.
                         let is_expected = cause(&failure).is_some_and(tikv::Error::is_temporary)
-                            || failure.downcast_ref() == Some(&Lost::TakenOver);
+                            || failure.downcast_ref() == Some(&OwnershipLost::TakenOver);
                         assert!(is_expected, "{failure}");
                     }
                 }
@@ -170,14 +172,15 @@ async fn a_claim_continues_only_the_same_mirror() {
     let (_source, source, _target, target) = clusters().await;
     let (first, repeated) = (Claim::First { overwrite: false }, Claim::Repeated);
     let state = |range: KeyRange, client, owner: u64| {
-        Checkpoint::new(&range, Location::of(client), owner.into())
+        MirrorState::new(&range, Location::of(client), owner.into())
     };
-    let running = checkpoint::claim(&target, &state(range(), &source, 1), first)
+    let running = mirror_state::claim(&target, &state(range(), &source, 1), first)
         .await
         .unwrap();
     for (new, claim, expected) in [
         (state(range(), &source, 1), repeated, None),
-        (state(range(), &source, 2), repeated, Some("has taken over")),
+        // It began another first copy, so its barrier is not the running mirror's.
+        (state(range(), &source, 2), repeated, Some("was removed")),
         (
             state(range(), &target, 2),
             first,
@@ -201,7 +204,7 @@ async fn a_claim_continues_only_the_same_mirror() {
         (state(("a".."k/").into(), &source, 2), first, None),
         (state(range(), &source, 3), first, None),
     ] {
-        let error = checkpoint::claim(&target, &new, claim)
+        let error = mirror_state::claim(&target, &new, claim)
             .await
             .err()
             .map(|it| it.to_string());
@@ -210,21 +213,25 @@ async fn a_claim_continues_only_the_same_mirror() {
             .map(|it| expected.is_some_and(|part| it.contains(part)));
         assert_eq!(is_expected, expected.map(|_| true), "{new:?}: {error:?}");
     }
-    let error = checkpoint::advance(&target, &running, &running, &[])
+    let error = mirror_state::advance(&target, &running, &running, &[])
         .await
         .unwrap_err();
-    assert_eq!(error.downcast_ref(), Some(&Lost::TakenOver));
+    assert_eq!(error.downcast_ref(), Some(&OwnershipLost::TakenOver));
+    let error = mirror_state::claim(&target, &running, repeated)
+        .await
+        .unwrap_err();
+    assert_eq!(error.downcast_ref(), Some(&OwnershipLost::TakenOver));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_sample_checkpoint_is_resumed_and_a_later_version_refused() {
     let (_source, source, cluster, target) = clusters().await;
     let key = [RESERVED, b"k/"].concat();
-    let stored: Checkpoint = serde_json::from_str(SAMPLE).unwrap();
+    let stored: MirrorState = serde_json::from_str(SAMPLE).unwrap();
     assert_eq!(serde_json::to_string(&stored).unwrap(), SAMPLE.trim_end());
     cluster.put(&key, SAMPLE);
-    let new = Checkpoint::new(&range(), Location::of(&source), 9.into());
-    let resumed = checkpoint::claim(&target, &new, Claim::First { overwrite: false })
+    let new = MirrorState::new(&range(), Location::of(&source), 9.into());
+    let resumed = mirror_state::claim(&target, &new, Claim::First { overwrite: false })
         .await
         .unwrap();
     assert_eq!(resumed.timestamp().as_u64(), 463963668742144001);
@@ -270,11 +277,8 @@ async fn two_clusters_do_not_mirror_each_other() {
     let error = mirror(&target, &source, "--once --overwrite")
         .await
         .unwrap_err();
-    assert!(
-        error.to_string().contains("changes would circulate"),
-        "{error}"
-    );
-    checkpoint::forget(&target, &range()).await.unwrap();
+    assert!(error.to_string().contains("replication loop"), "{error}");
+    mirror_state::forget(&target, &range()).await.unwrap();
     mirror(&target, &source, "--once --overwrite")
         .await
         .unwrap();

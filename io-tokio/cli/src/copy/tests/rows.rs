@@ -6,10 +6,10 @@ use futures_util::{StreamExt, stream};
 use tikv::KeyRange;
 
 use super::row;
-use crate::args::RateArgs;
+
 use crate::copy::batch::{Batcher, Row, unix_time};
+use crate::copy::client::{Comparison, Difference};
 use crate::copy::meter::Meter;
-use crate::copy::store::{Comparison, Difference};
 
 #[test]
 fn the_spans_of_batches_cover_the_range() {
@@ -96,9 +96,9 @@ async fn a_comparison_finds_each_kind_of_difference() {
                 .collect()
         };
         let mut comparison = comparison(around(wanted.cloned()), around(found.clone()));
-        let chunk = comparison.next_chunk().await.unwrap();
+        let chunk = comparison.next_chunk().await.unwrap().unwrap();
         assert_eq!(chunk, Vec::from_iter(expected), "{wanted:?}, {found:?}");
-        assert!(comparison.is_finished);
+        assert_eq!(comparison.next_chunk().await, Ok(None));
     }
 }
 
@@ -106,15 +106,15 @@ async fn a_comparison_finds_each_kind_of_difference() {
 async fn many_extra_keys_come_in_chunks() {
     let found = (0..5000).map(|index| row(&format!("{index:04}"), ""));
     let mut comparison = comparison(vec![row("z", "")], found.collect());
-    assert_eq!(comparison.next_chunk().await.unwrap().len(), 4096);
-    assert!(!comparison.is_finished);
-    assert_eq!(comparison.next_chunk().await.unwrap().len(), 905);
-    assert!(comparison.is_finished);
+    assert_eq!(comparison.next_chunk().await.unwrap().unwrap().len(), 4096);
+    assert!(!comparison.is_finished());
+    assert_eq!(comparison.next_chunk().await.unwrap().unwrap().len(), 905);
+    assert!(comparison.is_finished());
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_rate_is_kept_and_idle_time_is_not_saved_up() {
-    let meter = Meter::new("", RateArgs { rate: Some(1000) }, false);
+    let meter = Meter::new("", Some(1000), false);
     for (idle, expected) in [(0, 10), (3600, 9)] {
         tokio::time::sleep(Duration::from_secs(idle)).await;
         let start = tokio::time::Instant::now();

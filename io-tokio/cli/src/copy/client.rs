@@ -3,22 +3,27 @@
 use std::iter::Peekable;
 use std::time::Duration;
 
-use futures_util::future::ready;
+use futures_util::future::{ready, try_join_all};
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use tikv::stats::Stats;
 use tikv::{Error, Key, KeyRange, KeyspaceCodec, KvPair, RawClient, Scan, Transaction};
-use tikv::{TransactionClient, Ttl};
+use tikv::{TransactionClient, Ttl, Value};
 
+use super::CLEAN_UP_TIME;
 use super::batch::{Batch, RESERVED, Row, unix_time};
+use super::format::Kind;
+use crate::args::Args;
 use crate::failure::{Failure, of_raw_write};
 
 /// TiKV has no call that reads the TTLs of several keys.
 const TTL_READS: usize = 256;
 /// TTLs are relative, so the time of a request and its retries moves an expiry. In seconds.
-const EXPIRY_TOLERANCE: u64 = 60;
+pub(super) const EXPIRY_TOLERANCE: u64 = 60;
 const DIFFERENCES_PER_CHUNK: usize = 4096;
 
+/// A key with its new value, or with `None` for a deletion.
+pub(super) type Mutation = (Key, Option<Value>);
 pub(super) type Rows = LocalBoxStream<'static, tikv::Result<Row>>;
 
 /// The rows of a scan, without TTLs.
@@ -36,53 +41,69 @@ fn row(pair: KvPair) -> Row {
     }
 }
 
-#[derive(Clone)]
-pub(super) enum Store {
+pub(super) enum Client {
     Transactional(TransactionClient),
     Raw { client: RawClient, has_ttl: bool },
 }
 
-impl Store {
-    pub(super) async fn raw(client: RawClient, range: &KeyRange) -> tikv::Result<Self> {
+impl Client {
+    pub(super) async fn connect(args: &Args, kind: Kind, range: &KeyRange) -> tikv::Result<Self> {
+        if kind == Kind::Transactional {
+            return args.client().await.map(Client::Transactional);
+        }
+        let client = args.raw_client().await?;
         let has_ttl = match client.ttl(range.start()).await {
             Err(Error::Aborted { message }) if message.contains("TtlNotEnabled") => false,
             other => other.map(|_| true)?,
         };
-        Ok(Store::Raw { client, has_ttl })
+        Ok(Client::Raw { client, has_ttl })
+    }
+
+    /// Waits for the removal of locks and barriers, and returns the command's result.
+    pub(super) async fn close(
+        self,
+        args: &Args,
+        ended: Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if let Client::Transactional(client) = self {
+            let grace = ended.as_ref().map_or(CLEAN_UP_TIME, |()| args.timeout);
+            client.close(grace).await;
+        }
+        ended
     }
 
     pub(super) fn codec(&self) -> KeyspaceCodec {
         match self {
-            Store::Transactional(client) => client.codec(),
-            Store::Raw { client, .. } => client.codec(),
+            Client::Transactional(client) => client.codec(),
+            Client::Raw { client, .. } => client.codec(),
         }
     }
 
     /// The present rows of a range.
     pub(super) async fn scan(&self, range: KeyRange) -> tikv::Result<Rows> {
         Ok(self.with_ttls(rows_of(match self {
-            Store::Transactional(client) => client.snapshot().await?.scan(range),
-            Store::Raw { client, .. } => client.scan(range).prefetch(1),
+            Client::Transactional(client) => client.snapshot().await?.scan(range),
+            Client::Raw { client, .. } => client.scan(range).prefetch(1),
         })))
     }
 
     pub(super) async fn is_empty(&self, range: KeyRange) -> tikv::Result<bool> {
         let scan = match self {
-            Store::Transactional(client) => client.snapshot().await?.scan(range),
-            Store::Raw { client, .. } => client.scan(range),
+            Client::Transactional(client) => client.snapshot().await?.scan(range),
+            Client::Raw { client, .. } => client.scan(range),
         };
         Ok(rows_of(scan.keys_only()).try_next().await?.is_none())
     }
 
     /// The present rows of the batch's span, or of its keys if it has none.
-    pub(super) async fn counterpart(&self, batch: &Batch) -> tikv::Result<Rows> {
+    pub(super) async fn current_rows(&self, batch: &Batch) -> tikv::Result<Rows> {
         if let Some(span) = &batch.span {
             return self.scan(span.clone()).await;
         }
         let keys: Vec<Key> = batch.rows.iter().map(|row| row.key.clone()).collect();
         let values = match self {
-            Store::Transactional(client) => client.snapshot().await?.batch_get(&keys).await?,
-            Store::Raw { client, .. } => client.batch_get(&keys).await?,
+            Client::Transactional(client) => client.snapshot().await?.batch_get(&keys).await?,
+            Client::Raw { client, .. } => client.batch_get(&keys).await?,
         };
         let found = |(key, value): (Key, Option<_>)| Some(Ok(row(KvPair::new(key, value?))));
         let rows = keys.into_iter().zip(values).filter_map(found);
@@ -90,39 +111,30 @@ impl Store {
     }
 
     fn with_ttls(&self, rows: Rows) -> Rows {
-        let Store::Raw {
-            client,
-            has_ttl: true,
-        } = self.clone()
-        else {
-            return rows;
+        let client = match self {
+            Client::Raw { client, has_ttl } if *has_ttl => client.clone(),
+            _ => return rows,
         };
-        let reads = rows.map_ok(move |row| {
-            let client = client.clone();
-            async move {
-                // A row that has expired or was deleted since the scan is left out.
-                Ok(client.ttl(&row.key).await?.map(|ttl| Row {
-                    expires_at: match ttl {
-                        Ttl::In(left) => Some(unix_time().saturating_add(left.as_secs())),
-                        Ttl::Never => None,
-                    },
-                    ..row
-                }))
-            }
+        // No read is in flight while the consumer waits, since its TTL would be added to a later time.
+        let groups = rows.try_ready_chunks(TTL_READS).map_err(|error| error.1);
+        let groups = groups.and_then(move |rows| {
+            try_join_all(rows.into_iter().map(|row| with_ttl(client.clone(), row)))
         });
-        let rows = reads.try_buffered(TTL_READS);
-        rows.try_filter_map(|row| ready(Ok(row))).boxed_local()
+        let rows = groups.map_ok(|rows| stream::iter(rows.into_iter().flatten().map(Ok)));
+        rows.try_flatten().boxed_local()
     }
 
-    /// Removes differences; in one transaction, unless the data is raw.
-    pub(super) async fn apply(&self, differences: &[Difference]) -> Result<(), Failure> {
+    /// Writes the wanted rows and deletes the others; in one transaction, unless the data is raw. Returns the number of
+    /// written rows.
+    pub(super) async fn write(&self, differences: &[Difference]) -> Result<usize, Failure> {
         let client = match self {
-            Store::Transactional(client) => {
-                return Ok(client
-                    .transact(async |txn| apply_in(&txn, differences).await)
-                    .await?);
+            Client::Transactional(client) => {
+                let mutations: Vec<_> = differences.iter().map(Difference::mutation).collect();
+                let write = async |txn| write_in(&txn, &mutations).await;
+                client.transact(write).await?;
+                return Ok(differences.iter().filter_map(Difference::wanted).count());
             }
-            Store::Raw { client, .. } => client,
+            Client::Raw { client, .. } => client,
         };
         let (now, stats) = (unix_time(), Stats::new());
         let (mut puts, mut deletions) = (Vec::new(), Vec::new());
@@ -135,21 +147,29 @@ impl Store {
                 None => deletions.push(difference.key()),
             }
         }
-        let client = client.with_stats(&stats);
+        let (client, count) = (client.with_stats(&stats), puts.len());
         let written = async {
             client.batch_put_with_expiry(puts).await?;
-            client.batch_delete(deletions).await
+            client.batch_delete(deletions).await.map(|()| count)
         };
         written.await.map_err(|error| of_raw_write(error, &stats))
     }
 }
 
-/// Removes differences when the transaction commits.
-pub(super) async fn apply_in(txn: &Transaction, differences: &[Difference]) -> tikv::Result<()> {
-    for difference in differences {
-        match difference.wanted() {
-            Some(row) => txn.put(&row.key, &row.value).await?,
-            None => txn.delete(difference.key()).await?,
+/// Returns `None` for a row that has expired or was deleted since it was read.
+async fn with_ttl(client: RawClient, mut row: Row) -> tikv::Result<Option<Row>> {
+    let ttl = client.ttl(&row.key).await?;
+    if let Some(Ttl::In(left)) = ttl {
+        row.expires_at = Some(unix_time().saturating_add(left.as_secs()));
+    }
+    Ok(ttl.map(|_| row))
+}
+
+pub(super) async fn write_in(txn: &Transaction, mutations: &[Mutation]) -> tikv::Result<()> {
+    for (key, value) in mutations {
+        match value {
+            Some(value) => txn.put(key, value).await?,
+            None => txn.delete(key).await?,
         }
     }
     Ok(())
@@ -171,7 +191,12 @@ impl Difference {
         }
     }
 
-    pub(super) fn wanted(&self) -> Option<&Row> {
+    pub(super) fn mutation(&self) -> Mutation {
+        let value = self.wanted().map(|row| row.value.clone());
+        (self.key().clone(), value)
+    }
+
+    fn wanted(&self) -> Option<&Row> {
         match self {
             Difference::Missing(row) | Difference::Changed(row) => Some(row),
             Difference::Extra(_) => None,
@@ -184,7 +209,7 @@ impl Difference {
 pub(super) struct Comparison {
     wanted: Peekable<std::vec::IntoIter<Row>>,
     found: Rows,
-    pub(super) is_finished: bool,
+    is_finished: bool,
 }
 
 impl Comparison {
@@ -196,10 +221,18 @@ impl Comparison {
         }
     }
 
-    /// The next differences, in key order. Only the last chunk can be empty.
-    pub(super) async fn next_chunk(&mut self) -> tikv::Result<Vec<Difference>> {
+    /// Whether the last chunk has been returned.
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_finished
+    }
+
+    /// The next differences, in key order. There is at least one chunk, and only the last can be empty.
+    pub(super) async fn next_chunk(&mut self) -> tikv::Result<Option<Vec<Difference>>> {
+        if self.is_finished {
+            return Ok(None);
+        }
         let mut chunk = Vec::new();
-        while !self.is_finished && chunk.len() < DIFFERENCES_PER_CHUNK {
+        while chunk.len() < DIFFERENCES_PER_CHUNK {
             let (found, now) = (self.found.try_next().await?, unix_time());
             let is_before = |row: &Row| found.as_ref().is_none_or(|found| row.key < found.key);
             while let Some(row) = self.wanted.next_if(is_before) {
@@ -216,7 +249,7 @@ impl Comparison {
                 None => chunk.push(Difference::Extra(Key::from(&*found.key))),
             }
         }
-        Ok(chunk)
+        Ok(Some(chunk))
     }
 }
 

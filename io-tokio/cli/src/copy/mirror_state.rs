@@ -3,13 +3,12 @@
 //! That key orders the transactions of all processes: a late commit of an earlier attempt, or one of a replaced mirror,
 //! conflicts on it. It is a stored format, which `docs/src/formats.md` describes.
 
-use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use tikv::error::Escaped;
 use tikv::{Key, KeyRange, Timestamp, Transaction, TransactionClient, TransactionOptions};
 
 use super::batch::RESERVED;
-use super::store::{Difference, Store, apply_in};
+use super::client::{Client, Mutation, write_in};
 use super::text::{Bounds, Digits, Text};
 use crate::failure::Failure;
 
@@ -34,7 +33,7 @@ impl Location {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Checkpoint {
+pub(super) struct MirrorState {
     version: u64,
     #[serde(flatten)]
     pub(super) bounds: Bounds,
@@ -43,17 +42,17 @@ pub(super) struct Checkpoint {
     started: Digits,
     /// The source's timestamp at the start of the process that may write.
     owner: Digits,
-    /// The target equals the source at this timestamp.
+    /// The target equals the source at this timestamp, before `copy_from`.
     checkpoint: Digits,
     /// The key at which the first copy continues; `None` once it is complete.
     pub(super) copy_from: Option<Text>,
 }
 
-impl Checkpoint {
+impl MirrorState {
     /// The state of a mirror that has copied nothing. `now` must be a new timestamp of the source.
     pub(super) fn new(range: &KeyRange, source: Location, now: Timestamp) -> Self {
         let now = Digits(now.as_u64());
-        Checkpoint {
+        MirrorState {
             version: VERSION,
             bounds: Bounds::of(range),
             source,
@@ -69,7 +68,7 @@ impl Checkpoint {
     }
 
     pub(super) fn at(&self, timestamp: Timestamp, copy_from: Option<Key>) -> Self {
-        Checkpoint {
+        MirrorState {
             checkpoint: Digits(timestamp.as_u64()),
             copy_from: copy_from.map(Text),
             ..self.clone()
@@ -81,7 +80,7 @@ impl Checkpoint {
     }
 
     fn parse(key: &Key, value: &[u8]) -> Result<Self, Failure> {
-        let parsed = serde_json::from_slice::<Checkpoint>(value).ok();
+        let parsed = serde_json::from_slice::<MirrorState>(value).ok();
         parsed.filter(|it| it.version == VERSION).ok_or_else(|| {
             let key = Escaped::new(key);
             format!("the checkpoint at key {key} is damaged or from a later version; upgrade, or delete that key").into()
@@ -89,39 +88,39 @@ impl Checkpoint {
     }
 
     async fn store(&self, txn: &Transaction) -> Result<(), Failure> {
-        Ok(txn
-            .put(key(&self.bounds), serde_json::to_vec(self)?)
-            .await?)
+        let value = serde_json::to_vec(self)?;
+        Ok(txn.put(key(&self.bounds), value).await?)
     }
 }
 
 /// The error of a mirror that may no longer write.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Lost {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum OwnershipLost {
+    #[error("another mirror has taken over this range of the target")]
     TakenOver,
+    /// No other process uses its barrier.
+    #[error("the checkpoint was removed from the target (`--forget`)")]
     Forgotten,
 }
 
-impl std::fmt::Display for Lost {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Lost::TakenOver => "another mirror has taken over this range of the target",
-            Lost::Forgotten => "the checkpoint was removed from the target (`--forget`)",
-        })
+impl OwnershipLost {
+    fn to(stored: Option<&MirrorState>, own: &MirrorState) -> Self {
+        match stored.is_some_and(|stored| stored.started == own.started) {
+            true => OwnershipLost::TakenOver,
+            false => OwnershipLost::Forgotten,
+        }
     }
 }
-
-impl std::error::Error for Lost {}
 
 /// The checkpoints of the mirrors that write to a part of this range.
 pub(super) async fn overlapping(
     client: &TransactionClient,
     range: &KeyRange,
-) -> Result<Vec<Checkpoint>, Failure> {
+) -> Result<Vec<MirrorState>, Failure> {
     let mut rows = client.snapshot().await?.scan(KeyRange::prefix(RESERVED));
     let mut found = Vec::new();
-    while let Some(row) = TryStreamExt::try_next(&mut rows).await? {
-        let stored = Checkpoint::parse(row.key(), row.value())?;
+    while let Some(row) = rows.try_next().await? {
+        let stored = MirrorState::parse(row.key(), row.value())?;
         found.extend((!stored.bounds.range().intersect(range).is_empty()).then_some(stored));
     }
     Ok(found)
@@ -140,9 +139,9 @@ pub(super) enum Claim {
 /// Makes the process of `new` the only writer of its range, and returns the state to continue from.
 pub(super) async fn claim(
     target: &TransactionClient,
-    new: &Checkpoint,
+    new: &MirrorState,
     claim: Claim,
-) -> Result<Checkpoint, Failure> {
+) -> Result<MirrorState, Failure> {
     let range = new.bounds.range();
     // A running mirror commits all the time, so an optimistic transaction might never win.
     let claimed = target.transact_with(TransactionOptions::pessimistic(), async |txn| {
@@ -151,7 +150,7 @@ pub(super) async fn claim(
         let resumed = resume(new, overlapping(target, &range).await?.pop(), claim)?;
         if resumed.is_none()
             && matches!(claim, Claim::First { overwrite: false })
-            && !Store::Transactional(target.clone()).is_empty(range.clone()).await?
+            && !Client::Transactional(target.clone()).is_empty(range.clone()).await?
         {
             let message = "the target holds data in this range; `--overwrite` replaces it, and deletes the keys \
                            that the source lacks";
@@ -166,23 +165,23 @@ pub(super) async fn claim(
 
 /// The state in which `new` continues an overlapping mirror; `None` if it begins with a first copy.
 fn resume(
-    new: &Checkpoint,
-    stored: Option<Checkpoint>,
+    new: &MirrorState,
+    stored: Option<MirrorState>,
     claim: Claim,
-) -> Result<Option<Checkpoint>, Failure> {
+) -> Result<Option<MirrorState>, Failure> {
     match (stored, claim) {
         (None, Claim::First { .. }) => Ok(None),
-        (None, Claim::Repeated) => Err(Lost::Forgotten.into()),
-        (Some(stored), Claim::Repeated) if stored.owner != new.owner => Err(Lost::TakenOver.into()),
+        (Some(stored), Claim::Repeated) if stored.owner == new.owner => Ok(Some(stored)),
+        (other, Claim::Repeated) => Err(OwnershipLost::to(other.as_ref(), new).into()),
         (Some(stored), _) if stored.bounds != new.bounds || stored.source != new.source => {
             let (bounds, id) = (Escaped::new(&stored.bounds), stored.source.cluster_id.0);
             Err(format!(
                 "the target has a mirror of another range or source ({bounds} of cluster {id}); \
-                 to end it, pass `--forget` with that range"
+                 to end it, pass `--forget` with that range and source"
             )
             .into())
         }
-        (Some(stored), _) => Ok(Some(Checkpoint {
+        (Some(stored), _) => Ok(Some(MirrorState {
             owner: new.owner,
             ..stored
         })),
@@ -192,17 +191,16 @@ fn resume(
 /// Writes data together with the next state, unless the stored state is no longer `state`.
 pub(super) async fn advance(
     target: &TransactionClient,
-    state: &Checkpoint,
-    next: &Checkpoint,
-    differences: &[Difference],
+    state: &MirrorState,
+    next: &MirrorState,
+    mutations: &[Mutation],
 ) -> Result<(), Failure> {
     let advanced = target.transact(async |txn| match read(&txn, &state.bounds).await? {
         Some(stored) if stored == *state => {
-            apply_in(&txn, differences).await?;
+            write_in(&txn, mutations).await?;
             next.store(&txn).await
         }
-        Some(_) => Err(Lost::TakenOver.into()),
-        None => Err(Lost::Forgotten.into()),
+        other => Err(OwnershipLost::to(other.as_ref(), state).into()),
     });
     advanced.await
 }
@@ -211,7 +209,7 @@ pub(super) async fn advance(
 pub(super) async fn forget(
     target: &TransactionClient,
     range: &KeyRange,
-) -> Result<Checkpoint, Failure> {
+) -> Result<MirrorState, Failure> {
     let bounds = Bounds::of(range);
     let removed = target.transact_with(TransactionOptions::pessimistic(), async |txn| {
         let stored = read(&txn, &bounds).await?.filter(|it| it.bounds == bounds);
@@ -222,11 +220,11 @@ pub(super) async fn forget(
     removed.await
 }
 
-async fn read(txn: &Transaction, bounds: &Bounds) -> Result<Option<Checkpoint>, Failure> {
+async fn read(txn: &Transaction, bounds: &Bounds) -> Result<Option<MirrorState>, Failure> {
     let key = key(bounds);
     let value = txn.get_for_update(&key).await?;
     value
-        .map(|value| Checkpoint::parse(&key, &value))
+        .map(|value| MirrorState::parse(&key, &value))
         .transpose()
 }
 
