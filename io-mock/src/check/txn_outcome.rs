@@ -14,7 +14,7 @@ use crate::history::{History, Outcome, Transaction};
 ///
 /// The first violation.
 pub fn atomicity(history: &History, truth: &GroundTruth) -> CheckResult {
-    for transaction in begun(history) {
+    for transaction in begun(history).filter(|it| !is_snapshot(it)) {
         let commits = truth.commits(transaction.start_ts);
         let Some((_, commit_ts)) = commits.first() else {
             continue;
@@ -71,6 +71,14 @@ pub fn atomicity(history: &History, truth: &GroundTruth) -> CheckResult {
         }
     }
     Ok(())
+}
+
+/// Whether it has only read. Its timestamp may be the start of a writer that is not recorded: the
+/// checkpoint of a change feed often is that of a lock.
+fn is_snapshot(transaction: &Transaction) -> bool {
+    transaction.writes.is_empty()
+        && transaction.locked.is_empty()
+        && transaction.commit_invoked.is_none()
 }
 
 /// Whether a committed write may have no version: its lock is not resolved yet, or an optimistic
@@ -206,6 +214,17 @@ mod tests {
         history.commit_invoked(id, Instant::ZERO);
         history.commit_returned(id, Instant::from_millis(5), outcome);
         history
+    }
+
+    #[test]
+    fn a_snapshot_may_have_the_start_timestamp_of_another_writer() {
+        let (mut history, truth) = (History::default(), truth([put("a", 10, 12, "1")]));
+        let id = history.begin(1, Instant::ZERO);
+        history.began(id, 10.into());
+        assert_eq!(atomicity(&history, &truth), Ok(()));
+        history.commit_invoked(id, Instant::ZERO);
+        let violation = atomicity(&history, &truth).unwrap_err();
+        assert!(violation.detail.contains("never wrote"));
     }
 
     #[test]
