@@ -80,9 +80,7 @@ async fn confirm(client: &TransactionClient) -> Result<Duration, Failure> {
 pub(crate) async fn remove_barrier(client: TransactionClient, name: &str) -> Result<bool, Failure> {
     const SHORT: Duration = Duration::from_secs(1);
     let status = client.gc().status().await?;
-    // A client in a keyspace appends this to the names of its barriers.
-    let suffix = client.codec().keyspace_id().map(|id| format!("@{id}"));
-    let suffix = suffix.unwrap_or_default();
+    let suffix = barrier_suffix(client.codec().keyspace_id());
     let name = name.strip_suffix(&suffix).unwrap_or(name);
     let is_named = |it: &BarrierInfo| it.name.strip_suffix(&suffix) == Some(name) && !it.is_global;
     let exists = status.barriers.iter().any(is_named);
@@ -92,6 +90,11 @@ pub(crate) async fn remove_barrier(client: TransactionClient, name: &str) -> Res
         client.close(SHORT * 4).await;
     }
     Ok(exists)
+}
+
+/// The text that a client in this keyspace appends to the names of its barriers.
+pub(crate) fn barrier_suffix(keyspace_id: Option<u32>) -> String {
+    keyspace_id.map(|id| format!("@{id}")).unwrap_or_default()
 }
 
 pub(crate) async fn status(args: &Args, out: Output) -> Result<(), Failure> {

@@ -7,6 +7,7 @@
 //! | `units` | durations and sizes as text |
 //! | `output` | text with colours, or JSON |
 //! | `failure` | messages on standard error, and exit statuses |
+//! | `background` | warnings and progress that must not block |
 //! | `signal` | Ctrl-C |
 //! | `value_limit` | the largest value of a write |
 //! | `data` | `get`, `put`, `delete`, `scan` |
@@ -19,6 +20,7 @@
 //! | `ycsb` | the operations of `bench --workload` |
 
 mod args;
+mod background;
 mod bench;
 mod cluster;
 mod copy;
@@ -44,7 +46,9 @@ use output::Output;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    failure::report(run(Args::from_command_line()).await)
+    let result = run(Args::from_command_line()).await;
+    background::flush();
+    failure::report(result)
 }
 
 async fn run(args: Args) -> Result<(), Failure> {
@@ -84,7 +88,10 @@ async fn run(args: Args) -> Result<(), Failure> {
             ..
         }) => match gc::remove_barrier(args.client().await?, name).await? {
             true => Ok(()),
-            false => Err(format!("there is no barrier {name:?}; `gc --status` lists them").into()),
+            false => Err(format!(
+                "there is no barrier {name:?}; pass a name of `gc --status`, without `--keyspace`"
+            )
+            .into()),
         },
         Command::Gc(gc) if gc.status => gc::status(&args, out).await,
         Command::Gc(gc) => gc::run(&args, out, gc).await,

@@ -77,7 +77,7 @@ pub(crate) struct LimitArgs {
     /// Read so many rows at once, to limit the memory if very large rows follow small ones [default: about 4 MiB,
     /// judging by the rows so far]
     #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    page_size: Option<u32>,
+    pub(crate) page_size: Option<u32>,
 }
 
 impl LimitArgs {

@@ -9,7 +9,7 @@ use tikv::{Key, KeyRange, Value};
 /// The keys of mirrors' checkpoints. They belong to their cluster, so no command copies or compares them.
 pub(super) const RESERVED: &[u8] = b"\xfftikv-mirror/";
 /// Counted for each row of a batch, so that one limit bounds both rows and bytes.
-const ROW_OVERHEAD: usize = 256;
+pub(super) const ROW_OVERHEAD: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {

@@ -3,9 +3,9 @@
 use std::iter::Peekable;
 use std::time::Duration;
 
-use futures_util::future::{ready, try_join_all};
+use futures_util::future::ready;
 use futures_util::stream::{self, LocalBoxStream};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use tikv::stats::Stats;
 use tikv::{Error, Key, KeyRange, KeyspaceCodec, KvPair, RawClient, Scan, Transaction};
 use tikv::{TransactionClient, Ttl, Value};
@@ -28,17 +28,17 @@ pub(super) type Rows = LocalBoxStream<'static, tikv::Result<Row>>;
 
 /// The rows of a scan, without TTLs.
 pub(super) fn rows_of(scan: Scan) -> Rows {
-    let rows = scan.try_filter(|row| ready(!row.key().starts_with(RESERVED)));
-    rows.map_ok(row).boxed_local()
+    scan.try_filter_map(|it| ready(Ok(row(it)))).boxed_local()
 }
 
-fn row(pair: KvPair) -> Row {
+/// Returns `None` for a reserved key.
+fn row(pair: KvPair) -> Option<Row> {
     let (key, value) = pair.into_parts();
-    Row {
+    (!key.starts_with(RESERVED)).then(|| Row {
         key,
         value: value.into(),
         expires_at: None,
-    }
+    })
 }
 
 pub(super) enum Client {
@@ -81,10 +81,16 @@ impl Client {
 
     /// The present rows of a range.
     pub(super) async fn scan(&self, range: KeyRange) -> tikv::Result<Rows> {
-        Ok(self.with_ttls(rows_of(match self {
-            Client::Transactional(client) => client.snapshot().await?.scan(range),
-            Client::Raw { client, .. } => client.scan(range).prefetch(1),
-        })))
+        Ok(match self {
+            Client::Transactional(client) => rows_of(client.snapshot().await?.scan(range)),
+            // No page is read ahead, so that a value and its TTL are read at almost the same time.
+            Client::Raw { client, .. } => {
+                let next = async |mut scan: Scan| {
+                    Ok(scan.next_page().await?.map(|it| (it.into_vec(), scan)))
+                };
+                self.with_ttls(stream::try_unfold(client.scan(range).prefetch(0), next))
+            }
+        })
     }
 
     pub(super) async fn is_empty(&self, range: KeyRange) -> tikv::Result<bool> {
@@ -105,22 +111,24 @@ impl Client {
             Client::Transactional(client) => client.snapshot().await?.batch_get(&keys).await?,
             Client::Raw { client, .. } => client.batch_get(&keys).await?,
         };
-        let found = |(key, value): (Key, Option<_>)| Some(Ok(row(KvPair::new(key, value?))));
-        let rows = keys.into_iter().zip(values).filter_map(found);
-        Ok(self.with_ttls(stream::iter(rows).boxed_local()))
+        let found = |(key, value): (Key, Option<_>)| Some(KvPair::new(key, value?));
+        let page = keys.into_iter().zip(values).filter_map(found).collect();
+        Ok(self.with_ttls(stream::iter([Ok(page)])))
     }
 
-    fn with_ttls(&self, rows: Rows) -> Rows {
+    /// Reads all TTLs of a page before it returns a row. A TTL that arrived while the consumer waits would be added to
+    /// a later time.
+    fn with_ttls(&self, pages: impl Stream<Item = tikv::Result<Vec<KvPair>>> + 'static) -> Rows {
         let client = match self {
-            Client::Raw { client, has_ttl } if *has_ttl => client.clone(),
-            _ => return rows,
+            Client::Raw { client, has_ttl } if *has_ttl => Some(client.clone()),
+            _ => None,
         };
-        // No read is in flight while the consumer waits, since its TTL would be added to a later time.
-        let groups = rows.try_ready_chunks(TTL_READS).map_err(|error| error.1);
-        let groups = groups.and_then(move |rows| {
-            try_join_all(rows.into_iter().map(|row| with_ttl(client.clone(), row)))
+        let pages = pages.and_then(move |page| {
+            let (rows, client) = (page.into_iter().filter_map(row), client.clone());
+            let reads = stream::iter(rows).map(move |row| with_ttl(client.clone(), row));
+            reads.buffered(TTL_READS).try_collect::<Vec<_>>()
         });
-        let rows = groups.map_ok(|rows| stream::iter(rows.into_iter().flatten().map(Ok)));
+        let rows = pages.map_ok(|rows| stream::iter(rows.into_iter().flatten().map(Ok)));
         rows.try_flatten().boxed_local()
     }
 
@@ -157,7 +165,10 @@ impl Client {
 }
 
 /// Returns `None` for a row that has expired or was deleted since it was read.
-async fn with_ttl(client: RawClient, mut row: Row) -> tikv::Result<Option<Row>> {
+async fn with_ttl(client: Option<RawClient>, mut row: Row) -> tikv::Result<Option<Row>> {
+    let Some(client) = client else {
+        return Ok(Some(row));
+    };
     let ttl = client.ttl(&row.key).await?;
     if let Some(Ttl::In(left)) = ttl {
         row.expires_at = Some(unix_time().saturating_add(left.as_secs()));

@@ -60,8 +60,10 @@ async fn export_to_file(
 ) -> Result<(), Failure> {
     let mut destination = Destination::open(&export.output, export.overwrite)?;
     let partial = destination.partial().map(|partial| partial.path.clone());
-    let (state, barrier) = start(client, header, &mut destination, export).await?;
+    let earlier = destination.earlier_rows();
+    // After the long read of the file, and before there is a barrier to remove.
     let stop = stop_signal(STOP_GRACE)?;
+    let (state, barrier) = start(client, header, earlier, &mut destination, export).await?;
     let (at, rest) = (state.header.timestamp(), state.remaining());
     let rows = match client {
         Client::Transactional(client) => rows_of(client.snapshot_at(at).scan(rest).prefetch(1)),
@@ -102,6 +104,7 @@ async fn export_to_file(
 async fn start(
     client: &Client,
     header: Header,
+    earlier: Option<(FileState, u64)>,
     destination: &mut Destination,
     export: &ExportArgs,
 ) -> Result<(FileState, Option<Barrier>), Failure> {
@@ -114,7 +117,7 @@ async fn start(
     };
     // Otherwise a nightly job would finish the snapshot of the night before.
     let is_stale = destination.partial().and_then(Partial::idle_time) > Some(export.barrier_ttl);
-    if let Some((state, position)) = destination.earlier_rows() {
+    if let Some((state, position)) = earlier {
         let (mut expected, at) = (header.clone(), state.header.timestamp());
         expected.timestamp = state.header.timestamp;
         if state.header != expected {

@@ -13,7 +13,7 @@ use serde_json::json;
 use tikv::KeyRange;
 use tikv::error::Escaped;
 
-use super::batch::{Batch, unix_time};
+use super::batch::{Batch, ROW_OVERHEAD, unix_time};
 use super::client::{Client, Comparison, Difference, EXPIRY_TOLERANCE};
 use super::format::Kind;
 use super::input::{Input, Limits};
@@ -120,36 +120,38 @@ impl Importer<'_> {
             return Err(self.refusal("data, which can't be compared with a pipe beforehand"));
         }
         let meter = Meter::new("importing", rate, true);
-        let (written, deleted, in_flight) = (Cell::new(0), Cell::new(0), Cell::new(0));
+        let (written, deleted, unconfirmed) = (Cell::new(0), Cell::new(0), Cell::new(0));
         let write = async |differences: &[Difference]| {
             // In a checked file without a header, a changed key is one that occurs again.
             if is_pipe || self.range.is_some() {
                 self.check_overwrite(differences)?;
             }
-            in_flight.set(in_flight.get() + 1);
-            let puts = self.client.write(differences).await;
-            in_flight.set(in_flight.get() - 1);
-            let puts = puts?;
+            unconfirmed.set(unconfirmed.get() + 1);
+            let puts = self.client.write(differences).await?;
+            unconfirmed.set(unconfirmed.get() - 1);
             written.set(written.get() + puts as u64);
             deleted.set(deleted.get() + (differences.len() - puts) as u64);
             Ok(())
         };
         let may_have_rows = !self.is_empty().await?;
         let mut ended = self.compare(input, &meter, may_have_rows, write).await;
-        if in_flight.get() > 0 {
+        // A write that has failed or was dropped may have been applied, a raw one also in part.
+        let is_exact = unconfirmed.get() == 0;
+        if !is_exact && ended.as_ref().is_err_and(|it| it.is::<Interrupted>()) {
             ended = Err(UnfinishedWrites.into());
         }
         meter.finish();
         let (rows, written, deleted) = (meter.rows(), written.get(), deleted.get());
         let counts = format!("{} written, {deleted} deleted", counted(written, "row"));
-        // A failed write may have been applied, too.
+
         let needs_flag = is_pipe && self.range.is_some();
         let flag = if needs_flag {
             " with `--overwrite`"
         } else {
             ""
         };
-        let advice = format!("the import is incomplete: {counts}; repeat it{flag}");
+        let bound = if is_exact { "" } else { "at least " };
+        let advice = format!("the import is incomplete: {bound}{counts}; it can be repeated{flag}");
         let expired = ended.inspect_err(|_| note(advice))?;
         let unchanged = rows.saturating_sub(written + expired);
         let json = json!({
@@ -261,7 +263,10 @@ impl Importer<'_> {
         meter: &Meter,
         process: impl AsyncFn(Batch) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let batches = input.batches(self.limits, meter.batch_bytes(BATCH_BYTES));
+        // Without a range, the keys of a batch are read at once.
+        let page_size = self.import.limit.page_size.filter(|_| self.range.is_none());
+        let bytes = page_size.map_or(BATCH_BYTES, |rows| rows as usize * ROW_OVERHEAD);
+        let batches = input.batches(self.limits, meter.batch_bytes(bytes.min(BATCH_BYTES)));
         let batches = batches.then(async |batch| {
             meter.pace(batch.as_ref().map_or(0, Batch::size)).await;
             batch

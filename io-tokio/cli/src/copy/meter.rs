@@ -7,6 +7,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use tokio::time::{Instant, sleep_until};
 
+use crate::background;
 use crate::failure::warn;
 use crate::output::counted;
 
@@ -21,6 +22,8 @@ pub(super) struct Meter {
     /// The time until which earlier batches have used the rate.
     used_until: Cell<Instant>,
     rows: Cell<u64>,
+    bytes: Cell<u64>,
+    is_visible: bool,
 }
 
 impl Meter {
@@ -33,7 +36,8 @@ impl Meter {
         let template = "{spinner} {prefix}: {msg}, {bytes}, {bytes_per_sec}, {elapsed}";
         bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| bar.style()));
         let bar = bar.with_prefix(activity).with_message("0 rows");
-        if !bar.is_hidden() {
+        let is_visible = !bar.is_hidden();
+        if is_visible {
             bar.enable_steady_tick(Duration::from_millis(200));
         }
         Meter {
@@ -41,6 +45,8 @@ impl Meter {
             rate,
             used_until: Cell::new(Instant::now()),
             rows: Cell::new(0),
+            bytes: Cell::new(0),
+            is_visible,
         }
     }
 
@@ -62,8 +68,14 @@ impl Meter {
 
     pub(super) fn add(&self, rows: usize, bytes: usize) {
         self.rows.set(self.rows() + rows as u64);
-        self.bar.set_message(self.to_string());
-        self.bar.inc(bytes as u64);
+        self.bytes.set(self.bytes.get() + bytes as u64);
+        if self.is_visible {
+            let (rows, bytes) = (self.to_string(), self.bytes.get());
+            self.show(move |bar| {
+                bar.set_position(bytes);
+                bar.set_message(rows);
+            });
+        }
     }
 
     pub(super) fn rows(&self) -> u64 {
@@ -71,21 +83,33 @@ impl Meter {
     }
 
     pub(super) fn is_visible(&self) -> bool {
-        !self.bar.is_hidden()
+        self.is_visible
+    }
+
+    /// The time since the last wait for the rate has ended.
+    pub(super) fn since_pacing(&self) -> Duration {
+        self.used_until.get().elapsed()
     }
 
     pub(super) fn set_activity(&self, activity: String) {
-        self.bar.set_prefix(activity);
+        self.show(|bar| bar.set_prefix(activity));
     }
 
     /// Prints a warning above the progress.
-    pub(super) fn warn(&self, message: impl Display) {
-        self.bar.suspend(|| warn(message));
+    pub(super) fn warn(&self, message: impl Display + Send + 'static) {
+        self.show(|bar| bar.suspend(|| warn(message)));
     }
 
     /// Removes the progress from the terminal.
     pub(super) fn finish(&self) {
-        self.bar.finish_and_clear();
+        self.show(|bar| bar.finish_and_clear());
+        background::flush();
+    }
+
+    /// Each call of the bar waits while the terminal is blocked.
+    fn show(&self, change: impl FnOnce(ProgressBar) + Send + 'static) {
+        let bar = self.bar.clone();
+        background::print(move || change(bar));
     }
 }
 

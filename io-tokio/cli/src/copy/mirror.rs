@@ -15,7 +15,7 @@ use super::replicator::Replicator;
 use super::{CLEAN_UP_TIME, STOP_GRACE};
 use crate::args::{Args, MirrorArgs};
 use crate::failure::{Failure, Interrupted, note, of_target};
-use crate::gc::remove_barrier;
+use crate::gc::{barrier_suffix, remove_barrier};
 use crate::output::{Output, with_strings};
 use crate::signal::stop_signal;
 
@@ -94,7 +94,7 @@ async fn report(
     let (limit, mut warnings) = (timeout.as_secs().max(5), 0);
     loop {
         sleep(STATUS_INTERVAL).await;
-        let stalled = replicator.stalled_for().as_secs();
+        let stalled = replicator.stalled_for().min(meter.since_pacing()).as_secs();
         if stalled / limit > std::mem::replace(&mut warnings, stalled / limit) {
             meter.warn(format!(
                 "no progress for {stalled}s; `tikv stores` checks a cluster"
@@ -136,7 +136,8 @@ async fn forget(
     let printed = out.line("forgotten", text, &with_strings(json, &["checkpoint"]));
     let name = state.barrier_name();
     let advice = || {
-        let command = format!("`tikv gc --remove-barrier '{name}'`");
+        let suffix = barrier_suffix(state.source.keyspace_id);
+        let command = format!("`tikv gc --remove-barrier '{name}{suffix}'`");
         note(format!(
             "if the mirror's source still has its barrier, run {command} there"
         ));

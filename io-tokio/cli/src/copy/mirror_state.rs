@@ -20,7 +20,7 @@ const CLAIM_LOCK: &[u8] = b"\xfftikv-mirror";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Location {
     cluster_id: Digits,
-    keyspace_id: Option<u32>,
+    pub(super) keyspace_id: Option<u32>,
 }
 
 impl Location {

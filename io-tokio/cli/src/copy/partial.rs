@@ -5,9 +5,10 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use flate2::bufread::GzDecoder;
+use same_file::Handle;
 
 use super::format::FileState;
 use super::input::read_line;
@@ -19,6 +20,8 @@ pub(super) struct Partial {
     pub(super) path: PathBuf,
     final_path: PathBuf,
     file: File,
+    /// Whether this export has taken over the contents.
+    is_started: bool,
     /// Syncs while the export goes on, so that the end need not wait for all of it.
     syncer: Option<(SyncSender<()>, JoinHandle<io::Result<()>>)>,
 }
@@ -34,8 +37,13 @@ impl Partial {
         if let Err(fs4::TryLockError::WouldBlock) = fs4::FileExt::try_lock(&file) {
             return Err(io::Error::other("another export is writing it"));
         }
+        #[cfg(unix)]
         if let Ok(replaced) = fs::metadata(&final_path) {
-            file.set_permissions(replaced.permissions())?;
+            use std::os::unix::fs::PermissionsExt;
+            // As private as the file that it replaces, but writable, so that it can be resumed.
+            file.set_permissions(PermissionsExt::from_mode(
+                replaced.permissions().mode() | 0o600,
+            ))?;
         }
         let ((sender, requests), clone) = (sync_channel(1), file.try_clone()?);
         let thread = thread::spawn(move || requests.iter().try_for_each(|()| clone.sync_data()));
@@ -44,6 +52,7 @@ impl Partial {
             path,
             final_path,
             file,
+            is_started: false,
             syncer,
         })
     }
@@ -61,13 +70,14 @@ impl Partial {
         intact.filter(|(state, _)| state.rows > 0)
     }
 
-    /// The time since the last write.
+    /// The time since an export has ended, or since its last write if it was killed.
     pub(super) fn idle_time(&self) -> Option<Duration> {
         self.file.metadata().ok()?.modified().ok()?.elapsed().ok()
     }
 
     /// Discards the bytes after this position.
     pub(super) fn start_at(&mut self, position: u64) -> io::Result<()> {
+        self.is_started = true;
         self.file.set_len(position)?;
         self.file.seek(SeekFrom::Start(position)).map(drop)
     }
@@ -84,19 +94,34 @@ impl Partial {
         if let Some(thread) = self.syncer.take().map(|(_, thread)| thread) {
             thread.join().unwrap_or(Ok(()))?;
         }
+        if let Ok(replaced) = fs::metadata(&self.final_path) {
+            self.file.set_permissions(replaced.permissions())?;
+        }
         self.file.sync_all()?;
+        if !self.is_at_path() {
+            return Err(io::Error::other("its partial file was deleted or replaced"));
+        }
         fs::rename(&self.path, &self.final_path)?;
         // Not every system can open or sync a directory.
         let directory = Path::with_file_name(&self.path, ".");
         let _ = File::open(directory).and_then(|directory| directory.sync_all());
         Ok(())
     }
+
+    /// After a deletion, the path may be that of another export's file.
+    fn is_at_path(&self) -> bool {
+        let own = self.file.try_clone().and_then(Handle::from_file);
+        matches!((own, Handle::from_path(&self.path)), (Ok(own), Ok(found)) if own == found)
+    }
 }
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        if self.file.metadata().is_ok_and(|it| it.len() == 0) {
+        if self.file.metadata().is_ok_and(|it| it.len() == 0) && self.is_at_path() {
             let _ = fs::remove_file(&self.path);
+        } else if self.is_started {
+            // The time for resuming begins now, even if the last write was long ago.
+            let _ = self.file.set_modified(SystemTime::now());
         }
         // The syncer's clone would keep the lock a little longer.
         let _ = fs4::FileExt::unlock(&self.file);

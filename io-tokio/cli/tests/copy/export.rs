@@ -288,3 +288,84 @@ fn the_page_size_limits_every_scan() {
     ));
     assert_eq!(largest.load(Relaxed), 3);
 }
+
+#[test]
+fn an_export_does_not_finish_the_partial_file_of_another() {
+    let site = Site::new();
+    site.fill(8);
+    fs::write(site.path("f"), "good").unwrap();
+    let first = site.start("export -o f --overwrite --rate 2KB");
+    let first = first.until(|_| size(&site.path("f.partial")) > 0);
+    fs::write(site.path("other"), "incomplete").unwrap();
+    fs::rename(site.path("other"), site.path("f.partial")).unwrap();
+    first.ends(1, "its partial file was deleted or replaced");
+    assert_eq!(fs::read(site.path("f")).unwrap(), b"good");
+}
+
+#[cfg(unix)]
+#[test]
+fn ctrl_c_while_the_barrier_is_set_leaves_nothing() {
+    let site = Site::new();
+    let (arrived, has_arrived) = std::sync::mpsc::sync_channel(1);
+    let (resume, may_resume) = std::sync::mpsc::channel::<()>();
+    let may_resume = std::sync::Mutex::new(may_resume);
+    site.cluster().on_request(move |request| {
+        if request.command.starts_with("SetGcBarrier") {
+            let _ = arrived.try_send(());
+            let _ = may_resume.lock().unwrap().recv_timeout(super::PATIENCE);
+        }
+        None
+    });
+    let export = site
+        .start("export -o f")
+        .until(|_| has_arrived.try_recv().is_ok())
+        .interrupt();
+    drop(resume);
+    export.ends(130, "interrupted");
+    assert_eq!(
+        (
+            site.barriers().len(),
+            fs::read_dir(&site.folder).unwrap().count()
+        ),
+        (0, 0)
+    );
+}
+
+#[cfg(unix)]
+#[test]
+fn an_export_that_has_just_ended_resumes_also_over_a_read_only_file() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let site = Site::new();
+    site.put("a", "1");
+    site.put("b", &"2".repeat(100_000));
+    fs::write(site.path("f"), "").unwrap();
+    fs::set_permissions(site.path("f"), fs::Permissions::from_mode(0o400)).unwrap();
+    let mode = |name| fs::metadata(site.path(name)).unwrap().permissions().mode() & 0o777;
+    let stalled = site
+        .start("export -o f --rate 100")
+        .until(|_| size(&site.path("f.partial")) > 0);
+    let partial = fs::File::open(site.path("f.partial")).unwrap();
+    partial.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    stalled.interrupt().ends(130, "to resume");
+    assert_eq!(mode("f.partial"), 0o600);
+    site.start("export -o f").ends(0, "after row 1");
+    assert_eq!(mode("f"), 0o400);
+}
+
+#[test]
+fn a_slow_export_reads_a_value_together_with_its_ttl() {
+    let site = Site::with_keyspaces();
+    let (client, ttl) = (site.raw_client(Some("a")), Duration::from_secs(3600));
+    let keys = || (0..8).map(|key| [key]);
+    site.wait(client.batch_put_with_ttl(keys().map(|key| (key, "old".repeat(100), ttl))));
+    let export = site.start("export --raw --keyspace a --rate 500 --page-size 4");
+    let export = export.until(|it| it.printed("out").contains("old"));
+    site.wait(client.batch_put(keys().map(|key| (key, "new"))));
+    let file = export.ends(0, "");
+    assert_eq!(
+        file.matches("old\"").count(),
+        file.matches("expires_at").count(),
+        "{file}"
+    );
+}

@@ -107,7 +107,7 @@ fn a_pipe_says_how_much_was_written_and_deletes_nothing_beyond_its_end() {
     assert!(
         import
             .printed("error")
-            .contains("3 rows written, 0 deleted; repeat it with `--overwrite`")
+            .contains("3 rows written, 0 deleted; it can be repeated with `--overwrite`")
     );
     import.ends(1, "standard input, line 5: the file is cut short");
     assert_eq!(
@@ -188,7 +188,7 @@ fn a_write_of_unknown_outcome_has_its_exit_status() {
     };
     site.cluster().on_request(lose);
     site.start("import f --timeout 3s")
-        .ends(3, "the import is incomplete");
+        .ends(3, "the import is incomplete: at least ");
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn ctrl_c_during_a_write_without_a_response_has_an_unknown_outcome() {
     assert!(
         import
             .printed("error")
-            .contains("the import is incomplete: 0 rows written")
+            .contains("the import is incomplete: at least 0 rows written")
     );
     import.ends(3, "writes in flight may still be applied");
 }

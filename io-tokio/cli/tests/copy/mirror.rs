@@ -203,13 +203,14 @@ fn an_output_that_is_closed_or_full_does_not_stop_the_mirror() {
     full.set_nonblocking(true).unwrap();
     while std::io::Write::write_all(&mut full, &[0; 64]).is_ok() {}
     full.set_nonblocking(false).unwrap();
+    let full = || std::os::fd::OwnedFd::from(full.try_clone().unwrap());
     source.fill(24);
-    let output = std::os::fd::OwnedFd::from(full).into();
-    let mirror = Process::with_output(source.command(&line(&target, "--rate 10KB")), Some(output));
-    mirror
-        .until(|_| target.rows("k/").len() == 24)
-        .interrupt()
-        .ends(0, "to resume");
+    // `--overwrite` causes a warning, since the mirror resumes.
+    let mut command = source.command(&line(&target, "--rate 10KB --overwrite"));
+    let child = command.stdout(full()).stderr(full()).spawn().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let _killed_at_the_end = Process { child, folder };
+    super::eventually(|| target.rows("k/").len() == 24);
 }
 
 #[test]
@@ -237,7 +238,7 @@ fn a_barrier_that_forgetting_missed_can_be_removed() {
         let name = listed.split_once('@').unwrap().0;
         site.fails(
             &format!("{line} --keyspace b --forget"),
-            &format!("`tikv gc --remove-barrier '{name}'`"),
+            &format!("`tikv gc --remove-barrier '{listed}'`"),
         );
         for (status, part) in [(0, ""), (1, "there is no barrier")] {
             let mut remove = site.command(&format!("gc {keyspace} --remove-barrier"));

@@ -105,8 +105,9 @@ async fn workload(sim: Sim, is_source_faulty: bool) -> Result<(), Failure> {
                 }
                 _ => {
                     sleep(Duration::from_millis(draw(6000))).await;
-                    // The low rate divides the first copy into several batches.
-                    let process = mirror(&source, &target, "--overwrite --rate 3000");
+                    // Both rates divide the first copy into batches. With the lower one, a process falls behind.
+                    let flags = format!("--overwrite --rate {}", [60, 3000][draw(2) as usize]);
+                    let process = mirror(&source, &target, &flags);
                     if let Ok(ended) = timeout(Duration::from_millis(draw(9000)), process).await {
                         let failure = ended.unwrap_err();
                         // Only the checks at its start give up after a temporary error.
