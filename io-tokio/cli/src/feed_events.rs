@@ -6,7 +6,8 @@ use tikv::driver::{
     Action, Driver, Endpoint, Event, Instant, Responder, Task, Ticket, TokioDriver,
 };
 
-use crate::{background, failure};
+// Events come from the client's tasks, which must not block.
+use crate::background::warn;
 
 /// A driver that prints a warning when a server is lost, or a feed waits for long or splits a region.
 /// Its text begins each warning about a server.
@@ -70,10 +71,4 @@ impl Driver for WarningDriver {
             _ => {}
         }
     }
-}
-
-/// Events come from the client's tasks, which must not block.
-fn warn(message: impl std::fmt::Display) {
-    let message = message.to_string();
-    background::print(move || failure::warn(message));
 }

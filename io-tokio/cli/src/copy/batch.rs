@@ -9,7 +9,7 @@ use tikv::{Key, KeyRange, Value};
 /// The keys of mirrors' checkpoints. They belong to their cluster, so no command copies or compares them.
 pub(super) const RESERVED: &[u8] = b"\xfftikv-mirror/";
 /// Counted for each row of a batch, so that one limit bounds both rows and bytes.
-pub(super) const ROW_OVERHEAD: usize = 256;
+const ROW_OVERHEAD: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {
@@ -54,6 +54,7 @@ impl Batch {
 pub(super) struct Batcher {
     rest: Option<KeyRange>,
     limit: usize,
+    pub(super) rows_max: Option<u32>,
     rows: Vec<Row>,
     bytes: usize,
     is_finished: bool,
@@ -65,6 +66,7 @@ impl Batcher {
         Batcher {
             rest: range,
             limit,
+            rows_max: None,
             rows: Vec::new(),
             bytes: 0,
             is_finished: false,
@@ -79,7 +81,8 @@ impl Batcher {
             return Some(self.take(span));
         };
         self.bytes += row.size() + ROW_OVERHEAD;
-        let end = (self.bytes >= self.limit).then(|| row.key.next());
+        let is_full = self.bytes >= self.limit || self.rows_max == Some(self.rows.len() as u32 + 1);
+        let end = is_full.then(|| row.key.next());
         self.rows.push(row);
         let end = end?;
         let span = self.rest.as_mut().map(|rest| {

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
 use humantime::{format_duration, format_rfc3339_seconds};
+use same_file::Handle;
 use serde_json::json;
 use tikv::error::Escaped;
 use tikv::gc::Barrier;
@@ -20,7 +21,8 @@ use super::meter::Meter;
 use super::partial::Partial;
 use super::text::{Bounds, Digits};
 use crate::args::{Args, ExportArgs};
-use crate::failure::{Failure, Interrupted, note, warn};
+use crate::background::{note, warn};
+use crate::failure::{Failure, Interrupted};
 use crate::output::{Output, with_strings};
 use crate::signal::stop_signal;
 
@@ -60,7 +62,8 @@ async fn export_to_file(
 ) -> Result<(), Failure> {
     let mut destination = Destination::open(&export.output, export.overwrite)?;
     let partial = destination.partial().map(|partial| partial.path.clone());
-    let earlier = destination.earlier_rows();
+    let identity = || Handle::from_path(partial.as_ref()?).ok();
+    let (own_file, earlier) = (identity(), destination.earlier_rows());
     // After the long read of the file, and before there is a barrier to remove.
     let stop = stop_signal(STOP_GRACE)?;
     let (state, barrier) = start(client, header, earlier, &mut destination, export).await?;
@@ -75,7 +78,8 @@ async fn export_to_file(
     let copied = copy(rows, state, destination, &meter, stop).await;
     meter.finish();
     if let Err(failure) = copied {
-        if let Some(partial) = partial.filter(|partial| partial.exists()) {
+        let can_resume = own_file.is_some() && identity() == own_file;
+        if let Some(partial) = partial.filter(|_| can_resume) {
             barrier.into_iter().for_each(Barrier::leave);
             let name = Escaped::new(partial.display());
             let ttl = format_duration(export.barrier_ttl);

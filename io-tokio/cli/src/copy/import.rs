@@ -13,7 +13,7 @@ use serde_json::json;
 use tikv::KeyRange;
 use tikv::error::Escaped;
 
-use super::batch::{Batch, ROW_OVERHEAD, unix_time};
+use super::batch::{Batch, unix_time};
 use super::client::{Client, Comparison, Difference, EXPIRY_TOLERANCE};
 use super::format::Kind;
 use super::input::{Input, Limits};
@@ -137,7 +137,7 @@ impl Importer<'_> {
         let mut ended = self.compare(input, &meter, may_have_rows, write).await;
         // A write that has failed or was dropped may have been applied, a raw one also in part.
         let is_exact = unconfirmed.get() == 0;
-        if !is_exact && ended.as_ref().is_err_and(|it| it.is::<Interrupted>()) {
+        if !is_exact && self.stop.peek().is_some() {
             ended = Err(UnfinishedWrites.into());
         }
         meter.finish();
@@ -265,8 +265,7 @@ impl Importer<'_> {
     ) -> Result<(), Failure> {
         // Without a range, the keys of a batch are read at once.
         let page_size = self.import.limit.page_size.filter(|_| self.range.is_none());
-        let bytes = page_size.map_or(BATCH_BYTES, |rows| rows as usize * ROW_OVERHEAD);
-        let batches = input.batches(self.limits, meter.batch_bytes(bytes.min(BATCH_BYTES)));
+        let batches = input.batches(self.limits, meter.batch_bytes(BATCH_BYTES), page_size);
         let batches = batches.then(async |batch| {
             meter.pace(batch.as_ref().map_or(0, Batch::size)).await;
             batch

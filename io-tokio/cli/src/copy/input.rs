@@ -73,9 +73,11 @@ impl Input {
         mut self,
         limits: Limits,
         batch_bytes: usize,
+        batch_rows: Option<u32>,
     ) -> impl Stream<Item = Result<Batch, Failure>> {
         let (sender, mut receiver) = tokio::sync::mpsc::channel(2);
         let mut batcher = Batcher::new(self.header().map(|it| it.bounds.range()), batch_bytes);
+        batcher.rows_max = batch_rows;
         std::thread::spawn(move || {
             loop {
                 let row = self.next_row(limits).map_err(|cause| self.error(cause));

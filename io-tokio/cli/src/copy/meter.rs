@@ -97,19 +97,21 @@ impl Meter {
 
     /// Prints a warning above the progress.
     pub(super) fn warn(&self, message: impl Display + Send + 'static) {
-        self.show(|bar| bar.suspend(|| warn(message)));
+        let bar = self.bar.clone();
+        background::print(move || bar.suspend(|| warn(message)));
     }
 
     /// Removes the progress from the terminal.
     pub(super) fn finish(&self) {
-        self.show(|bar| bar.finish_and_clear());
+        let bar = self.bar.clone();
+        background::print(move || bar.finish_and_clear());
         background::flush();
     }
 
     /// Each call of the bar waits while the terminal is blocked.
     fn show(&self, change: impl FnOnce(ProgressBar) + Send + 'static) {
         let bar = self.bar.clone();
-        background::print(move || change(bar));
+        background::update(move || change(bar));
     }
 }
 

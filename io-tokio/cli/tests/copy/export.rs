@@ -300,6 +300,7 @@ fn an_export_does_not_finish_the_partial_file_of_another() {
     fs::rename(site.path("other"), site.path("f.partial")).unwrap();
     first.ends(1, "its partial file was deleted or replaced");
     assert_eq!(fs::read(site.path("f")).unwrap(), b"good");
+    assert_eq!(site.barriers(), [""; 0]);
 }
 
 #[cfg(unix)]
@@ -368,4 +369,15 @@ fn a_slow_export_reads_a_value_together_with_its_ttl() {
         file.matches("expires_at").count(),
         "{file}"
     );
+}
+
+#[cfg(unix)]
+#[test]
+fn an_export_ends_although_standard_error_is_full() {
+    let site = Site::new();
+    for line in ["export", "export --raw"] {
+        let (export, _unread) = Process::blocked(site.command(line), false);
+        assert!(export.exited().child.wait().unwrap().success());
+    }
+    assert_eq!(site.barriers(), [""; 0]);
 }

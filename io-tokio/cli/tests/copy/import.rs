@@ -271,13 +271,19 @@ fn ctrl_c_during_a_write_without_a_response_has_an_unknown_outcome() {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     static IS_SENT: AtomicBool = AtomicBool::new(false);
-    let site = with_file(SAMPLE);
+    let site = Site::new();
     site.cluster().on_request(|request| {
         let is_write = request.command == "Prewrite";
         IS_SENT.fetch_or(is_write, Relaxed);
         is_write.then_some(tikv_mock::Failure::Delay(super::PATIENCE))
     });
-    let import = site.start("import f").until(|_| IS_SENT.load(Relaxed));
+    // The error of the last line must not hide the writes before it.
+    let import = site
+        .start("import - --rate 1000")
+        .input(SAMPLE.replace("rows", "x"));
+    let import = import.until(|_| IS_SENT.load(Relaxed));
+    // The rate delays that line by less than this.
+    std::thread::sleep(std::time::Duration::from_millis(500));
     let import = import.interrupt().exited();
     assert!(
         import

@@ -199,17 +199,10 @@ fn an_output_that_is_closed_or_full_does_not_stop_the_mirror() {
     Process::with_output(once, Some(super::closed_pipe())).ends(0, "");
     assert_eq!(target.rows("k/").len(), 12);
 
-    let (mut full, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
-    full.set_nonblocking(true).unwrap();
-    while std::io::Write::write_all(&mut full, &[0; 64]).is_ok() {}
-    full.set_nonblocking(false).unwrap();
-    let full = || std::os::fd::OwnedFd::from(full.try_clone().unwrap());
     source.fill(24);
     // `--overwrite` causes a warning, since the mirror resumes.
-    let mut command = source.command(&line(&target, "--rate 10KB --overwrite"));
-    let child = command.stdout(full()).stderr(full()).spawn().unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let _killed_at_the_end = Process { child, folder };
+    let command = source.command(&line(&target, "--rate 10KB --overwrite"));
+    let _running = Process::blocked(command, true);
     super::eventually(|| target.rows("k/").len() == 24);
 }
 

@@ -194,6 +194,27 @@ impl Process {
         Process { child, folder }
     }
 
+    /// Starts a command whose standard error is full, and perhaps its output. That lasts while the stream is kept.
+    #[cfg(unix)]
+    fn blocked(
+        mut command: Command,
+        is_output_full: bool,
+    ) -> (Self, std::os::unix::net::UnixStream) {
+        let (mut full, unread) = std::os::unix::net::UnixStream::pair().unwrap();
+        full.set_nonblocking(true).unwrap();
+        while std::io::Write::write_all(&mut full, &[0; 64]).is_ok() {}
+        full.set_nonblocking(false).unwrap();
+        let full = || Stdio::from(std::os::fd::OwnedFd::from(full.try_clone().unwrap()));
+        let output = if is_output_full {
+            full()
+        } else {
+            Stdio::null()
+        };
+        let child = command.stdout(output).stderr(full()).spawn().unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        (Process { child, folder }, unread)
+    }
+
     fn printed(&self, name: &str) -> String {
         String::from_utf8_lossy(&fs::read(self.folder.path().join(name)).unwrap()).into()
     }

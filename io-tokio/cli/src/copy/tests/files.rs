@@ -26,7 +26,8 @@ async fn read_as(
     limits: Limits,
 ) -> Result<Vec<Row>, String> {
     let read = async {
-        let batches = Input::open("f", Cursor::new(file.into()), has_header)?.batches(limits, 1);
+        let batches =
+            Input::open("f", Cursor::new(file.into()), has_header)?.batches(limits, 1, None);
         batches.map_ok(|batch| batch.rows).try_concat().await
     };
     read.await.map_err(|error: Failure| error.to_string())
@@ -265,7 +266,7 @@ async fn an_endless_line_is_not_read_whole() {
             Cursor::new(SAMPLE.split_inclusive('\n').next().unwrap()).chain(std::io::repeat(byte));
         let mut batches = Input::open("f", endless, true)
             .unwrap()
-            .batches(LIMITS, 1)
+            .batches(LIMITS, 1, None)
             .boxed();
         let error = batches.try_next().await.unwrap_err().to_string();
         assert!(

@@ -124,3 +124,12 @@ async fn the_rate_is_kept_and_idle_time_is_not_saved_up() {
         assert_eq!(start.elapsed(), Duration::from_secs(expected));
     }
 }
+
+#[test]
+fn a_limit_of_rows_does_not_depend_on_their_size() {
+    let mut batcher = Batcher::new(None, usize::MAX);
+    batcher.rows_max = Some(2);
+    let rows = ["a", "b", "c", "d"].map(|key| Some(row(key, &"v".repeat(4000))));
+    let is_full = rows.map(|row| batcher.push(row).is_some());
+    assert_eq!(is_full, [false, true, false, true]);
+}
