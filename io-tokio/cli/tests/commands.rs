@@ -9,8 +9,21 @@ mod workloads;
 
 use std::io::Write;
 use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 
 use tikv_mock::server::GrpcCluster;
+
+/// The longest wait for something that must happen.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[track_caller]
+fn eventually(mut is_so: impl FnMut() -> bool) {
+    let until = Instant::now() + PATIENCE;
+    while !is_so() {
+        assert!(Instant::now() < until, "the condition was not met in time");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
 
 async fn tikv(cluster: &GrpcCluster, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));

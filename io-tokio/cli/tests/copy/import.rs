@@ -268,22 +268,21 @@ fn a_row_that_is_about_to_expire_may_be_missing() {
 #[cfg(unix)]
 #[test]
 fn ctrl_c_during_a_write_without_a_response_has_an_unknown_outcome() {
-    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-    static IS_SENT: AtomicBool = AtomicBool::new(false);
+    static WRITES: AtomicUsize = AtomicUsize::new(0);
     let site = Site::new();
     site.cluster().on_request(|request| {
         let is_write = request.command == "Prewrite";
-        IS_SENT.fetch_or(is_write, Relaxed);
+        WRITES.fetch_add(is_write.into(), Relaxed);
         is_write.then_some(tikv_mock::Failure::Delay(super::PATIENCE))
     });
     // The error of the last line must not hide the writes before it.
     let import = site
         .start("import - --rate 1000")
         .input(SAMPLE.replace("rows", "x"));
-    let import = import.until(|_| IS_SENT.load(Relaxed));
-    // The rate delays that line by less than this.
-    std::thread::sleep(std::time::Duration::from_millis(500));
+    // Each of the five rows is a batch of its own, and that line follows the last one.
+    let import = import.until(|_| WRITES.load(Relaxed) >= 5);
     let import = import.interrupt().exited();
     assert!(
         import

@@ -8,7 +8,7 @@ mod mirror;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tempfile::TempDir;
 use tikv::request::proto::kvrpcpb::ApiVersion;
@@ -16,8 +16,7 @@ use tikv::{KeyRange, KvPair, RawClient, TransactionClient};
 use tikv_mock::server::{GrpcCluster, GrpcClusterBuilder};
 use tokio::runtime::Runtime;
 
-/// The longest wait for something that must happen.
-const PATIENCE: Duration = Duration::from_secs(120);
+use super::{PATIENCE, eventually};
 
 /// A cluster on threads of its own, so that a test can block, and a folder in which commands run.
 struct Site {
@@ -276,15 +275,6 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-    }
-}
-
-#[track_caller]
-fn eventually(mut is_so: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
-    while !is_so() {
-        assert!(Instant::now() < until, "the condition was not met in time");
-        std::thread::sleep(Duration::from_millis(5));
     }
 }
 

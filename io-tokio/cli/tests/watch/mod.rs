@@ -10,8 +10,7 @@ use tikv_mock::server::{GrpcCluster, GrpcClusterBuilder};
 use tikv_mock::{Cluster, RegistrationError};
 use tokio::runtime::Runtime;
 
-/// The longest wait for something that must happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+use super::{PATIENCE, eventually};
 
 /// A cluster on threads of its own, so that a test can block.
 struct Setup {
@@ -115,15 +114,6 @@ impl Drop for Watch {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-    }
-}
-
-#[track_caller]
-fn eventually(mut is_so: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
-    while !is_so() {
-        assert!(Instant::now() < until, "the condition was not met in time");
-        std::thread::sleep(Duration::from_millis(2));
     }
 }
 
