@@ -135,18 +135,29 @@ pub(crate) struct RawOptions {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RawWork {
     Keys,
-    Ranges,
+    /// Whole regions, with [a limit for each store](regions_per_store).
+    Regions,
+    Scans,
 }
 
 impl RawWork {
     /// The maximum number of requests in flight for one call.
     pub(crate) fn concurrency(self, config: &ProtocolConfig) -> usize {
         match (config.requests.raw_concurrency, self) {
-            (0, RawWork::Keys) if config.stores.max_in_flight.is_none() => 128,
-            // A request may read or delete a whole region, or take a slot that other calls need.
+            (0, RawWork::Keys | RawWork::Regions) if config.stores.max_in_flight.is_none() => 128,
+            // A response may be large, or a request may take a slot that other calls need.
             (0, _) => 16,
             (set, _) => set,
         }
+    }
+}
+
+/// The maximum number of a call's requests to one store that read or delete a whole region each.
+/// They queue for the store's few threads, ahead of the requests of other calls.
+pub(crate) fn regions_per_store(config: &ProtocolConfig) -> usize {
+    match config.requests.raw_concurrency {
+        0 => 24,
+        set => set,
     }
 }
 
@@ -550,15 +561,16 @@ mod tests {
     #[test]
     fn a_concurrency_that_is_set_applies_to_all_calls() {
         for (set, expected) in [
-            (0, [128, 16]),
-            (1, [1, 1]),
-            (16, [16, 16]),
-            (128, [128, 128]),
+            (0, ([128, 128, 16], 24)),
+            (1, ([1; 3], 1)),
+            (16, ([16; 3], 16)),
+            (128, ([128; 3], 128)),
         ] {
             let mut config = ProtocolConfig::default();
             config.requests.raw_concurrency = set;
-            let found = [RawWork::Keys, RawWork::Ranges].map(|work| work.concurrency(&config));
-            assert_eq!(found, expected);
+            let works = [RawWork::Keys, RawWork::Regions, RawWork::Scans];
+            let found = works.map(|work| work.concurrency(&config));
+            assert_eq!((found, regions_per_store(&config)), expected);
         }
     }
 

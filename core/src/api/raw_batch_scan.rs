@@ -79,7 +79,7 @@ impl RawClient {
             let (client, config) = (self.for_steps(), &self.handle.call_options.config);
             let mut found = vec![Vec::new(); ranges.len()];
             // The unfinished scans share the concurrency, so that it bounds all their requests.
-            let (concurrency, mut left) = (RawWork::Ranges.concurrency(config), ranges.len());
+            let (concurrency, mut left) = (RawWork::Scans.concurrency(config), ranges.len());
             let share_of =
                 |left: usize| u32::try_from(concurrency / left.max(1)).unwrap_or(u32::MAX);
             let share = Arc::new(AtomicU32::new(share_of(left)));

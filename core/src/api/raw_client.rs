@@ -22,8 +22,8 @@ use crate::call::{CallOptions, counted};
 use crate::dispatch::ClientHandle;
 use crate::driver::Driver;
 use crate::raw::{
-    Checksum, ColumnFamily, Pair, Raw, RawOptions, RawWork, Swap, Ttl, split_delete_range,
-    whole_seconds,
+    Checksum, ColumnFamily, Pair, Raw, RawOptions, RawWork, Swap, Ttl, regions_per_store,
+    split_delete_range, whole_seconds,
 };
 use crate::telemetry::metrics::Measure;
 use crate::txn::snapshot::ReadServices;
@@ -739,8 +739,9 @@ impl RawClient {
         range: KeyRange,
     ) -> Replies<M::Response> {
         let request = self.send(message).of_call(call).over([range]);
-        let concurrency = RawWork::Ranges.concurrency(&self.handle.call_options.config);
-        request.concurrency(concurrency).stream()
+        let config = &self.handle.call_options.config;
+        let request = request.concurrency(RawWork::Regions.concurrency(config));
+        request.per_store(regions_per_store(config)).stream()
     }
 }
 

@@ -250,6 +250,12 @@ impl<M: TikvRequest> Request<M> {
         self
     }
 
+    /// Limits the requests in flight to each store.
+    pub(super) fn per_store(mut self, requests: usize) -> Self {
+        self.sender.per_store = requests;
+        self
+    }
+
     fn to(mut self, destination: Destination) -> Self {
         self.sender.to = destination;
         self

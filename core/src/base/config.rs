@@ -240,8 +240,8 @@ pub struct RequestConfig {
     /// The rule for the size of a scan's pages.
     pub page_sizing: PageSizing,
     /// The maximum number of requests in flight for one raw call. Default 0, which chooses by call:
-    /// 128 for batches of keys, and 16 for range deletions, checksums and `batch_scan`, whose
-    /// requests are more work for a store. With `stores.max_in_flight`, 0 means 16 for all calls.
+    /// 128, of which range deletions and checksums send at most 24 to one store, and 16 for
+    /// `batch_scan`. With `stores.max_in_flight`, 0 means 16 for all calls.
     pub raw_concurrency: usize,
     /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding
     /// of transactional keys adds one byte to every eight, so with the default of 8 KiB they can

@@ -9,6 +9,7 @@
 //! | `over_range` | work over all regions of some ranges |
 //! | `batch` | the size limit of a request |
 //! | `concurrency` | the limit of requests in flight for one call |
+//! | `store_queues` | the limit of a call's requests in flight to one store |
 //! | `cursor` | the position of a scan |
 //! | `page` | the rows of one scan response |
 //! | `sent_items` | the keys that may be locked, and need a rollback |
@@ -27,6 +28,7 @@ mod page;
 mod sent_items;
 pub(crate) mod split;
 mod storage_check;
+mod store_queues;
 mod to_key;
 mod to_region;
 
@@ -46,6 +48,7 @@ pub use page::{Page, PageIter};
 pub(crate) use sent_items::SentItems;
 pub(crate) use split::{presplit, split_and_scatter};
 pub(crate) use storage_check::{CheckedStore, StoreRequirement, require};
+pub(crate) use store_queues::StoreQueues;
 pub(crate) use to_key::{Failed, send_to};
 pub(crate) use to_region::{
     CommitGuard, CommitParts, RequestKind, SendOptions, SendOutcome, response_to, send,

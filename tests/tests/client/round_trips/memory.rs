@@ -1,9 +1,10 @@
 //! Memory and requests that follow the size of the data.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use futures_util::future::join;
 use tikv_core::interceptor::{InterceptedRequest, Interceptor};
 use tikv_core::{ProtocolConfig, RawClient, Result, Transaction, TransactionOptions};
 use tikv_mock::sim::{SeededRun, Sim};
@@ -186,8 +187,8 @@ fn regions(count: usize) -> (SeededRun, Vec<String>) {
 #[test]
 fn raw_batches_send_128_requests_at_once_unless_a_limit_is_set() {
     for (count, set, batch, range) in [
-        (100, None, 1, 7),
-        (1_000, None, 8, 63),
+        (100, None, 1, 2),
+        (1_000, None, 8, 14),
         (100, Some(16), 7, 7),
     ] {
         let (run, keys) = regions(count);
@@ -209,6 +210,51 @@ fn raw_batches_send_128_requests_at_once_unless_a_limit_is_set() {
                 round_trips(&sim, raw.batch_delete(&keys)).await,
                 (Ok(()), batch)
             );
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_raw_call_over_regions_sends_one_store_24_requests_at_once() {
+    // The number of stores that lead regions, and the round trips.
+    for (leaders, expected) in [(3, 14), (2, 21), (1, 42)] {
+        let (run, keys) = regions(1_000);
+        run.run(async |sim| {
+            sim.with_cluster(|cluster, now_ms| {
+                // Neighbours have the same leader, so that the order of the keys would not do.
+                for (index, key) in keys.iter().enumerate() {
+                    let region = crate::region_of(cluster, key);
+                    cluster.transfer_leader(now_ms, region, 1 + index as u64 * leaders / 1_000);
+                    cluster.send_region_heartbeat(region);
+                }
+            });
+            let raw = sim.raw_client().await?;
+            raw.batch_put(keys.iter().map(|key| (key, "v"))).await?;
+            let arrivals = Arc::new(Mutex::new(Vec::new()));
+            let seen = arrivals.clone();
+            sim.cluster().on_request(move |request| {
+                let is_range = matches!(request.command, "RawChecksum" | "RawDeleteRange");
+                seen.lock()
+                    .unwrap()
+                    .extend(request.store.filter(|_| is_range));
+                None
+            });
+            let first_wave = async || {
+                sim.sleep(2 * crate::WAY).await;
+                let arrived = arrivals.lock().unwrap();
+                Vec::from_iter(
+                    (1..=leaders).map(|id| arrived.iter().filter(|it| **it == id).count()),
+                )
+            };
+            let wave = vec![24; leaders as usize];
+            let ((sum, trips), first) =
+                join(round_trips(&sim, raw.checksum(..)), first_wave()).await;
+            assert_eq!((sum?.keys, trips, &first), (1_000, expected, &wave));
+            arrivals.lock().unwrap().clear();
+            let deleted = join(round_trips(&sim, raw.delete_range(..)), first_wave()).await;
+            assert_eq!(deleted, ((Ok(()), expected), wave));
+            assert_eq!(raw.checksum(..).await?.keys, 0);
             Ok(())
         });
     }

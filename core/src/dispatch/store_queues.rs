@@ -1,0 +1,63 @@
+//! Orders the parts of a call, so that no store has more than a limit of them in flight. No I/O.
+
+use std::collections::{BTreeMap, VecDeque};
+
+/// The parts of a call that have not begun. A store at its limit holds up only its own parts.
+pub(crate) struct StoreQueues<P> {
+    /// The parts that may begin, with their stores.
+    ready: VecDeque<(u64, P)>,
+    /// The parts that wait for another one of their store to end.
+    held: BTreeMap<u64, VecDeque<P>>,
+}
+
+impl<P> StoreQueues<P> {
+    /// Queues parts, each with the id of its store. Those of one store begin in their order.
+    pub(crate) fn new(parts: impl IntoIterator<Item = (u64, P)>, per_store: usize) -> Self {
+        let (mut ready, mut held) = (VecDeque::new(), BTreeMap::<_, VecDeque<_>>::new());
+        let mut counts = BTreeMap::<u64, usize>::new();
+        for (store, part) in parts {
+            let count = counts.entry(store).or_default();
+            *count += 1;
+            match *count <= per_store {
+                true => ready.push_back((store, part)),
+                false => held.entry(store).or_default().push_back(part),
+            }
+        }
+        StoreQueues { ready, held }
+    }
+
+    /// Returns a part that may begin now, with its store.
+    pub(crate) fn begin(&mut self) -> Option<(u64, P)> {
+        self.ready.pop_front()
+    }
+
+    /// Records that a part of `store` has ended.
+    pub(crate) fn on_end(&mut self, store: u64) {
+        let next = self.held.get_mut(&store).and_then(VecDeque::pop_front);
+        self.ready.extend(next.map(|part| (store, part)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn begin_all(queues: &mut StoreQueues<char>) -> String {
+        std::iter::from_fn(|| queues.begin())
+            .map(|it| it.1)
+            .collect()
+    }
+
+    #[test]
+    fn a_store_at_its_limit_holds_up_only_its_own_parts() {
+        let parts = || [1, 1, 1, 1, 2, 2, 2].into_iter().zip('a'..);
+        let mut queues = StoreQueues::new(parts(), 2);
+        assert_eq!(begin_all(&mut queues), "abef");
+        for (ended, next) in [(2, "g"), (2, ""), (1, "c"), (2, ""), (1, "d"), (1, "")] {
+            queues.on_end(ended);
+            assert_eq!(begin_all(&mut queues), next);
+        }
+        let mut unlimited = StoreQueues::new(parts(), usize::MAX);
+        assert_eq!(begin_all(&mut unlimited), "abcdefg");
+    }
+}
