@@ -75,7 +75,11 @@ pub(crate) enum RegionError {
     DeadlineExceeded {
         message: Arc<str>,
     },
-    MismatchPeerId,
+    /// The store has another peer of the region than the request names.
+    MismatchPeerId {
+        requested: u64,
+        actual: u64,
+    },
     InvalidMaxTsUpdate {
         message: Arc<str>,
     },
@@ -171,8 +175,9 @@ impl RegionError {
         if message.contains("Deadline is exceeded") {
             return RegionError::DeadlineExceeded { message };
         }
-        if error.mismatch_peer_id.is_some() {
-            return RegionError::MismatchPeerId;
+        if let Some(peers) = error.mismatch_peer_id {
+            let (requested, actual) = (peers.request_peer_id, peers.store_peer_id);
+            return RegionError::MismatchPeerId { requested, actual };
         }
         if message.contains("invalid max_ts update") {
             return RegionError::InvalidMaxTsUpdate { message };
@@ -214,7 +219,7 @@ impl RegionError {
             | RegionError::ProposalInMergingMode
             | RegionError::DataIsNotReady
             | RegionError::DeadlineExceeded { .. }
-            | RegionError::MismatchPeerId
+            | RegionError::MismatchPeerId { .. }
             | RegionError::InvalidMaxTsUpdate { .. } => false,
         }
     }
@@ -257,7 +262,7 @@ impl RegionError {
             RegionError::ReadIndexNotReady => "read_index_not_ready",
             RegionError::ProposalInMergingMode => "proposal_in_merging_mode",
             RegionError::DataIsNotReady => "data_is_not_ready",
-            RegionError::MismatchPeerId => "mismatch_peer_id",
+            RegionError::MismatchPeerId { .. } => "mismatch_peer_id",
             RegionError::InvalidMaxTsUpdate { .. } => "invalid_max_ts_update",
             RegionError::Unknown { .. } => "unknown",
         }
@@ -295,6 +300,10 @@ impl RegionError {
             RegionError::StoreNotMatch { actual_store } => {
                 format!("the address belongs to store {actual_store}").into()
             }
+            RegionError::MismatchPeerId { requested, actual } => {
+                format!("the request is for peer {requested}, but the store has peer {actual}")
+                    .into()
+            }
             RegionError::RecoveryInProgress
             | RegionError::IsWitness
             | RegionError::RegionNotFound
@@ -305,8 +314,7 @@ impl RegionError {
             | RegionError::RegionNotInitialized
             | RegionError::ReadIndexNotReady
             | RegionError::ProposalInMergingMode
-            | RegionError::DataIsNotReady
-            | RegionError::MismatchPeerId => self.label().into(),
+            | RegionError::DataIsNotReady => self.label().into(),
         };
         let refusal = RegionRefusal::new(region, store, self.label(), message);
         Error::Region(Box::new(refusal))
@@ -459,7 +467,7 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
         E::RegionNotFound if !route.leader_tried => {
             verdict(Retry, &[Invalidate(Other), UseLeader, OnceMore])
         }
-        E::RegionNotFound | E::KeyNotInRegion { .. } | E::MismatchPeerId => relocate(Other),
+        E::RegionNotFound | E::KeyNotInRegion { .. } | E::MismatchPeerId { .. } => relocate(Other),
         E::EpochNotMatch { current } => epoch_not_match(current, route.region),
         E::BucketVersionNotMatch { .. } => verdict(Relocate, &[Effect::ReplaceBuckets]),
         E::ServerIsBusy {

@@ -346,6 +346,21 @@ fn should_not_retry_flashback() {
 }
 
 #[test]
+fn a_mismatch_names_both_peers() {
+    let mismatch = error(|e| {
+        e.mismatch_peer_id = Some(errorpb::MismatchPeerId {
+            request_peer_id: 12,
+            store_peer_id: 34,
+        });
+    });
+    let text = mismatch.to_error(9, 1).to_string();
+    assert!(
+        text.contains("for peer 12, but the store has peer 34"),
+        "{text}"
+    );
+}
+
+#[test]
 fn witnesses_and_recoveries_have_pauses_of_their_own() {
     for (error, kind) in [
         (RegionError::IsWitness, BackoffKind::IsWitness),
