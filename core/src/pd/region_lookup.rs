@@ -131,8 +131,7 @@ impl PdClient {
     ) -> Result<Option<PdRegion>> {
         loop {
             let mut batched = None;
-            // PD does not forward `QueryRegion`.
-            if !self.support.lacks_query_region() && self.forwarder().is_none() {
+            if self.may_batch_lookups() {
                 let lookup = self.query(call.io(), Member::Leader, query.clone());
                 let (lookup, refused) = (pin!(lookup), pin!(self.probe_refused()));
                 let ended = call.wait(Why::Response, select(lookup, refused)).await;
@@ -153,6 +152,12 @@ impl PdClient {
                 Err(error) => call.back_off(BackoffKind::PdRpc, error).await?,
             }
         }
+    }
+
+    /// PD does not forward `QueryRegion`. And a member crashes if that request arrives while it
+    /// starts, so after an outage one of another kind has to succeed first.
+    fn may_batch_lookups(&self) -> bool {
+        !self.support.lacks_query_region() && self.forwarder().is_none() && !self.is_lost()
     }
 
     /// Looks up a region once, together with all that are looked up at the same time.

@@ -294,3 +294,31 @@ fn a_call_that_joins_a_look_up_late_has_its_own_budget() {
         Ok(())
     });
 }
+
+/// PD 8.5.7 crashes if `QueryRegion` arrives while it starts.
+#[test]
+fn a_member_that_was_lost_gets_no_batch_before_it_has_responded() {
+    calm(&["m"]).run(async |sim| {
+        let regions = sim.client().await?.regions();
+        regions.locate("a").await?;
+        let outage = sim.cluster().stop_pd();
+        let arrived = Arc::new(Mutex::new(Vec::new()));
+        let seen = arrived.clone();
+        let restart = async {
+            sim.sleep(Duration::from_secs(2)).await;
+            sim.cluster().on_request(move |request| {
+                let is_lookup = request.command.ends_with("Region");
+                seen.lock()
+                    .unwrap()
+                    .extend(is_lookup.then_some(request.command));
+                None
+            });
+            drop(outage);
+        };
+        let region = futures_util::join!(regions.locate("z"), restart).0?;
+        regions.invalidate(&region);
+        regions.locate("z").await?;
+        assert_eq!(*arrived.lock().unwrap(), ["GetRegion", "QueryRegion"]);
+        Ok(())
+    });
+}
