@@ -86,6 +86,8 @@ pub(crate) struct PdClient {
     pub(super) keyspace: OnceLock<KeyspaceFound>,
     /// Whether that is configured to have its own safe points.
     pub(super) has_own_gc: AtomicBool,
+    /// Whether its collector may keep a safe point under a metadata key of the keyspace.
+    pub(super) has_safe_point_key: AtomicBool,
 }
 
 /// A keyspace that can be used.
@@ -124,6 +126,7 @@ impl PdClient {
             mode,
             keyspace: OnceLock::new(),
             has_own_gc: AtomicBool::new(false),
+            has_safe_point_key: AtomicBool::new(false),
         })
     }
 

@@ -21,6 +21,8 @@ use crate::call::Call;
 const PAGE: u32 = 100;
 /// The name of the keyspace with the id 0.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
+/// The setting that says whether a keyspace has its own safe points.
+const GC_MANAGEMENT_TYPE: &str = "gc_management_type";
 /// PD's error message for a keyspace that it does not have.
 const MISSING: &str = "keyspace does not exist";
 
@@ -42,7 +44,7 @@ impl PdClient {
                 let name = keyspace.to_string().into();
                 return Err(Error::KeyspaceNotFound { name });
             };
-            self.has_own_gc.store(has_own_gc(&meta), Ordering::Relaxed);
+            self.note_gc_settings(&meta);
             if let Some(found) = judge(meta)? {
                 // This is the only writer.
                 let _ = self.keyspace.set(found.clone());
@@ -66,8 +68,14 @@ impl PdClient {
             let name = name.as_str().into();
             return Ok(Some(Error::KeyspaceNotFound { name }));
         };
-        self.has_own_gc.store(has_own_gc(&meta), Ordering::Relaxed);
+        self.note_gc_settings(&meta);
         Ok((meta.state() != KeyspaceState::Enabled).then(|| in_state(name, meta.state())))
+    }
+
+    fn note_gc_settings(&self, meta: &KeyspaceMeta) {
+        self.has_own_gc.store(has_own_gc(meta), Ordering::Relaxed);
+        self.has_safe_point_key
+            .store(has_safe_point_key(meta), Ordering::Relaxed);
     }
 
     /// Whether the client's keyspace is configured to have its own safe points.
@@ -158,8 +166,18 @@ pub(crate) fn keyspace_id(meta: &KeyspaceMeta) -> Option<u32> {
 }
 
 fn has_own_gc(meta: &KeyspaceMeta) -> bool {
-    let kind = meta.config.get("gc_management_type");
+    let kind = meta.config.get(GC_MANAGEMENT_TYPE);
     kind.is_some_and(|kind| kind == "keyspace_level")
+}
+
+/// Collectors also follow an older setting, which PD's server ignores.
+/// (PD Go client: `IsKeyspaceUsingKeyspaceLevelGC`)
+fn has_safe_point_key(meta: &KeyspaceMeta) -> bool {
+    let version = meta.config.get("safe_point_version");
+    match meta.config.contains_key(GC_MANAGEMENT_TYPE) {
+        true => has_own_gc(meta),
+        false => version.is_some_and(|version| version == "v2"),
+    }
 }
 
 /// Whether a keyspace can be used; `None` if it is being created.

@@ -3,6 +3,7 @@
 //! | state | where it is |
 //! |---|---|
 //! | transactions' safe point | the metadata key [`SAFE_POINT_KEY`], a decimal number |
+//! | the same of a keyspace with a collector of its own | that key behind `/keyspaces/tidb/ID` |
 //! | barrier | a service safe point |
 //! | GC safe point | `GetGCSafePoint`, `UpdateGCSafePoint` |
 //!
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::join3;
 use tikv_proto::{meta_storagepb, pdpb};
 
 use super::state::{Advanced, GcAdvance, GcState};
@@ -48,18 +49,28 @@ pub(super) struct ServiceSafePoints<'a> {
 
 impl ServiceSafePoints<'_> {
     pub(super) async fn state(&self, call: &mut Call<'_>) -> Result<GcState> {
-        let mut beside = call.split();
+        let (mut beside, mut for_keyspace) = (call.split(), call.split());
         let request = pdpb::GetGcSafePointRequest::default();
-        let (saved, gc) = join(
+        let (saved, own, gc) = join3(
             self.metadata(&mut beside, (SAFE_POINT_KEY, "")),
+            self.keyspace_safe_point(&mut for_keyspace),
             self.pd.call_member(call, self.member, request),
         )
         .await;
         let gc_safe_point = gc?.safe_point.into();
-        Ok(GcState::new(
-            parse_safe_point(saved?.first())?,
-            gc_safe_point,
-        ))
+        // These stores collect every keyspace by the cluster's safe point, so both apply.
+        let txn_safe_point = parse_safe_point(saved?.first())?.max(own?);
+        Ok(GcState::new(txn_safe_point, gc_safe_point))
+    }
+
+    /// The safe point that a collector of the client's keyspace has saved; zero without one.
+    async fn keyspace_safe_point(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+        let has_key = self.pd.has_safe_point_key.load(Ordering::Relaxed);
+        let Some(id) = self.pd.codec().keyspace().filter(|_| has_key) else {
+            return Ok(Timestamp::ZERO);
+        };
+        let key = format!("/keyspaces/tidb/{id}{SAFE_POINT_KEY}");
+        parse_safe_point(self.metadata(call, (key, String::new())).await?.first())
     }
 
     /// Advances the transactions' safe point to `target`, or to the lowest barrier or transaction
@@ -266,9 +277,9 @@ fn parse_safe_point(entry: Option<&meta_storagepb::KeyValue>) -> Result<Timestam
     match entry.filter(|entry| !entry.value.is_empty()) {
         None => Ok(Timestamp::ZERO),
         Some(entry) => number(entry).ok_or_else(|| {
-            let value = String::from_utf8_lossy(&entry.value);
+            let [key, value] = [&entry.key, &entry.value].map(|it| String::from_utf8_lossy(it));
             Error::protocol(format!(
-                "the safe point in PD's key {SAFE_POINT_KEY} is not a number: {value:?}"
+                "the safe point in PD's key {key} is not a number: {value:?}"
             ))
         }),
     }

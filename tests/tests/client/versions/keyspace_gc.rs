@@ -1,11 +1,12 @@
 //! A keyspace with its own safe point, on stores that apply the cluster's to all keys.
 
 use tikv_core::error::Feature;
-use tikv_core::{Error, Result, TransactionClient};
+use tikv_core::{Error, Result, Timestamp, TransactionClient};
 use tikv_mock::sim::Sim;
 use tikv_proto::keyspacepb::KeyspaceState;
+use tikv_proto::meta_storagepb::PutRequest;
 
-use super::gc::safe_points;
+use super::gc::{SAVED, safe_points};
 use super::{MINUTE, SECOND, put, refusal};
 use crate::{calm, client_with};
 
@@ -83,4 +84,49 @@ fn a_released_pd_ignores_the_setting() {
         assert_eq!(cluster.gc().run(MINUTE).await?.resolved_locks, 1);
         Ok(())
     });
+}
+
+#[test]
+fn on_a_released_pd_reads_follow_the_safe_point_that_a_collector_of_the_keyspace_has_saved() {
+    let (kind, version) = ("gc_management_type", "safe_point_version");
+    for (settings, applies) in [
+        (&[(version, "v2")][..], true),
+        (&[(kind, "keyspace_level")], true),
+        (&[(kind, "unified"), (version, "v2")], false),
+        (&[(version, "v1")], false),
+    ] {
+        let run = calm(&[]).server_version("8.5.7").keyspace("shop");
+        run.run(async |sim| {
+            let config = settings
+                .iter()
+                .map(|(name, value)| (name.to_string(), value.to_string()));
+            let id = sim
+                .with_cluster(|cluster, now| cluster.create_keyspace(now, "own", config.collect()));
+            let own = sim.cluster().in_keyspace("own").client().await?;
+            let (old, middle, new) = (
+                put(&own, "1").await?,
+                put(&own, "2").await?,
+                put(&own, "3").await?,
+            );
+            let save = async |key: String, at: Timestamp| {
+                let (key, value) = (key.into(), at.as_u64().to_string().into());
+                let request = PutRequest {
+                    key,
+                    value,
+                    ..Default::default()
+                };
+                own.pd().send(request).await?;
+                sim.sleep(2 * SECOND).await;
+                own.gc().safe_point().await
+            };
+            let key = format!("/keyspaces/tidb/{}{SAVED}", id.expect("the name is valid"));
+            assert_eq!(save(key, middle).await? == middle, applies, "{settings:?}");
+            let read = own.snapshot_at(old).get("k").await;
+            assert_eq!(matches!(read, Err(Error::SnapshotTooOld { .. })), applies);
+            // The greater one counts, and no other keyspace is affected.
+            assert!(sim.client().await?.gc().safe_point().await?.is_zero());
+            assert_eq!(save(SAVED.into(), new).await?, new);
+            Ok(())
+        });
+    }
 }
