@@ -176,8 +176,8 @@ impl<T> TsoBatcher<T> {
     }
 
     /// A batcher that adapts to the distance of the oracle. It keeps one batch in flight, or up to
-    /// four if no round trip of the stream took 0.5 ms or less. These are spread over the round
-    /// trip. It ignores [`TsoConfig::outstanding_max`].
+    /// 16 if no round trip of the stream took 0.5 ms or less. Those beyond eight are spread over
+    /// the round trip. It ignores [`TsoConfig::outstanding_max`].
     ///
     /// The driver passes responses to [`on_reply_at`](Self::on_reply_at), and calls
     /// [`poll_batch`](Self::poll_batch) also at [`next_batch_at`](Self::next_batch_at).
@@ -385,6 +385,7 @@ impl<T> TsoBatcher<T> {
     fn take_waiters(&mut self, now: Instant, done: &mut Vec<TsoDone<T>>) -> VecDeque<TsoWaiter<T>> {
         let mut waiters = std::mem::take(&mut self.spare);
         let batch_max = self.config.batch_max.max(1) as usize;
+        waiters.reserve(self.waiting.len().min(batch_max));
         while waiters.len() < batch_max
             && let Some(waiter) = self.waiting.pop_front()
         {

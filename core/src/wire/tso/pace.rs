@@ -1,14 +1,16 @@
 //! Decides when a batch of timestamps may follow those in flight. No I/O and no clock.
 //!
-//! With one batch in flight, a caller of a busy client waits half a round trip for its turn; with
-//! four that are evenly spread, an eighth. Near PD, the messages would cost more than the wait.
+//! With one batch in flight, a caller of a busy client waits half a round trip for its turn. So the
+//! first few are sent at once: a timer for them would add up to a millisecond to the slowest calls.
+//! Further ones are spread evenly, or they would leave in bursts. Near PD, the messages would cost
+//! more than the wait.
 
 use std::time::Duration;
 
 /// The longest round trip at which one batch is in flight.
 const NEAR: Duration = Duration::from_micros(500);
-/// The most batches in flight beyond that.
-const BATCHES_MAX: u32 = 4;
+/// Beyond that, so many are in flight without a wait, and so many more follow in each round trip.
+const BATCHES: u32 = 8;
 
 /// The pace of one stream.
 #[derive(Debug, Default)]
@@ -27,7 +29,11 @@ impl Pace {
     /// wait for a response.
     pub(super) fn gap(&self, in_flight: usize) -> Option<Duration> {
         let round_trip = self.shortest.filter(|shortest| *shortest > NEAR)?;
-        (in_flight < BATCHES_MAX as usize).then(|| round_trip / BATCHES_MAX)
+        match in_flight / BATCHES as usize {
+            0 => Some(Duration::ZERO),
+            1 => Some(round_trip / BATCHES),
+            _ => None,
+        }
     }
 }
 
@@ -41,14 +47,16 @@ mod tests {
             (&[][..], 1, None),
             (&[100], 1, None),
             (&[500], 1, None),
-            (&[504], 1, Some(126)),
-            (&[2_000], 3, Some(500)),
-            (&[2_000], 4, None),
+            (&[504], 1, Some(0)),
+            (&[2_000], 7, Some(0)),
+            (&[2_000], 8, Some(250)),
+            (&[2_000], 15, Some(250)),
+            (&[2_000], 16, None),
             // The first round trip includes the opening of the stream.
             (&[3_000, 100], 1, None),
             // A saturated client is not distant.
             (&[100, 5_000, 9_000, 7_000], 1, None),
-            (&[8_000, 2_000, 9_000], 1, Some(500)),
+            (&[8_000, 2_000, 9_000], 8, Some(250)),
         ] {
             let mut pace = Pace::default();
             for time in round_trips_us {

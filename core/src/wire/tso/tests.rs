@@ -308,8 +308,8 @@ fn paced_batches_are_spread_over_the_round_trip() {
     let (mut done, at) = (Vec::new(), |ms| NOW + Duration::from_millis(ms));
     let mut sent_at = Vec::new();
     // One request in each millisecond. Only the first batch gets a response.
-    for ms in 0..30 {
-        if ms == 8 {
+    for ms in 0..60 {
+        if ms == 16 {
             let replied = batcher.on_reply_at(at(ms), grant(1, 1, 1), &mut done);
             assert_eq!(replied, Ok(()));
         }
@@ -317,10 +317,13 @@ fn paced_batches_are_spread_over_the_round_trip() {
         let batch = batcher.poll_batch(at(ms), &mut done);
         sent_at.extend(batch.map(|batch| (ms, batch.count)));
     }
-    assert_eq!(sent_at, [(0, 1), (8, 8), (10, 2), (12, 2), (14, 2)]);
+    let mut expected = vec![(0, 1), (16, 16)];
+    expected.extend((17..24).map(|ms| (ms, 1)));
+    expected.extend((25..40).step_by(2).map(|ms| (ms, 2)));
+    assert_eq!(sent_at, expected);
     // A new stream is measured anew.
     batcher.on_broken(&broken(), &mut done);
-    assert!(batcher.poll_batch(at(30), &mut done).is_some());
+    assert!(batcher.poll_batch(at(60), &mut done).is_some());
     push(&mut batcher, 0..1);
     assert_eq!(batcher.next_batch_at(), None);
 }
