@@ -25,6 +25,9 @@ pub(crate) fn is_end_of_all(bound: &[u8]) -> bool {
 }
 
 pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
+    if b.starts_with(a) {
+        return a.len();
+    }
     // Compares 16 bytes at a time: keys of one table can share a prefix of hundreds of bytes.
     let blocks = a.chunks_exact(16).zip(b.chunks_exact(16));
     let at = 16 * blocks.take_while(|(a, b)| a == b).count();

@@ -8,18 +8,20 @@
 //! Deliberately absent: freeing single pieces, and knowledge of what the bytes mean.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 /// Pieces of this size and more get their own allocation, so that reading them never copies.
 pub(super) const LARGE: usize = 4096;
 
-const CHUNK_FIRST: usize = 256;
+/// Holds the keys, or the values, of most transactions.
+const CHUNK_FIRST: usize = 1024;
 const CHUNK_MAX: usize = 1 << 20;
 
 /// Bytes that grow and shrink at their end.
 #[derive(Debug, Default)]
 pub(super) struct Arena {
     /// `chunks[..=filling]` hold bytes; those after it are empty and kept for reuse.
-    chunks: Vec<Chunk>,
+    chunks: SmallVec<[Chunk; 1]>,
     filling: usize,
     large: Vec<Bytes>,
     /// Capacity of the chunks and bytes of the large pieces.
