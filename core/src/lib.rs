@@ -65,6 +65,7 @@ pub use api::{
     Savepoint, Scan, ScanForUpdate, Snapshot, Split, Store, Transaction, TransactionClient,
     TransactionOptions, TxnStatus, Watch,
 };
+pub use api::{Backoff, Update, Updated};
 pub use api::{BarrierInfo, GcStatus, StoreState};
 pub use api::{ChangeFeed, WatchRange};
 pub use base::committed::{CommitMode, Committed};

@@ -22,6 +22,7 @@
 //! | [`config`] | the sections of [`Config`] |
 //! | [`regions`] | the regions of a cluster |
 //! | [`gc`] | garbage collection |
+//! | [`backoff`] | delays for your own retry loops |
 //! | [`request`] | any request to TiKV, TiFlash or PD |
 //! | [`interceptor`] | hooks that observe each request |
 //! | [`buffer`] | the writes of a transaction, for builders of databases |
@@ -94,7 +95,8 @@ pub use tikv_core::{
     Page, PageIter, Pd, Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks,
     ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
     ScanForUpdate, Snapshot, Swap, Timestamp, TraceContext, TraceFlags, Transaction,
-    TransactionClient, TransactionOptions, Ttl, TxnStatus, Value, Watch, redact_keys, transact_fn,
+    TransactionClient, TransactionOptions, Ttl, TxnStatus, Update, Updated, Value, Watch,
+    redact_keys, transact_fn,
 };
 
 pub use tikv_core::codec;
@@ -109,6 +111,12 @@ pub mod regions {
         Engine, Liveness, Peer, Progress, RangeTask, Region, RegionEpoch, Regions, Split, Store,
         StoreState,
     };
+}
+
+/// Backoff for the retry loops of applications. Start with `backoff` of a client.
+pub mod backoff {
+    pub use tikv_core::Backoff;
+    pub use tikv_core::error::BackoffKind;
 }
 
 /// Garbage collection. Start with `gc()` of a client.

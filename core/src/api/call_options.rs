@@ -160,6 +160,13 @@ macro_rules! client_methods {
                 self.handle.cluster.background.closed().await;
             }
 
+            /// Returns a [`Backoff`](crate::Backoff) for a retry loop of the application, whose
+            /// delays add up to at most `budget`. The client's timeout and `backoff_weight` do not
+            /// apply to it (client-go: `NewBackoffer`).
+            pub fn backoff(&self, budget: std::time::Duration) -> crate::api::Backoff {
+                crate::api::Backoff::new(self.handle.clone(), budget)
+            }
+
             /// Returns the conversion between this client's keys and those that TiKV and PD have
             /// (client-go: `GetCodec`).
             pub fn codec(&self) -> crate::base::KeyspaceCodec {

@@ -11,7 +11,7 @@
 //! | a call option of every type (priority, resource group) | `call_options.rs` |
 //! | an admin call (regions, locks, timestamps, PD) | `admin/`, on a `ClientHandle` |
 //! | a get or a scan | `read/` |
-//! | a read or write of the client, without a transaction | `one_call.rs` |
+//! | a read or write of the client, without a transaction | `one_call.rs`, `transact/update.rs` |
 //! | a call of a transaction | `transaction/` |
 //! | the retry loop of transactions | `transact/`, `call_errors.rs` |
 //! | the start of a transaction or a snapshot | `transaction_client.rs`, `shared.rs` |
@@ -20,7 +20,7 @@
 //! | garbage collection | `gc/`, with its protocol in `txn::gc` |
 //! | the change feed | `feed.rs`, with its protocol in `crate::feed` |
 //! | connecting, readiness, closing | `connect.rs`, `endpoints/` |
-//! | timers and tasks for applications | `runtime.rs` |
+//! | timers, tasks and backoff for applications | `runtime.rs`, `backoff.rs` |
 //! | the cost limits of a get | `hot_path_tests.rs` |
 
 #![expect(clippy::manual_async_fn, reason = "it would nest two futures")]
@@ -31,6 +31,7 @@ mod call_options;
 mod read;
 
 mod admin;
+mod backoff;
 mod call_errors;
 mod connect;
 mod endpoints;
@@ -60,6 +61,7 @@ pub use admin::range_task::RangeTask;
 pub use admin::regions::{Peer, Region, RegionEpoch, Regions, Store};
 pub use admin::split::Split;
 pub use admin::watch::Watch;
+pub use backoff::Backoff;
 pub use endpoints::Endpoints;
 pub use feed::{ChangeFeed, WatchRange};
 pub use gc::{Barrier, Gc, GcRun, GcStatus, GcWorker};
@@ -68,7 +70,7 @@ pub use read::scan::Scan;
 pub use read::snapshot::Snapshot;
 pub use runtime::{JoinHandle, Runtime};
 pub use send::{Replies, Request};
-pub use transact::share_closure;
+pub use transact::{Update, Updated, share_closure};
 pub use transaction::lock_keys::{LockKeys, LockedKeys};
 pub use transaction::scan_for_update::ScanForUpdate;
 pub use transaction::{

@@ -1,6 +1,8 @@
 //! The rules for each [`BackoffKind`]: its first delay, its longest delay, its jitter, and whether
 //! it counts against the budget. (client-go: `retry.Config`)
 
+use std::time::Duration;
+
 use crate::base::{BackoffKind, Random};
 
 /// The base and the cap of a kind in milliseconds, and its jitter. Delay n (from 0) is the base
@@ -31,7 +33,7 @@ const fn spec(kind: BackoffKind) -> (u32, u32, Jitter) {
 
 /// The delay after `completed` backoffs of the same kind, in milliseconds. `lock_base_ms` replaces
 /// the base of [`BackoffKind::TxnLockFast`].
-pub(super) fn draw_ms(kind: BackoffKind, completed: u8, lock_base_ms: u16, random: &Random) -> u64 {
+pub(crate) fn draw_ms(kind: BackoffKind, completed: u8, lock_base_ms: u16, random: &Random) -> u64 {
     let (mut base_ms, cap_ms, jitter) = spec(kind);
     if kind == BackoffKind::TxnLockFast {
         base_ms = lock_base_ms.into();
@@ -41,6 +43,18 @@ pub(super) fn draw_ms(kind: BackoffKind, completed: u8, lock_base_ms: u16, rando
         Jitter::None => ms,
         Jitter::Equal => ms / 2 + random.below(ms / 2),
     }
+}
+
+/// As [`draw_ms`], for a base and a cap of the application's choice. Half of the delay is random.
+pub(crate) fn draw_between(
+    base: Duration,
+    cap: Duration,
+    completed: u8,
+    random: &Random,
+) -> Duration {
+    let half = base.saturating_mul(1 << completed.min(31)).min(cap) / 2;
+    let micros = u64::try_from(half.as_micros()).unwrap_or(u64::MAX);
+    half + Duration::from_micros(random.below(micros))
 }
 
 /// The first delay of a kind, in milliseconds. Of several deferred backoffs, the one with the

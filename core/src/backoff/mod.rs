@@ -20,4 +20,4 @@ mod delays;
 mod tests;
 
 pub(crate) use backoffer::Backoffer;
-pub(crate) use delays::{base_ms, is_requested_wait};
+pub(crate) use delays::{base_ms, draw_between, draw_ms, is_requested_wait};

@@ -1,6 +1,7 @@
 //! What clients do in situations that are made on purpose, one subject a file. Nearly all of it
 //! happens in the simulator, in virtual time.
 
+mod backoff;
 mod client_options;
 mod closing;
 mod commits;
@@ -35,6 +36,7 @@ mod routing;
 mod same_requests;
 mod timestamps;
 mod typed_requests;
+mod update;
 mod versions;
 
 use std::io::{self, Write};

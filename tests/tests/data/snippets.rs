@@ -20,6 +20,12 @@ async fn getting_started() -> Result<()> {
     let name = client.get("user/7").await?;
     client.batch_put([("a", "1"), ("b", "2")]).await?;
     client.delete("user/7").await?;
+
+    let claim = client.update("job/7", |state| match state.as_deref() {
+        Some(b"waiting") => tikv::Update::put("running"),
+        _ => tikv::Update::Keep,
+    });
+    let is_mine = claim.await?.committed.commit_ts.is_some();
     // ANCHOR_END: one_call
 
     // ANCHOR: transaction

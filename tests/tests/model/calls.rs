@@ -247,6 +247,16 @@ impl Write {
     }
 }
 
+/// The result of the closure of `update`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Decision {
+    Put(Val),
+    Delete,
+    Keep,
+    /// The closure of `try_update` returns `InvalidArgument`.
+    Fail,
+}
+
 /// A handle in a slot.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Handle {
@@ -266,6 +276,7 @@ pub(crate) enum Call {
     Read(Source, Read),
     Write(Write),
     ClientWrite(Write),
+    Update(Key, Decision),
     BufferPut(Key, Val),
     GetForUpdate(Key),
     BatchGetForUpdate(Vec<Key>),
@@ -378,6 +389,8 @@ pub(crate) enum Reply {
     /// The keys, and whether there is a `max_conflict_ts`.
     Locked(Vec<LockedKey>, bool),
     Committed(Option<u64>, Protocol),
+    /// The values before and after an update, and its commit.
+    Updated([Option<Val>; 2], Box<Reply>),
     Totals(usize, usize),
     /// The mode, the start and read timestamps, and the options that differ from their default.
     Getters(Mode, u64, u64, [bool; 4]),

@@ -389,6 +389,13 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
             2 => vec((key(), value()), 0..4).prop_map(Write::BatchPut),
         ]
     };
+    let decision = prop_oneof![
+        4 => value().prop_map(Decision::Put),
+        1 => Just(Decision::Delete),
+        1 => Just(Decision::Keep),
+        1 => Just(Decision::Fail),
+    ];
+    let update = (key(), decision);
     let write = prop_oneof![5 => single_write(), 1 => keys().prop_map(Write::BatchDelete)];
     let get = || prop_oneof![3 => key().prop_map(Read::Get), 1 => key().prop_map(Read::KeyExists)];
     let read = |source| {
@@ -457,7 +464,7 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
     ];
     let bounds = [
         (1, Opt::CommitAfter(At::Now)),
-        (1, Opt::CommitAfter(At::Future)),
+        (3, Opt::CommitAfter(At::Future)),
     ];
     let setter = one_of(&[&READ_OPTIONS[..], &COMMIT_OPTIONS, &bounds].concat());
     let snapshot_option = one_of(&[&READ_OPTIONS[..], &[(4, Opt::FailOnLocks(true))]].concat());
@@ -612,6 +619,12 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
         (
             weight(3, 8, &[Expiry]),
             single_write().prop_map(Call::ClientWrite).boxed(),
+        ),
+        (
+            weight(2, 5, &[Expiry]),
+            update
+                .prop_map(|(key, decision)| Call::Update(key, decision))
+                .boxed(),
         ),
         (
             weight(1, 16, &[Snapshots, Ends, Transact]),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use tikv::{
-    DiskFullPolicy, FairLocking, LockKeys, Result, Savepoint, Scan, ScanForUpdate, Snapshot,
-    Timestamp, Transaction, TransactionClient,
+    DiskFullPolicy, Error, FairLocking, LockKeys, Result, Savepoint, Scan, ScanForUpdate, Snapshot,
+    Timestamp, Transaction, TransactionClient, Update,
 };
 
 use crate::calls::*;
@@ -68,6 +68,7 @@ impl Handles {
             Call::Read(source, read) => return self.read(client, *source, read).await,
             Call::Write(write) => write_in(self.txn(), write).await?,
             Call::ClientWrite(write) => return write_alone(client, write).await,
+            Call::Update(key, decision) => return update(client, *key, *decision).await,
             Call::BufferPut(key, value) => {
                 self.txn().buffer().put(&key_of(*key), &bytes_of(*value))?
             }
@@ -226,6 +227,25 @@ async fn write_alone(client: &TransactionClient, write: &Write) -> Result<Reply>
         Write::BatchPut(pairs) => client.batch_put(pairs.iter().map(pair)).await?,
         Write::BatchDelete(_) => panic!("the client has no `batch_delete`"),
     }))
+}
+
+async fn update(client: &TransactionClient, key: Key, decision: Decision) -> Result<Reply> {
+    let key = key_of(key);
+    let updated = match decision {
+        Decision::Put(value) => client.update(key, |_| Update::put(bytes_of(value))).await?,
+        Decision::Delete => client.update(key, |_| Update::Delete).await?,
+        Decision::Keep => client.update(key, |_| Update::Keep).await?,
+        Decision::Fail => {
+            client
+                .try_update(key, |_| Err(Error::invalid_argument("own")))
+                .await?
+        }
+    };
+    let values = [updated.previous, updated.value].map(|it| it.as_deref().map(convert::val_of));
+    Ok(Reply::Updated(
+        values,
+        Box::new(committed(updated.committed)),
+    ))
 }
 
 fn pair((key, value): &(Key, Val)) -> (tikv::Key, bytes::Bytes) {

@@ -51,6 +51,7 @@ const WANTED: &[&str] = &[
     "TakeLocked: Ok Dropped InvalidArgument Locked TransactionEnded",
     "Totals: Ok",
     "TxnSnapshot: Ok",
+    "Update: Ok DeadlineExceeded Dropped EntryTooLarge InvalidArgument KeyTooLarge",
     "Write: Ok Dropped EmptyValue EntryTooLarge KeyExists KeyTooLarge Locked",
     "Write: TransactionEnded TransactionTooLarge",
 ];

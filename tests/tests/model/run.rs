@@ -135,11 +135,17 @@ impl Runner<'_, '_> {
     /// Only calls on the handles of one slot follow each other while background work runs. Its
     /// effect on other transactions depends on timing, so the reference would have to allow all.
     fn can_follow_at_once(&self, step: &Step) -> bool {
-        use Call::{Begin, ClientWrite, Expire, OtherCrash, OtherPut, Pause};
+        use Call::{Begin, ClientWrite, Expire, OtherCrash, OtherPut, Pause, Update};
         let is_apart = |call: &Call| {
             matches!(
                 call,
-                Begin(_) | ClientWrite(_) | OtherPut(..) | OtherCrash(_) | Pause | Expire
+                Begin(_)
+                    | ClientWrite(_)
+                    | Update(..)
+                    | OtherPut(..)
+                    | OtherCrash(_)
+                    | Pause
+                    | Expire
             )
         };
         step.is_at_once
@@ -161,7 +167,7 @@ impl Runner<'_, '_> {
         let has_locks = || !cluster::inspect(&self.sim).0.locks.is_empty();
         let time = |event: &Event| match (&event.call, &event.outcome) {
             (
-                Call::Commit { .. } | Call::ClientWrite(_) | Call::Return(None),
+                Call::Commit { .. } | Call::ClientWrite(_) | Call::Update(..) | Call::Return(None),
                 Err(Kind::Dropped | Kind::Undetermined),
             ) if self.checker.has_locks() && has_locks() => SETTLE_AFTER_COMMIT,
             (_, Err(Kind::Dropped | Kind::DeadlineExceeded)) => SETTLE_AFTER_WAIT,
@@ -178,7 +184,7 @@ impl Runner<'_, '_> {
             settled.counts = self.counting.take();
             let mut events = std::mem::take(&mut self.events);
             for event in &mut events {
-                if matches!(event.call, Call::ClientWrite(_)) {
+                if matches!(event.call, Call::ClientWrite(_) | Call::Update(..)) {
                     // The start of its transaction, if that has committed. Otherwise any timestamp
                     // after the earlier ones will do.
                     let last = records.commits.keys().next_back();
@@ -258,6 +264,7 @@ impl Runner<'_, '_> {
             | Call::Begin(_)
             | Call::Read(Source::Client, _)
             | Call::ClientWrite(_)
+            | Call::Update(..)
             | Call::ClientSnapshot
             | Call::StaleSnapshot
             | Call::SnapshotAt(_)
@@ -338,7 +345,7 @@ impl Runner<'_, '_> {
             Call::SetReadTimestamp(at) | Call::SnapshotAt(at) | Call::Set(Opt::CommitAfter(at)) => {
                 Some(*at)
             }
-            Call::ClientWrite(_) => {
+            Call::ClientWrite(_) | Call::Update(..) => {
                 return self
                     .sim
                     .with_cluster(|cluster, now| cluster.pd_mut().next_tso(now));

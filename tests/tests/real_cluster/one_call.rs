@@ -1,7 +1,8 @@
 //! Reads and writes of the client in one call.
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
-use tikv::{Error, Result};
+use tikv::{Error, Result, Update};
 
 use crate::{Prefix, Target};
 
@@ -31,5 +32,25 @@ async fn each_call_sees_those_before_it() -> Result<()> {
     tokio::try_join!(try_join_all((0..8).map(contend)), count)?;
     client.delete(&own).await?;
     assert!(!client.key_exists(&own).await?);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_update_is_lost() -> Result<()> {
+    let target = Target::new().await;
+    let clients = [target.client().await?, target.client().await?];
+    let key = Prefix::new(&clients[0]).await?.key("count");
+    let count = async |caller: usize| {
+        for _ in 0..10 {
+            let grow =
+                |old: Option<Bytes>| Update::put([&old.unwrap_or_default()[..], b"+"].concat());
+            clients[caller % 2].update(&key, grow).await?;
+        }
+        Ok::<_, Error>(())
+    };
+    try_join_all((0..6).map(count)).await?;
+    let deleted = clients[0].update(&key, |_| Update::Delete).await?;
+    assert_eq!(deleted.previous, Some("+".repeat(60).into()));
+    assert!(!clients[1].key_exists(&key).await?);
     Ok(())
 }

@@ -19,7 +19,7 @@ const LOSSES_PER_PASS: u32 = 3;
 
 /// The backoff of the call at the head of a queue.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Backoff {
+pub(super) struct HeadBackoff {
     /// Whether the blind writes that wait behind it go ahead.
     pub(super) lets_blind_writes_pass: bool,
     /// A window that is too long to make others wait for. It is spent first, outside the queue.
@@ -30,13 +30,13 @@ pub(super) struct Backoff {
 
 /// The backoff after an attempt that lasted `took`, if the call has backed off `earlier` times.
 /// `holds_blind_writes`: some wait behind it.
-pub(super) fn plan(took: Duration, earlier: u32, holds_blind_writes: bool) -> Backoff {
+pub(super) fn plan(took: Duration, earlier: u32, holds_blind_writes: bool) -> HeadBackoff {
     let window = window(took, earlier);
     let is_long = window > ATTEMPT_MAX;
     let lets_blind_writes_pass = earlier % LOSSES_PER_PASS == LOSSES_PER_PASS - 1;
     // Leaving the queue would let them pass, too.
     let may_leave = lets_blind_writes_pass || !holds_blind_writes;
-    Backoff {
+    HeadBackoff {
         lets_blind_writes_pass,
         outside: (is_long && may_leave).then_some(window),
         at_head: match is_long {
@@ -71,7 +71,7 @@ mod tests {
             (900, 7, false, false, None, 20),
             (900, u32::MAX, false, false, Some(1_280), 20),
         ] {
-            let expected = Backoff {
+            let expected = HeadBackoff {
                 lets_blind_writes_pass,
                 outside: outside.map(ms),
                 at_head: ms(at_head),

@@ -1,9 +1,11 @@
 //! `transact`: the loop that retries a transaction after conflicts. `queue` decides whether and
-//! when an attempt is retried. `closure` adapts closures that have state.
+//! when an attempt is retried. `closure` adapts closures that have state. `update` runs the loop
+//! for one key.
 
 mod backoff;
 mod closure;
 mod queue;
+mod update;
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -14,9 +16,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 pub use self::closure::share_closure;
+pub use self::update::{Update, Updated};
 
-use self::backoff::Backoff;
-use self::queue::{QueuePolicy, Retry};
+use self::backoff::HeadBackoff;
+use self::queue::{Access, QueuePolicy, Retry};
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
 use crate::base::{
@@ -253,8 +256,8 @@ impl TransactionClient {
         Fut: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        let ended = self.run("transact", &options, false, &mut body).await?;
-        ended.map(|(output, _)| output)
+        let ended = self.run("transact", &options, Access::Any, &mut body);
+        ended.await?.map(|(output, _)| output)
     }
 
     /// Commits writes that depend on no read, and retries after conflicts.
@@ -269,7 +272,10 @@ impl TransactionClient {
             // not below any commit that they can depend on.
             let options = TransactionOptions::optimistic().causal_consistency(true);
             let mut body = |txn: Transaction| async move { txn.write(writes, is_insert).await };
-            Ok(self.run(label, &options, true, &mut body).await??.1)
+            Ok(self
+                .run(label, &options, Access::Blind, &mut body)
+                .await??
+                .1)
         })
     }
 
@@ -278,19 +284,24 @@ impl TransactionClient {
         &self,
         label: &'static str,
         options: &TransactionOptions,
-        is_blind: bool,
+        access: Access<'_>,
         body: &mut impl FnMut(Transaction) -> Fut,
     ) -> impl Future<Output = Result<Result<(T, Committed), E>>> {
         counted!(self.handle.driver, label, |io| {
             self.handle.call_options.mark_internal(io);
             options.check_for_transact()?;
             let mut client = Cow::Borrowed(self);
-            let deadline = self.deadline().map(SharedDeadline::new);
+            let deadline_at = self.deadline();
+            let deadline = deadline_at.map(SharedDeadline::new);
             if deadline.is_some() {
                 client.to_mut().handle.options_mut().transact = deadline.clone();
             }
             let _lift = OnDrop(|| deadline.iter().for_each(|it| it.lift()));
+            if let Access::Update(turn) = access {
+                wait_for_updates(io, turn, deadline_at).await?;
+            }
             let mut conflicts = Conflicts::new(label, io.began());
+            let is_blind = matches!(access, Access::Blind);
             let queue = QueuePolicy::new(&self.shared.key_queues, is_blind);
             let ended = client.run_attempts(io, options, body, queue, &mut conflicts);
             let ended = ended.await;
@@ -386,7 +397,7 @@ impl TransactionClient {
         &self,
         io: &Io<'_>,
         queue: &mut QueuePolicy<'_>,
-        backoff: Backoff,
+        backoff: HeadBackoff,
     ) -> Result<()> {
         if backoff.lets_blind_writes_pass {
             queue.let_blind_writes_pass();
@@ -436,6 +447,31 @@ async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
 fn needs_lock_check(txn: &Transaction) -> bool {
     plant!(TrustFailedBody => false);
     txn.is_pessimistic()
+}
+
+/// Waits for the earlier updates of a key, at most [`TURN_MAX`]. That only saves conflicts, and in
+/// an outage each of them would add its own retries to the wait.
+async fn wait_for_updates(
+    io: &Io<'_>,
+    turn: &QueuePermit,
+    deadline: Option<Instant>,
+) -> Result<()> {
+    if turn.is_first() {
+        return Ok(());
+    }
+    let (head, latest) = (turn.head(), io.now() + TURN_MAX);
+    if deadline.is_some_and(|deadline| deadline <= latest) {
+        return until(io, deadline, Why::Turn, turn.wait()).await;
+    }
+    if until(io, Some(latest), Why::Turn, turn.wait())
+        .await
+        .is_err()
+    {
+        // The head's future may never be polled again.
+        head.into_iter().for_each(|head| turn.pass_over(head));
+        turn.leave();
+    }
+    Ok(())
 }
 
 /// Waits until `turn` is at the head of its queue. Skips a head that takes too long.

@@ -4,10 +4,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::backoff::{self, Backoff};
+use super::backoff::{self, HeadBackoff};
 use crate::api::transaction::Mode;
 use crate::base::Key;
 use crate::task::{KeyQueues, QueuePermit};
+
+/// The keys that a call reads and writes.
+#[derive(Clone, Copy)]
+pub(super) enum Access<'a> {
+    /// Those that the application's closure chooses.
+    Any,
+    /// It writes without reading.
+    Blind,
+    /// It reads and writes one key. This is its position among the updates of that key, which it
+    /// leaves before it joins the queue of a conflict.
+    Update(&'a QueuePermit),
+}
 
 /// The queue policy of one call. A call is in at most one queue: two calls that are each in two
 /// could block each other.
@@ -62,7 +74,7 @@ impl<'a> QueuePolicy<'a> {
     }
 
     /// The backoff after an attempt that lasted `took`, when no local call is ahead.
-    pub(super) fn next_backoff(&mut self, took: Duration) -> Backoff {
+    pub(super) fn next_backoff(&mut self, took: Duration) -> HeadBackoff {
         let earlier = self.backoffs;
         self.backoffs = earlier.saturating_add(1);
         let holds_blind_writes = self.turn.as_ref().is_some_and(QueuePermit::has_bypassers);

@@ -1,6 +1,6 @@
 //! The calls that `bench` makes, on raw or transactional data.
 
-use tikv::{KeyRange, RawClient, Transaction, TransactionClient, Value};
+use tikv::{KeyRange, RawClient, Transaction, TransactionClient, Update, Value};
 
 use crate::failure::Failure;
 use crate::ycsb::{self, Generator, Operation};
@@ -111,11 +111,8 @@ impl Client {
                 client.put(key, value).await.map(|()| old.is_some())
             }
             Client::Transactions(client) => {
-                let replace = async |txn: Transaction| {
-                    let old = txn.get(&key).await?;
-                    txn.put(&key, value.clone()).await.map(|()| old.is_some())
-                };
-                client.transact(replace).await
+                let updated = client.update(key, |_| Update::Put(value.clone())).await?;
+                Ok(updated.previous.is_some())
             }
         }
     }

@@ -286,6 +286,39 @@ impl Model<'_> {
         if write.pairs().is_empty() {
             return Ok(Reply::Committed(None, Protocol::TwoPhase));
         }
+        let t = self.begin_alone(cx)?;
+        self.write(cx, t, write)?;
+        self.commit_counted(cx, t, cx.is_dropped)
+    }
+
+    /// A read of the newest value and a write, in a transaction of their own.
+    pub(super) fn update(&mut self, cx: &Choices<'_>, key: Key, decision: Decision) -> Outcome {
+        let t = self.begin_alone(cx)?;
+        let view = View {
+            ts: cx.ts,
+            opts: Opts::default(),
+            txn: Some(t),
+        };
+        self.check_read(cx, &view, key, true);
+        let read = if cx.either() { cx.wait() } else { cx.decide() };
+        self.count("get", &read);
+        read?;
+        let previous = self.newest(key);
+        let value = match decision {
+            Decision::Put(value) => self
+                .write(cx, t, &Write::Put(key, value))
+                .map(|()| Some(value)),
+            Decision::Delete => self.write(cx, t, &Write::Delete(key)).map(|()| None),
+            Decision::Keep => Ok(previous),
+            Decision::Fail => Err(InvalidArgument),
+        };
+        let values = [previous, value?];
+        let committed = self.commit_counted(cx, t, cx.is_dropped)?;
+        Ok(Reply::Updated(values, Box::new(committed)))
+    }
+
+    /// Begins the transaction of a call of the client.
+    fn begin_alone(&mut self, cx: &Choices<'_>) -> Result<usize, Kind> {
         let begun = if cx.is_dropped && cx.either() {
             Err(Dropped)
         } else {
@@ -293,14 +326,12 @@ impl Model<'_> {
         };
         self.count("timestamp", &begun);
         begun?;
-        let (t, start) = (self.txns.len(), cx.ts);
         self.txns.push(Txn {
-            start,
-            read_ts: start,
+            start: cx.ts,
+            read_ts: cx.ts,
             ..Txn::default()
         });
-        self.write(cx, t, write)?;
-        self.commit_counted(cx, t, cx.is_dropped)
+        Ok(self.txns.len() - 1)
     }
 
     pub(super) fn attempt(

@@ -139,6 +139,7 @@ impl<'a> Model<'a> {
             Call::Read(source, read) => return self.read(cx, self.view(s, *source), read),
             Call::Write(write) => self.write(cx, t, write)?,
             Call::ClientWrite(write) => return self.write_alone(cx, write),
+            Call::Update(key, decision) => return self.update(cx, *key, *decision),
             Call::BufferPut(key, value) => self.buffer_put(cx, t, *key, *value)?,
             Call::GetForUpdate(key) => return self.get_for_update(cx, t, &[*key]),
             Call::BatchGetForUpdate(keys) => return self.get_for_update(cx, t, keys),
@@ -285,6 +286,7 @@ impl<'a> Model<'a> {
             Call::ClientWrite(Write::Insert(..)) => "insert",
             Call::ClientWrite(Write::Delete(_)) => "delete",
             Call::ClientWrite(_) => "batch_put",
+            Call::Update(..) => "update",
             _ => "",
         }
     }

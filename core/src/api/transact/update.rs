@@ -1,0 +1,157 @@
+//! `update`: reads, changes and writes one key in one call.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::queue::Access;
+use crate::api::transaction::{Transaction, TransactionOptions};
+use crate::api::transaction_client::TransactionClient;
+use crate::base::{Committed, Error, Key, Mutex, Result, Value};
+
+/// The decision of the closure of [`update`](TransactionClient::update).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Update {
+    /// Writes this value.
+    Put(Value),
+    /// Deletes the key.
+    Delete,
+    /// Leaves the key as it is. Nothing is committed.
+    Keep,
+}
+
+impl Update {
+    /// Returns [`Update::Put`] of anything that converts to a value.
+    pub fn put(value: impl Into<Value>) -> Self {
+        Update::Put(value.into())
+    }
+}
+
+/// The result of [`update`](TransactionClient::update).
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Updated {
+    /// The value that the last run of the closure got; `None` if the key did not exist.
+    pub previous: Option<Bytes>,
+    /// The value after the call; `None` if the key does not exist.
+    pub value: Option<Bytes>,
+    /// The commit. It has no timestamp after [`Update::Keep`].
+    pub committed: Committed,
+}
+
+/// Prints the values as [`Value`]s, which can be redacted.
+impl fmt::Debug for Updated {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Updated")
+            .field("previous", &self.previous.clone().map(Value::from))
+            .field("value", &self.value.clone().map(Value::from))
+            .field("committed", &self.committed)
+            .finish()
+    }
+}
+
+/// Read-modify-writes of one key.
+impl TransactionClient {
+    /// Reads a key, passes its value to `change`, and commits the decision. No other write comes in
+    /// between: the call is linearizable, like [`get`](Self::get) and [`put`](Self::put).
+    ///
+    /// This takes three round trips: a timestamp, the read, and a one-phase or async commit. It
+    /// takes two with [`Update::Keep`], and five if the [configuration](crate::config::TxnConfig)
+    /// turns both commit modes off.
+    ///
+    /// After a conflict `change` runs again, until the call commits or its
+    /// [timeout](Self::with_timeout) expires. Only its last run counts, so it should have no side
+    /// effects. Updates of one key through one client and its clones take turns, in the order of
+    /// their arrival. If many clients write one key, a [pessimistic](Self::transact_with)
+    /// transaction is fairer.
+    ///
+    /// The commit is ordered after every commit that was acknowledged before the call began. To
+    /// decide by other keys too, use [`transact`](Self::transact).
+    ///
+    /// ```
+    /// # use tikv_core::Update;
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let claim = client.update("job/7", |state| match state.as_deref() {
+    ///     Some(b"waiting") => Update::put("running"),
+    ///     Some(b"done") => Update::Delete,
+    ///     _ => Update::Keep,
+    /// });
+    /// let is_mine = claim.await?.previous.as_deref() == Some(b"waiting");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [undetermined](Error::is_undetermined): the last decision may be committed now, later or
+    ///   never. This is not retried, since the change could be applied twice;
+    /// - [`Error::Locked`]: another transaction kept the key locked;
+    /// - any other, such as for a key or value that is too large: nothing is written.
+    ///
+    /// # Dropping the future
+    ///
+    /// A commit that has begun continues, and may succeed.
+    pub async fn update(
+        &self,
+        key: impl Into<Key>,
+        mut change: impl FnMut(Option<Bytes>) -> Update,
+    ) -> Result<Updated> {
+        self.try_update(key, move |old| Ok(change(old))).await
+    }
+
+    /// Runs a closure that can fail like [`update`](Self::update). Its error ends the call, and
+    /// nothing is written.
+    ///
+    /// ```
+    /// # use tikv_core::{TransactionClient, Update};
+    /// type BoxError = Box<dyn std::error::Error + Send + Sync>;
+    ///
+    /// async fn count_visit(client: &TransactionClient) -> Result<u64, BoxError> {
+    ///     let mut count = 0;
+    ///     let increment = |old: Option<bytes::Bytes>| -> Result<Update, BoxError> {
+    ///         count = 1 + str::from_utf8(old.as_deref().unwrap_or(b"0"))?.parse::<u64>()?;
+    ///         Ok(Update::put(count.to_string()))
+    ///     };
+    ///     client.try_update("visits", increment).await?;
+    ///     Ok(count)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// That of `change`, or as [`update`](Self::update).
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`update`](Self::update).
+    pub async fn try_update<E: From<Error>>(
+        &self,
+        key: impl Into<Key>,
+        change: impl FnMut(Option<Bytes>) -> Result<Update, E>,
+    ) -> Result<Updated, E> {
+        // The futures of the attempts share the closure. They never overlap.
+        let (key, change) = (&key.into(), &Mutex::new(change));
+        let turn = &self.shared.update_queues.enter(key.clone());
+        let mut body = |txn: Transaction| async move {
+            let previous = txn.get(key).await?;
+            // The next update begins now: its read follows this prewrite by a round trip.
+            turn.leave();
+            let value = match change.lock()(previous.clone())? {
+                Update::Put(value) => Some(value),
+                Update::Delete => None,
+                Update::Keep => return Ok((previous.clone(), previous)),
+            };
+            txn.write(&[(key.clone(), value.clone())], false).await?;
+            Ok::<_, E>((previous, value.map(Value::into_bytes)))
+        };
+        // The write depends only on the version at the start timestamp, and is committed above it.
+        let options = TransactionOptions::optimistic().causal_consistency(true);
+        let ended = self.run("update", &options, Access::Update(turn), &mut body);
+        let ((previous, value), committed) = ended.await??;
+        Ok(Updated {
+            previous,
+            value,
+            committed,
+        })
+    }
+}

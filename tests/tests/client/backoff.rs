@@ -1,0 +1,107 @@
+//! The backoff for the retry loops of applications.
+
+use std::time::Duration;
+
+use futures_util::future::join;
+use tikv_core::Backoff;
+use tikv_core::error::BackoffKind::{self, RegionMiss, TikvRpc, TxnLockFast};
+use tikv_mock::sim::Sim;
+
+use crate::{calm, client_with, uneven};
+
+const MS: Duration = Duration::from_millis(1);
+
+/// The delays in milliseconds until the backoff gives up.
+async fn delays(
+    sim: &Sim,
+    backoff: &mut Backoff,
+    wait: impl AsyncFn(&mut Backoff) -> Result<(), &'static str>,
+) -> Vec<u128> {
+    let mut all = Vec::new();
+    loop {
+        let began = sim.now();
+        if let Err(cause) = wait(backoff).await {
+            assert_eq!((cause, sim.now()), ("cause", began));
+            return all;
+        }
+        all.push((sim.now() - began).as_millis());
+    }
+}
+
+#[test]
+fn delays_double_until_the_budget_is_used_up() {
+    calm(&[]).run(async |sim| {
+        let mut backoff = sim.raw_client().await?.with_timeout(MS).backoff(100 * MS);
+        let wait = async |it: &mut Backoff| it.wait(RegionMiss, "cause").await;
+        assert_eq!(
+            delays(&sim, &mut backoff, wait).await,
+            [2, 4, 8, 16, 32, 38]
+        );
+        assert_eq!(backoff.waited(), 100 * MS);
+        backoff.reset();
+        assert_eq!(wait(&mut backoff).await, Ok(()));
+        assert_eq!(
+            delays(&sim, &mut backoff.clone(), wait).await,
+            [4, 8, 16, 32, 38]
+        );
+        assert_eq!(backoff.waited(), 2 * MS);
+        Ok(())
+    });
+}
+
+#[test]
+fn own_delays_have_jitter_that_a_seed_repeats() {
+    let of = |seed| {
+        let mut found = Vec::new();
+        uneven(seed).run(async |sim| {
+            let mut backoff = sim.client().await?.backoff(5_000 * MS);
+            let wait = async |it: &mut Backoff| it.wait_between(100 * MS, 800 * MS, "cause").await;
+            found = delays(&sim, &mut backoff, wait).await;
+            Ok(())
+        });
+        found
+    };
+    let found = of(1);
+    for (delay, longest) in found.iter().zip([100, 200, 400, 800, 800, 800]) {
+        assert!((longest / 2..longest).contains(delay), "{found:?}");
+    }
+    assert!(found == of(1) && found != of(2));
+}
+
+#[test]
+fn every_loop_ends() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |it| it.txn.lock_backoff = 2 * MS).await?;
+        let (zero, max) = (Duration::ZERO, Duration::MAX);
+        for (first, longest, waits) in [(zero, zero, 300), (max, zero, 300), (max, max, 1)] {
+            let wait = async |it: &mut Backoff| it.wait_between(first, longest, "cause").await;
+            let found = delays(&sim, &mut client.backoff(300 * MS), wait).await;
+            assert_eq!(found.len(), waits, "{first:?}, {longest:?}");
+        }
+        for kind in BackoffKind::ALL {
+            let wait = async |it: &mut Backoff| it.wait(kind, "cause").await;
+            let found = delays(&sim, &mut client.backoff(20_000 * MS), wait).await;
+            assert_eq!(found.iter().sum::<u128>(), 20_000, "{kind}");
+            assert!(kind != TxnLockFast || found[0] == 1);
+            assert_eq!(delays(&sim, &mut client.backoff(zero), wait).await, []);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn closing_the_client_ends_the_wait() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let (mut backoff, began) = (client.backoff(Duration::MAX), sim.now());
+        let close = async {
+            sim.sleep(MS).await;
+            client.close(Duration::ZERO).await
+        };
+        let wait = backoff.wait_between(Duration::MAX, Duration::MAX, 1);
+        assert_eq!(join(wait, close).await.0, Err(1));
+        assert_eq!(backoff.wait(TikvRpc, 2).await, Err(2));
+        assert_eq!(sim.now() - began, MS);
+        Ok(())
+    });
+}

@@ -1,0 +1,238 @@
+//! `update`: its decisions, round trips, contention and failures.
+
+use std::cell::Cell;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{join, join_all, try_join_all};
+use tikv_core::{CommitMode, Error, ErrorKind, Update};
+use tikv_mock::Failure;
+use tikv_mock::check::Violation;
+
+use crate::{WAY, calm, client_with, fail_once, uneven};
+
+const ROUND_TRIP: Duration = WAY.saturating_mul(2);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Makes the value one byte longer.
+fn grow(old: Option<Bytes>) -> Update {
+    Update::put([&old.unwrap_or_default()[..], b"+"].concat())
+}
+
+#[test]
+fn it_writes_or_deletes_in_three_round_trips_and_keeps_in_two() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        client.put("other", "1").await?;
+        for (decision, previous, value, trips) in [
+            (Update::Keep, None, None, 2),
+            (Update::put("1"), None, Some("1"), 3),
+            (Update::Keep, Some("1"), Some("1"), 2),
+            (Update::put(""), Some("1"), Some(""), 3),
+            (Update::Delete, Some(""), None, 3),
+            (Update::Delete, None, None, 3),
+        ] {
+            let began = sim.now();
+            let updated = client.update("k", |_| decision.clone()).await?;
+            assert_eq!(sim.now() - began, trips * ROUND_TRIP, "{decision:?}");
+            assert_eq!(updated.previous, previous.map(Bytes::from));
+            assert_eq!(updated.value, value.map(Bytes::from));
+            assert_eq!(updated.committed.commit_ts.is_some(), trips == 3);
+            assert_eq!(client.get("k").await?, updated.value);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn it_keeps_to_the_configured_commit_protocols() {
+    for (async_commit, mode, trips) in [
+        (true, CommitMode::Async, 3),
+        (false, CommitMode::TwoPhase, 5),
+    ] {
+        calm(&[]).run(async |sim| {
+            let client = client_with(&sim, |it| {
+                (it.txn.async_commit, it.txn.one_pc) = (async_commit, false)
+            });
+            let client = client.await?;
+            client.put("other", "1").await?;
+            let began = sim.now();
+            assert_eq!(client.update("k", grow).await?.committed.mode, mode);
+            assert_eq!(sim.now() - began, trips * ROUND_TRIP);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn the_closure_runs_again_after_a_write_in_between() {
+    calm(&[]).run(async |sim| {
+        let (client, mut seen) = (sim.client().await?, Vec::new());
+        let change = |old: Option<Bytes>| {
+            if seen.is_empty() {
+                sim.cluster().put("k", "theirs");
+            }
+            seen.push(old.clone());
+            grow(old)
+        };
+        let updated = client.update("k", change).await?;
+        assert_eq!(seen, [None, Some("theirs".into())]);
+        assert_eq!(updated.value, Some("theirs+".into()));
+        Ok(())
+    });
+}
+
+#[test]
+fn updates_of_one_client_take_turns_without_a_conflict() {
+    calm(&[]).run(async |sim| {
+        let (client, runs) = (sim.client().await?, Cell::new(0));
+        client.put("k", "").await?;
+        let counted = |old| {
+            runs.set(runs.get() + 1);
+            grow(old)
+        };
+        let began = sim.now();
+        let all = try_join_all((0..20).map(|_| client.update("k", counted))).await?;
+        let lengths = all.iter().map(|it| it.value.as_ref().map(Bytes::len));
+        assert!(lengths.eq((1..=20).map(Some)));
+        // The timestamp of each is fetched during the commit of the one before.
+        assert_eq!((runs.get(), sim.now() - began), (20, 41 * ROUND_TRIP));
+
+        let began = sim.now();
+        try_join_all((0..20).map(|key| client.update([key], grow))).await?;
+        assert!(sim.now() - began <= 4 * ROUND_TRIP);
+        Ok(())
+    });
+}
+
+#[test]
+fn no_update_is_lost_among_many_clients_and_long_queues() {
+    for (seed, clients, calls) in [(1, 4, 10), (2, 1, 200), (3, 3, 60)] {
+        uneven(seed).run(async |sim| {
+            let all = try_join_all((0..clients).map(|_| client_with(&sim, |_| ()))).await?;
+            let runs = Cell::new(0);
+            let counted = |old| {
+                runs.set(runs.get() + 1);
+                grow(old)
+            };
+            let updates = (0..calls * clients).map(|n| all[n % clients].update("k", counted));
+            try_join_all(updates).await?;
+            assert_eq!(
+                all[0].get("k").await?.map(|it| it.len()),
+                Some(calls * clients)
+            );
+            assert!(runs.get() < 4 * calls * clients, "{}", runs.get());
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn an_update_that_is_not_polled_holds_up_the_others_once() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        client.put("k", "").await?;
+        let mut forgotten = pin!(client.update("k", grow));
+        assert!(forgotten.as_mut().now_or_never().is_none());
+        let late = client.with_timeout(SECOND / 2).update("k", grow).await;
+        assert_eq!(late.unwrap_err().kind(), ErrorKind::DeadlineExceeded);
+        for wait in [SECOND, Duration::ZERO] {
+            let began = sim.now();
+            client.update("k", grow).await?;
+            assert_eq!(sim.now() - began, wait + 3 * ROUND_TRIP);
+        }
+        assert_eq!(forgotten.await?.value, Some("+++".into()));
+        Ok(())
+    });
+}
+
+#[test]
+fn in_an_outage_the_waits_of_updates_do_not_add_up() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        client.put("k", "").await?;
+        sim.cluster()
+            .on_request(|it| (it.command == "Get").then_some(Failure::LoseReply));
+        let time_of = async |calls| {
+            let began = sim.now();
+            for result in join_all((0..calls).map(|_| client.update("k", grow))).await {
+                assert!(result.is_err_and(|it| it.is_temporary()));
+            }
+            sim.now() - began
+        };
+        let (one, many) = (time_of(1).await, time_of(200).await);
+        assert!(many < one * 3 / 2, "{one:?}, {many:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn an_update_whose_response_is_lost_is_applied_once() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        fail_once(&sim, "Prewrite", Failure::LoseReply);
+        assert_eq!(client.update("k", grow).await?.value, Some("+".into()));
+        fail_once(&sim, "Prewrite", Failure::LoseReply);
+        let lost = client.with_retries(false).update("k", grow).await;
+        assert!(lost.unwrap_err().is_undetermined());
+        assert_eq!(client.get("k").await?, Some("++".into()));
+        Ok(())
+    });
+}
+
+#[test]
+fn it_waits_for_a_pessimistic_lock_and_then_sees_its_write() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.put("k", "held").await?;
+        let commit = async {
+            sim.sleep(2 * SECOND).await;
+            holder.commit().await
+        };
+        let (updated, committed) = join(client.update("k", grow), commit).await;
+        assert!(committed.is_ok());
+        assert_eq!(updated?.value, Some("held+".into()));
+        Ok(())
+    });
+}
+
+#[test]
+fn errors_write_nothing_and_the_call_can_be_spawned() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |it| it.txn.max_entry_bytes = 100).await?;
+        let own = Violation::new("own", "");
+        assert_eq!(client.try_update("k", |_| Err(own.clone())).await, Err(own));
+        // The closure's own error is no conflict of this call, even if it looks like one.
+        let (first, second) = (client.begin().await?, client.begin().await?);
+        first.put("c", "1").await?;
+        second.put("c", "2").await?;
+        first.commit().await?;
+        let conflict = second.commit().await.unwrap_err();
+        assert_eq!(
+            client.try_update("k", |_| Err(conflict.clone())).await,
+            Err(conflict)
+        );
+        let large = client.update("k", |_| Update::put(vec![0; 200])).await;
+        assert_eq!(large.unwrap_err().kind(), ErrorKind::TooLarge);
+
+        let clone = client.clone();
+        let task = sim.spawn(async move {
+            let (suffix, mut runs) = (String::from("!"), 0);
+            let change = |_| {
+                runs += 1;
+                Update::put(suffix.clone())
+            };
+            clone
+                .update("k", change)
+                .await
+                .map(|it| (it.previous, runs))
+        });
+        assert_eq!(task.await?, (None, 1));
+        client.clone().close(Duration::ZERO).await;
+        assert_eq!(client.update("k", grow).await, Err(Error::Closed));
+        Ok(())
+    });
+}
