@@ -76,6 +76,11 @@ compare *args:
     go -C tests/peers/go build -o ../target/go-load ./load
     cargo bench --locked --manifest-path tests/peers/Cargo.toml --bench compare -- --go target/go-load {{ args }}
 
+# The workloads on three real stores under faults; the folder has pd-server and tikv-server; needs a Go toolchain
+chaos folder *args:
+    go -C tests/peers/go build -o ../target/linearizable ./linearizable
+    cargo run --locked -p tikv-tests --example chaos -- --porcupine tests/peers/target/linearizable {{ quote(folder) }} {{ args }}
+
 # All benchmarks
 bench *args:
     cargo bench --workspace {{ args }}

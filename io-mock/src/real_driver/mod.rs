@@ -11,6 +11,7 @@
 //! | `world` | the clock, and the connections between drivers and the simulator's cluster |
 //! | `connections` | applies faults to connections |
 //! | `faults` | the faults that only real connections have, and when they happen |
+//! | [`real_cluster`] | the same workloads in real time, on real servers |
 //! | `recovery` | checks that drivers work again after the faults |
 //!
 //! Absent: TLS, the simulator's faults of single messages, and the protocol checks that need a
@@ -18,6 +19,7 @@
 
 mod connections;
 mod faults;
+pub mod real_cluster;
 mod recovery;
 mod world;
 
@@ -30,7 +32,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
-pub use crate::sim::real_driver::RealDriver;
+pub use crate::sim::real_driver::{RealCluster, RealDriver};
 
 use self::world::World;
 use crate::check::CheckResult;

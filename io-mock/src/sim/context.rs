@@ -18,6 +18,7 @@ use crate::handle::Cluster;
 use crate::history::Recorder;
 use crate::sim::config::SimConfig;
 use crate::sim::fault_plan::list::{Fault, Faults};
+use crate::sim::real_driver::OnRealCluster;
 use crate::sim::rng::SimRng;
 use crate::sim::runtime::driver::SimDriver;
 use crate::sim::state::Phase;
@@ -171,7 +172,14 @@ impl Sim {
 
     /// The URLs of PD's members.
     pub fn pd_endpoints(&self) -> Vec<String> {
-        self.cluster.pd_endpoints()
+        match self.on_real_cluster() {
+            Some(real) => real.cluster.pd_endpoints(),
+            None => self.cluster.pd_endpoints(),
+        }
+    }
+
+    pub(crate) fn on_real_cluster(&self) -> Option<Arc<OnRealCluster>> {
+        self.shared.lock().network.real_cluster.clone()
     }
 
     /// The configuration of this run.
@@ -209,6 +217,7 @@ impl Sim {
     /// The number of clients that a workload should have: `drawn`, or the limit of this run.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn limit_clients(&self, drawn: u32) -> u32 {
+        let drawn = self.on_real_cluster().map_or(drawn, |real| real.clients);
         self.config()
             .clients_max
             .map_or(drawn, |max| drawn.min(max))
@@ -217,6 +226,7 @@ impl Sim {
     /// The number of operations that a client should do: `drawn`, or the limit of this run.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn limit_operations(&self, drawn: u64) -> u64 {
+        let drawn = self.on_real_cluster().map_or(drawn, |real| real.operations);
         self.config()
             .operations_max
             .map_or(drawn, |max| drawn.min(max))
@@ -275,6 +285,9 @@ impl Sim {
     /// Starts the faults. The seed selects them and their duration.
     pub fn start_faults(&self) {
         self.shared.lock().start_faults();
+        if let Some(real) = self.on_real_cluster() {
+            real.cluster.start_faults();
+        }
     }
 
     /// Ends all faults, repairs their effects and waits until the cluster has recovered. From
@@ -302,7 +315,11 @@ impl Sim {
 
     /// Waits until the faults have ended and locks can expire.
     pub(crate) async fn cluster_repaired(&self) {
-        while self.faults_active() || self.shared.lock().tso_ahead_of_clock() {
+        let is_repaired = || match self.on_real_cluster() {
+            Some(real) => real.cluster.repair(),
+            None => !self.shared.lock().tso_ahead_of_clock(),
+        };
+        while self.faults_active() || !is_repaired() {
             self.sleep(LOOK_AGAIN).await;
         }
     }
@@ -461,7 +478,10 @@ impl Sim {
     /// The writes that the cluster has applied so far.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn ground_truth(&self) -> GroundTruth {
-        self.shared.lock().ground_truth()
+        match self.on_real_cluster() {
+            Some(real) => real.cluster.ground_truth(),
+            None => self.shared.lock().ground_truth(),
+        }
     }
 
     /// Returns the checkers, which compare the clients' history with the cluster's writes.

@@ -1,12 +1,16 @@
 //! A driver with connections and timers of its own, to which a [`SimDriver`](super::SimDriver)
-//! hands its actions.
+//! hands its actions, and a real cluster that such drivers connect to.
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use tikv_core::Key;
 use tikv_core::driver::Driver;
 
+use crate::check::GroundTruth;
+use crate::check::linearizable::Call;
 use crate::sim::client_id::ClientId;
 
 /// The driver under test, for one client.
@@ -44,4 +48,35 @@ impl fmt::Debug for RealDriver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RealDriver").finish_non_exhaustive()
     }
+}
+
+/// Real servers, which take the place of the simulated cluster in one run.
+pub trait RealCluster: Send + Sync {
+    /// The addresses of PD's members.
+    fn pd_endpoints(&self) -> Vec<String>;
+
+    /// Creates the driver of a new client.
+    fn new_driver(&self) -> RealDriver;
+
+    /// Lets the faults of the servers begin.
+    fn start_faults(&self);
+
+    /// Lets them end, without waiting. Returns whether the servers have recovered.
+    fn repair(&self) -> bool;
+
+    /// Reads the versions and locks of the workload's keys. This blocks the run, so it is only
+    /// called after the faults.
+    fn ground_truth(&self) -> GroundTruth;
+}
+
+/// The settings of a run on a real cluster, and the part of its history that [`History`] lacks.
+///
+/// [`History`]: crate::history::History
+pub(crate) struct OnRealCluster {
+    pub(crate) cluster: Arc<dyn RealCluster>,
+    /// These replace the sizes that the workload draws, which suit runs of a few seconds.
+    pub(crate) clients: u32,
+    pub(crate) operations: u64,
+    /// The calls on each key, once the workload `txn-register` has ended.
+    pub(crate) registers: OnceLock<BTreeMap<Key, Vec<Call>>>,
 }

@@ -17,6 +17,8 @@ use crate::sim::survivors::{AnyClient, Connected};
 
 /// A lock is resolved within so many messages.
 const MESSAGES_TO_RESOLVE: u32 = 8;
+/// The time by which a call may be late in real time, on a machine that also runs the servers.
+const SCHEDULING_DELAY_MAX: Duration = Duration::from_secs(2);
 
 impl Sim {
     /// Whether the run has neither faults nor upgrades.
@@ -24,6 +26,7 @@ impl Sim {
         let state = self.shared.lock();
         let upgrade = state.faults.upgrade.as_ref();
         state.config.faults.faults() == Faults::none()
+            && state.network.real_cluster.is_none()
             && upgrade.is_none_or(|upgrade| upgrade.targets.is_empty())
     }
 
@@ -80,6 +83,7 @@ impl Sim {
         let was_paused = state.faults.paused_clients.contains_key(&client)
             || state.faults.resumed.get(&client) == Some(&state.now);
         let limit = match state.network.real_drivers {
+            Some(_) if state.network.real_cluster.is_some() => timeout + SCHEDULING_DELAY_MAX,
             // Tokio's timers have a resolution of one millisecond.
             Some(_) => Duration::from_millis(timeout.as_nanos().div_ceil(1_000_000) as u64),
             None => timeout,

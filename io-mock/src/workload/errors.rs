@@ -98,7 +98,9 @@ impl Called {
 
     fn is_whole_transaction(self) -> bool {
         self.receiver == "TransactionClient"
-            && (WRITES.contains(&self.name) || self.name.starts_with("transact"))
+            && (WRITES.contains(&self.name)
+                || self.name.starts_with("transact")
+                || self.name.ends_with("update"))
     }
 
     fn may_be_undetermined(self) -> bool {

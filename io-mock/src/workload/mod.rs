@@ -21,8 +21,8 @@
 //! - `replica_reads`: reads of all replicas, now and in the past, beside writers. Checks: all rules
 //!   for transactions; reads end in time.
 //! - `scans`: scans of all kinds beside writers. Checks: all rules for transactions.
-//! - `txn_register`: reads and writes in one call, beside transactions. Checks: each key is
-//!   linearizable; commits are ordered by real time.
+//! - `txn_register`: reads, writes and updates in one call, beside transactions. Checks: each key
+//!   is linearizable; commits are ordered by real time.
 //! - `write_skew`: switch one of two lamps. Checks: never both off if the other one is locked.
 //!
 //! Each client is a task that makes one call after the other. As the seed draws, calls are dropped
@@ -108,13 +108,13 @@ macro_rules! workloads {
                 }
             }
 
-            fn split_keys(self) -> Vec<Bytes> {
+            pub(crate) fn split_keys(self) -> Vec<Bytes> {
                 match self {
                     $( Workload::$workload => $module::split_keys(), )*
                 }
             }
 
-            async fn work(self, sim: Sim) -> CheckResult {
+            pub(crate) async fn work(self, sim: Sim) -> CheckResult {
                 match self {
                     $( Workload::$workload => $module::run(sim).await, )*
                 }

@@ -1,4 +1,4 @@
-//! Clients that read and write a few keys in one call each, beside transactions of all commit
+//! Clients that read, write and update a few keys in one call each, beside transactions of all commit
 //! protocols on the same keys. Values are unique, so that each identifies its write.
 
 use std::collections::BTreeMap;
@@ -6,22 +6,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tikv_core::driver::Instant;
+use tikv_core::error::BackoffKind;
 use tikv_core::{
-    CommitMode, Committed, Error, Key, KeyRange, Result, Timestamp, TransactionOptions, Value,
-    codec,
+    CommitMode, Committed, Error, Key, KeyRange, Result, Timestamp, TransactionClient,
+    TransactionOptions, Update, Value, codec,
 };
 
-use super::calls::call;
+use super::calls::{Caller, call, start};
 use super::recorded_client::RecordedClient;
 use super::{resolve_all_locks, under_faults};
 use crate::check::linearizable::{self, Call, RegisterOp, SearchResult};
 use crate::check::{CheckResult, GroundTruth, VersionKind, Violation};
-use crate::sim::Sim;
+use crate::sim::{Sim, SimRng};
 
 const KEYS: u64 = 8;
 /// The limit of a search for a valid order. A longer one passes.
 const SEARCH_STEPS: usize = 50_000;
+const POLL_BUDGET_MAX: Duration = Duration::from_millis(200);
 /// A call that has found some value in the key.
 const EXISTS: RegisterOp = RegisterOp::Swap {
     from: None,
@@ -30,7 +33,7 @@ const EXISTS: RegisterOp = RegisterOp::Swap {
 };
 
 fn key(number: u64) -> Key {
-    Key::from(format!("register/{number}"))
+    Key::from(format!("one-call/{number}"))
 }
 
 /// Keys at which regions may start.
@@ -65,8 +68,18 @@ pub async fn run(sim: Sim) -> CheckResult {
         registers.get(&mut auditor, key(number)).await?;
     }
     let check = sim.check();
+    let calls = registers.log().calls_that_matter(check.ground_truth());
+    if let Some(real) = sim.on_real_cluster() {
+        real.registers.get_or_init(|| calls.clone());
+    }
     check.protocol_checks()?;
-    registers.log().check(check.ground_truth())
+    for (key, calls) in calls {
+        if linearizable::search(&calls, SEARCH_STEPS) == SearchResult::NotLinearizable {
+            let detail = format!("{} calls on {key:?} have no order", calls.len());
+            return Err(Violation::new("not linearizable", detail));
+        }
+    }
+    Ok(())
 }
 
 /// The calls of all clients.
@@ -85,7 +98,23 @@ impl Log {
         self.numbers
     }
 
-    fn check(&self, truth: &GroundTruth) -> CheckResult {
+    /// Records writes without a result. They replace those of the same call on their keys.
+    fn begin(&mut self, call: &PendingWrite, writes: Vec<(Key, RegisterOp)>) {
+        for (key, what) in writes {
+            let write = Call {
+                invoked: call.invoked,
+                answered: None,
+                what,
+            };
+            self.calls
+                .entry(key)
+                .or_default()
+                .insert(call.number, write);
+        }
+    }
+
+    fn calls_that_matter(&self, truth: &GroundTruth) -> BTreeMap<Key, Vec<Call>> {
+        let mut all = BTreeMap::new();
         for (key, calls) in &self.calls {
             let is_stored = |value: &Value| {
                 let put = VersionKind::Put(value.clone());
@@ -98,14 +127,21 @@ impl Log {
                 }
                 _ => true,
             };
-            let calls: Vec<Call> = calls.values().filter(matters).cloned().collect();
-            if linearizable::search(&calls, SEARCH_STEPS) == SearchResult::NotLinearizable {
-                let detail = format!("{} calls on {key:?} have no order", calls.len());
-                return Err(Violation::new("not linearizable", detail));
-            }
+            all.insert(
+                key.clone(),
+                calls.values().filter(matters).cloned().collect(),
+            );
         }
-        Ok(())
+        all
     }
+}
+
+/// A call that may write, and has not returned.
+struct PendingWrite {
+    number: u64,
+    invoked: Instant,
+    /// The highest commit timestamp that was acknowledged before it.
+    before: Option<Timestamp>,
 }
 
 #[derive(Clone)]
@@ -151,7 +187,7 @@ impl Registers {
         let (key, value) = pairs[0].clone();
         let (caller, direct) = client.with_own_timeout().await;
         let invoked = self.sim.now();
-        match client.rng.below(14) {
+        match client.rng.below(19) {
             0 => {
                 let writes = vec![(key.clone(), RegisterOp::Write(None))];
                 self.write(writes, call!(caller, direct.delete(key))).await
@@ -184,6 +220,16 @@ impl Registers {
                 Ok(())
             }
             6..10 => self.get(client, key).await,
+            10..14 => {
+                // Those of one client take turns.
+                let updates = (0..client.rng.range(1..=3))
+                    .map(|_| self.update(&caller, &direct, key.clone(), client.rng.next_u64()));
+                join_all(Vec::from_iter(updates))
+                    .await
+                    .into_iter()
+                    .collect()
+            }
+            14 => self.poll(client, key).await,
             _ => {
                 let options = match client.rng.bool() {
                     true => TransactionOptions::optimistic(),
@@ -219,6 +265,97 @@ impl Registers {
             .await
     }
 
+    /// Updates a key. Each run of the closure draws its decision.
+    async fn update(
+        &self,
+        caller: &Caller,
+        client: &TransactionClient,
+        key: Key,
+        seed: u64,
+    ) -> Result<()> {
+        let (rng, pending) = (&mut SimRng::stream(seed, "update"), self.begin_write());
+        // The values before and after the last run, and whether it has only read.
+        let mut last = None;
+        let (may_fail, fails) = (rng.bool(), rng.below(4) == 0);
+        let mut decide = |old: Option<Bytes>, keeps: bool| {
+            let (from, new) = (old.map(Value::from), self.value());
+            let (decision, to) = match rng.below(6) {
+                draw if draw == 0 || keeps => (Update::Keep, from.clone()),
+                1 => (Update::Delete, None),
+                _ => (Update::Put(new.clone()), Some(new)),
+            };
+            let (log, only_reads) = (&mut *self.log(), decision == Update::Keep);
+            // An earlier run has lost for certain.
+            log.calls
+                .entry(key.clone())
+                .or_default()
+                .remove(&pending.number);
+            last = Some((from.clone(), to.clone(), only_reads));
+            if !only_reads {
+                let swapped = true;
+                log.begin(
+                    &pending,
+                    vec![(key.clone(), RegisterOp::Swap { from, to, swapped })],
+                );
+            }
+            decision
+        };
+        let refusal = Error::KeyExists { key: key.clone() };
+        let result = if may_fail {
+            let change = |old| {
+                Some(decide(old, fails))
+                    .filter(|_| !fails)
+                    .ok_or(refusal.clone())
+            };
+            call!(caller, client.try_update(&key, change)).await
+        } else {
+            call!(caller, client.update(&key, |old| decide(old, false))).await
+        };
+        if let Ok(updated) = &result {
+            let values = [&updated.previous, &updated.value].map(|it| it.clone().map(Value::from));
+            let [from, to] = values;
+            if last != Some((from, to, updated.committed.commit_ts.is_none())) {
+                let detail = format!("{updated:?} after the decision {last:?}");
+                self.sim
+                    .report(Violation::new("wrong result of an update", detail));
+            }
+        }
+        match last {
+            Some((found, _, true)) if result.is_ok() || result == Err(refusal) => {
+                self.saw(key, pending.invoked, RegisterOp::Read(found));
+                Ok(())
+            }
+            _ => self.end_write(&pending, &[key], result.map(|it| it.committed)),
+        }
+    }
+
+    /// Reads a key again and again, with a backoff of the application in between.
+    async fn poll(&self, client: &mut RecordedClient, key: Key) -> Result<()> {
+        let (sim, (driver, direct)) = (&self.sim, client.connected().await);
+        let budget = client.rng.duration(Duration::ZERO..=POLL_BUDGET_MAX);
+        let (mut backoff, began) = (start!(sim, direct.backoff(budget)), sim.now());
+        let (first, longest) = (budget / 8, budget / 2);
+        loop {
+            let kind = BackoffKind::ALL[client.rng.index(BackoffKind::COUNT)];
+            let waited = match client.rng.bool() {
+                true => start!(sim, backoff.wait(kind, ())).await,
+                false => start!(sim, backoff.wait_between(first, longest, ())).await,
+            };
+            if waited.is_err() {
+                break;
+            }
+            self.get(client, key.clone()).await?;
+        }
+        let (waited, took) = (backoff.waited(), sim.now().since(began));
+        // A real driver has a clock of its own.
+        let is_early = took < waited && !sim.has_real_drivers();
+        if waited > budget || driver.is_open() && (waited < budget || is_early) {
+            let detail = format!("{backoff:?} has ended after {took:?}");
+            sim.report(Violation::new("backoff missed its budget", detail));
+        }
+        Ok(())
+    }
+
     /// Records a read that ends now.
     fn saw(&self, key: Key, invoked: Instant, what: RegisterOp) {
         let call = Call {
@@ -231,27 +368,38 @@ impl Registers {
         log.calls.entry(key).or_default().insert(number, call);
     }
 
-    /// Awaits and records a commit, and checks that it is ordered after the acknowledged ones.
+    /// Awaits and records a commit.
     async fn write(
         &self,
         writes: Vec<(Key, RegisterOp)>,
         commit: impl Future<Output = Result<Committed>>,
     ) -> Result<()> {
-        let (invoked, number) = (self.sim.now(), self.log().number());
-        let before = self.log().acknowledged;
-        for (key, what) in writes.clone() {
-            let call = Call {
-                invoked,
-                answered: None,
-                what,
-            };
-            let mut log = self.log();
-            log.calls.entry(key).or_default().insert(number, call);
+        let keys = Vec::from_iter(writes.iter().map(|(key, _)| key.clone()));
+        let pending = self.begin_write();
+        self.log().begin(&pending, writes);
+        self.end_write(&pending, &keys, commit.await)
+    }
+
+    fn begin_write(&self) -> PendingWrite {
+        let (invoked, mut log) = (self.sim.now(), self.log());
+        PendingWrite {
+            number: log.number(),
+            invoked,
+            before: log.acknowledged,
         }
-        let result = commit.await;
+    }
+
+    /// Records the result of a commit, and checks that it is ordered after the acknowledged ones.
+    fn end_write(
+        &self,
+        call: &PendingWrite,
+        keys: &[Key],
+        result: Result<Committed>,
+    ) -> Result<()> {
+        let (number, before) = (call.number, call.before);
         let (now, log) = (self.sim.now(), &mut *self.log());
-        for (key, _) in writes {
-            let calls = log.calls.entry(key).or_default();
+        for key in keys {
+            let calls = log.calls.entry(key.clone()).or_default();
             match &result {
                 Ok(_) => drop(calls.entry(number).and_modify(|it| it.answered = Some(now))),
                 Err(error) if error.is_undetermined() => {}

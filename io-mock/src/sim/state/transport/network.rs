@@ -4,6 +4,7 @@
 //! Each client has one link to each node. Traffic between nodes does not exist.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tikv_core::driver::Instant;
@@ -13,7 +14,7 @@ use crate::sim::client_id::ClientId;
 use crate::sim::config::{Latency, SimConfig};
 use crate::sim::fault_plan::events::FaultEvents;
 use crate::sim::fault_plan::list::Fault;
-use crate::sim::real_driver::NewRealDriver;
+use crate::sim::real_driver::{NewRealDriver, OnRealCluster};
 use crate::sim::rng::SimRng;
 
 /// The kind of a node's outage.
@@ -77,6 +78,8 @@ pub(crate) struct Network {
     revision: u64,
     /// Set if clients have real connections, which follow the states of the links.
     pub(crate) real_drivers: Option<NewRealDriver>,
+    /// Set if those connections go to real servers instead.
+    pub(crate) real_cluster: Option<Arc<OnRealCluster>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -134,6 +137,7 @@ impl Network {
             late: BTreeMap::new(),
             revision: 0,
             real_drivers: None,
+            real_cluster: None,
         }
     }
 

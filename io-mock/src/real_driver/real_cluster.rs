@@ -1,0 +1,197 @@
+//! Runs a workload in real time on a real cluster, with a change feed beside it.
+//!
+//! The simulator still runs the clients, drops their calls, crashes them and records their history.
+//! Its own cluster stays idle: the faults of servers and the ground truth come from a
+//! [`RealCluster`]. The seed fixes the choices of the workload, but not the run.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::try_join;
+use tikv_core::{ChangeFeed, Key, KeyRange, Timestamp, TransactionClient, codec};
+use tokio::runtime::Runtime;
+
+use super::world::World;
+use super::{TIME_LIMIT, execute};
+use crate::ServerVersion;
+use crate::check::feed::{FeedRecord, exact_batches};
+use crate::check::linearizable::Call;
+use crate::check::{CheckResult, Violation};
+use crate::history::History;
+use crate::sim::real_driver::{OnRealCluster, RealCluster};
+use crate::sim::{Failure, Fault, Faults, RunLimits, Sim};
+use crate::workload::{RecordedClient, Workload};
+
+/// The workloads that need nothing of the simulated cluster.
+pub const WORKLOADS: [Workload; 4] = [
+    Workload::TxnRegister,
+    Workload::Mixed,
+    Workload::Bank,
+    Workload::Append,
+];
+
+/// The number of the client that has the feed.
+const WATCHER: u32 = 1_000;
+/// The feed is dropped and resumed after about so many batches.
+const BATCHES_PER_FEED: u64 = 20;
+/// The pause before another attempt to start it.
+const RESTART: Duration = Duration::from_millis(200);
+/// The time in which it passes the last commit, once the workload has ended.
+const CATCH_UP_MAX: Duration = Duration::from_secs(180);
+
+/// One run of a workload. The cluster must have no data, and no other client that writes.
+#[derive(Clone, Debug)]
+pub struct Round {
+    /// One of [`WORKLOADS`].
+    pub workload: Workload,
+    /// Draws the options of the clients, and their calls.
+    pub seed: u64,
+    /// The number of clients.
+    pub clients: u32,
+    /// The number of operations of each client.
+    pub operations: u64,
+    /// The shortest duration of the faults. They last until one client has made all its calls.
+    pub fault_duration: Duration,
+    /// The version of the servers, which decides the features that may be refused.
+    pub version: ServerVersion,
+    /// The keyspace of the clients, with API v2.
+    pub keyspace: Option<String>,
+}
+
+/// All that the clients of a round have seen.
+#[derive(Debug, Default)]
+pub struct Recording {
+    /// The transactions.
+    pub history: History,
+    /// The calls on each key, of the workload `txn-register`.
+    pub registers: BTreeMap<Key, Vec<Call>>,
+    /// The number of changes that the feed has returned.
+    pub changes: usize,
+    /// The reason why the round has failed.
+    pub failure: Option<Box<Failure>>,
+}
+
+impl Round {
+    /// The keys that the workload may write, in order.
+    pub fn keys(&self) -> Vec<Key> {
+        let encoded = self.workload.split_keys().into_iter();
+        encoded
+            .flat_map(|key| codec::decode(&key))
+            .map(Key::from)
+            .collect()
+    }
+
+    /// Runs the workload and all checks. `runtime` must be a new current-thread runtime with I/O.
+    pub fn run(
+        &self,
+        cluster: Arc<dyn RealCluster>,
+        runtime: Runtime,
+        event_log: impl Write + Send + 'static,
+    ) -> Recording {
+        let _entered = runtime.enter();
+        let of_clients = Faults::none().with(Fault::ClientCrash);
+        let limits = RunLimits::faults(of_clients.with(Fault::DropFuture));
+        let run = self
+            .workload
+            .simulation_on(Some(self.version), self.seed, &limits);
+        let run = run.event_log(event_log).configure(|config| {
+            (config.fault_duration, config.time_limit) = (self.fault_duration, TIME_LIMIT);
+        });
+        let run = match &self.keyspace {
+            Some(name) => run.keyspace(name),
+            None => run,
+        };
+        let real = Arc::new(OnRealCluster {
+            cluster: cluster.clone(),
+            clients: self.clients,
+            operations: self.operations,
+            registers: OnceLock::new(),
+        });
+        let (mut recording, mut changes) = (Recording::default(), 0);
+        let mut recorder = None;
+        let ended = run.try_execute(|runner, sim| {
+            let world = World::new(sim.shared.clone());
+            {
+                let network = &mut sim.shared.lock().network;
+                network.real_drivers = Some(Arc::new(move |_| Arc::new(cluster.new_driver())));
+                network.real_cluster = Some(real.clone());
+            }
+            recorder = Some(sim.history().clone());
+            let work = work(self.workload, sim, &mut changes);
+            runtime.block_on(execute(&mut runner.executor, &world, work))
+        });
+        recording.history = recorder.map(|it| it.lock().clone()).unwrap_or_default();
+        recording.registers = real.registers.get().cloned().unwrap_or_default();
+        (recording.changes, recording.failure) = (changes, ended.err());
+        recording
+    }
+}
+
+async fn work(workload: Workload, sim: Sim, changes: &mut usize) -> CheckResult {
+    let client = RecordedClient::without_timeout(&sim, WATCHER)
+        .client()
+        .await;
+    let mut record = FeedRecord {
+        name: "the feed".into(),
+        // Without a keyspace, keys that begin with `r` can't be watched.
+        range: KeyRange::from("a".."r"),
+        start: client.current_timestamp().await?,
+        old_values: true,
+        max_bytes: usize::MAX,
+        batches: Vec::new(),
+        too_large: None,
+    };
+    let last = OnceLock::new();
+    let writes = async {
+        workload.work(sim.clone()).await?;
+        // An async commit can be one above the last timestamp.
+        let end = client.current_timestamp().await?.next();
+        last.get_or_init(|| (end, sim.now()));
+        Ok(())
+    };
+    let is_done = |checkpoint: Timestamp| match last.get() {
+        Some((end, _)) if checkpoint >= *end => Ok(true),
+        Some((end, since)) if sim.now().since(*since) > CATCH_UP_MAX => {
+            let detail = format!("the feed is at {checkpoint}, and has to pass {end}");
+            Err(Violation::new("not live after faults ended", detail))
+        }
+        _ => Ok(false),
+    };
+    let feed = follow(&sim, &client, &mut record, changes, is_done);
+    pin!(try_join(writes, feed)).await?;
+    exact_batches(&record, &sim.ground_truth())
+}
+
+/// Records the batches of one feed after the other, each from the checkpoint of the last.
+async fn follow(
+    sim: &Sim,
+    client: &TransactionClient,
+    record: &mut FeedRecord,
+    changes: &mut usize,
+    is_done: impl Fn(Timestamp) -> Result<bool, Violation>,
+) -> CheckResult {
+    let (mut rng, mut checkpoint) = (sim.rng("feed"), record.start);
+    let mut feed: Option<ChangeFeed> = None;
+    while !is_done(checkpoint)? {
+        let Some(open) = &mut feed else {
+            let watch = client.watch(record.range.clone()).after(checkpoint);
+            match watch.old_values().await {
+                Err(error) if error.is_temporary() => sim.sleep(RESTART).await,
+                started => feed = Some(started?),
+            }
+            continue;
+        };
+        let batch = match sim.within(CATCH_UP_MAX, open.try_next()).await {
+            None => continue,
+            Some(Err(error)) if error.is_temporary() => continue,
+            Some(next) => next?.ok_or(Violation::new("feed ended", "its client is open"))?,
+        };
+        (checkpoint, *changes) = (batch.checkpoint, *changes + batch.changes.len());
+        record.batches.push(batch.into());
+        feed.take_if(|_| rng.below(BATCHES_PER_FEED) == 0);
+    }
+    Ok(())
+}

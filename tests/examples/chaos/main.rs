@@ -1,0 +1,149 @@
+//! Runs the simulator's workloads on a real cluster under faults, and checks their histories.
+//!
+//! ```text
+//! just chaos FOLDER                                 30 minutes with API v1
+//! just chaos FOLDER --minutes 10 --keyspace         with API v2
+//! just chaos FOLDER --mutate ignore-write-conflict  must fail
+//! ```
+//!
+//! It starts its own servers on loopback, and touches no other process. Each round runs one
+//! workload on the emptied cluster. It ends with 0 if all rounds have passed, and otherwise with 1.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `servers` | the processes of PD and TiKV |
+//! | `faults` | kills, pauses, splits, merges and leader transfers |
+//! | `truth` | the versions and locks that the stores have |
+//! | `registers` | the checks of single keys, by the simulator's checker and by Porcupine |
+//! | `round` | one round, and its files |
+//! | `tally` | the counts of calls and faults |
+
+mod faults;
+mod registers;
+mod round;
+mod servers;
+mod tally;
+mod truth;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant, SystemTime};
+use std::{env, fs};
+
+use clap::Parser;
+use tikv_core::planted_bug::{Bug, COMPILED_IN};
+use tikv_mock::real_driver::real_cluster::{Round, WORKLOADS};
+
+use self::round::Target;
+use self::servers::Servers;
+use self::tally::Tally;
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Starts three stores and three members of PD on loopback, and tests the client under their faults.
+#[derive(Parser)]
+struct Args {
+    /// The folder with the programs `pd-server` and `tikv-server`, of 8.5.4 or later.
+    programs: PathBuf,
+    /// No round begins after this time.
+    #[arg(long, default_value_t = 30)]
+    minutes: u32,
+    /// Use API v2, and a keyspace.
+    #[arg(long)]
+    keyspace: bool,
+    /// The seed of the first round. It repeats the choices, but not the timing. Default: the time.
+    #[arg(long)]
+    seed: Option<u32>,
+    /// Plant this bug in the client; see the book's page on planted bugs.
+    #[arg(long, value_parser = parse_bug)]
+    mutate: Option<Bug>,
+    /// The first of the twelve ports that the servers use.
+    #[arg(long, default_value_t = 23_790, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
+    port: u16,
+    /// A new folder in this one gets the data and the logs. It is kept only after a failure.
+    #[arg(long, default_value = "target/chaos")]
+    dir: PathBuf,
+    /// The program built from `tests/peers/go/linearizable`.
+    #[arg(long)]
+    porcupine: PathBuf,
+}
+
+fn parse_bug(name: &str) -> Result<Bug> {
+    if !COMPILED_IN {
+        return Err(tikv_tests::planted_bugs::NOT_COMPILED_IN.into());
+    }
+    let found = Bug::ALL.iter().find(|bug| bug.name() == name);
+    Ok(*found.ok_or("no bug of the client has this name")?)
+}
+
+#[tokio::main(worker_threads = 1)]
+async fn main() -> ExitCode {
+    let args = Args::parse();
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let dir = env::current_dir().unwrap_or_default().join(&args.dir);
+    let dir = dir.join(format!("{}-{}", now.as_secs(), std::process::id()));
+    let seed = args.seed.map_or(now.as_secs(), u64::from);
+    // Dropping the run kills the servers.
+    let ended = tokio::select! {
+        ended = run(&args, &dir, seed) => ended,
+        signal = stop_signal() => signal.and(Err("interrupted".into())),
+    };
+    let Err(error) = ended else {
+        _ = fs::remove_dir_all(&dir);
+        return ExitCode::SUCCESS;
+    };
+    eprintln!("FAILED: {error}");
+    if dir.exists() {
+        eprintln!("The history and the logs are in {}", dir.display());
+    }
+    ExitCode::FAILURE
+}
+
+async fn run(args: &Args, dir: &std::path::Path, first_seed: u64) -> Result {
+    registers::check_program(&args.porcupine)?;
+    let keyspace = args.keyspace.then(|| "chaos".to_owned());
+    let mut servers = Servers::start(&args.programs, dir, args.port, keyspace.as_deref())?;
+    let target = Target::connect(&mut servers, keyspace.clone()).await?;
+    println!("TiKV {} is up, in {}", target.version, dir.display());
+    let (began, mut total) = (Instant::now(), Tally::default());
+    for (seed, workload) in (first_seed..).zip(WORKLOADS.into_iter().cycle()) {
+        let round = Round {
+            workload,
+            seed,
+            clients: 6,
+            operations: 300,
+            fault_duration: Duration::from_secs(30),
+            version: target.version,
+            keyspace: keyspace.clone(),
+        };
+        let tally = target.run(&round, &mut servers, args, dir).await;
+        let tally = tally.map_err(|error| format!("{workload}, seed {seed}: {error}"))?;
+        println!(
+            "{:4} s, {workload}, seed {seed}: {tally}",
+            began.elapsed().as_secs()
+        );
+        total.add_all(&tally);
+        if began.elapsed().as_secs() >= u64::from(args.minutes) * 60 {
+            break;
+        }
+    }
+    println!("PASSED after {} s: {total}", began.elapsed().as_secs());
+    Ok(())
+}
+
+/// Waits for Ctrl-C, or for the signals of `kill` and of a closed terminal.
+async fn stop_signal() -> Result {
+    #[cfg(unix)]
+    {
+        use tokio::signal::unix::{SignalKind, signal};
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut hangup = signal(SignalKind::hangup())?;
+        tokio::select! {
+            pressed = tokio::signal::ctrl_c() => Ok(pressed?),
+            _ = terminate.recv() => Ok(()),
+            _ = hangup.recv() => Ok(()),
+        }
+    }
+    #[cfg(not(unix))]
+    Err("pausing a process needs Unix".into())
+}

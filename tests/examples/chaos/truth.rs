@@ -1,0 +1,80 @@
+//! Reads the ground truth from the stores: all versions and locks of the keys, as TiKV lists them
+//! for debugging. No transactional read of the client is involved.
+
+use tikv::{Error, Key, Result, TransactionClient};
+use tikv_mock::check::{GroundTruth, LeftoverLock, Version, VersionKind};
+use tikv_proto::kvrpcpb::{MvccGetByKeyRequest, MvccInfo, Op};
+
+pub(crate) async fn read(client: &TransactionClient, keys: &[Key]) -> Result<GroundTruth> {
+    let mut truth = GroundTruth::default();
+    for key in keys {
+        let request = MvccGetByKeyRequest {
+            key: key.as_bytes().clone(),
+            ..Default::default()
+        };
+        let response = client.send(request).to_key(key).await?.message;
+        if !response.error.is_empty() {
+            return Err(Error::protocol(response.error));
+        }
+        add(&mut truth, key, *response.info.unwrap_or_default());
+    }
+    Ok(truth)
+}
+
+fn add(truth: &mut GroundTruth, key: &Key, info: MvccInfo) {
+    // TiKV lists the newest version first.
+    for write in info.writes.iter().rev() {
+        let what = match write.r#type() {
+            Op::Put => {
+                let long = info.values.iter().find(|it| it.start_ts == write.start_ts);
+                let value = long.map_or(&write.short_value, |long| &long.value);
+                VersionKind::Put(value.clone().into())
+            }
+            Op::Del => VersionKind::Delete,
+            Op::Lock => VersionKind::Lock,
+            _ => continue,
+        };
+        let version = Version {
+            start_ts: write.start_ts.into(),
+            commit_ts: write.commit_ts.into(),
+            what,
+        };
+        truth.insert(key.clone(), version);
+    }
+    truth.locks.extend(info.lock.map(|lock| LeftoverLock {
+        key: key.clone(),
+        start_ts: lock.start_ts.into(),
+        ttl_ms: lock.ttl,
+        blocks_reads: matches!(lock.r#type(), Op::Put | Op::Del),
+    }));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tikv_mock::sim::Simulation;
+
+    use super::*;
+
+    #[test]
+    fn it_is_that_of_the_simulator() {
+        Simulation::seed(1).start_without_faults().run(async |sim| {
+            let (client, keys) = (sim.client().await?, ["a", "b", "c"].map(Key::from));
+            client
+                .batch_put([("a", "1".repeat(300)), ("b", String::new())])
+                .await?;
+            let txn = client.begin().await?;
+            txn.delete("a").await?;
+            txn.lock_keys(["b"]).await?;
+            txn.commit().await?;
+            sim.sleep(Duration::from_secs(10)).await;
+            sim.cluster().leave_lock("c", Duration::from_secs(1));
+            let (found, expected) = (read(&client, &keys).await?, sim.ground_truth());
+            assert!(found.keys().eq(expected.keys()), "{found:?}");
+            assert_eq!((found.committed(), found.locks.len()), (2, 1));
+            assert_eq!(found.locks, expected.locks);
+            Ok(())
+        });
+    }
+}
