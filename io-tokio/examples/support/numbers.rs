@@ -44,8 +44,13 @@ impl Latencies {
 /// The processor time this process has used, all threads together. `None` where the system does
 /// not tell.
 pub(crate) fn processor_time() -> Option<Duration> {
+    processor_time_of("self")
+}
+
+/// As [`processor_time`], for the process with this name in `/proc`.
+pub(crate) fn processor_time_of(process: &str) -> Option<Duration> {
     // Fields 14 and 15, counted after the name, which is the only one that may contain blanks.
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let user: u64 = fields.get(11)?.parse().ok()?;
     let system: u64 = fields.get(12)?.parse().ok()?;

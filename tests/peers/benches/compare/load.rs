@@ -34,6 +34,8 @@ pub enum Client {
     Tikv,
     /// client-go
     Go,
+    /// client-go with the batch policy `basic`, which never waits to fill a batch; only if it is named
+    GoBasic,
     /// client-go with point reads at the maximum timestamp; only for YCSB
     GoTuned,
     /// The same, with causal consistency for updates and inserts; only if it is named
@@ -109,7 +111,9 @@ impl Load {
                 self.report(layer::other::Other::connect(&self.pd).await)
                     .await
             }
-            Client::Go | Client::GoTuned | Client::GoCausal => panic!("`go/load` runs client-go"),
+            Client::Go | Client::GoBasic | Client::GoTuned | Client::GoCausal => {
+                panic!("`go/load` runs client-go")
+            }
         }
     }
 
@@ -124,7 +128,7 @@ impl Load {
             self.records.generator(workload),
         ));
         // Opens connections and loads regions.
-        self.repeat(&shared, self.seconds / 5.0).await;
+        let warm_up = self.repeat(&shared, self.seconds / 5.0).await;
         let (began, cpu) = (Instant::now(), processor_time().unwrap_or_default());
         let latencies = self.repeat(&shared, self.seconds).await;
         let count = latencies.count() as f64;
@@ -134,7 +138,8 @@ impl Load {
         let [p50, p99, cpu] = times.map(|time| time.as_secs_f64() * 1e6);
         let (_, records, generator) = &*shared;
         let inserted = generator.records() - records.loaded;
-        println!("{rate} {p50} {p99} {} {inserted}", cpu / count);
+        let operations = warm_up.count() + latencies.count();
+        println!("{rate} {p50} {p99} {} {inserted} {operations}", cpu / count);
     }
 
     async fn repeat(

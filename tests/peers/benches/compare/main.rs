@@ -10,6 +10,7 @@
 //! This process is the server. Each measurement starts one client as a process of its own, so that its CPU time
 //! is not mixed with that of others. The clients take turns, and the median of each figure is printed.
 
+mod cost;
 mod delay;
 mod load;
 #[path = "../../../../io-tokio/examples/support/numbers.rs"]
@@ -17,11 +18,14 @@ mod load;
 mod numbers;
 mod records;
 mod stub;
+mod summary;
 #[path = "../../../../io-tokio/cli/src/ycsb.rs"]
 mod ycsb;
 
+use std::fs::File;
+use std::io::{self, Write};
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
@@ -29,6 +33,7 @@ use clap::{Parser, ValueEnum};
 use delay::Delay;
 use load::{Client, Load, Operation, Work, argument};
 use records::Records;
+use summary::{Figure, Figures, Measured, Ratio};
 use ycsb::Workload;
 
 /// The rows of the first table: name, operation, callers.
@@ -88,6 +93,15 @@ struct Args {
     /// How long each measurement takes.
     #[arg(long, default_value_t = 1.5)]
     seconds: f64,
+    /// Count the clients' instructions with callgrind, instead of their CPU time. The other figures then mean little.
+    #[arg(long)]
+    instructions: bool,
+    /// Also measure the CPU time of this process, which is the store. Linux only.
+    #[arg(long, requires = "pd")]
+    store_pid: Option<u32>,
+    /// Write each measurement to this file, as tab-separated values. A relative path starts in tests/peers.
+    #[arg(long)]
+    raw: Option<PathBuf>,
     /// Given by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
@@ -109,9 +123,6 @@ fn parse_only(text: &str) -> Result<String> {
 }
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
-
-/// Operations per second; then the median latency, the 99th percentile and the CPU time per operation, in µs.
-type Figures = [f64; 4];
 
 #[derive(Clone, PartialEq)]
 struct Row {
@@ -185,7 +196,14 @@ async fn compare(args: Args) -> Result {
         args: &args,
         delay,
         records: Records::new(args.records),
+        raw: match &args.raw {
+            Some(path) => Box::new(File::create(path).map_err(|it| format!("{path:?}: {it}"))?),
+            None => Box::new(io::sink()),
+        },
     };
+    let columns =
+        "operation callers threads round client per_second p50_us p99_us cpu store_cpu_us";
+    writeln!(run.raw, "{}", columns.replace(' ', "\t"))?;
     // Before the first write, since this refuses a cluster that is not on loopback.
     if let Some((delay, pd)) = delay.zip(args.pd.as_ref()) {
         delay.proxies(pd).await?;
@@ -209,6 +227,8 @@ struct Run<'a> {
     args: &'a Args,
     delay: Option<Delay>,
     records: Records,
+    /// Gets a line for each measurement.
+    raw: Box<dyn Write>,
 }
 
 impl Run<'_> {
@@ -226,51 +246,128 @@ impl Run<'_> {
             let ratios = ratios(clients).map(|[a, b]| format!("{} to {}", names[a], names[b]));
             println!("\nThreads: {threads}. Each cell: {}", names.join(" · "));
             println!("Ratios: {}\n", cell(ratios));
-            println!("| operation | callers | per second | ratio | p50, µs | p99, µs | CPU, µs |");
-            println!("|---|---|---|---|---|---|---|");
+            let cpu = match self.args.instructions {
+                true => "instructions, thousands",
+                false => "CPU, µs",
+            };
+            let mut columns = vec!["per second", "ratio", "p50, µs", "p99, µs", cpu];
+            columns.extend(self.args.store_pid.map(|_| "store's CPU, µs"));
+            print_header(&columns);
+            let mut against_best = Vec::new();
             for row in rows {
-                self.print_row(row, clients, threads).await?;
+                let measured = self.print_row(row, clients, threads).await?;
+                against_best.extend(self.against_best(row, &measured));
+            }
+            if !against_best.is_empty() {
+                println!("\nThis client to the best peer: medians (lowest and highest round)\n");
+                print_header(&["throughput", "p99", cpu, "share of the limit"]);
+                println!("{}", against_best.join("\n"));
             }
         }
         Ok(())
     }
 
-    async fn print_row(&mut self, row: &Row, clients: &[Client], threads: usize) -> Result {
+    /// Measures a row, and prints the medians.
+    async fn print_row<'c>(
+        &mut self,
+        row: &Row,
+        clients: &'c [Client],
+        threads: usize,
+    ) -> Result<Measured<'c>> {
         let default = match self.args.pd {
             Some(_) => 3_usize.next_multiple_of(clients.len()),
             None => 3,
         };
-        let mut measured = vec![Vec::new(); clients.len()];
+        let mut rounds = vec![Vec::new(); clients.len()];
         for round in 0..self.args.rounds.map_or(default, usize::from) {
             // A real cluster changes with each measurement, so no client is always the first.
             for index in (0..clients.len()).map(|turn| (round + turn) % clients.len()) {
-                measured[index].push(self.measure(row, clients[index], threads).await?);
+                let it = self.measure(row, clients[index], threads).await?;
+                rounds[index].push(it);
+                let (work, client) = (row.work.name(), argument(clients[index]));
+                let (rate, p50, p99, cpu, store) = (it.rate, it.p50, it.p99, it.cpu, it.store_cpu);
+                writeln!(
+                    self.raw,
+                    "{work}\t{}\t{threads}\t{round}\t{client}\t\
+                     {rate:.0}\t{p50:.0}\t{p99:.0}\t{cpu:.1}\t{store:.1}",
+                    row.callers
+                )?;
             }
         }
-        let medians = |figure: usize| -> Vec<f64> {
-            let of = |rounds: &Vec<Figures>| median(rounds.iter().map(|it| it[figure]).collect());
-            measured.iter().map(of).collect()
+        let measured = Measured { clients, rounds };
+        let column = |figure: Figure, digits: usize| {
+            let medians = measured.medians(figure);
+            cell(medians.iter().map(|it| format!("{it:.digits$}")))
         };
-        let column =
-            |figure, digits| cell(medians(figure).iter().map(|it| format!("{it:.digits$}")));
-        let rates = medians(0);
-        let ratio = cell(ratios(clients).map(|[a, b]| format!("{:.2}", rates[a] / rates[b])));
-        let cells = [
-            column(0, 0),
-            ratio,
-            column(1, 0),
-            column(2, 0),
-            column(3, 1),
+        let rates = measured.medians(|it| it.rate);
+        let mut cells = vec![
+            column(|it| it.rate, 0),
+            cell(ratios(clients).map(|[a, b]| format!("{:.2}", rates[a] / rates[b]))),
+            column(|it| it.p50, 0),
+            column(|it| it.p99, 0),
+            column(|it| it.cpu, 1),
         ];
+        cells.extend(self.args.store_pid.map(|_| column(|it| it.store_cpu, 1)));
         println!("| {} | {} | {} |", row.name, row.callers, cells.join(" | "));
-        Ok(())
+        Ok(measured)
+    }
+
+    /// The row of the table of ratios, if this client and a peer were measured.
+    fn against_best(&self, row: &Row, measured: &Measured<'_>) -> Option<String> {
+        let show = |Ratio {
+                        peer,
+                        median,
+                        spread,
+                    }| {
+            let (peer, (low, high)) = (argument(peer), spread);
+            format!("{median:.2} ({low:.2}–{high:.2}), `{peer}`")
+        };
+        let share = match (row.work, self.delay) {
+            (Work::Ycsb(workload), Some(delay)) => {
+                let limit = summary::limit(workload, row.callers, delay.measured[1]);
+                let rate = measured.medians(|it| it.rate)[measured.own()?];
+                format!("{:.0} %", 100.0 * rate / limit)
+            }
+            _ => String::new(),
+        };
+        let cells = [
+            show(measured.to_best(|it| it.rate, true)?),
+            show(measured.to_best(|it| it.p99, false)?),
+            show(measured.to_best(|it| it.cpu, false)?),
+            share,
+        ];
+        let cells = cells.join(" | ");
+        Some(format!("| {} | {} | {cells} |", row.name, row.callers))
     }
 
     async fn measure(&mut self, row: &Row, client: Client, threads: usize) -> Result<Figures> {
+        let long = self
+            .run_once(row, client, threads, self.args.seconds)
+            .await?;
+        if !self.args.instructions {
+            return Ok(long.figures);
+        }
+        // The difference to a short run leaves out the start of the process.
+        let short = self.run_once(row, client, threads, self.args.seconds / 4.0);
+        let short = short.await?;
+        let cpu = (long.instructions - short.instructions) / (long.operations - short.operations);
+        Ok(Figures {
+            cpu: cpu / 1e3,
+            ..long.figures
+        })
+    }
+
+    async fn run_once(
+        &mut self,
+        row: &Row,
+        client: Client,
+        threads: usize,
+        seconds: f64,
+    ) -> Result<Output> {
         if let Some(pd) = &self.args.pd {
-            let (figures, inserted) = self.run_client(pd, row, client, threads).await?;
-            self.records.inserted = inserted;
-            return Ok(figures);
+            let output = self.run_client(pd, row, client, threads, seconds).await?;
+            self.records.inserted = output.inserted;
+            return Ok(output);
         }
         // A new cluster each time: versions that one client has written would slow down the next.
         let cluster = tikv_peers::cluster(&[]).await;
@@ -281,28 +378,33 @@ impl Run<'_> {
             Work::Repeat(_) => load::fill(&pd).await,
             Work::Ycsb(_) => self.records.load(&pd).await,
         }
-        let (figures, _) = self.run_client(&pd, row, client, threads).await?;
+        let output = self.run_client(&pd, row, client, threads, seconds).await?;
         cluster.stop().await;
-        Ok(figures)
+        Ok(output)
     }
 
-    /// Also returns the number of records that have been inserted by now.
     async fn run_client(
         &self,
         pd: &str,
         row: &Row,
         client: Client,
         threads: usize,
-    ) -> Result<(Figures, u64)> {
+        seconds: f64,
+    ) -> Result<Output> {
         let proxies = match self.delay {
             Some(delay) => Some(delay.proxies(pd).await?),
             None => None,
         };
-        let mut program = Command::new(&self.args.go);
-        if matches!(client, Client::Tikv | Client::TikvClient | Client::Compat) {
-            program = Command::new(std::env::current_exe()?);
-            program.arg("load");
-        }
+        let is_rust = matches!(client, Client::Tikv | Client::TikvClient | Client::Compat);
+        let path = match is_rust {
+            true => std::env::current_exe()?,
+            false => self.args.go.clone(),
+        };
+        let mut program = match self.args.instructions {
+            true => cost::under_callgrind(&path),
+            false => Command::new(path),
+        };
+        program.args(is_rust.then_some("load"));
         program
             .envs(["TOKIO_WORKER_THREADS", "GOMAXPROCS"].map(|name| (name, threads.to_string())));
         program.args([
@@ -310,17 +412,23 @@ impl Run<'_> {
             proxies.as_ref().map_or(pd, |it| &it.pd).to_owned(),
             row.work.name(),
             row.callers.to_string(),
-            self.args.seconds.to_string(),
+            seconds.to_string(),
             self.records.prefix.clone(),
             self.records.loaded.to_string(),
             self.records.inserted.to_string(),
         ]);
-        let output = program.stderr(Stdio::inherit()).output();
+        let store_time = || self.args.store_pid.map_or(Ok(0.0), cost::processor_micros);
+        let store_before = store_time()?;
+        let output = program.output();
         let output = output.map_err(|error| format!("can't start {program:?}: {error}"))?;
-        let line = String::from_utf8(output.stdout)?;
+        let store_time = store_time()? - store_before;
+        let (line, errors) = (String::from_utf8(output.stdout)?, output.stderr);
+        let errors = String::from_utf8_lossy(&errors);
         let numbers: Vec<f64> = line.split_whitespace().flat_map(str::parse).collect();
-        let (true, &[rate, p50, p99, cpu, inserted]) = (output.status.success(), &*numbers) else {
-            return Err(format!("{program:?} failed").into());
+        let (true, &[rate, p50, p99, cpu, inserted, operations]) =
+            (output.status.success(), &*numbers)
+        else {
+            return Err(format!("{program:?} failed\n{errors}").into());
         };
         let least = self.args.delay.unwrap_or_default() * round_trips_min(client, row.work);
         if p50 < least.as_secs_f64() * 1e6 {
@@ -330,8 +438,34 @@ impl Run<'_> {
             )
             .into());
         }
-        Ok(([rate, p50, p99, cpu], inserted as u64))
+        let store_cpu = store_time / operations;
+        Ok(Output {
+            figures: Figures {
+                rate,
+                p50,
+                p99,
+                cpu,
+                store_cpu,
+            },
+            inserted: inserted as u64,
+            operations,
+            instructions: match self.args.instructions {
+                true => cost::instructions(&errors)?,
+                false => 0.0,
+            },
+        })
     }
+}
+
+/// The result of one process of a client.
+struct Output {
+    figures: Figures,
+    /// The number of records that have been inserted by now.
+    inserted: u64,
+    /// The operations of the whole process, with those of its warm-up.
+    operations: f64,
+    /// The instructions of the whole process, if they are counted.
+    instructions: f64,
 }
 
 /// The sequential round trips of the fastest operation. Two include one to PD and one to a store.
@@ -340,7 +474,7 @@ fn round_trips_min(client: Client, work: Work) -> u32 {
     match (client, work) {
         (_, Work::Repeat(TwoPhase | RoundTrips)) => 4,
         (_, Work::Repeat(OnePhase | BatchPut) | Work::Ycsb(Workload::E)) => 2,
-        (Client::Go | Client::TikvClient | Client::Compat, Work::Ycsb(_)) => 2,
+        (Client::Go | Client::GoBasic | Client::TikvClient | Client::Compat, Work::Ycsb(_)) => 2,
         _ => 1,
     }
 }
@@ -349,6 +483,7 @@ fn name(client: Client) -> &'static str {
     match client {
         Client::Tikv => "this client",
         Client::Go => "client-go",
+        Client::GoBasic => "client-go without waits for a batch",
         Client::GoTuned => "tuned client-go",
         Client::GoCausal => "tuned and causal client-go",
         Client::TikvClient => "tikv-client 0.4",
@@ -364,9 +499,9 @@ fn ratios(clients: &[Client]) -> impl Iterator<Item = [usize; 2]> {
     })
 }
 
-fn median(mut all: Vec<f64>) -> f64 {
-    all.sort_by(f64::total_cmp);
-    (all[(all.len() - 1) / 2] + all[all.len() / 2]) / 2.0
+fn print_header(columns: &[&str]) {
+    println!("| operation | callers | {} |", columns.join(" | "));
+    println!("|{}", "---|".repeat(columns.len() + 2));
 }
 
 fn cell(parts: impl Iterator<Item = String>) -> String {

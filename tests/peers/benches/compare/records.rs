@@ -126,10 +126,7 @@ impl Table for tikv::TransactionClient {
     }
 
     async fn read_modify_write(&self, key: String, value: &[u8]) {
-        let replace = async |txn: tikv::Transaction| {
-            assert!(txn.get(&key).await?.is_some());
-            txn.put(&key, value.to_vec()).await
-        };
-        self.transact(replace).await.unwrap();
+        let updated = Self::update(self, key, |_| tikv::Update::put(value)).await;
+        assert!(updated.unwrap().previous.is_some());
     }
 }

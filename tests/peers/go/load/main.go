@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/pingcap/log"
+	"github.com/tikv/client-go/v2/config"
 	"github.com/tikv/client-go/v2/txnkv"
 	"go.uber.org/zap/zapcore"
 )
@@ -34,19 +35,24 @@ var value = bytes.Repeat([]byte("v"), 64)
 
 func main() {
 	log.SetLevel(zapcore.FatalLevel)
-	tuning, client, name := os.Args[1], must(txnkv.NewClient(os.Args[2:3])), os.Args[3]
+	tuning, name := os.Args[1], os.Args[3]
+	if tuning == "go-basic" {
+		config.UpdateGlobal(func(it *config.Config) { it.TiKVClient.BatchPolicy = config.BatchPolicyBasic })
+	}
+	client := must(txnkv.NewClient(os.Args[2:3]))
 	callers := must(strconv.Atoi(os.Args[4]))
 	duration := must(time.ParseDuration(os.Args[5] + "s"))
 	prefix := os.Args[6]
 	loaded, inserted := must(strconv.ParseUint(os.Args[7], 10, 64)), must(strconv.ParseUint(os.Args[8], 10, 64))
 	workload, isYCSB := strings.CutPrefix(name, "ycsb-")
 	generator := newGenerator(workload, loaded, inserted, valueBytes)
-	operate := table{client, generator, prefix, tuning != "go", tuning == "go-causal"}.operate
+	isCausal := tuning == "go-causal"
+	operate := table{client, generator, prefix, isCausal || tuning == "go-tuned", isCausal}.operate
 	if !isYCSB {
 		operate = operation(client, name)
 	}
 	// Opens connections and loads regions.
-	repeat(operate, callers, duration/5)
+	warmUp := repeat(operate, callers, duration/5)
 	began, before := time.Now(), cpuTime()
 	times := repeat(operate, callers, duration)
 	elapsed, cpu := time.Since(began), cpuTime()-before
@@ -54,7 +60,7 @@ func main() {
 	count := float64(len(times))
 	p50, p99 := times[len(times)/2], times[len(times)*99/100]
 	fmt.Println(count/elapsed.Seconds(), p50.Seconds()*1e6, p99.Seconds()*1e6, cpu.Seconds()*1e6/count,
-		generator.records()-loaded)
+		generator.records()-loaded, len(warmUp)+len(times))
 }
 
 // operation returns a function that runs operation number n, and checks its result.
