@@ -45,6 +45,24 @@ fn every_path_in_the_tables_is_public() {
 }
 
 #[test]
+fn the_book_gives_the_reason_for_each_name_that_is_not_built() {
+    let page = include_str!("../../docs/src/client-go-map.md");
+    let (_, list) = page.split_once("## Not built").unwrap();
+    let listed = Vec::from_iter(list.lines().flat_map(|row| {
+        let names = row.split('|').nth(1).unwrap_or_default();
+        names.split('`').skip(1).step_by(2)
+    }));
+    let rows = NAMES.lines().filter(|row| row.contains("\tnot built: "));
+    let names = Vec::from_iter(rows.filter_map(|row| row.split('\t').nth(2)));
+    for name in &names {
+        assert!(listed.iter().any(|it| name.contains(it)), "{name}");
+    }
+    for name in &listed {
+        assert!(names.iter().any(|it| it.contains(name)), "{name} is built");
+    }
+}
+
+#[test]
 fn only_public_items_compile() {
     let public = [
         "Config",

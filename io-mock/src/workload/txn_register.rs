@@ -1,5 +1,5 @@
-//! Clients that read, write and update a few keys in one call each, beside transactions of all commit
-//! protocols on the same keys. Values are unique, so that each identifies its write.
+//! Clients that read, write and update a few keys in one call each, beside transactions of all
+//! commit protocols on the same keys. Values are unique, so that each identifies its write.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

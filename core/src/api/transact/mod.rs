@@ -19,7 +19,7 @@ pub use self::closure::share_closure;
 pub use self::update::{Update, Updated};
 
 use self::backoff::HeadBackoff;
-use self::queue::{Access, QueuePolicy, Retry};
+use self::queue::{KeyAccess, QueuePolicy, Retry};
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
 use crate::base::{
@@ -256,7 +256,7 @@ impl TransactionClient {
         Fut: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        let ended = self.run("transact", &options, Access::Any, &mut body);
+        let ended = self.run("transact", &options, KeyAccess::Any, &mut body);
         ended.await?.map(|(output, _)| output)
     }
 
@@ -273,7 +273,7 @@ impl TransactionClient {
             let options = TransactionOptions::optimistic().causal_consistency(true);
             let mut body = |txn: Transaction| async move { txn.write(writes, is_insert).await };
             Ok(self
-                .run(label, &options, Access::Blind, &mut body)
+                .run(label, &options, KeyAccess::Blind, &mut body)
                 .await??
                 .1)
         })
@@ -284,7 +284,7 @@ impl TransactionClient {
         &self,
         label: &'static str,
         options: &TransactionOptions,
-        access: Access<'_>,
+        access: KeyAccess<'_>,
         body: &mut impl FnMut(Transaction) -> Fut,
     ) -> impl Future<Output = Result<Result<(T, Committed), E>>> {
         counted!(self.handle.driver, label, |io| {
@@ -297,11 +297,11 @@ impl TransactionClient {
                 client.to_mut().handle.options_mut().transact = deadline.clone();
             }
             let _lift = OnDrop(|| deadline.iter().for_each(|it| it.lift()));
-            if let Access::Update(turn) = access {
+            if let KeyAccess::Update(turn) = access {
                 wait_for_updates(io, turn, deadline_at).await?;
             }
             let mut conflicts = Conflicts::new(label, io.began());
-            let is_blind = matches!(access, Access::Blind);
+            let is_blind = matches!(access, KeyAccess::Blind);
             let queue = QueuePolicy::new(&self.shared.key_queues, is_blind);
             let ended = client.run_attempts(io, options, body, queue, &mut conflicts);
             let ended = ended.await;

@@ -11,7 +11,7 @@ use crate::task::{KeyQueues, QueuePermit};
 
 /// The keys that a call reads and writes.
 #[derive(Clone, Copy)]
-pub(super) enum Access<'a> {
+pub(super) enum KeyAccess<'a> {
     /// Those that the application's closure chooses.
     Any,
     /// It writes without reading.

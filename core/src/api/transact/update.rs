@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::queue::Access;
+use super::queue::KeyAccess;
 use crate::api::transaction::{Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Key, Mutex, Result, Value};
@@ -146,7 +146,7 @@ impl TransactionClient {
         };
         // The write depends only on the version at the start timestamp, and is committed above it.
         let options = TransactionOptions::optimistic().causal_consistency(true);
-        let ended = self.run("update", &options, Access::Update(turn), &mut body);
+        let ended = self.run("update", &options, KeyAccess::Update(turn), &mut body);
         let ((previous, value), committed) = ended.await??;
         Ok(Updated {
             previous,

@@ -59,7 +59,7 @@ impl ServiceSafePoints<'_> {
         .await;
         let gc_safe_point = gc?.safe_point.into();
         // These stores collect every keyspace by the cluster's safe point, so both apply.
-        let txn_safe_point = parse_safe_point(saved?.first())?.max(own?);
+        let txn_safe_point = parse_safe_point(SAFE_POINT_KEY, saved?.first())?.max(own?);
         Ok(GcState::new(txn_safe_point, gc_safe_point))
     }
 
@@ -70,7 +70,8 @@ impl ServiceSafePoints<'_> {
             return Ok(Timestamp::ZERO);
         };
         let key = format!("/keyspaces/tidb/{id}{SAFE_POINT_KEY}");
-        parse_safe_point(self.metadata(call, (key, String::new())).await?.first())
+        let saved = self.metadata(call, (key.clone(), String::new())).await?;
+        parse_safe_point(&key, saved.first())
     }
 
     /// Advances the transactions' safe point to `target`, or to the lowest barrier or transaction
@@ -234,7 +235,7 @@ impl ServiceSafePoints<'_> {
                 ..Default::default()
             };
             let response = self.pd.call_member(call, self.member, request).await?;
-            before = before.max(parse_safe_point(response.prev_kv.as_ref())?);
+            before = before.max(parse_safe_point(SAFE_POINT_KEY, response.prev_kv.as_ref())?);
             let overwritten = &self.pd.overwritten_safe_point;
             overwritten.fetch_max(before.as_u64(), Ordering::Relaxed);
             if before <= written {
@@ -272,12 +273,12 @@ impl ServiceSafePoints<'_> {
     }
 }
 
-/// The safe point in [`SAFE_POINT_KEY`]; zero before the first round.
-fn parse_safe_point(entry: Option<&meta_storagepb::KeyValue>) -> Result<Timestamp> {
+/// The safe point in the entry of `key`; zero before the first round.
+fn parse_safe_point(key: &str, entry: Option<&meta_storagepb::KeyValue>) -> Result<Timestamp> {
     match entry.filter(|entry| !entry.value.is_empty()) {
         None => Ok(Timestamp::ZERO),
         Some(entry) => number(entry).ok_or_else(|| {
-            let [key, value] = [&entry.key, &entry.value].map(|it| String::from_utf8_lossy(it));
+            let value = String::from_utf8_lossy(&entry.value);
             Error::protocol(format!(
                 "the safe point in PD's key {key} is not a number: {value:?}"
             ))
@@ -313,12 +314,18 @@ mod tests {
 
     #[test]
     fn the_saved_safe_point_is_a_number_or_absent() {
-        assert_eq!(parse_safe_point(None), Ok(Timestamp::ZERO));
-        assert_eq!(parse_safe_point(Some(&entry("k", ""))), Ok(Timestamp::ZERO));
-        assert_eq!(parse_safe_point(Some(&entry("k", "42"))), Ok(42.into()));
+        assert_eq!(parse_safe_point("k", None), Ok(Timestamp::ZERO));
+        assert_eq!(
+            parse_safe_point("k", Some(&entry("k", ""))),
+            Ok(Timestamp::ZERO)
+        );
+        assert_eq!(
+            parse_safe_point("k", Some(&entry("k", "42"))),
+            Ok(42.into())
+        );
         for value in ["-1", "4 2", "x", "18446744073709551616"] {
             assert!(
-                parse_safe_point(Some(&entry("k", value))).is_err(),
+                parse_safe_point("k", Some(&entry("k", value))).is_err(),
                 "{value}"
             );
         }

@@ -215,8 +215,7 @@ fn regions_are_done_side_by_side_within_the_clients_timeout() {
         let began = sim.now();
         raw.checksum(..).await?;
         raw.delete_range(..).await?;
-        // 16 and 11 regions each.
-        assert_eq!(sim.now() - began, WAY * 8);
+        assert_eq!(sim.now() - began, WAY * 4);
         assert_eq!(seen.count(&[" RawChecksum "]), 2 * 27);
         assert_eq!(seen.count(&[" RawDeleteRange "]), 27);
 

@@ -156,7 +156,7 @@ fn callers_out_of_step_wait_little_more_than_a_round_trip_for_a_timestamp() {
         });
         let waited: Duration = waits.await.into_iter().sum::<Result<_>>()?;
         let mean = waited.div_duration_f64(16 * 30 * 2 * WAY);
-        assert!((1.05..=1.15).contains(&mean), "{mean}");
+        assert!((1.0..=1.03).contains(&mean), "{mean}");
         Ok(())
     });
 }
