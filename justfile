@@ -79,7 +79,8 @@ compare *args:
 # The workloads on three real stores under faults; the folder has pd-server and tikv-server; needs a Go toolchain
 chaos folder *args:
     go -C tests/peers/go build -o ../target/linearizable ./linearizable
-    cargo run --locked -p tikv-tests --example chaos -- --porcupine tests/peers/target/linearizable {{ quote(folder) }} {{ args }}
+    cargo build --locked --workspace --example chaos
+    "${CARGO_TARGET_DIR:-target}/debug/examples/chaos" --porcupine tests/peers/target/linearizable {{ quote(folder) }} {{ args }}
 
 # All benchmarks
 bench *args:

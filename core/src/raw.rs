@@ -135,8 +135,8 @@ pub(crate) struct RawOptions {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RawWork {
     Keys,
-    /// Whole regions, with [a limit for each store](regions_per_store).
-    Regions,
+    /// These have [a limit for each store](requests_per_store), too.
+    WholeRegions,
     Scans,
 }
 
@@ -144,7 +144,9 @@ impl RawWork {
     /// The maximum number of requests in flight for one call.
     pub(crate) fn concurrency(self, config: &ProtocolConfig) -> usize {
         match (config.requests.raw_concurrency, self) {
-            (0, RawWork::Keys | RawWork::Regions) if config.stores.max_in_flight.is_none() => 128,
+            (0, RawWork::Keys | RawWork::WholeRegions) if config.stores.max_in_flight.is_none() => {
+                128
+            }
             // A response may be large, or a request may take a slot that other calls need.
             (0, _) => 16,
             (set, _) => set,
@@ -154,7 +156,7 @@ impl RawWork {
 
 /// The maximum number of a call's requests to one store that read or delete a whole region each.
 /// They queue for the store's few threads, ahead of the requests of other calls.
-pub(crate) fn regions_per_store(config: &ProtocolConfig) -> usize {
+pub(crate) fn requests_per_store(config: &ProtocolConfig) -> usize {
     match config.requests.raw_concurrency {
         0 => 24,
         set => set,
@@ -568,9 +570,9 @@ mod tests {
         ] {
             let mut config = ProtocolConfig::default();
             config.requests.raw_concurrency = set;
-            let works = [RawWork::Keys, RawWork::Regions, RawWork::Scans];
+            let works = [RawWork::Keys, RawWork::WholeRegions, RawWork::Scans];
             let found = works.map(|work| work.concurrency(&config));
-            assert_eq!((found, regions_per_store(&config)), expected);
+            assert_eq!((found, requests_per_store(&config)), expected);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The backoff for the retry loops of applications.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
@@ -14,6 +15,8 @@ use crate::task::sleep;
 
 /// The shortest delay. Without one, a loop could run for ever within its budget.
 const DELAY_MIN: Duration = Duration::from_millis(1);
+/// The number of pairs of delays whose waits are counted.
+const PAIRS_MAX: usize = 16;
 
 /// Growing delays with jitter and a budget, for a retry loop of the application (client-go:
 /// `retry.Backoffer`).
@@ -49,8 +52,8 @@ pub struct Backoff {
     waited: Duration,
     /// The number of waits of each kind.
     of_kind: [u8; BackoffKind::COUNT],
-    /// The number of waits with the application's own delays.
-    custom: u8,
+    /// The same for the latest pairs of the application's own delays.
+    of_delays: VecDeque<([Duration; 2], u8)>,
 }
 
 impl Backoff {
@@ -60,7 +63,7 @@ impl Backoff {
             budget,
             waited: Duration::ZERO,
             of_kind: [0; BackoffKind::COUNT],
-            custom: 0,
+            of_delays: VecDeque::new(),
         }
     }
 
@@ -80,14 +83,16 @@ impl Backoff {
         let options = &self.handle.call_options;
         let lock_base = options.config.txn.lock_backoff.as_millis();
         let lock_base = u16::try_from(lock_base).unwrap_or(u16::MAX);
-        let earlier = count(&mut self.of_kind[kind as usize]);
+        let waits = &mut self.of_kind[kind as usize];
+        let earlier = std::mem::replace(waits, waits.saturating_add(1));
         let delay = Duration::from_millis(draw_ms(kind, earlier, lock_base, options.random()));
         self.sleep(delay, cause).await
     }
 
-    /// Sleeps like [`wait`](Self::wait), for a delay that doubles from `first` up to `longest`. Up
-    /// to half of it is left out at random, but it is at least 1 ms (client-go: `NewConfig`,
-    /// `NewBackoffFnCfg` with `EqualJitter`).
+    /// Sleeps like [`wait`](Self::wait), for a delay that doubles from `first` up to `longest`; it
+    /// stays at `first` if that is the longer one. Up to half of it is left out at random, but it
+    /// is at least 1 ms. The delay of each pair of arguments grows separately (client-go:
+    /// `NewConfig`, `NewBackoffFnCfg` with `EqualJitter`).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -115,8 +120,14 @@ impl Backoff {
         longest: Duration,
         cause: E,
     ) -> Result<(), E> {
-        let (earlier, random) = (count(&mut self.custom), self.handle.call_options.random());
-        let delay = draw_between(first.max(DELAY_MIN), longest, earlier, random);
+        let pair = [first, longest];
+        let known = self.of_delays.iter().position(|it| it.0 == pair);
+        let known = known.and_then(|index| self.of_delays.remove(index));
+        let earlier = known.map_or(0, |it| it.1);
+        self.of_delays.push_front((pair, earlier.saturating_add(1)));
+        self.of_delays.truncate(PAIRS_MAX);
+        let (first, random) = (first.max(DELAY_MIN), self.handle.call_options.random());
+        let delay = draw_between(first, longest.max(first), earlier, random);
         self.sleep(delay, cause).await
     }
 
@@ -143,11 +154,6 @@ impl Backoff {
             _ => Err(cause),
         }
     }
-}
-
-/// Counts a wait, and returns the number of earlier ones.
-fn count(waits: &mut u8) -> u8 {
-    std::mem::replace(waits, waits.saturating_add(1))
 }
 
 impl fmt::Debug for Backoff {

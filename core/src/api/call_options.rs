@@ -161,8 +161,9 @@ macro_rules! client_methods {
             }
 
             /// Returns a [`Backoff`](crate::Backoff) for a retry loop of the application, whose
-            /// delays add up to at most `budget`. The client's timeout and `backoff_weight` do not
-            /// apply to it (client-go: `NewBackoffer`).
+            /// delays add up to at most `budget`. That is no deadline: the time of the attempts
+            /// comes on top. The client's timeout and `backoff_weight` do not apply to it
+            /// (client-go: `NewBackoffer`).
             pub fn backoff(&self, budget: std::time::Duration) -> crate::api::Backoff {
                 crate::api::Backoff::new(self.handle.clone(), budget)
             }

@@ -72,8 +72,9 @@ impl TransactionClient {
     /// If another transaction has locked the key, as a worker does with its job, the call waits
     /// until that transaction ends.
     ///
-    /// To write a value that depends on a read, use [`transact`](Self::transact): another write may
-    /// come between a [`get`](Self::get) and this call.
+    /// To write a value that depends on a read, use [`update`](Self::update) or
+    /// [`transact`](Self::transact): another write may come between a [`get`](Self::get) and this
+    /// call.
     ///
     /// # Errors
     ///

@@ -22,7 +22,7 @@ use crate::call::{CallOptions, counted};
 use crate::dispatch::ClientHandle;
 use crate::driver::Driver;
 use crate::raw::{
-    Checksum, ColumnFamily, Pair, Raw, RawOptions, RawWork, Swap, Ttl, regions_per_store,
+    Checksum, ColumnFamily, Pair, Raw, RawOptions, RawWork, Swap, Ttl, requests_per_store,
     split_delete_range, whole_seconds,
 };
 use crate::telemetry::metrics::Measure;
@@ -740,8 +740,8 @@ impl RawClient {
     ) -> Replies<M::Response> {
         let request = self.send(message).of_call(call).over([range]);
         let config = &self.handle.call_options.config;
-        let request = request.concurrency(RawWork::Regions.concurrency(config));
-        request.per_store(regions_per_store(config)).stream()
+        let request = request.concurrency(RawWork::WholeRegions.concurrency(config));
+        request.per_store(requests_per_store(config)).stream()
     }
 }
 

@@ -14,10 +14,7 @@ use crate::txn::snapshot::{ReadServices, SnapshotReader};
 pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
     pub(super) read_services: Arc<ReadServices>,
-    /// The calls that retry after a conflict.
     pub(super) key_queues: Arc<KeyQueues>,
-    /// The calls of `update` that have not read their key yet.
-    pub(super) update_queues: Arc<KeyQueues>,
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Arc<Barriers>,
@@ -31,7 +28,6 @@ impl Shared {
         Shared {
             read_services: Arc::new(ReadServices::new(cluster.clone())),
             key_queues: Arc::default(),
-            update_queues: Arc::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),
             feed_limit: FeedLookups::shared_limit(&cluster.call_options.config),

@@ -240,8 +240,9 @@ pub struct RequestConfig {
     /// The rule for the size of a scan's pages.
     pub page_sizing: PageSizing,
     /// The maximum number of requests in flight for one raw call. Default 0, which chooses by call:
-    /// 128, of which range deletions and checksums send at most 24 to one store, and 16 for
-    /// `batch_scan`. With `stores.max_in_flight`, 0 means 16 for all calls.
+    /// 128, and 16 for `batch_scan`. Range deletions and checksums then send at most 24 for each
+    /// store that leads regions when the call begins; a store that takes leaders over gets their
+    /// share, too. With `stores.max_in_flight`, 0 means 16 for all calls.
     pub raw_concurrency: usize,
     /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding
     /// of transactional keys adds one byte to every eight, so with the default of 8 KiB they can

@@ -25,6 +25,7 @@ pub(crate) fn is_end_of_all(bound: &[u8]) -> bool {
 }
 
 pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
+    // The usual case: `a` is the prefix that the keys of a node share, and `b` has it, too.
     if b.starts_with(a) {
         return a.len();
     }

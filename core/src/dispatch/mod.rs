@@ -48,7 +48,7 @@ pub use page::{Page, PageIter};
 pub(crate) use sent_items::SentItems;
 pub(crate) use split::{presplit, split_and_scatter};
 pub(crate) use storage_check::{CheckedStore, StoreRequirement, require};
-pub(crate) use store_queues::StoreQueues;
+pub(crate) use store_queues::run_parts_per_store;
 pub(crate) use to_key::{Failed, send_to};
 pub(crate) use to_region::{
     CommitGuard, CommitParts, RequestKind, SendOptions, SendOutcome, response_to, send,

@@ -1,7 +1,8 @@
 //! Work over the regions of key ranges, with bounded concurrency.
 //!
-//! The ranges are cut into parts, and [`run_parts`] works on several parts at once. Requests over
-//! ranges and pipelined transactions use one [`RegionPart`] per region, which follows later splits.
+//! The ranges are cut into parts. [`run_parts`] works on several at once, and `store_queues` does
+//! so with a limit for each store. Requests over ranges and pipelined transactions use one
+//! [`RegionPart`] per region, which follows later splits.
 //! Range tasks and GC use [`for_each_part`], whose parts have many regions and are cut on demand.
 
 use std::collections::{BTreeMap, VecDeque};

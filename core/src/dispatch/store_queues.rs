@@ -1,9 +1,48 @@
-//! Orders the parts of a call, so that no store has more than a limit of them in flight. No I/O.
+//! Runs the parts of a call, so that no store has more than a limit of them in flight.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use futures_core::Stream;
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
+
+use super::concurrency::concurrency;
+use super::over_range::RegionPart;
+use crate::cluster::Cluster;
+
+/// Runs `work` on each part, and yields the results as they complete. At most `wanted` run at once,
+/// and `per_store` of those whose cached leader is the same when this is called.
+pub(crate) fn run_parts_per_store<W: FnMut(RegionPart) -> F, F: Future>(
+    cluster: &Cluster,
+    (wanted, per_store): (usize, usize),
+    parts: Vec<RegionPart>,
+    mut work: W,
+) -> impl Stream<Item = F::Output> + use<W, F> {
+    let leader = |part: &RegionPart| {
+        let region = cluster.regions.cached(&part.next_key()?)?;
+        Some(region.peers()[region.leader_index()].store.id())
+    };
+    // The parts whose leader is unknown share the limit of store 0, which does not exist.
+    let parts = parts.into_iter().map(|it| (leader(&it).unwrap_or(0), it));
+    let mut waiting = StoreQueues::new(parts, per_store);
+    let at_once = concurrency(&cluster.call_options.config, wanted);
+    let mut running = FuturesUnordered::new();
+    stream::poll_fn(move |cx| {
+        while running.len() < at_once
+            && let Some((store, part)) = waiting.begin()
+        {
+            running.push(work(part).map(move |result| (store, result)));
+        }
+        running.poll_next_unpin(cx).map(|ended| {
+            let (store, result) = ended?;
+            waiting.on_end(store);
+            Some(result)
+        })
+    })
+}
+
 /// The parts of a call that have not begun. A store at its limit holds up only its own parts.
-pub(crate) struct StoreQueues<P> {
+struct StoreQueues<P> {
     /// The parts that may begin, with their stores.
     ready: VecDeque<(u64, P)>,
     /// The parts that wait for another one of their store to end.
@@ -12,7 +51,7 @@ pub(crate) struct StoreQueues<P> {
 
 impl<P> StoreQueues<P> {
     /// Queues parts, each with the id of its store. Those of one store begin in their order.
-    pub(crate) fn new(parts: impl IntoIterator<Item = (u64, P)>, per_store: usize) -> Self {
+    fn new(parts: impl IntoIterator<Item = (u64, P)>, per_store: usize) -> Self {
         let (mut ready, mut held) = (VecDeque::new(), BTreeMap::<_, VecDeque<_>>::new());
         let mut counts = BTreeMap::<u64, usize>::new();
         for (store, part) in parts {
@@ -27,12 +66,12 @@ impl<P> StoreQueues<P> {
     }
 
     /// Returns a part that may begin now, with its store.
-    pub(crate) fn begin(&mut self) -> Option<(u64, P)> {
+    fn begin(&mut self) -> Option<(u64, P)> {
         self.ready.pop_front()
     }
 
     /// Records that a part of `store` has ended.
-    pub(crate) fn on_end(&mut self, store: u64) {
+    fn on_end(&mut self, store: u64) {
         let next = self.held.get_mut(&store).and_then(VecDeque::pop_front);
         self.ready.extend(next.map(|part| (store, part)));
     }

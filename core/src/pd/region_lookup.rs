@@ -155,7 +155,7 @@ impl PdClient {
     }
 
     /// PD does not forward `QueryRegion`. And a member crashes if that request arrives while it
-    /// starts, so after an outage one of another kind has to succeed first.
+    /// starts, so after an outage another request to PD must succeed first.
     fn may_batch_lookups(&self) -> bool {
         !self.support.lacks_query_region() && self.forwarder().is_none() && !self.is_lost()
     }

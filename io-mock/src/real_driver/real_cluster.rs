@@ -3,6 +3,8 @@
 //! The simulator still runs the clients, drops their calls, crashes them and records their history.
 //! Its own cluster stays idle: the faults of servers and the ground truth come from a
 //! [`RealCluster`]. The seed fixes the choices of the workload, but not the run.
+//!
+//! Absent: the protocol checks of single requests, which the simulated servers make.
 
 use std::collections::BTreeMap;
 use std::io::Write;

@@ -214,7 +214,8 @@ impl Sim {
         SpawnedTask(self.runtime().spawn(task))
     }
 
-    /// The number of clients that a workload should have: `drawn`, or the limit of this run.
+    /// The number of clients that a workload should have: `drawn`, or the limit of this run. A run
+    /// on a real cluster has a number of its own.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn limit_clients(&self, drawn: u32) -> u32 {
         let drawn = self.on_real_cluster().map_or(drawn, |real| real.clients);
@@ -223,7 +224,8 @@ impl Sim {
             .map_or(drawn, |max| drawn.min(max))
     }
 
-    /// The number of operations that a client should do: `drawn`, or the limit of this run.
+    /// The number of operations that a client should do: `drawn`, or the limit of this run. A run
+    /// on a real cluster has a number of its own.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn limit_operations(&self, drawn: u64) -> u64 {
         let drawn = self.on_real_cluster().map_or(drawn, |real| real.operations);
@@ -316,7 +318,10 @@ impl Sim {
     /// Waits until the faults have ended and locks can expire.
     pub(crate) async fn cluster_repaired(&self) {
         let is_repaired = || match self.on_real_cluster() {
-            Some(real) => real.cluster.repair(),
+            Some(real) => {
+                real.cluster.stop_faults();
+                real.cluster.is_recovered()
+            }
             None => !self.shared.lock().tso_ahead_of_clock(),
         };
         while self.faults_active() || !is_repaired() {

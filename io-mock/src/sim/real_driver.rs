@@ -61,8 +61,11 @@ pub trait RealCluster: Send + Sync {
     /// Lets the faults of the servers begin.
     fn start_faults(&self);
 
-    /// Lets them end, without waiting. Returns whether the servers have recovered.
-    fn repair(&self) -> bool;
+    /// Lets them end, without waiting.
+    fn stop_faults(&self);
+
+    /// Whether the faults have ended, and the servers have recovered.
+    fn is_recovered(&self) -> bool;
 
     /// Reads the versions and locks of the workload's keys. This blocks the run, so it is only
     /// called after the faults.

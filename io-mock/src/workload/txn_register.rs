@@ -221,7 +221,7 @@ impl Registers {
             }
             6..10 => self.get(client, key).await,
             10..14 => {
-                // Those of one client take turns.
+                // Those of one client wait in its queue after a conflict.
                 let updates = (0..client.rng.range(1..=3))
                     .map(|_| self.update(&caller, &direct, key.clone(), client.rng.next_u64()));
                 join_all(Vec::from_iter(updates))

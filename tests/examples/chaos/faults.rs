@@ -14,14 +14,29 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::Result;
-use crate::servers::{EACH, Server, Servers, until_ok};
+use crate::servers::{NODES, Server, Servers, until_ok};
 use crate::tally::Tally;
+
+pub(crate) const STORE_FAULTS: [&str; 2] = ["store kills", "store pauses"];
+const PD_FAULTS: [&str; 2] = ["PD kills", "PD pauses"];
+const SPLITS: &str = "splits";
+const MERGES: &str = "merges";
+const TRANSFERS: &str = "leader transfers";
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 /// PD 8.5.7 panics here if a lookup arrives in the first milliseconds of its start. A client that
 /// has not noticed the outage can't avoid that. No other crash of a server is accepted.
 const QUERY_REGION_PANIC: &str = "(*RaftCluster).GetRegionSyncer(...)";
+
+/// A kind of fault that has not happened, if there is one.
+pub(crate) fn missing_kind(tally: &Tally) -> Option<&'static str> {
+    let mut kinds = STORE_FAULTS
+        .into_iter()
+        .chain(PD_FAULTS)
+        .chain([SPLITS, MERGES, TRANSFERS]);
+    kinds.find(|kind| !tally.has(kind))
+}
 
 /// The faults of one round.
 pub(crate) struct Faults<'a> {
@@ -31,7 +46,7 @@ pub(crate) struct Faults<'a> {
     /// The keys of the workload.
     pub(crate) keys: &'a [Key],
     /// Whether more faults are wanted.
-    pub(crate) go_on: &'a dyn Fn() -> bool,
+    pub(crate) should_continue: &'a dyn Fn() -> bool,
     /// Gets a line for each fault, with the time since `began`.
     pub(crate) log: &'a File,
     pub(crate) began: Instant,
@@ -51,11 +66,8 @@ impl Faults<'_> {
     async fn disturb_stores(&self, stores: &mut [Server], pd_turn: &Mutex<()>) -> Result {
         let rng = &mut SimRng::stream(self.seed, "stores");
         while self.wait(rng.duration(2 * SECOND..=10 * SECOND)).await {
-            let store = &mut stores[rng.index(EACH)];
-            if self
-                .take_down(store, ["store kills", "store pauses"], rng)
-                .await?
-            {
+            let store = &mut stores[rng.index(NODES)];
+            if self.take_down(store, STORE_FAULTS, rng).await? {
                 let _turn = pd_turn.lock().await;
                 store.restart()?;
                 until_ok(async || Ok(store.is_listening()?.then_some(()).ok_or("it is starting")))
@@ -78,11 +90,8 @@ impl Faults<'_> {
             let leader = members
                 .iter()
                 .position(|it| Some(&it.name) == leader.as_ref());
-            let member = &mut members[leader.filter(|_| rng.bool()).unwrap_or(rng.index(EACH))];
-            if self
-                .take_down(member, ["PD kills", "PD pauses"], rng)
-                .await?
-            {
+            let member = &mut members[leader.filter(|_| rng.bool()).unwrap_or(rng.index(NODES))];
+            if self.take_down(member, PD_FAULTS, rng).await? {
                 member.restart()?;
             }
             // A leader that was paused may step down only now.
@@ -146,11 +155,11 @@ impl Faults<'_> {
                 let merge = json!({
                     "name": "merge-region", "source_region_id": region.id, "target_region_id": before,
                 });
-                ("merges", merge)
+                (MERGES, merge)
             }
             0 | 1 => {
                 let new = regions.split_at([key]).await?;
-                return Ok((!new.is_empty()).then(|| ("splits", format!("at {key}"))));
+                return Ok((!new.is_empty()).then(|| (SPLITS, format!("at {key}"))));
             }
             _ => {
                 let mut followers = region.peers.clone();
@@ -159,7 +168,7 @@ impl Faults<'_> {
                 let transfer = json!({
                     "name": "transfer-leader", "region_id": region.id, "to_store_id": store,
                 });
-                ("leader transfers", transfer)
+                (TRANSFERS, transfer)
             }
         };
         self.add_operator(&operator).await?;
@@ -180,10 +189,10 @@ impl Faults<'_> {
     /// Sleeps while faults are wanted. Returns whether they still are.
     async fn wait(&self, time: Duration) -> bool {
         let until = Instant::now() + time;
-        while (self.go_on)() && Instant::now() < until {
+        while (self.should_continue)() && Instant::now() < until {
             sleep(50 * MILLISECOND).await;
         }
-        (self.go_on)()
+        (self.should_continue)()
     }
 
     fn note(&self, kind: &'static str, detail: &str) -> Result {

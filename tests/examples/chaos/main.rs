@@ -40,6 +40,9 @@ use self::tally::Tally;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
+/// A run of this length fails unless it has had every kind of fault.
+const ALL_FAULTS_MINUTES: u32 = 10;
+
 /// Starts three stores and three members of PD on loopback, and tests the client under their faults.
 #[derive(Parser)]
 struct Args {
@@ -63,7 +66,7 @@ struct Args {
     /// A new folder in this one gets the data and the logs. It is kept only after a failure.
     #[arg(long, default_value = "target/chaos")]
     dir: PathBuf,
-    /// The program built from `tests/peers/go/linearizable`.
+    /// The program built from `tests/peers/go/linearizable`. `just chaos` builds and passes it.
     #[arg(long)]
     porcupine: PathBuf,
 }
@@ -73,7 +76,7 @@ fn parse_bug(name: &str) -> Result<Bug> {
         return Err(tikv_tests::planted_bugs::NOT_COMPILED_IN.into());
     }
     let found = Bug::ALL.iter().find(|bug| bug.name() == name);
-    Ok(*found.ok_or("no bug of the client has this name")?)
+    Ok(*found.ok_or("no bug of the client has this name; see docs/src/mutations.md")?)
 }
 
 #[tokio::main(worker_threads = 1)]
@@ -94,7 +97,10 @@ async fn main() -> ExitCode {
     };
     eprintln!("FAILED: {error}");
     if dir.exists() {
-        eprintln!("The history and the logs are in {}", dir.display());
+        eprintln!(
+            "The logs, and the history if a round has run, are in {}",
+            dir.display()
+        );
     }
     ExitCode::FAILURE
 }
@@ -126,6 +132,11 @@ async fn run(args: &Args, dir: &std::path::Path, first_seed: u64) -> Result {
         if began.elapsed().as_secs() >= u64::from(args.minutes) * 60 {
             break;
         }
+    }
+    match faults::missing_kind(&total) {
+        Some(kind) if args.minutes >= ALL_FAULTS_MINUTES => return Err(format!("no {kind}").into()),
+        Some(kind) => println!("This short run had no {kind}"),
+        None => {}
     }
     println!("PASSED after {} s: {total}", began.elapsed().as_secs());
     Ok(())

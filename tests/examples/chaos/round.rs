@@ -23,13 +23,13 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::faults::Faults;
-use crate::servers::{EACH, RECOVERY_MAX, Servers, until_ok};
+use crate::faults::{Faults, STORE_FAULTS};
+use crate::servers::{NODES, RECOVERY_MAX, Servers, until_ok};
 use crate::tally::Tally;
 use crate::{Args, Result, registers, truth};
 
 /// The timeout of a call that causes a fault, or looks at the cluster's health.
-const BRIEF: Duration = Duration::from_secs(3);
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(100);
 
 /// The running cluster.
@@ -43,7 +43,7 @@ impl Target {
     /// Waits until the new cluster has all its replicas.
     pub(crate) async fn connect(servers: &mut Servers, keyspace: Option<String>) -> Result<Self> {
         let (mut config, pd) = (Config::default(), servers.pd_endpoints());
-        (config.keyspace, config.connect_timeout) = (keyspace.map(Into::into), BRIEF);
+        (config.keyspace, config.connect_timeout) = (keyspace.map(Into::into), ADMIN_TIMEOUT);
         let connect = async || Ok(config.clone().connect(pd.clone()).await?);
         let admin = once_healthy(servers, connect)
             .await?
@@ -79,9 +79,9 @@ impl Target {
         let (tally, log) = (RefCell::default(), File::create(dir.join("faults.log"))?);
         let faults = Faults {
             seed: round.seed,
-            admin: self.admin.with_timeout(BRIEF),
+            admin: self.admin.with_timeout(ADMIN_TIMEOUT),
             keys: &link.keys,
-            go_on: &|| link.wants_faults.load(SeqCst),
+            should_continue: &|| link.wants_faults.load(SeqCst),
             log: &log,
             began: Instant::now(),
             tally: &tally,
@@ -113,6 +113,9 @@ impl Target {
         }
         servers.are_listening()?;
         let mut tally = tally.into_inner();
+        if !STORE_FAULTS.iter().any(|kind| tally.has(kind)) {
+            return Err("no store was killed or paused".into());
+        }
         tally.add_calls(&recording);
         match recording.changes {
             0 => Err("nothing was committed".into()),
@@ -120,7 +123,7 @@ impl Target {
         }
     }
 
-    /// Writes the other files of a failed round. Returns Porcupine's opinion, if it has one.
+    /// Writes the other files of a failed round. Returns Porcupine's verdict, if it has one.
     async fn keep_evidence(
         &self,
         recording: &Recording,
@@ -128,7 +131,7 @@ impl Target {
         args: &Args,
         dir: &Path,
     ) -> Result<String> {
-        let truth = truth::read(&self.admin.with_timeout(BRIEF), &link.keys).await;
+        let truth = truth::read(&self.admin.with_timeout(ADMIN_TIMEOUT), &link.keys).await;
         fs::write(dir.join("versions.log"), format!("{truth:#?}"))?;
         let file = dir.join("registers.jsonl");
         fs::write(&file, registers::to_lines(&recording.registers))?;
@@ -169,12 +172,12 @@ async fn once_healthy<T>(servers: &mut Servers, call: impl AsyncFn() -> Result<T
 
 /// Succeeds if PD and all stores respond, and each region has all its replicas.
 async fn check_health(admin: &TransactionClient) -> Result {
-    admin.ready(BRIEF).await?;
-    let regions = admin.with_timeout(BRIEF).regions();
+    admin.ready(ADMIN_TIMEOUT).await?;
+    let regions = admin.with_timeout(ADMIN_TIMEOUT).regions();
     regions.reload(..).await?;
     for region in regions.locate_range(..).await? {
         let voters = region.peers.iter().filter(|peer| !peer.is_learner);
-        if voters.count() < EACH || region.leader.is_none() {
+        if voters.count() < NODES || region.leader.is_none() {
             return Err(format!("a region is not complete: {region:?}").into());
         }
     }
@@ -208,8 +211,11 @@ impl RealCluster for Link {
         self.wants_faults.store(true, SeqCst);
     }
 
-    fn repair(&self) -> bool {
+    fn stop_faults(&self) {
         self.wants_faults.store(false, SeqCst);
+    }
+
+    fn is_recovered(&self) -> bool {
         self.is_repaired.load(SeqCst)
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::Result;
 
 /// The number of members of PD, and that of stores.
-pub(crate) const EACH: usize = 3;
+pub(crate) const NODES: usize = 3;
 /// The time in which the servers start, or recover from the last fault.
 pub(crate) const RECOVERY_MAX: Duration = Duration::from_secs(180);
 
@@ -73,20 +73,20 @@ impl Servers {
         };
         let (pd_program, tikv_program) = (find("pd-server")?, find("tikv-server")?);
         let port = |index: usize| first_port + 2 * index as u16;
-        for port in first_port..port(2 * EACH) {
+        for port in first_port..port(2 * NODES) {
             // Otherwise the clients could reach a server that is not of this run.
             TcpListener::bind((Ipv4Addr::LOCALHOST, port))
                 .map_err(|error| format!("port {port}: {error}; choose others with `--port`"))?;
         }
         write_configuration(dir, keyspace)?;
         let peer = |index| format!("pd{index}=http://{}", address(port(index) + 1));
-        let peers = Vec::from_iter((0..EACH).map(peer)).join(",");
-        let members = Vec::from_iter((0..EACH).map(|index| address(port(index)))).join(",");
+        let peers = Vec::from_iter((0..NODES).map(peer)).join(",");
+        let members = Vec::from_iter((0..NODES).map(|index| address(port(index)))).join(",");
         let mut servers = Servers {
             pd: Vec::new(),
             stores: Vec::new(),
         };
-        for index in 0..EACH {
+        for index in 0..NODES {
             let (name, own) = (format!("pd{index}"), port(index));
             let mut command = Command::new(&pd_program);
             command.args(["--name", &name, "--config", "pd.toml"]);
@@ -95,8 +95,8 @@ impl Servers {
             command.args(["--initial-cluster", &peers]);
             servers.pd.push(Server::start(name, own, command, dir)?);
         }
-        for index in 0..EACH {
-            let (name, own) = (format!("store{index}"), port(EACH + index));
+        for index in 0..NODES {
+            let (name, own) = (format!("store{index}"), port(NODES + index));
             let mut command = Command::new(&tikv_program);
             command.args(["--config", "tikv.toml", "--pd", &members]);
             command.args(["--addr", &address(own), "--status-addr", &address(own + 1)]);

@@ -17,6 +17,10 @@ impl Tally {
         }
     }
 
+    pub(crate) fn has(&self, kind: &str) -> bool {
+        self.0.contains_key(kind)
+    }
+
     pub(crate) fn add_all(&mut self, other: &Tally) {
         other
             .0

@@ -69,11 +69,30 @@ fn own_delays_have_jitter_that_a_seed_repeats() {
 }
 
 #[test]
+fn each_pair_of_delays_grows_separately() {
+    calm(&[]).run(async |sim| {
+        let mut backoff = sim.client().await?.backoff(Duration::MAX);
+        for longest in [100, 200, 400] {
+            for _ in 0..10 {
+                assert_eq!(backoff.wait_between(MS, 2 * MS, ()).await, Ok(()));
+            }
+            let began = sim.now();
+            assert_eq!(
+                backoff.wait_between(100 * MS, 60_000 * MS, ()).await,
+                Ok(())
+            );
+            assert!((longest / 2..longest).contains(&(sim.now() - began).as_millis()));
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn every_loop_ends() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |it| it.txn.lock_backoff = 2 * MS).await?;
         let (zero, max) = (Duration::ZERO, Duration::MAX);
-        for (first, longest, waits) in [(zero, zero, 300), (max, zero, 300), (max, max, 1)] {
+        for (first, longest, waits) in [(zero, zero, 300), (max, zero, 1), (max, max, 1)] {
             let wait = async |it: &mut Backoff| it.wait_between(first, longest, "cause").await;
             let found = delays(&sim, &mut client.backoff(300 * MS), wait).await;
             assert_eq!(found.len(), waits, "{first:?}, {longest:?}");

@@ -1,13 +1,11 @@
 //! `update`: its decisions, round trips, contention and failures.
 
 use std::cell::Cell;
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::{join, join_all, try_join_all};
-use tikv_core::{CommitMode, Error, ErrorKind, Update};
+use tikv_core::{CommitMode, Error, ErrorKind, Transaction, Update};
 use tikv_mock::Failure;
 use tikv_mock::check::Violation;
 
@@ -85,7 +83,7 @@ fn the_closure_runs_again_after_a_write_in_between() {
 }
 
 #[test]
-fn updates_of_one_client_take_turns_without_a_conflict() {
+fn updates_of_one_client_take_turns_after_a_conflict() {
     calm(&[]).run(async |sim| {
         let (client, runs) = (sim.client().await?, Cell::new(0));
         client.put("k", "").await?;
@@ -94,17 +92,55 @@ fn updates_of_one_client_take_turns_without_a_conflict() {
             grow(old)
         };
         let began = sim.now();
-        let all = try_join_all((0..20).map(|_| client.update("k", counted))).await?;
-        let lengths = all.iter().map(|it| it.value.as_ref().map(Bytes::len));
-        assert!(lengths.eq((1..=20).map(Some)));
-        // The timestamp of each is fetched during the commit of the one before.
-        assert_eq!((runs.get(), sim.now() - began), (20, 41 * ROUND_TRIP));
+        try_join_all((0..20).map(|_| client.update("k", counted))).await?;
+        assert_eq!(client.get("k").await?.map(|it| it.len()), Some(20));
+        let took = sim.now() - began;
+        assert!(
+            runs.get() < 2 * 20 && took <= (3 * 20 + 3) * ROUND_TRIP,
+            "{took:?}"
+        );
 
+        // Those that write nothing, or other keys, wait for none.
         let began = sim.now();
+        try_join_all((0..50).map(|_| client.update("k", |_| Update::Keep))).await?;
         try_join_all((0..20).map(|key| client.update([key], grow))).await?;
-        assert!(sim.now() - began <= 4 * ROUND_TRIP);
+        assert!(sim.now() - began <= 6 * ROUND_TRIP);
         Ok(())
     });
+}
+
+#[test]
+fn an_overloaded_key_keeps_its_throughput() {
+    // It can take a write in 60 ms, or in 80 ms with `transact`.
+    for (interval_ms, is_update) in [(50, true), (10, true), (50, false), (10, false)] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            client.put("k", "").await?;
+            let (client, calls) = (client.with_timeout(SECOND / 2), 10_000 / interval_ms);
+            let change = async |txn: Transaction| {
+                let old = txn.get("k").await?.unwrap_or_default();
+                txn.put("k", [&old[..], b"+"].concat()).await
+            };
+            let call = async |number: u64| {
+                sim.sleep(Duration::from_millis(number * interval_ms)).await;
+                match is_update {
+                    true => client.update("k", grow).await.map(drop),
+                    false => client.transact(change).await,
+                }
+            };
+            let results = join_all((0..calls).map(call)).await;
+            let second_half = &results[results.len() / 2..];
+            let committed = second_half.iter().filter(|it| it.is_ok()).count();
+            assert!(
+                committed >= 50,
+                "{committed} in 5 s; {interval_ms} ms, {is_update}"
+            );
+            for error in results.iter().filter_map(|it| it.as_ref().err()) {
+                assert!(error.is_temporary() || error.is_undetermined(), "{error}");
+            }
+            Ok(())
+        });
+    }
 }
 
 #[test]
@@ -127,45 +163,6 @@ fn no_update_is_lost_among_many_clients_and_long_queues() {
             Ok(())
         });
     }
-}
-
-#[test]
-fn an_update_that_is_not_polled_holds_up_the_others_once() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        client.put("k", "").await?;
-        let mut forgotten = pin!(client.update("k", grow));
-        assert!(forgotten.as_mut().now_or_never().is_none());
-        let late = client.with_timeout(SECOND / 2).update("k", grow).await;
-        assert_eq!(late.unwrap_err().kind(), ErrorKind::DeadlineExceeded);
-        for wait in [SECOND, Duration::ZERO] {
-            let began = sim.now();
-            client.update("k", grow).await?;
-            assert_eq!(sim.now() - began, wait + 3 * ROUND_TRIP);
-        }
-        assert_eq!(forgotten.await?.value, Some("+++".into()));
-        Ok(())
-    });
-}
-
-#[test]
-fn in_an_outage_the_waits_of_updates_do_not_add_up() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        client.put("k", "").await?;
-        sim.cluster()
-            .on_request(|it| (it.command == "Get").then_some(Failure::LoseReply));
-        let time_of = async |calls| {
-            let began = sim.now();
-            for result in join_all((0..calls).map(|_| client.update("k", grow))).await {
-                assert!(result.is_err_and(|it| it.is_temporary()));
-            }
-            sim.now() - began
-        };
-        let (one, many) = (time_of(1).await, time_of(200).await);
-        assert!(many < one * 3 / 2, "{one:?}, {many:?}");
-        Ok(())
-    });
 }
 
 #[test]

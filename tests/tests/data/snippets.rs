@@ -25,7 +25,7 @@ async fn getting_started() -> Result<()> {
         Some(b"waiting") => tikv::Update::put("running"),
         _ => tikv::Update::Keep,
     });
-    let is_mine = claim.await?.committed.commit_ts.is_some();
+    let is_mine = claim.await?.previous.as_deref() == Some(b"waiting");
     // ANCHOR_END: one_call
 
     // ANCHOR: transaction

@@ -19,7 +19,7 @@ pub use self::closure::share_closure;
 pub use self::update::{Update, Updated};
 
 use self::backoff::HeadBackoff;
-use self::queue::{KeyAccess, QueuePolicy, Retry};
+use self::queue::{QueuePolicy, Retry, end_of_wait};
 use super::transaction::{Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
 use crate::base::{
@@ -113,9 +113,10 @@ impl TransactionClient {
     ///
     /// Optimistic calls of one client that conflict on a key wait in a local queue, so that they do
     /// not starve each other. So `body` can run again even after it returned `Ok` without a
-    /// conflict, if other calls are waiting for one of its keys. Pessimistic transactions do not
-    /// wait in these queues and can starve them: use one mode for a busy key. If many clients write
-    /// one key, choose the [pessimistic](Self::transact_with) one, which waits in TiKV's queue.
+    /// conflict, if other calls are waiting for one of its keys. A call leaves the queue shortly
+    /// before its timeout, and tries anyway. Pessimistic transactions do not wait in these queues
+    /// and can starve them: use one mode for a busy key. If many clients write one key, choose the
+    /// [pessimistic](Self::transact_with) one, which waits in TiKV's queue.
     ///
     /// [`causal_consistency`](TransactionOptions::causal_consistency) saves a round trip. It is
     /// safe if `body` learns of other commits only through its own transaction.
@@ -256,8 +257,8 @@ impl TransactionClient {
         Fut: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        let ended = self.run("transact", &options, KeyAccess::Any, &mut body);
-        ended.await?.map(|(output, _)| output)
+        let ended = self.run("transact", &options, false, &mut body).await?;
+        ended.map(|(output, _)| output)
     }
 
     /// Commits writes that depend on no read, and retries after conflicts.
@@ -272,10 +273,7 @@ impl TransactionClient {
             // not below any commit that they can depend on.
             let options = TransactionOptions::optimistic().causal_consistency(true);
             let mut body = |txn: Transaction| async move { txn.write(writes, is_insert).await };
-            Ok(self
-                .run(label, &options, KeyAccess::Blind, &mut body)
-                .await??
-                .1)
+            Ok(self.run(label, &options, true, &mut body).await??.1)
         })
     }
 
@@ -284,24 +282,19 @@ impl TransactionClient {
         &self,
         label: &'static str,
         options: &TransactionOptions,
-        access: KeyAccess<'_>,
+        is_blind: bool,
         body: &mut impl FnMut(Transaction) -> Fut,
     ) -> impl Future<Output = Result<Result<(T, Committed), E>>> {
         counted!(self.handle.driver, label, |io| {
             self.handle.call_options.mark_internal(io);
             options.check_for_transact()?;
             let mut client = Cow::Borrowed(self);
-            let deadline_at = self.deadline();
-            let deadline = deadline_at.map(SharedDeadline::new);
+            let deadline = self.deadline().map(SharedDeadline::new);
             if deadline.is_some() {
                 client.to_mut().handle.options_mut().transact = deadline.clone();
             }
             let _lift = OnDrop(|| deadline.iter().for_each(|it| it.lift()));
-            if let KeyAccess::Update(turn) = access {
-                wait_for_updates(io, turn, deadline_at).await?;
-            }
             let mut conflicts = Conflicts::new(label, io.began());
-            let is_blind = matches!(access, KeyAccess::Blind);
             let queue = QueuePolicy::new(&self.shared.key_queues, is_blind);
             let ended = client.run_attempts(io, options, body, queue, &mut conflicts);
             let ended = ended.await;
@@ -327,7 +320,7 @@ impl TransactionClient {
                 Ok(output) => {
                     if let Some(turn) = queue.before_commit(txn.mode(), |key| txn.touches(key)) {
                         txn.abandon();
-                        wait_for_turn(io, turn, self.deadline()).await?;
+                        self.wait_for_turn(io, turn, io.now() - began).await?;
                         queue.after_wait();
                         continue;
                     }
@@ -358,11 +351,12 @@ impl TransactionClient {
             if retry == Retry::AtOnce {
                 continue;
             }
+            let took = io.now() - began;
             match queue.after_conflict(key) {
-                Some(turn) => wait_for_turn(io, turn, self.deadline()).await?,
+                Some(turn) => self.wait_for_turn(io, turn, took).await?,
                 None => {
-                    let backoff = queue.next_backoff(io.now() - began);
-                    boxed(self.back_off_as_head(io, &mut queue, backoff)).await?;
+                    let backoff = queue.next_backoff(took);
+                    boxed(self.back_off_as_head(io, &mut queue, backoff, took)).await?;
                 }
             }
         }
@@ -398,6 +392,7 @@ impl TransactionClient {
         io: &Io<'_>,
         queue: &mut QueuePolicy<'_>,
         backoff: HeadBackoff,
+        took: Duration,
     ) -> Result<()> {
         if backoff.lets_blind_writes_pass {
             queue.let_blind_writes_pass();
@@ -406,10 +401,30 @@ impl TransactionClient {
             let key = queue.leave();
             self.back_off(io, window).await?;
             if let Some(turn) = queue.after_conflict(key) {
-                return wait_for_turn(io, turn, self.deadline()).await;
+                return self.wait_for_turn(io, turn, took).await;
             }
         }
         self.back_off(io, backoff.at_head).await
+    }
+
+    /// Waits until `turn` is at the head of its queue, after an attempt that lasted `took`. Skips a
+    /// head that takes too long, and leaves the queue in time for a last attempt.
+    async fn wait_for_turn(&self, io: &Io<'_>, turn: &QueuePermit, took: Duration) -> Result<()> {
+        let deadline = self.deadline();
+        let end = deadline.map_or(Instant::FAR_FUTURE, |at| end_of_wait(io.now(), at, took));
+        loop {
+            let (head, latest) = (turn.head(), end.min(io.now() + TURN_MAX));
+            match until(io, Some(latest), Why::Turn, turn.wait()).await {
+                Err(Error::DeadlineExceeded(_)) if latest < end => {
+                    head.into_iter().for_each(|head| turn.pass_over(head));
+                }
+                Err(Error::DeadlineExceeded(_)) if Some(io.now()) < deadline => {
+                    turn.leave();
+                    return Ok(());
+                }
+                ended => return ended,
+            }
+        }
     }
 
     /// Backs off after a conflict, for a random part of `window`.
@@ -447,45 +462,4 @@ async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
 fn needs_lock_check(txn: &Transaction) -> bool {
     plant!(TrustFailedBody => false);
     txn.is_pessimistic()
-}
-
-/// Waits for the earlier updates of a key, at most [`TURN_MAX`]. That only saves conflicts, and in
-/// an outage each of them would add its own retries to the wait.
-async fn wait_for_updates(
-    io: &Io<'_>,
-    turn: &QueuePermit,
-    deadline: Option<Instant>,
-) -> Result<()> {
-    if turn.is_first() {
-        return Ok(());
-    }
-    let (head, latest) = (turn.head(), io.now() + TURN_MAX);
-    if deadline.is_some_and(|deadline| deadline <= latest) {
-        return until(io, deadline, Why::Turn, turn.wait()).await;
-    }
-    if until(io, Some(latest), Why::Turn, turn.wait())
-        .await
-        .is_err()
-    {
-        // The head's future may never be polled again.
-        head.into_iter().for_each(|head| turn.pass_over(head));
-        turn.leave();
-    }
-    Ok(())
-}
-
-/// Waits until `turn` is at the head of its queue. Skips a head that takes too long.
-async fn wait_for_turn(io: &Io<'_>, turn: &QueuePermit, deadline: Option<Instant>) -> Result<()> {
-    loop {
-        let head = turn.head();
-        let latest = io.now() + TURN_MAX;
-        let is_last = deadline.is_some_and(|deadline| deadline <= latest);
-        let latest = deadline.map_or(latest, |deadline| deadline.min(latest));
-        match until(io, Some(latest), Why::Turn, turn.wait()).await {
-            Err(Error::DeadlineExceeded(_)) if !is_last => {
-                head.into_iter().for_each(|head| turn.pass_over(head));
-            }
-            ended => return ended,
-        }
-    }
 }

@@ -6,20 +6,8 @@ use std::time::Duration;
 
 use super::backoff::{self, HeadBackoff};
 use crate::api::transaction::Mode;
-use crate::base::Key;
+use crate::base::{Instant, Key};
 use crate::task::{KeyQueues, QueuePermit};
-
-/// The keys that a call reads and writes.
-#[derive(Clone, Copy)]
-pub(super) enum KeyAccess<'a> {
-    /// Those that the application's closure chooses.
-    Any,
-    /// It writes without reading.
-    Blind,
-    /// It reads and writes one key. This is its position among the updates of that key, which it
-    /// leaves before it joins the queue of a conflict.
-    Update(&'a QueuePermit),
-}
 
 /// The queue policy of one call. A call is in at most one queue: two calls that are each in two
 /// could block each other.
@@ -45,6 +33,15 @@ pub(super) enum Retry {
 const BLIND_QUICK_RETRIES: u32 = 3;
 /// The limit of a blind write. `transact` has none.
 const BLIND_ATTEMPTS_MAX: u32 = 100;
+
+/// The time at which a call stops waiting for its turn, if its last attempt lasted `took`.
+///
+/// Under overload, a call that waited until its deadline would reach the head too late to commit,
+/// and so would every call after it. The time of four such attempts is left: the last one may have
+/// stopped before its commit, which is most of a short transaction.
+pub(super) fn end_of_wait(now: Instant, deadline: Instant, took: Duration) -> Instant {
+    now + deadline.since(now).saturating_sub(took.saturating_mul(4))
+}
 
 impl<'a> QueuePolicy<'a> {
     /// `is_blind`: the call writes without reading.
@@ -145,6 +142,15 @@ mod tests {
             let mut policy = QueuePolicy::new(&queues, is_blind);
             (0..earlier).for_each(|_| _ = policy.retry());
             assert_eq!(policy.retry(), expected, "{is_blind}, {earlier}");
+        }
+    }
+
+    #[test]
+    fn a_wait_leaves_the_time_of_four_attempts() {
+        let at = Instant::from_millis;
+        for (deadline, took, end) in [(100, 0, 100), (100, 10, 60), (100, 50, 20), (10, 1, 20)] {
+            let found = end_of_wait(at(20), at(deadline), Duration::from_millis(took));
+            assert_eq!(found, at(end), "{deadline}, {took}");
         }
     }
 

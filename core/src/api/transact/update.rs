@@ -4,7 +4,6 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::queue::KeyAccess;
 use crate::api::transaction::{Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Key, Mutex, Result, Value};
@@ -61,9 +60,9 @@ impl TransactionClient {
     ///
     /// After a conflict `change` runs again, until the call commits or its
     /// [timeout](Self::with_timeout) expires. Only its last run counts, so it should have no side
-    /// effects. Updates of one key through one client and its clones take turns, in the order of
-    /// their arrival. If many clients write one key, a [pessimistic](Self::transact_with)
-    /// transaction is fairer.
+    /// effects. Concurrent updates of one key take effect in any order. After a conflict they take
+    /// turns, as in [`transact`](Self::transact), so a key gets about one write in three round
+    /// trips.
     ///
     /// The commit is ordered after every commit that was acknowledged before the call began. To
     /// decide by other keys too, use [`transact`](Self::transact).
@@ -99,7 +98,7 @@ impl TransactionClient {
         self.try_update(key, move |old| Ok(change(old))).await
     }
 
-    /// Runs a closure that can fail like [`update`](Self::update). Its error ends the call, and
+    /// Like [`update`](Self::update), with a closure that can fail. Its error ends the call, and
     /// nothing is written.
     ///
     /// ```
@@ -131,11 +130,8 @@ impl TransactionClient {
     ) -> Result<Updated, E> {
         // The futures of the attempts share the closure. They never overlap.
         let (key, change) = (&key.into(), &Mutex::new(change));
-        let turn = &self.shared.update_queues.enter(key.clone());
         let mut body = |txn: Transaction| async move {
             let previous = txn.get(key).await?;
-            // The next update begins now: its read follows this prewrite by a round trip.
-            turn.leave();
             let value = match change.lock()(previous.clone())? {
                 Update::Put(value) => Some(value),
                 Update::Delete => None,
@@ -146,7 +142,7 @@ impl TransactionClient {
         };
         // The write depends only on the version at the start timestamp, and is committed above it.
         let options = TransactionOptions::optimistic().causal_consistency(true);
-        let ended = self.run("update", &options, KeyAccess::Update(turn), &mut body);
+        let ended = self.run("update", &options, false, &mut body);
         let ((previous, value), committed) = ended.await??;
         Ok(Updated {
             previous,

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
-use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 use tikv_proto::kvrpcpb;
 
@@ -44,8 +44,8 @@ use crate::base::{Error, Key, KeyRange, Result, Timestamp, Undetermined, Why, bo
 use crate::call::{Call, counted, counted_stream};
 use crate::cluster::LookupKey;
 use crate::dispatch::{
-    ClientHandle, Failed, RegionPart, SendOptions, SendOutcome, StoreQueues, concurrency, require,
-    send, send_to,
+    ClientHandle, Failed, RegionPart, SendOptions, SendOutcome, concurrency, require,
+    run_parts_per_store, send, send_to,
 };
 use crate::driver::{Endpoint, Io};
 use crate::routing::{CachedRegion, RegionError, RegionVerId, in_order};
@@ -108,8 +108,7 @@ pub(crate) struct Sender {
     command: Command,
     pub(crate) to: Destination,
     pub(crate) concurrency: usize,
-    /// The limit of requests in flight to one store, over ranges without pages. A part counts for
-    /// the store that was its leader when the call began.
+    /// The limit of requests in flight to one store, over ranges without pages.
     pub(crate) per_store: usize,
     /// Set if a request over ranges continues after each page.
     pub(crate) paging: Option<ScanOrder>,
@@ -253,39 +252,16 @@ impl Sender {
             let replies = parts.map_ok(move |parts| sender.clone().pages_of(parts, order));
             return replies.try_flatten().boxed();
         }
-        let replies = parts.map_ok(move |parts| sender.clone().replies_of(parts));
+        let replies = parts.map_ok(move |parts| {
+            let (own, limits) = (sender.clone(), (sender.concurrency, sender.per_store));
+            run_parts_per_store(&sender.handle.cluster, limits, parts, move |part| {
+                let sender = own.clone();
+                own.in_task(boxed(async move { sender.send_part(part).await }))
+            })
+        });
         let replies = replies.try_flatten();
         let replies = replies.map_ok(|replies| stream::iter(replies).map(Ok));
         replies.try_flatten().boxed()
-    }
-
-    /// Sends several parts at once. An error ends only its own part.
-    fn replies_of(
-        self: Arc<Self>,
-        parts: Vec<RegionPart>,
-    ) -> impl Stream<Item = Result<Vec<Reply<Response>>>> {
-        let leader = |part: &RegionPart| {
-            let region = self.handle.cluster.regions.cached(&part.next_key()?)?;
-            Some(region.peers()[region.leader_index()].store.id())
-        };
-        let parts = parts.into_iter().map(|it| (leader(&it).unwrap_or(0), it));
-        let mut waiting = StoreQueues::new(parts, self.per_store);
-        let at_once = concurrency(&self.handle.call_options.config, self.concurrency);
-        let mut running = FuturesUnordered::new();
-        stream::poll_fn(move |cx| {
-            while running.len() < at_once
-                && let Some((store, part)) = waiting.begin()
-            {
-                let sender = self.clone();
-                let sent = self.in_task(boxed(async move { sender.send_part(part).await }));
-                running.push(sent.map(move |replies| (store, replies)));
-            }
-            running.poll_next_unpin(cx).map(|ended| {
-                let (store, replies) = ended?;
-                waiting.on_end(store);
-                Some(replies)
-            })
-        })
     }
 
     /// Reads several parts at once, and the pages of each one after the other.

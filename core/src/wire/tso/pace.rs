@@ -9,8 +9,11 @@ use std::time::Duration;
 
 /// The longest round trip at which one batch is in flight.
 const NEAR: Duration = Duration::from_micros(500);
-/// Beyond that, so many are in flight without a wait, and so many more follow in each round trip.
-const BATCHES: u32 = 8;
+/// The batches in flight to a more distant PD below which the next is sent at once. Further ones
+/// are sent at this rate for each round trip.
+const UNPACED_MAX: u32 = 8;
+/// The most batches in flight.
+const BATCHES_MAX: usize = 16;
 
 /// The pace of one stream.
 #[derive(Debug, Default)]
@@ -29,11 +32,10 @@ impl Pace {
     /// wait for a response.
     pub(super) fn gap(&self, in_flight: usize) -> Option<Duration> {
         let round_trip = self.shortest.filter(|shortest| *shortest > NEAR)?;
-        match in_flight / BATCHES as usize {
-            0 => Some(Duration::ZERO),
-            1 => Some(round_trip / BATCHES),
-            _ => None,
+        if in_flight < UNPACED_MAX as usize {
+            return Some(Duration::ZERO);
         }
+        (in_flight < BATCHES_MAX).then(|| round_trip / UNPACED_MAX)
     }
 }
 
