@@ -3,7 +3,7 @@
 //! | state | where it is |
 //! |---|---|
 //! | transactions' safe point | the metadata key [`SAFE_POINT_KEY`], a decimal number |
-//! | the same of a keyspace with a collector of its own | that key with the prefix `/keyspaces/tidb/ID` |
+//! | the same of a keyspace with its own collector | that key after `/keyspaces/tidb/ID` |
 //! | barrier | a service safe point |
 //! | GC safe point | `GetGCSafePoint`, `UpdateGCSafePoint` |
 //!
