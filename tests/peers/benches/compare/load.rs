@@ -41,6 +41,7 @@ pub enum Client {
     /// The same, with causal consistency for updates and inserts; only if it is named
     GoCausal,
     /// tikv-client 0.4
+    #[allow(clippy::enum_variant_names, reason = "the crate's name")]
     TikvClient,
     /// The compatibility layer
     Compat,
@@ -243,6 +244,7 @@ impl Operate for Own {
 
 #[path = "."]
 mod original {
+    #[allow(clippy::single_component_path_imports, reason = "`other` imports it")]
     use tikv_client;
     pub mod other;
 }
