@@ -131,7 +131,8 @@ impl PdClient {
     ) -> Result<Option<PdRegion>> {
         loop {
             let mut batched = None;
-            if self.may_batch_lookups() {
+            // PD does not forward `QueryRegion`.
+            if !self.support.lacks_query_region() && self.forwarder().is_none() {
                 let lookup = self.query(call.io(), Member::Leader, query.clone());
                 let (lookup, refused) = (pin!(lookup), pin!(self.probe_refused()));
                 let ended = call.wait(Why::Response, select(lookup, refused)).await;
@@ -152,12 +153,6 @@ impl PdClient {
                 Err(error) => call.back_off(BackoffKind::PdRpc, error).await?,
             }
         }
-    }
-
-    /// PD does not forward `QueryRegion`. And a member crashes if that request arrives while it
-    /// starts, so after an outage another request to PD must succeed first.
-    fn may_batch_lookups(&self) -> bool {
-        !self.support.lacks_query_region() && self.forwarder().is_none() && !self.is_lost()
     }
 
     /// Looks up a region once, together with all that are looked up at the same time.
@@ -195,10 +190,24 @@ impl PdClient {
         // Each caller has a deadline of its own.
         let mut call = Call::new(io, &self.call_options, budget::UNLIMITED).with_deadline(None);
         let response = match to {
-            Member::Leader => self.call_once(&mut call, batch.take()).await,
+            Member::Leader => self.query_leader(&mut call, batch.take()).await,
             Member::Follower => self.query_follower(&mut call, batch.take()).await,
         };
         response.map(Arc::new)
+    }
+
+    async fn query_leader(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        request: pdpb::QueryRegionRequest,
+    ) -> Result<pdpb::QueryRegionResponse> {
+        // A member crashes if `QueryRegion` arrives while it starts, so after an outage another
+        // request must succeed first.
+        if self.is_lost() {
+            self.call_once(call, pdpb::GetRegionRequest::default())
+                .await?;
+        }
+        self.call_once(call, request).await
     }
 
     async fn query_follower(

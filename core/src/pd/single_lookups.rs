@@ -1,5 +1,5 @@
-//! Lookups of regions on a PD without `QueryRegion`, through a member that forwards them, or in an
-//! outage: one request each, a limited number at a time.
+//! Lookups of regions on a PD without `QueryRegion`, or through a member that forwards them: one
+//! request each, a limited number at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

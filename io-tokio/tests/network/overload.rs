@@ -33,6 +33,31 @@ async fn a_lock_request_that_timed_out_in_the_queue_is_neither_sent_nor_rolled_b
     assert_eq!(requests.load(Ordering::SeqCst), 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn lookups_share_their_requests_while_pd_hangs() {
+    let setup = Setup::new().await;
+    let driver = tikv::driver::TokioDriver::new(&setup.config()).unwrap();
+    let raw = RawClient::connect_on(Arc::new(driver.clone()), &setup.pd, Default::default());
+    let raw = raw.await.unwrap();
+    setup.cluster.pause_pd(0, true);
+    raw.with_timeout(secs(10)).get("a").await.unwrap_err();
+    // That lookup continues for a while without its caller.
+    sleep(secs(60)).await;
+
+    let idle = driver.stats().tasks;
+    let gets = (0..100).map(|number| raw.get(format!("k{number}")));
+    let resume = async {
+        sleep(secs(1)).await;
+        let added = driver.stats().tasks.saturating_sub(idle);
+        setup.cluster.pause_pd(0, false);
+        added
+    };
+    let (values, added) = tokio::join!(futures_util::future::try_join_all(gets), resume);
+    values.unwrap();
+    // Each request to PD has a task of the driver.
+    assert!((1..=4).contains(&added), "{added}");
+}
+
 mod slow {
     use super::*;
 

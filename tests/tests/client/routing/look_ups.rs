@@ -318,7 +318,8 @@ fn a_member_that_was_lost_gets_no_batch_before_it_has_responded() {
         let region = futures_util::join!(regions.locate("z"), restart).0?;
         regions.invalidate(&region);
         regions.locate("z").await?;
-        assert_eq!(*arrived.lock().unwrap(), ["GetRegion", "QueryRegion"]);
+        let expected = ["GetRegion", "QueryRegion", "QueryRegion"];
+        assert_eq!(*arrived.lock().unwrap(), expected);
         Ok(())
     });
 }
