@@ -26,7 +26,10 @@ fn add(truth: &mut GroundTruth, key: &Key, info: MvccInfo) {
     for write in info.writes.iter().rev() {
         let what = match write.r#type() {
             Op::Put => {
+                // A pipelined transaction that overwrites a long value with a short one leaves
+                // both. It can't write an empty value.
                 let long = info.values.iter().find(|it| it.start_ts == write.start_ts);
+                let long = long.filter(|_| write.short_value.is_empty());
                 let value = long.map_or(&write.short_value, |long| &long.value);
                 VersionKind::Put(value.clone().into())
             }
@@ -53,6 +56,7 @@ fn add(truth: &mut GroundTruth, key: &Key, info: MvccInfo) {
 mod tests {
     use std::time::Duration;
 
+    use tikv::TransactionOptions;
     use tikv_mock::sim::Simulation;
 
     use super::*;
@@ -68,11 +72,16 @@ mod tests {
             txn.delete("a").await?;
             txn.lock_keys(["b"]).await?;
             txn.commit().await?;
+            let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+            txn.put("b", "2".repeat(300)).await?;
+            txn.flush().await?;
+            txn.put("b", "3").await?;
+            txn.commit().await?;
             sim.sleep(Duration::from_secs(10)).await;
             sim.cluster().leave_lock("c", Duration::from_secs(1));
             let (found, expected) = (read(&client, &keys).await?, sim.ground_truth());
             assert!(found.keys().eq(expected.keys()), "{found:?}");
-            assert_eq!((found.committed(), found.locks.len()), (2, 1));
+            assert_eq!((found.committed(), found.locks.len()), (3, 1));
             // TiKV does not list the TTL, and no check needs it.
             let lock = LeftoverLock {
                 ttl_ms: 0,
