@@ -1,5 +1,8 @@
 //! Calls succeed again once the cluster can serve them.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tikv_core::wire::Response;
@@ -40,21 +43,27 @@ fn atomic_writes_leave_a_store_that_does_not_answer() {
 
 #[test]
 fn a_region_that_expires_during_a_pause_is_loaded_again() {
-    calm(&[]).run(async |sim| {
-        let client = client_with(&sim, |config| {
-            config.regions.ttl = SECOND / 4;
-            config.regions.ttl_jitter = Duration::ZERO;
-        })
-        .await?;
-        keep_busy(&sim, "k", "Get", 1);
-        client
-            .with_timeout(5 * SECOND)
-            .snapshot()
-            .await?
-            .get("k")
+    // The backoff for a busy store is at least a second.
+    for (ttl, expected) in [(SECOND / 4, 2), (60 * SECOND, 1)] {
+        calm(&[]).run(async |sim| {
+            let client = client_with(&sim, |config| {
+                config.regions.ttl = ttl;
+                config.regions.ttl_jitter = Duration::ZERO;
+            })
             .await?;
-        Ok(())
-    });
+            let lookups = Arc::new(AtomicUsize::new(0));
+            let count = lookups.clone();
+            sim.cluster().on_request(move |request| {
+                count.fetch_add(usize::from(request.command == "QueryRegion"), Relaxed);
+                None
+            });
+            keep_busy(&sim, "k", "Get", 1);
+            let snapshot = client.with_timeout(5 * SECOND).snapshot().await?;
+            assert_eq!(snapshot.get("k").await?, None);
+            assert_eq!(lookups.load(Relaxed), expected, "with a TTL of {ttl:?}");
+            Ok(())
+        });
+    }
 }
 
 #[test]
