@@ -29,6 +29,7 @@ use crate::ycsb::{Distribution, Workload};
 /// or may not have been applied.
 #[derive(Debug, Parser)]
 #[command(name = "tikv", version, after_long_help = ESCAPES)]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Args {
     /// Addresses of PD, separated by commas.
     #[arg(

@@ -38,6 +38,34 @@ async fn help_names_the_defaults() {
 }
 
 #[tokio::test]
+async fn help_lists_the_options_of_a_command_before_the_global_ones() {
+    let cluster = start().await;
+    for (name, own) in [
+        ("get", "--allow-missing"),
+        ("put", "--ttl"),
+        ("scan", "--limit"),
+        ("watch", "--after"),
+        ("export", "--output"),
+        ("import", "--verify"),
+        ("mirror", "--target"),
+        ("stores", "--check"),
+        ("regions", "--prefix"),
+        ("locks", "--older-than"),
+        ("gc", "--keep"),
+        ("bench", "--callers"),
+    ] {
+        let help = tikv(&cluster, &format!("{name} -h")).await.ok();
+        let (_, options) = help.split_once("\nOptions:\n").expect(name);
+        let (before, global) = options.split_once("\nGlobal options:\n").expect(name);
+        let has = |part: &str, flag: &str| part.contains(&format!("  {flag} "));
+        assert!(has(before, own) && !has(global, own), "{help}");
+        for flag in ["--pd", "--ca", "--timeout", "--keyspace", "--raw", "--json"] {
+            assert!(has(global, flag) && !has(before, flag), "{flag}: {help}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_flag_pd_wins_over_the_variable() {
     let named = GrpcCluster::builder().pd_members(2).start().await.unwrap();
     named.cluster().put("k", "v");
