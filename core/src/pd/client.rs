@@ -18,7 +18,7 @@ use super::forwarding::is_forwarded;
 use super::lookup_batch::Queries;
 use super::lookup_lanes::Lanes;
 use super::members::Members;
-use crate::base::error::pd_texts::means_leader_changed;
+use crate::base::error::server_text::ServerText;
 use crate::base::{
     Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Mutex, Result, RwLock,
     boxed,
@@ -255,7 +255,7 @@ impl PdClient {
                     // leader returns this error too.
                     let is_follower = error.r#type == pdpb::ErrorType::RegionNotFound as i32
                         && !matches!(response, Response::GetOperator(_));
-                    if is_follower || means_leader_changed(&error.message) {
+                    if is_follower || ServerText::NotLeader.is_in(&error.message) {
                         self.refresh_for(call).await?;
                     } else {
                         self.on_response(call, leader, via.is_some());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tikv_proto::pdpb;
 
-use crate::base::error::pd_texts::{NO_STORE, is_transient};
+use crate::base::error::server_text::{NO_STORE, RATE_LIMIT, ServerText, is_transient};
 use crate::base::grpc_code::{INVALID_ARGUMENT, RESOURCE_EXHAUSTED, UNKNOWN};
 use crate::base::{Error, TransportError};
 use crate::wire::Response;
@@ -106,30 +106,24 @@ pub(crate) fn is_final(error: &Error) -> bool {
         )
 }
 
-/// Whether PD has refused a request with this text: it has no codes for most errors.
-pub(super) fn has_message(error: &Error, words: &str) -> bool {
-    matches!(error, Error::Pd { message, .. } if message.contains(words))
-}
-
 /// Released versions of PD report their rate limit like a final refusal, and newer ones by a gRPC
 /// status.
 pub(super) fn with_rate_limit_as_status(
     sent: Result<Response, TransportError>,
     address: &Arc<str>,
 ) -> Result<Response, TransportError> {
-    const TEXT: &str = "rate limit exceeded";
     let is_limited = match &sent {
         Ok(response) => response
             .header_error()
-            .is_some_and(|error| error.message.contains(TEXT)),
-        Err(TransportError::Status { message, .. }) => message.contains(TEXT),
+            .is_some_and(|error| ServerText::RateLimit.is_in(&error.message)),
+        Err(TransportError::Status { message, .. }) => ServerText::RateLimit.is_in(message),
         Err(_) => false,
     };
     match is_limited {
         true => Err(TransportError::Status {
             address: address.clone(),
             code: RESOURCE_EXHAUSTED,
-            message: TEXT.into(),
+            message: RATE_LIMIT.into(),
         }),
         false => sent,
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::PdClient;
 use super::errors::is_final;
+use crate::base::error::server_text::{REDIRECT_FAILED, ServerText};
 use crate::base::error::{Undetermined, Unsupported};
 use crate::base::{Advertiser, BackoffKind, Error, Feature, Result, Timestamp, TransportError};
 use crate::call::Call;
@@ -19,9 +20,6 @@ use crate::wire::{HttpRequest, HttpResponse};
 const TIMEOUTS_MAX: u32 = 3;
 /// Longer timeouts would overflow an instant.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-
-/// The text that a follower appends to its response when its request to the leader has failed.
-const REDIRECT_FAILED: &[u8] = b"[PD:apiutil:ErrRedirect]redirect failed\n";
 
 /// An attempt without a response of the leader.
 #[derive(Debug)]
@@ -159,13 +157,11 @@ fn effect_of_unserved(response: &HttpResponse) -> Option<HttpEffect> {
     // Version 2 of the API returns the text as a JSON string.
     let text = response.body.strip_prefix(b"\"").unwrap_or(&response.body);
     let code = text.split_inclusive(|byte| *byte == b']').next()?;
-    match (response.status, code) {
-        (503, b"[PD:apiutil:ErrRedirectNoLeader]" | b"[PD:server:ErrLeaderNil]")
-        | (500, b"[PD:apiutil:ErrRedirectToNotLeader]" | b"[PD:server:ErrServerNotStarted]") => {
-            Some(HttpEffect::None)
-        }
-        // The follower's own request to the leader has failed.
-        (500, b"[PD:apiutil:ErrRedirect]") => Some(HttpEffect::Unknown),
+    let code = std::str::from_utf8(code).ok()?;
+    match response.status {
+        503 if ServerText::RedirectNoLeader.is_in(code) => Some(HttpEffect::None),
+        500 if ServerText::RedirectRefused.is_in(code) => Some(HttpEffect::None),
+        500 if ServerText::RedirectFailed.is_in(code) => Some(HttpEffect::Unknown),
         _ => None,
     }
 }

@@ -10,8 +10,9 @@ use tikv_proto::keyspacepb::{
 };
 
 use super::path_names::check_keyspace_name;
-use super::{KeyspaceFound, PdClient, has_message, is_final};
-use crate::base::error::pd_texts::IN_STATE;
+use super::{KeyspaceFound, PdClient, is_final};
+use crate::base::error::IN_STATE;
+use crate::base::error::server_text::ServerText;
 use crate::base::keyspace::ID_MAX;
 use crate::base::{BackoffKind, Error, Keyspace, Result};
 use crate::call::Call;
@@ -23,8 +24,6 @@ const PAGE: u32 = 100;
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
 /// The setting that says whether a keyspace has its own safe points.
 const GC_MANAGEMENT_TYPE: &str = "gc_management_type";
-/// PD's error message for a keyspace that it does not have.
-const MISSING: &str = "keyspace does not exist";
 
 impl PdClient {
     /// Loads the keyspace of the client, whose prefix all later region lookups use. Waits if PD has
@@ -101,10 +100,11 @@ impl PdClient {
             name: name.to_string(),
             ..Default::default()
         };
-        let is_permanent = |error: &Error| is_final(error) || has_message(error, MISSING);
+        let is_permanent =
+            |error: &Error| is_final(error) || ServerText::KeyspaceMissing.is_in_error(error);
         match self.request_until(call, request, is_permanent).await {
             Ok(reply) => Ok(reply.keyspace),
-            Err(error) if has_message(&error, MISSING) => Ok(None),
+            Err(error) if ServerText::KeyspaceMissing.is_in_error(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }

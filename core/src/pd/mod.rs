@@ -59,7 +59,7 @@ mod watch;
 mod watcher;
 
 pub(crate) use client::{BRIEF_PD_TIMEOUT, KeyspaceFound, PdClient, read};
-use errors::{has_message, is_unimplemented};
+use errors::is_unimplemented;
 pub(crate) use errors::{is_final, is_lasting_refusal, is_not_pd};
 pub use gc::BarrierInfo;
 pub(crate) use gc::{Advanced, GcAdvance, GcState};

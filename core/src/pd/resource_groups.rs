@@ -10,8 +10,9 @@ use tikv_proto::resource_manager::{
     keyspace_id_value,
 };
 
-use super::{PdClient, has_message, read};
-use crate::base::{Error, Result};
+use super::{PdClient, read};
+use crate::base::Result;
+use crate::base::error::server_text::ServerText;
 use crate::call::Call;
 use crate::wire::Command;
 
@@ -64,7 +65,7 @@ impl PdClient {
         // Adding a group that exists would reset its consumption.
         let modify = Command::ModifyResourceGroup(request.clone());
         match self.send_checked(call, modify).await {
-            Err(error) if is_missing_group(&error) => {
+            Err(error) if ServerText::GroupMissing.is_in_error(&error) => {
                 let add = Command::AddResourceGroup(request);
                 self.send_checked(call, add).await.map(drop)
             }
@@ -84,7 +85,9 @@ impl PdClient {
         };
         match self.send_checked(call, request.into()).await {
             // PD reports `default` as missing, too, until a keyspace has other groups.
-            Err(error) if is_missing_group(&error) && name != DEFAULT_GROUP => Ok(()),
+            Err(error) if ServerText::GroupMissing.is_in_error(&error) && name != DEFAULT_GROUP => {
+                Ok(())
+            }
             deleted => deleted.map(drop),
         }
     }
@@ -114,10 +117,4 @@ impl PdClient {
         let found = self.request(call, request).await?.kvs.into_iter().next();
         Ok(found.map(|it| it.value).unwrap_or_default())
     }
-}
-
-/// Whether a group does not exist, or its keyspace has none at all yet.
-fn is_missing_group(error: &Error) -> bool {
-    const TEXTS: [&str; 2] = ["resource group does not exist", "keyspace does not exist"];
-    TEXTS.iter().any(|text| has_message(error, text))
 }

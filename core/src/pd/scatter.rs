@@ -7,13 +7,12 @@ use std::sync::Arc;
 use tikv_proto::pdpb;
 
 use super::{PdClient, is_final};
-use crate::base::{BackoffKind, Error, Result};
+use crate::base::error::server_text::ServerText;
+use crate::base::{BackoffKind, Result};
 use crate::call::Call;
 
 /// The name of PD's operator that scatters a region.
 const SCATTER: &[u8] = b"scatter-region";
-/// PD's error message for a region without an operator.
-const NO_OPERATOR: &str = "Not Found";
 
 impl PdClient {
     /// Scatters a region, among the regions of `group` if that is not empty. PD leaves a region
@@ -45,7 +44,7 @@ impl PdClient {
             };
             match self.call_once(call, request).await {
                 Ok(reply) => return Ok(scatters(&reply)),
-                Err(Error::Pd { message, .. }) if &*message == NO_OPERATOR => return Ok(false),
+                Err(error) if ServerText::OperatorMissing.is_in_error(&error) => return Ok(false),
                 Err(error) if is_final(&error) => return Err(error),
                 Err(error) => call.back_off(BackoffKind::RegionMiss, error).await?,
             }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use tikv_proto::{metapb, pdpb};
 
-use super::{PdClient, has_message, is_final};
+use super::{PdClient, is_final};
+use crate::base::error::server_text::ServerText;
 use crate::base::{Error, Result};
 use crate::call::Call;
 
@@ -19,10 +20,11 @@ impl PdClient {
             store_id,
             ..Default::default()
         };
-        let is_permanent = |error: &Error| is_final(error) || has_message(error, "not found");
+        let is_permanent =
+            |error: &Error| is_final(error) || ServerText::StoreMissing.is_in_error(error);
         match self.request_until(call, request, is_permanent).await {
             Ok(reply) => Ok(reply.store.map(|store| *store)),
-            Err(error) if has_message(&error, "not found") => Ok(None),
+            Err(error) if ServerText::StoreMissing.is_in_error(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }

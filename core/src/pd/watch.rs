@@ -11,6 +11,7 @@ use tikv_proto::meta_storagepb::{self, event};
 use tikv_proto::pdpb;
 
 use super::{PdClient, is_final, keyspace_id};
+use crate::base::error::server_text::ServerText;
 use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::wire::{Command, EtcdRangeRequest, Response};
@@ -259,11 +260,6 @@ fn without_error(response: Response) -> Result<Response> {
     }
 }
 
-/// Whether etcd has refused to read a revision that is compacted, or in the future.
-fn is_out_of_history(error: &Error) -> bool {
-    matches!(error, Error::Pd { message, .. } if message.contains("mvcc: required revision"))
-}
-
 fn unexpected(response: &Response) -> Error {
     Error::protocol(format!("PD sent {} in another watch", response.label()))
 }
@@ -297,13 +293,16 @@ impl PdClient {
             revision: from.map_or(0, |from| (from - 1).max(1)),
             ..Default::default()
         };
-        let is_permanent = |error: &Error| is_final(error) || is_out_of_history(error);
+        let is_permanent =
+            |error: &Error| is_final(error) || ServerText::RevisionMissing.is_in_error(error);
         let (next, count) = match (self.request_until(call, request, is_permanent).await, from) {
             (Ok(found), _) => {
                 let present = found.header.unwrap_or_default().revision.saturating_add(1);
                 (from.unwrap_or(present), Some(found.count))
             }
-            (Err(error), Some(from)) if is_out_of_history(&error) => (from, None),
+            (Err(error), Some(from)) if ServerText::RevisionMissing.is_in_error(&error) => {
+                (from, None)
+            }
             (Err(error), _) => return Err(error),
         };
         Ok(MetadataPosition { range, next, count })

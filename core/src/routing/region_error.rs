@@ -18,6 +18,7 @@ use super::store::Liveness;
 use super::{InvalidReason, RegionVerId};
 use crate::base::error::ENTRY_TOO_LARGE;
 use crate::base::error::refusal::summary;
+use crate::base::error::server_text::ServerText;
 use crate::base::{BackoffKind, Error, Key, KeyRange, RegionRefusal, TransportError, grpc_code};
 use crate::plant;
 
@@ -143,7 +144,7 @@ impl RegionError {
             let wait_ms = busy.estimated_wait_ms;
             return RegionError::ServerIsBusy {
                 estimated_wait: (wait_ms != 0).then(|| Duration::from_millis(wait_ms.into())),
-                is_deadline: busy.reason.contains("deadline is exceeded"),
+                is_deadline: ServerText::BusyDeadline.is_in(&busy.reason),
                 reason: busy.reason.into(),
             };
         }
@@ -172,14 +173,14 @@ impl RegionError {
         if error.data_is_not_ready.is_some() {
             return RegionError::DataIsNotReady;
         }
-        if message.contains("Deadline is exceeded") {
+        if ServerText::CommandDeadline.is_in(&message) {
             return RegionError::DeadlineExceeded { message };
         }
         if let Some(peers) = error.mismatch_peer_id {
             let (requested, actual) = (peers.request_peer_id, peers.store_peer_id);
             return RegionError::MismatchPeerId { requested, actual };
         }
-        if message.contains("invalid max_ts update") {
+        if ServerText::InvalidMaxTs.is_in(&message) {
             return RegionError::InvalidMaxTsUpdate { message };
         }
         RegionError::Unknown { message }

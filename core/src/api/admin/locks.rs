@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
+use crate::base::error::LockType;
 use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
 use crate::call::counted;
 use crate::dispatch::ClientHandle;
@@ -108,7 +109,12 @@ impl Lock {
         Duration::from_millis(self.0.ttl_ms)
     }
 
-    /// The type of the lock, such as `Put`, `Del`, `Lock` or `PessimisticLock`
+    /// The purpose of the lock.
+    pub fn kind(&self) -> LockType {
+        LockType::of(self.0.op)
+    }
+
+    /// TiKV's name for [`kind`](Self::kind), such as `Del` or `PessimisticLock`
     /// (client-go: `LockType`).
     pub fn lock_type(&self) -> tikv_proto::kvrpcpb::Op {
         self.0.op

@@ -152,7 +152,10 @@ pub struct Locked {
     pub ttl: Duration,
     /// The time that the call waited for the lock.
     pub waited: Duration,
-    /// The kind of write that the lock stands for, as TiKV names it.
+    /// TiKV's name for [`kind`](Self::kind).
+    #[doc(hidden)]
+    // The check of the released API skips a hidden field, unless rustdoc sees it as deprecated.
+    #[cfg_attr(doc, deprecated)]
     pub lock_type: kvrpcpb::Op,
     /// The number of keys that its transaction locks in the region, as that reported it.
     pub txn_size: u64,
@@ -164,6 +167,53 @@ pub struct Locked {
     pub is_async_commit: bool,
     /// Whether its transaction is file-based.
     pub is_txn_file: bool,
+}
+
+impl Locked {
+    /// Returns the purpose of the lock.
+    ///
+    /// ```
+    /// # use tikv_core::error::{Error, LockType};
+    /// fn holder_is_committing(error: &Error) -> bool {
+    ///     let Error::Locked(lock) = error else { return false };
+    ///     matches!(lock.kind(), LockType::Put | LockType::Delete | LockType::Lock)
+    /// }
+    /// ```
+    pub fn kind(&self) -> LockType {
+        LockType::of(self.lock_type)
+    }
+}
+
+/// The purpose of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum LockType {
+    /// A commit or a flush writes a value.
+    Put,
+    /// A commit or a flush deletes the key.
+    Delete,
+    /// A commit locks the key, and leaves its value as it is.
+    Lock,
+    /// A pessimistic transaction has locked the key before its commit.
+    Pessimistic,
+    /// One or more transactions share the lock.
+    Shared,
+    /// TiKV has named an operation that leaves no lock.
+    Unknown,
+}
+
+impl LockType {
+    pub(crate) fn of(op: kvrpcpb::Op) -> Self {
+        use kvrpcpb::Op;
+        match op {
+            Op::Put | Op::Insert => LockType::Put,
+            Op::Del => LockType::Delete,
+            Op::Lock => LockType::Lock,
+            Op::PessimisticLock => LockType::Pessimistic,
+            Op::SharedLock | Op::SharedPessimisticLock => LockType::Shared,
+            Op::Rollback | Op::CheckNotExists => LockType::Unknown,
+        }
+    }
 }
 
 impl fmt::Display for Locked {
@@ -236,6 +286,26 @@ impl Deadlock {
             held_by,
             cycle,
             is_call_retryable: false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_lock_type_of_tikv_has_a_kind() {
+        use kvrpcpb::Op;
+        for (op, expected) in [
+            (Op::Put, LockType::Put),
+            (Op::Del, LockType::Delete),
+            (Op::Lock, LockType::Lock),
+            (Op::PessimisticLock, LockType::Pessimistic),
+            (Op::SharedLock, LockType::Shared),
+            (Op::Rollback, LockType::Unknown),
+        ] {
+            assert_eq!(LockType::of(op), expected);
         }
     }
 }

@@ -9,13 +9,14 @@
 
 mod advertised;
 mod conflict;
+mod disabled_keyspace;
 mod escaped;
 mod key_errors;
 mod last_cause;
 pub(crate) mod limit;
 mod message;
-pub(crate) mod pd_texts;
 pub(crate) mod refusal;
+pub(crate) mod server_text;
 mod unsupported;
 
 use std::fmt;
@@ -24,8 +25,9 @@ use std::time::Duration;
 
 pub(crate) use self::advertised::Advertiser;
 pub use self::conflict::{
-    AssertionFailed, ConflictReason, Deadlock, Locked, WaitFor, WriteConflict,
+    AssertionFailed, ConflictReason, Deadlock, LockType, Locked, WaitFor, WriteConflict,
 };
+pub(crate) use self::disabled_keyspace::IN_STATE;
 pub use self::escaped::{Escaped, needs_escape};
 pub(crate) use self::last_cause::LastCause;
 pub use self::unsupported::{Feature, Unsupported};
@@ -300,7 +302,9 @@ impl Error {
             Error::Unsupported(unsupported) if unsupported.feature == Feature::CompareAndDelete => {
                 ErrorKind::InvalidArgument
             }
-            Error::Pd { message, .. } if pd_texts::is_transient(message) => ErrorKind::Unavailable,
+            Error::Pd { message, .. } if server_text::is_transient(message) => {
+                ErrorKind::Unavailable
+            }
             Error::Region(refusal) if refusal.error == ENTRY_TOO_LARGE => ErrorKind::TooLarge,
             Error::Unavailable(_)
             | Error::CommitTsLag { .. }

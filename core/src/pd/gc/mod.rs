@@ -25,8 +25,9 @@ use tikv_proto::pdpb;
 pub use self::barrier_list::BarrierInfo;
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
 pub(crate) use self::state::{Advanced, GcAdvance, GcState};
-use super::{PdClient, has_message};
+use super::PdClient;
 use crate::backoff::budget;
+use crate::base::error::server_text::ServerText;
 use crate::base::{Error, Feature, Result, Timestamp, Why};
 use crate::call::Call;
 use crate::task::detached;
@@ -148,7 +149,7 @@ impl PdClient {
         match self.call_member(call, leader, request.clone()).await {
             Err(Error::Unsupported(_)) => {}
             // PD's own text suggests a setting with which classic TiKV can lose writes.
-            Err(Error::Pd { call, message }) if message.contains("ErrGCOnInvalidKeyspace") => {
+            Err(Error::Pd { call, message }) if ServerText::GcInSharedKeyspace.is_in(&message) => {
                 let message = "ErrGCOnInvalidKeyspace: this keyspace shares the safe point of the \
                                cluster; run GC from a client without a keyspace";
                 return Err(Error::pd(call, message));
@@ -252,7 +253,7 @@ impl PdClient {
                     let older = self.service_safe_points(leader);
                     return older.set_barrier(call, id, at, ttl_seconds).await;
                 }
-                Err(error) if has_message(&error, "BehindTxnSafePoint") => {
+                Err(error) if ServerText::BarrierBehindSafePoint.is_in_error(&error) => {
                     self.call_member(call, leader, request(at)).await?
                 }
                 response => response?,

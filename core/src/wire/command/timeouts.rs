@@ -4,6 +4,7 @@
 use tikv_proto::kvrpcpb::{KeyError, KvPair};
 
 use super::Response;
+use crate::base::error::server_text::ServerText;
 
 impl Response {
     /// Whether the store gave up before it executed the request.
@@ -19,7 +20,7 @@ impl Response {
         let one = |error: &Option<Box<KeyError>>| error.as_deref().is_some_and(is_timeout);
         let first = |errors: &[KeyError]| errors.first().is_some_and(is_timeout);
         let first_row = |rows: &[KvPair]| rows.first().is_some_and(|row| one(&row.error));
-        let text = |error: &str| error.starts_with("timeout after ");
+        let text = |error: &str| ServerText::SnapshotTimeout.is_in(error);
         by_field!(error, one; Get Scan BatchGet BufferBatchGet Commit Cleanup BatchRollback ScanLock
             ResolveLock CheckTxnStatus TxnHeartBeat CheckSecondaryLocks)
             || by_field!(errors, first; Prewrite PessimisticLock PessimisticRollback Flush)
@@ -32,11 +33,8 @@ impl Response {
     }
 }
 
-/// The text is a nest of error types, such as `Error(Kv(Error(Timeout(20s))))`. Keys appear only
-/// after a brace.
 fn is_timeout(error: &KeyError) -> bool {
-    let types = error.abort.split(['{', '"', '[']).next();
-    types.is_some_and(|types| types.contains("(Timeout("))
+    ServerText::SnapshotTimeoutType.is_in(&error.abort)
 }
 
 #[cfg(test)]

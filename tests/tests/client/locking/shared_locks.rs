@@ -204,6 +204,7 @@ fn gc_shared_lock() {
         assert!(all.len() == 3 && all.iter().all(Lock::is_pessimistic));
         let types: Vec<_> = all.iter().map(Lock::lock_type).collect();
         assert_eq!(types, [kvrpcpb::Op::PessimisticLock; 3]);
+        assert_eq!(all[0].kind(), tikv_core::error::LockType::Pessimistic);
         assert_primaries(&sim, &["a", "b", "c"]);
         sim.sleep(Duration::from_secs(30)).await;
         // client-go reports no time left as soon as one of the locks was removed.

@@ -1,0 +1,201 @@
+//! The texts of PD and TiKV that decide whether a request is retried: the servers have no codes for
+//! these errors. The tests have the full messages of 8.5 and `master`.
+//!
+//! TiKV's final refusals, which are translated for the caller, are in `refusal`.
+
+#[cfg(test)]
+mod tests;
+
+use super::Error;
+
+/// The meaning of an error message of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ServerText {
+    /// The member does not lead, or PD has no leader.
+    NotLeader,
+    /// PD, one of its services or the cluster is still starting.
+    Starting,
+    /// PD limits the rate of the request.
+    RateLimit,
+    /// The HTTP status of a rate limit, or of a server or a proxy that is unavailable.
+    HttpUnavailable,
+    /// etcd, which stores PD's data, has failed in a way that passes. Its other errors refuse the
+    /// request itself, or need an operator.
+    EtcdTransient,
+    /// PD got no response from etcd, or its transaction there has conflicted.
+    EtcdNotReached,
+    /// etcd has refused to read a revision that is compacted, or in the future.
+    RevisionMissing,
+    StoreMissing,
+    KeyspaceMissing,
+    /// A resource group does not exist, or its keyspace has none at all yet.
+    GroupMissing,
+    /// A region has no operator.
+    OperatorMissing,
+    /// A round of GC ran in a keyspace that shares the safe point of the cluster.
+    GcInSharedKeyspace,
+    BarrierBehindSafePoint,
+    /// An HTTP request was not passed on, with status 503: no leader is known.
+    RedirectNoLeader,
+    /// An HTTP request was not passed on, with status 500: the member does not serve.
+    RedirectRefused,
+    /// A follower's own HTTP request to the leader has failed.
+    RedirectFailed,
+    /// The reason of a busy store that has dropped the request at its deadline.
+    BusyDeadline,
+    /// A region error that has no other sign of that.
+    CommandDeadline,
+    /// A store takes the timestamp of the request to be in the future.
+    InvalidMaxTs,
+    /// A store gave up waiting for its snapshot, in the error of a raw command.
+    SnapshotTimeout,
+    /// The same in a key error.
+    SnapshotTimeoutType,
+}
+
+/// The part of a message in which a text counts.
+#[derive(Clone, Copy)]
+enum TextPosition {
+    Anywhere,
+    Start,
+    Whole,
+    /// At the start of the error of etcd that the message quotes.
+    FromEtcd,
+    /// Anywhere in a message that quotes no error of etcd; that error decides otherwise.
+    WithoutEtcd,
+    /// In a nest of error types, such as `Error(Kv(Error(Timeout(20s))))`, before any key.
+    Types,
+}
+
+impl ServerText {
+    /// Whether a server's message has this meaning.
+    pub(crate) fn is_in(self, message: &str) -> bool {
+        let (position, texts) = self.rule();
+        let from_etcd = || message.split_once(ETCD).map(|(_, error)| error);
+        texts.iter().any(|text| match position {
+            TextPosition::Anywhere => message.contains(text),
+            TextPosition::Start => message.starts_with(text),
+            TextPosition::Whole => message == *text,
+            TextPosition::FromEtcd => from_etcd().is_some_and(|error| error.starts_with(text)),
+            TextPosition::WithoutEtcd => from_etcd().is_none() && message.contains(text),
+            TextPosition::Types => {
+                let types = message.split(['{', '"', '[']).next();
+                types.is_some_and(|types| types.contains(text))
+            }
+        })
+    }
+
+    /// Whether PD has refused a request with this meaning.
+    pub(crate) fn is_in_error(self, error: &Error) -> bool {
+        matches!(error, Error::Pd { message, .. } if self.is_in(message))
+    }
+
+    fn rule(self) -> (TextPosition, &'static [&'static str]) {
+        use TextPosition::{Anywhere, FromEtcd, Start, Types, Whole, WithoutEtcd};
+        match self {
+            Self::NotLeader => (
+                Anywhere,
+                &[
+                    "not leader",
+                    "no leader",
+                    "is not served",
+                    "not primary",
+                    "mismatch callee id",
+                ],
+            ),
+            Self::Starting => (
+                WithoutEtcd,
+                &[
+                    "server not started",
+                    "cluster id is not ready",
+                    "leader is nil",
+                    "still being loaded",
+                    "not bootstrapped",
+                    "ErrGenerateTimestamp",
+                    NO_STORE,
+                ],
+            ),
+            Self::RateLimit => (Anywhere, &[RATE_LIMIT]),
+            Self::HttpUnavailable => (
+                WithoutEtcd,
+                &["status 429", "status 502", "status 503", "status 504"],
+            ),
+            Self::EtcdTransient => (
+                FromEtcd,
+                &[
+                    "request timed out",
+                    "leader changed",
+                    "too many requests",
+                    "server stopped",
+                    "not capable",
+                    "unhealthy cluster",
+                    "request canceled",
+                    "context deadline exceeded",
+                ],
+            ),
+            Self::EtcdNotReached => (
+                WithoutEtcd,
+                &[
+                    "context deadline exceeded",
+                    "context canceled",
+                    "code = Unavailable",
+                    "etcd leader not found",
+                    "ErrEtcdTxnConflict",
+                    "ErrEtcdTxnInternal",
+                    "ErrEtcdKVPut]",
+                    "ErrEtcdKVGet]",
+                ],
+            ),
+            Self::RevisionMissing => (Anywhere, &["mvcc: required revision"]),
+            Self::StoreMissing => (Anywhere, &["invalid store ID"]),
+            Self::KeyspaceMissing => (Anywhere, &["keyspace does not exist"]),
+            Self::GroupMissing => (
+                Anywhere,
+                &["resource group does not exist", "keyspace does not exist"],
+            ),
+            Self::OperatorMissing => (Whole, &["Not Found"]),
+            Self::GcInSharedKeyspace => (Anywhere, &["ErrGCOnInvalidKeyspace"]),
+            Self::BarrierBehindSafePoint => (Anywhere, &["BehindTxnSafePoint"]),
+            Self::RedirectNoLeader => (
+                Start,
+                &[
+                    "[PD:apiutil:ErrRedirectNoLeader]",
+                    "[PD:server:ErrLeaderNil]",
+                ],
+            ),
+            Self::RedirectRefused => (
+                Start,
+                &[
+                    "[PD:apiutil:ErrRedirectToNotLeader]",
+                    "[PD:server:ErrServerNotStarted]",
+                ],
+            ),
+            Self::RedirectFailed => (Start, &["[PD:apiutil:ErrRedirect]"]),
+            Self::BusyDeadline => (Anywhere, &["deadline is exceeded"]),
+            Self::CommandDeadline => (Anywhere, &["Deadline is exceeded"]),
+            Self::InvalidMaxTs => (Anywhere, &["invalid max_ts update"]),
+            Self::SnapshotTimeout => (Start, &["timeout after "]),
+            Self::SnapshotTimeoutType => (Types, &["(Timeout("]),
+        }
+    }
+}
+
+/// Whether PD may accept the same request later. A write may have taken effect.
+pub(crate) fn is_transient(message: &str) -> bool {
+    let transient = [
+        ServerText::NotLeader,
+        ServerText::Starting,
+        ServerText::HttpUnavailable,
+        ServerText::EtcdTransient,
+        ServerText::EtcdNotReached,
+    ];
+    transient.iter().any(|text| text.is_in(message))
+}
+
+/// This client's words for PD's error "cluster is not bootstrapped".
+pub(crate) const NO_STORE: &str = "no TiKV store has joined the cluster yet";
+pub(crate) const RATE_LIMIT: &str = "rate limit exceeded";
+/// A follower appends this to an HTTP body when it loses the leader in the middle of it.
+pub(crate) const REDIRECT_FAILED: &[u8] = b"[PD:apiutil:ErrRedirect]redirect failed\n";
+/// The prefix of the errors of etcd itself.
+const ETCD: &str = "etcdserver: ";
