@@ -77,7 +77,7 @@ macro_rules! call_options {
             /// an additional [`Interceptor`](crate::interceptor::Interceptor) of its requests. It
             /// is the innermost: it sees requests after the existing interceptors, and responses
             /// before them (client-go: `AddRPCInterceptor`).
-            with_interceptor set_interceptor interceptor
+            with_interceptor add_interceptor interceptor
             (interceptor: impl crate::interceptor::Interceptor) call_options => {
                 call_options.set_observers(|observers| observers.add_interceptor(interceptor));
             };
@@ -132,11 +132,12 @@ macro_rules! setters {
 /// The methods that both clients have, and no other handle.
 macro_rules! client_methods {
     ($Client:ident) => {
-        /// Options of the requests that calls send.
+        /// # Request options
         impl $Client {
             call_options!(clone with);
         }
 
+        /// # The cluster, closing and defaults for writes
         impl $Client {
             /// Returns the id of the cluster, which PD reported when the client connected
             /// (client-go: `ClusterID`, `GetClusterID`).
@@ -307,7 +308,7 @@ mod tests {
                     txn.set_resource_tag("tag");
                 }
                 if has_tagger {
-                    txn.set_interceptor(Tagger);
+                    txn.add_interceptor(Tagger);
                 }
             };
             for context in contexts_of_reads(set) {

@@ -27,6 +27,7 @@ const DEFAULT_MAX_BYTES: usize = 256 << 20;
 /// The least time between two moves of a barrier.
 const BARRIER_INTERVAL: Duration = Duration::from_secs(10);
 
+/// # The change feed
 impl TransactionClient {
     /// Watches a range: returns every change that is committed in it, in commit order. The feed
     /// starts when this is awaited. See [`ChangeFeed`] for its promise, and **for its limits**.

@@ -30,6 +30,14 @@ mod call_options;
 #[macro_use]
 mod read;
 
+// The documentation shows the methods of `TransactionClient` in this order. The empty lines keep
+// rustfmt from sorting them.
+mod one_call;
+
+mod transact;
+
+mod transaction_client;
+
 mod admin;
 mod backoff;
 mod call_errors;
@@ -39,7 +47,6 @@ mod feed;
 mod gc;
 #[cfg(test)]
 mod hot_path_tests;
-mod one_call;
 mod raw_batch_scan;
 mod raw_client;
 mod runtime;
@@ -47,9 +54,7 @@ mod send;
 mod shared;
 #[cfg(test)]
 mod tests;
-mod transact;
 mod transaction;
-mod transaction_client;
 
 pub use admin::health::StoreState;
 pub use admin::locks::{

@@ -7,6 +7,8 @@ use crate::base::{Committed, Key, Result, Value};
 use crate::call::counted;
 use crate::txn::buffer::{MemBuffer, collect_batch};
 
+/// # Reads and writes in one call
+///
 /// Reads and writes in one call. The calls on each key are linearizable, also together with
 /// transactions: each takes effect at one moment between its start and its return.
 impl TransactionClient {

@@ -52,6 +52,7 @@ pub struct TransactionClient {
     pub(super) shared: Arc<Shared>,
 }
 
+/// # Transactions, snapshots and the client itself
 impl TransactionClient {
     /// Connects to a cluster through a driver. Most applications use `connect` of the driver's
     /// crate instead. Clients with the same driver share its connections.

@@ -169,6 +169,7 @@ pub(crate) fn options(Begin(mode, opts): &Begin, start_ts: Timestamp) -> Transac
         Opt::Filter {
             sees_deletions: true,
         } => options.write_filter(|key, _, _| is_sent(key)),
+        #[expect(deprecated, reason = "it must keep working")]
         Opt::Filter { .. } => options.mutation_filter(|key, _, _| is_sent(key)),
         Opt::MemoryHook { accepts } => options.memory_hook(hook(accepts)),
         other => panic!("{other:?} is no option of `TransactionOptions`"),

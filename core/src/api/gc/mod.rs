@@ -64,6 +64,7 @@ pub struct Gc {
     collector: Collector,
 }
 
+/// # Garbage collection
 impl TransactionClient {
     /// Garbage collection: the removal of old versions.
     pub fn gc(&self) -> Gc {

@@ -97,6 +97,7 @@ impl Conflicts {
     }
 }
 
+/// # Transactions that are retried
 impl TransactionClient {
     /// Runs `body` in an optimistic transaction and commits it.
     ///

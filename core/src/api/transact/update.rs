@@ -49,6 +49,8 @@ impl fmt::Debug for Updated {
     }
 }
 
+/// # Read-modify-write of one key
+///
 /// Read-modify-writes of one key.
 impl TransactionClient {
     /// Reads a key, passes its value to `change`, and commits the decision. No other write comes in

@@ -21,6 +21,7 @@ use crate::task::{detached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::pessimistic::HandedOver;
 
+/// # Commit and rollback
 impl Transaction {
     /// Commits all writes atomically.
     ///

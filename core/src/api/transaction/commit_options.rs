@@ -1,14 +1,21 @@
-//! The setters of the options that can change until the commit.
+//! The options that can change until the commit.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use tikv_proto::kvrpcpb::{Context, DiskFullOpt};
 
 use super::{AssertionLevel, DiskFullPolicy, Transaction, TransactionOptions};
 use crate::base::{Error, Key, Result, Timestamp};
+use crate::commit::CommitAfter;
 use crate::txn::buffer::KeyFlags;
 
-/// Options that can change until the commit. Each replaces the one of [`TransactionOptions`] with
-/// the same name. A callback must not own a clone of its transaction, which would then never be
-/// dropped.
+/// # Commit options
+///
+/// They can change until the commit. Each replaces the one of [`TransactionOptions`] with the same
+/// name. A getter returns the current value, whether it comes from the client, `begin_with` or a
+/// setter. A callback must not own a clone of its transaction, which would then never be dropped.
 impl Transaction {
     /// Sets whether the commit may use [async commit](TransactionOptions::async_commit)
     /// (client-go: `SetEnableAsyncCommit`).
@@ -146,6 +153,45 @@ impl Transaction {
         hook: impl Fn(usize) -> Result<()> + Send + Sync + 'static,
     ) -> Result<()> {
         self.change_options(|options| Ok(options.memory_hook(hook)))
+    }
+
+    /// Requires a commit timestamp above `commit_ts`, such as that of a transaction in another
+    /// cluster. The commit waits until PD's clock has passed it, and fails at once if PD is more
+    /// than `max_lag` behind. After several calls, the highest `commit_ts` and the last `max_lag`
+    /// apply. (client-go: `SetCommitWaitUntilTSO`, `SetCommitWaitUntilTSOTimeout`)
+    pub fn set_commit_after(&self, commit_ts: Timestamp, max_lag: Duration) {
+        let mut after = self.inner.commit_after.lock();
+        let commit_ts = commit_ts.max(after.commit_ts);
+        *after = CommitAfter { commit_ts, max_lag };
+    }
+
+    /// Returns whether [causal consistency](Self::set_causal_consistency) is enough
+    /// (client-go: `IsCasualConsistency`).
+    pub fn causal_consistency(&self) -> bool {
+        self.inner.options.lock().causal_consistency
+    }
+
+    /// Returns the [policy](Self::set_disk_full) for writes while TiKV's disks are almost full
+    /// (client-go: `GetDiskFullOpt`).
+    pub fn disk_full(&self) -> DiskFullPolicy {
+        // Only the context has the client's policy too.
+        let context = Context::decode(self.options().context().clone()).unwrap_or_default();
+        match context.disk_full_opt() {
+            DiskFullOpt::NotAllowedOnFull => DiskFullPolicy::NotAllowedOnFull,
+            _ => DiskFullPolicy::AllowedOnAlmostFull,
+        }
+    }
+
+    /// Returns the timestamp and the maximum lag of [`set_commit_after`](Self::set_commit_after),
+    /// if there is such a bound (client-go: `GetCommitWaitUntilTSO`).
+    pub fn commit_after(&self) -> Option<(Timestamp, Duration)> {
+        let bound = *self.inner.commit_after.lock();
+        (!bound.commit_ts.is_zero()).then_some((bound.commit_ts, bound.max_lag))
+    }
+
+    /// Returns whether a [memory hook](Self::set_memory_hook) is set (client-go: `MemHookSet`).
+    pub fn has_memory_hook(&self) -> bool {
+        self.inner.options.lock().hooks.memory.is_some()
     }
 
     /// Replaces the options, if the new ones are valid.

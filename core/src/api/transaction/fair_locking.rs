@@ -61,39 +61,27 @@ pub struct FairLocking {
     is_finished: bool,
 }
 
-impl Transaction {
-    /// Begins a statement that keeps its locks when it is retried.
-    ///
-    /// Only one statement can run at a time. [Finish](FairLocking::finish) or drop it before the
-    /// commit: while it holds locks, the commit fails and the transaction is rolled back.
-    /// (client-go: `StartAggressiveLocking`)
-    ///
-    /// # Errors
-    ///
-    /// The transaction is not pessimistic, or has ended, or another statement is running. Or
-    /// [`next_gen`](crate::ProtocolConfig::next_gen) is on: such clusters have no fair locking.
-    pub fn fair_locking(&self) -> Result<FairLocking> {
-        self.check_open()?;
-        let Some(locks) = self.inner.written.locks() else {
+impl FairLocking {
+    pub(super) fn begin(txn: &Transaction) -> Result<Self> {
+        txn.check_open()?;
+        let Some(locks) = txn.inner.written.locks() else {
             return Err(Error::invalid_argument(
                 "fair locking applies to pessimistic transactions only",
             ));
         };
-        if self.options().config.next_gen {
+        if txn.options().config.next_gen {
             return Err(Error::invalid_argument(
                 "next-generation clusters have no fair locking (Config::next_gen)",
             ));
         }
         locks.begin_statement()?;
         Ok(FairLocking {
-            txn: self.clone(),
+            txn: txn.clone(),
             locks: locks.clone(),
             is_finished: false,
         })
     }
-}
 
-impl FairLocking {
     /// Begins the next attempt, which reads at a new timestamp:
     /// [`for_update_timestamp`](Transaction::for_update_timestamp) returns it from now on.
     ///

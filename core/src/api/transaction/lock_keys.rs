@@ -91,26 +91,21 @@ pub struct LockKeys {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockedKeys(BTreeMap<Key, LockedKey>);
 
-impl Transaction {
-    /// Locks keys without writing them. In an optimistic transaction, the commit fails if another
-    /// transaction writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
-    pub fn lock_keys<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> LockKeys {
-        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
+impl LockKeys {
+    pub(super) fn new(txn: &Transaction, keys: Vec<Key>) -> Self {
         LockKeys {
-            txn: self.clone(),
+            txn: txn.clone(),
             options: LockOptions {
                 // Only a call on one key belongs to a statement. Keys that are locked count too.
                 is_permanent: keys.iter().any(|key| *key != keys[0]),
                 reports_conflicts: true,
-                ..self.permanent_locks()
+                ..txn.permanent_locks()
             },
             keys,
             needs_pessimistic: None,
         }
     }
-}
 
-impl LockKeys {
     fn with(mut self, name: &'static str, change: impl FnOnce(&mut LockOptions)) -> Self {
         change(&mut self.options);
         self.needs_pessimistic = Some(name);

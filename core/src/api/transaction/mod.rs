@@ -1,60 +1,82 @@
-//! `Transaction`, with its reads and writes.
+//! `Transaction`. Each titled block of its public methods has a file, listed below.
 //!
-//! | File | Contents |
+//! | Other file | Contents |
 //! |---|---|
 //! | `options` | `TransactionOptions` and its enums |
-//! | `read_options`, `commit_options` | the options that change while it runs |
-//! | `getters` | the current values of those options |
 //! | `call` | the count and the deadline of one call |
-//! | `reads`, `writes` | the steps that its reads and its writes share |
-//! | `commit` | `commit`, `rollback`, and the wait for the removal of locks |
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
 //! | `locking` | the steps that those share |
 //! | `candidates`, `skip_locked` | the keys that `scan_for_update` tries or skips |
 //! | `written` | the pessimistic locks or flushed writes of an open transaction |
 
+// The documentation shows the blocks in this order. The empty lines keep rustfmt from sorting them.
+mod reads;
+
+mod writes;
+
+mod commit;
+
+mod locks;
+
+mod savepoints;
+
+mod state;
+
+mod pipelined;
+
+mod read_options;
+
+mod commit_options;
+
+mod request_options;
+
 mod call;
 mod candidates;
-mod commit;
-mod commit_options;
 mod fair_locking;
-mod getters;
 pub(crate) mod lock_keys;
 mod locking;
 mod options;
-mod read_options;
-mod reads;
 pub(crate) mod scan_for_update;
 mod skip_locked;
-mod writes;
 mod written;
 
 use std::fmt;
-use std::ops::DerefMut;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-
 pub use self::fair_locking::FairLocking;
 pub use self::options::{AssertionLevel, DiskFullPolicy, Mode, TransactionOptions};
-use self::read_options::{ReadPurpose, ReadState};
+use self::read_options::ReadState;
+pub use self::savepoints::Savepoint;
 use self::written::WrittenState;
 use super::call_errors::CallErrors;
-use super::read::scan::Scan;
-use super::read::snapshot::Snapshot;
 use super::shared::Shared;
-use crate::base::{Error, Instant, Key, KeyRange, Mutex, MutexGuard, Result, Timestamp, Value};
+use crate::base::{Error, Instant, Key, Mutex, MutexGuard, Result, Timestamp};
 use crate::call::CallOptions;
 use crate::commit::CommitAfter;
 use crate::dispatch::ClientHandle;
 use crate::driver::Driver;
-use crate::txn::buffer::{Checkpoint, MemBuffer};
+use crate::txn::buffer::MemBuffer;
 use crate::txn::removals::Removals;
-use crate::txn::snapshot::{ReadValue, ValueRequest};
 
-/// A transaction (client-go: `KVTxn`).
+/// A transaction, from [`transact`](crate::TransactionClient::transact) or
+/// [`begin`](crate::TransactionClient::begin) (client-go: `KVTxn`).
+///
+/// | task | methods |
+/// |---|---|
+/// | [read](#reads) | [`get`](Self::get), [`batch_get`](Self::batch_get), [`scan`](Self::scan) |
+/// | [write](#writes) | [`put`](Self::put), [`insert`](Self::insert), [`delete`](Self::delete) |
+/// | [end it](#commit-and-rollback) | [`commit`](Self::commit), [`rollback`](Self::rollback) |
+/// | [read a value that a write depends on](#locks) | [`get_for_update`](Self::get_for_update) |
+/// | [lock keys without writing them](#locks) | [`lock_keys`](Self::lock_keys) |
+/// | [take jobs from a queue](#locks) | [`scan_for_update`](Self::scan_for_update) |
+/// | [undo some writes](#savepoints) | [`savepoint`](Self::savepoint) |
+/// | [inspect it](#state) | [`start_timestamp`](Self::start_timestamp), [`size`](Self::size) |
+/// | [load much data](#pipelined-transactions) | [`TransactionOptions::pipelined`] |
+/// | [read from followers](#read-options) | [`set_replica_read`](Self::set_replica_read) |
+/// | [tune the commit](#commit-options) | [`set_one_pc`](Self::set_one_pc) and others |
+/// | [limit the time of each call](#request-options) | [`set_timeout`](Self::set_timeout) |
 ///
 /// Reads see the data at the transaction's start timestamp, unless they are
 /// [moved](Self::set_read_timestamp), and its own writes. Writes become
@@ -115,9 +137,9 @@ use crate::txn::snapshot::{ReadValue, ValueRequest};
 ///
 /// - Writes, lock calls, `commit` and `rollback` fail. So does a scan for update, even for rows
 ///   that it has locked ahead. A running lock call succeeds only if the commit includes its locks.
-/// - Plain reads and [`Scan`]s still see the data at their timestamp and the transaction's writes,
+/// - Plain reads and scans still see the data at their timestamp and the transaction's writes,
 ///   also after a rollback. Those of a pipelined transaction fail.
-/// - A [`Snapshot`] sees each commit whole or not at all.
+/// - A [`Snapshot`](crate::Snapshot) sees each commit whole or not at all.
 /// - The deadline of `transact` applies only to calls that begin before it ends.
 ///
 /// # Calls on several keys
@@ -151,24 +173,6 @@ struct TransactionInner {
     /// Whether it has ended without a commit, and `removals` has the removal of all its locks.
     is_rolled_back: AtomicBool,
     errors: Arc<CallErrors>,
-}
-
-/// A point in a transaction that it can [roll back to](Transaction::rollback_to).
-///
-/// ```
-/// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
-/// txn.put("order/7", "open").await?;
-/// let savepoint = txn.savepoint();
-/// txn.put("order/7", "paid").await?;
-/// txn.rollback_to(savepoint)?;
-/// assert_eq!(txn.get("order/7").await?, Some("open".into()));
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Clone, Copy, Debug)]
-pub struct Savepoint {
-    start_ts: Timestamp,
-    checkpoint: Checkpoint,
 }
 
 impl Transaction {
@@ -227,27 +231,6 @@ impl Transaction {
         self
     }
 
-    /// Returns the start timestamp: the transaction's id, and its initial
-    /// [read timestamp](Self::read_timestamp).
-    pub fn start_timestamp(&self) -> Timestamp {
-        self.inner.start_ts
-    }
-
-    /// Returns the mode: optimistic, pessimistic or pipelined (client-go: `IsPessimistic`).
-    pub fn mode(&self) -> Mode {
-        self.inner.mode
-    }
-
-    /// Returns the `for_update_ts` of a pessimistic transaction: the newest version that its locks
-    /// have seen. Without locks, it is the start timestamp.
-    ///
-    /// The values that [`get_for_update`](Self::get_for_update) has returned are visible at this
-    /// timestamp. (client-go: `forUpdateTS`)
-    pub fn for_update_timestamp(&self) -> Timestamp {
-        let locks = self.inner.written.locks();
-        locks.map_or(self.start_timestamp(), |locks| locks.for_update_ts())
-    }
-
     pub(super) fn is_pessimistic(&self) -> bool {
         self.mode() == Mode::Pessimistic
     }
@@ -260,21 +243,6 @@ impl Transaction {
             no_wait.or(options.lock_timeout)
         };
         own.unwrap_or_else(|| self.options().config.txn.lock_timeout)
-    }
-
-    /// Sets the timeout of each later call.
-    pub fn set_timeout(&self, timeout: Duration) {
-        self.set_options(|call_options| call_options.timeout = Some(timeout));
-    }
-
-    /// Requires a commit timestamp above `commit_ts`, such as that of a transaction in another
-    /// cluster. The commit waits until PD's clock has passed it, and fails at once if PD is more
-    /// than `max_lag` behind. After several calls, the highest `commit_ts` and the last `max_lag`
-    /// apply. (client-go: `SetCommitWaitUntilTSO`, `SetCommitWaitUntilTSOTimeout`)
-    pub fn set_commit_after(&self, commit_ts: Timestamp, max_lag: Duration) {
-        let mut after = self.inner.commit_after.lock();
-        let commit_ts = commit_ts.max(after.commit_ts);
-        *after = CommitAfter { commit_ts, max_lag };
     }
 
     fn options(&self) -> Arc<CallOptions> {
@@ -295,290 +263,6 @@ impl Transaction {
         self.inner.buffer.lock()
     }
 
-    /// Returns a snapshot with the transaction's current [read timestamp](Self::read_timestamp) and
-    /// read options, but without its writes. Options that are set on one do not change the other
-    /// (client-go: `GetSnapshot`).
-    pub fn snapshot(&self) -> Snapshot {
-        let mut call_options = self.options();
-        let state = self.inner.reads.lock();
-        state.apply(&mut call_options);
-        Snapshot {
-            driver: self.inner.driver.clone(),
-            reads: state.reader.clone(),
-            call_options,
-        }
-    }
-
-    /// Returns the write buffer.
-    ///
-    /// For authors of databases: its methods take no locks in TiKV and send no requests. A
-    /// pessimistic transaction does not detect conflicts on keys that are written here and not
-    /// [locked](Self::lock_keys), and its commit rolls back other transactions that lock them.
-    ///
-    /// The returned guard blocks all other calls of this transaction; do not hold it across an
-    /// `await`.
-    pub fn buffer(&self) -> impl DerefMut<Target = MemBuffer> + '_ {
-        let mut buffer = self.lock();
-        if self.has_ended() {
-            buffer.close();
-        }
-        buffer
-    }
-
-    /// Reads the value of a key. Returns `None` if the key does not exist.
-    ///
-    /// # Errors
-    ///
-    /// The region was unavailable until the backoff budget ran out, or a lock could not be
-    /// resolved.
-    ///
-    /// # Dropping the future
-    ///
-    /// Safe at any time: the call changes no data.
-    pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
-        let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::Value);
-        Ok(found.await?.map(value))
-    }
-
-    /// Reads the value of a key and its commit timestamp, which is `None` for the transaction's own
-    /// write (client-go: `WithReturnCommitTS`).
-    ///
-    /// ```
-    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
-    /// txn.put("price/7", "12").await?;
-    /// assert_eq!(txn.get_with_commit_ts("price/7").await?, Some(("12".into(), None)));
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// As [`get`](Self::get); [`Error::Unsupported`] if TiKV is too old to return commit
-    /// timestamps.
-    ///
-    /// # Dropping the future
-    ///
-    /// Safe at any time: the call changes no data.
-    pub async fn get_with_commit_ts(
-        &self,
-        key: impl Into<Key>,
-    ) -> Result<Option<(Bytes, Option<Timestamp>)>> {
-        let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::CommitTs);
-        Ok(found.await?.map(value_and_commit_ts))
-    }
-
-    /// Reads a key and protects it against concurrent writes, like `SELECT FOR UPDATE`.
-    ///
-    /// A pessimistic transaction locks the key, and reads its newest version in the same request.
-    /// An optimistic one reads at its read timestamp, and its commit fails if another transaction
-    /// has written the key since its start. Both read from the leader, whatever the read options.
-    ///
-    /// # Errors
-    ///
-    /// As [`get`](Self::get), and as [`LockKeys`](crate::LockKeys).
-    ///
-    /// # Dropping the future
-    ///
-    /// Keys may stay locked until the transaction ends.
-    pub async fn get_for_update(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
-        let key = key.into();
-        match self.is_pessimistic() {
-            true => Ok(self.lock_and_read(vec![key]).await?.pop().flatten()),
-            false => {
-                let found = self.read(key, ReadPurpose::ForUpdate, ValueRequest::Value);
-                Ok(found.await?.map(value))
-            }
-        }
-    }
-
-    /// Reads many keys like [`get_for_update`](Self::get_for_update), in the order of `keys`, which
-    /// may contain duplicates.
-    ///
-    /// ```
-    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
-    /// let seats = txn.batch_get_for_update(["seat/1", "seat/2"]).await?;
-    /// if seats.iter().all(Option::is_none) {
-    ///     txn.batch_put([("seat/1", "Ada"), ("seat/2", "Ada")]).await?;
-    /// }
-    /// txn.commit().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// As [`get_for_update`](Self::get_for_update); if one key fails, the whole call fails.
-    ///
-    /// # Dropping the future
-    ///
-    /// Keys may stay locked until the transaction ends.
-    pub async fn batch_get_for_update<K: Into<Key>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> Result<Vec<Option<Bytes>>> {
-        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
-        match self.is_pessimistic() {
-            true => self.lock_and_read(keys).await,
-            false => {
-                self.read_many(keys, ReadPurpose::ForUpdate, ValueRequest::Value, value)
-                    .await
-            }
-        }
-    }
-
-    /// Returns whether a key exists.
-    ///
-    /// # Errors
-    ///
-    /// As [`get`](Self::get).
-    ///
-    /// # Dropping the future
-    ///
-    /// Safe at any time: the call changes no data.
-    pub async fn key_exists(&self, key: impl Into<Key>) -> Result<bool> {
-        Ok(self.get(key).await?.is_some())
-    }
-
-    /// Reads the values of many keys, in the order of `keys`, which may contain duplicates.
-    ///
-    /// The values of one region share a buffer, and each keeps the whole buffer in memory. Copy
-    /// values that you keep for a long time, with `Bytes::copy_from_slice(&value)`. A pipelined
-    /// transaction caches up to 32 MiB of the flushed writes that this call reads, until its next
-    /// flush.
-    ///
-    /// # Errors
-    ///
-    /// As [`get`](Self::get); if one key fails, the whole call fails.
-    ///
-    /// # Dropping the future
-    ///
-    /// Safe at any time: the call changes no data.
-    pub async fn batch_get<K: Into<Key>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> Result<Vec<Option<Bytes>>> {
-        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
-        self.read_many(keys, ReadPurpose::Plain, ValueRequest::Value, value)
-            .await
-    }
-
-    /// Reads many keys like [`get_with_commit_ts`](Self::get_with_commit_ts), in the order of
-    /// `keys`.
-    ///
-    /// # Errors
-    ///
-    /// As [`get_with_commit_ts`](Self::get_with_commit_ts); if one key fails, the whole call fails.
-    ///
-    /// # Dropping the future
-    ///
-    /// Safe at any time: the call changes no data.
-    pub async fn batch_get_with_commit_ts<K: Into<Key>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> Result<Vec<Option<(Bytes, Option<Timestamp>)>>> {
-        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
-        let wanted = ValueRequest::CommitTs;
-        self.read_many(keys, ReadPurpose::Plain, wanted, value_and_commit_ts)
-            .await
-    }
-
-    /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
-    ///
-    /// Writes that the transaction makes during the scan are visible only in pages that have not
-    /// been fetched yet. A write that was [undone](Self::rollback_to) is not returned. In a
-    /// pipelined transaction the scan fails.
-    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
-        self.scan_at_read_timestamp(range.into())
-    }
-
-    /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it
-    /// is already locked.
-    ///
-    /// The value may be empty, unless the transaction is pipelined. Point reads of client-go report
-    /// a key with an empty value as missing.
-    ///
-    /// # Errors
-    ///
-    /// The value is too large; the transaction is too large, or has ended. If it is pessimistic, as
-    /// [`LockKeys`](crate::LockKeys): nothing is written then. If it is pipelined, the call may
-    /// wait for a flush, and returns the error of an earlier one, as [`flush`](Self::flush); an
-    /// empty value is [`Error::EmptyValue`].
-    ///
-    /// # Dropping the future
-    ///
-    /// The key may be locked until the transaction ends.
-    pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        self.write(&[(key.into(), Some(value.into()))], false).await
-    }
-
-    /// Writes many values. A pessimistic transaction first locks all keys, in a request per region.
-    /// Those run concurrently, so two transactions with the same keys can deadlock.
-    ///
-    /// # Errors
-    ///
-    /// As [`put`](Self::put). After an error none of the values is written, unless the error comes
-    /// from a [`memory_hook`](TransactionOptions::memory_hook). A batch far above `txn.max_bytes`
-    /// is not read to its end, and the error has the size up to there.
-    ///
-    /// # Dropping the future
-    ///
-    /// As [`put`](Self::put).
-    pub async fn batch_put<K: Into<Key>, V: Into<Value>>(
-        &self,
-        pairs: impl IntoIterator<Item = (K, V)>,
-    ) -> Result<()> {
-        let write = |(key, value): (K, V)| (key.into(), Some(value.into()));
-        let writes = self.collect_batch(pairs.into_iter().map(write))?;
-        self.write(&writes, false).await
-    }
-
-    /// Writes a value for a key that must not exist yet.
-    ///
-    /// # Errors
-    ///
-    /// As [`put`](Self::put); [`Error::KeyExists`] if the key exists. This call returns it if the
-    /// transaction is pessimistic or wrote the key itself; otherwise the commit does. A pipelined
-    /// transaction may return it from any later call, and cannot be committed after that.
-    ///
-    /// # Dropping the future
-    ///
-    /// As [`put`](Self::put).
-    pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        self.write(&[(key.into(), Some(value.into()))], true).await
-    }
-
-    /// Deletes a key, whether or not it exists. A pessimistic transaction locks it first.
-    ///
-    /// # Errors
-    ///
-    /// The transaction is too large, or has ended. If it is pessimistic or pipelined, as
-    /// [`put`](Self::put).
-    ///
-    /// # Dropping the future
-    ///
-    /// As [`put`](Self::put).
-    pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
-        self.write(&[(key.into(), None)], false).await
-    }
-
-    /// Deletes many keys. A pessimistic transaction first locks all keys, in a request per region.
-    ///
-    /// # Errors
-    ///
-    /// As [`delete`](Self::delete). After an error no key is deleted, as for
-    /// [`batch_put`](Self::batch_put).
-    ///
-    /// # Dropping the future
-    ///
-    /// As [`put`](Self::put).
-    pub async fn batch_delete<K: Into<Key>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> Result<()> {
-        let writes = self.collect_batch(keys.into_iter().map(|key| (key.into(), None)))?;
-        self.write(&writes, false).await
-    }
-
     fn has_ended(&self) -> bool {
         self.inner.ended.load(Ordering::Acquire)
     }
@@ -589,39 +273,6 @@ impl Transaction {
             false => Ok(()),
         }
     }
-
-    /// Creates a savepoint to [roll back to](Self::rollback_to). Sends no request. The values that
-    /// it can restore stay in memory, also after they are overwritten.
-    pub fn savepoint(&self) -> Savepoint {
-        Savepoint {
-            start_ts: self.start_timestamp(),
-            checkpoint: self.lock().checkpoint(),
-        }
-    }
-
-    /// Undoes the writes since a savepoint, which stays valid like earlier ones. Keys stay locked.
-    ///
-    /// # Errors
-    ///
-    /// The savepoint belongs to another transaction, or was invalidated by a rollback to an earlier
-    /// one; or the transaction has ended, or is pipelined and has written to TiKV since.
-    pub fn rollback_to(&self, savepoint: Savepoint) -> Result<()> {
-        if savepoint.start_ts != self.start_timestamp() {
-            return Err(Error::invalid_argument(
-                "the savepoint belongs to another transaction",
-            ));
-        }
-        self.buffer().revert_to(savepoint.checkpoint)
-    }
-}
-
-fn value(found: ReadValue) -> Bytes {
-    found.value
-}
-
-fn value_and_commit_ts(found: ReadValue) -> (Bytes, Option<Timestamp>) {
-    let commit_ts = Some(found.commit_ts).filter(|commit_ts| !commit_ts.is_zero());
-    (found.value, commit_ts)
 }
 
 impl Drop for TransactionInner {
@@ -631,15 +282,6 @@ impl Drop for TransactionInner {
         if self.written.is_used_in_background() && Arc::strong_count(&self.buffer) == 2 {
             self.buffer.lock().keep_only_locks();
         }
-    }
-}
-
-/// Options of the requests that later calls send, including the commit.
-impl Transaction {
-    call_options!(transaction set_options);
-
-    fn set_options(&self, change: impl FnOnce(&mut CallOptions)) {
-        change(Arc::make_mut(&mut self.inner.call_options.lock()));
     }
 }
 

@@ -211,7 +211,7 @@ impl TransactionOptions {
 
     /// Sets whether a small transaction may use async commit, which saves its caller a round trip.
     /// Default [`TxnConfig::async_commit`](crate::config::TxnConfig::async_commit)
-    /// (client-go: `SetEnableAsyncCommit`).
+    /// (client-go: `SetEnableAsyncCommit`). A pipelined transaction ignores it once it has flushed.
     pub fn async_commit(mut self, on: bool) -> Self {
         self.async_commit = Some(on);
         self
@@ -219,6 +219,7 @@ impl TransactionOptions {
 
     /// Sets whether the transaction uses one-phase commit (1PC) if it fits into one request.
     /// Default [`TxnConfig::one_pc`](crate::config::TxnConfig::one_pc) (client-go: `SetEnable1PC`).
+    /// A pipelined transaction ignores it once it has flushed.
     pub fn one_pc(mut self, on: bool) -> Self {
         self.one_pc = Some(on);
         self
@@ -337,31 +338,31 @@ impl TransactionOptions {
     /// Calls `is_sent` during the commit to decide whether each write is sent to TiKV.
     ///
     /// For databases that know from the flags which writes change nothing. A deletion is passed as
-    /// an empty value. Locked keys stay locked until the commit. `is_sent` must not use the
-    /// transaction. Not for pipelined transactions (client-go: `SetKVFilter`, where `true` means
-    /// that the write is not sent).
+    /// `None`. Locked keys stay locked until the commit. `is_sent` must not use the transaction.
+    /// Not for pipelined transactions (client-go: `SetKVFilter`, where `true` means that the write
+    /// is not sent).
     ///
     /// ```
     /// # use tikv_core::TransactionOptions;
     /// // The transaction can read its writes under `tmp/`, but does not commit them.
     /// let options = TransactionOptions::optimistic()
-    ///     .mutation_filter(|key, _value, _flags| !key.starts_with(b"tmp/"));
+    ///     .write_filter(|key, _value, _flags| !key.starts_with(b"tmp/"));
     /// ```
-    pub fn mutation_filter(
-        self,
-        is_sent: impl Fn(&Key, &[u8], KeyFlags) -> bool + Send + Sync + 'static,
-    ) -> Self {
-        self.write_filter(move |key, value, flags| is_sent(key, value.unwrap_or_default(), flags))
-    }
-
-    /// Sets a filter like [`mutation_filter`](Self::mutation_filter), which it replaces, but passes
-    /// a deletion as `None`.
     pub fn write_filter(
         mut self,
         is_sent: impl Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync + 'static,
     ) -> Self {
         self.hooks.mutation_filter = Some(Arc::new(is_sent));
         self
+    }
+
+    /// Sets a [`write_filter`](Self::write_filter) that gets a deletion as an empty value.
+    #[deprecated(note = "can't tell an empty value from a deletion; use `write_filter`")]
+    pub fn mutation_filter(
+        self,
+        is_sent: impl Fn(&Key, &[u8], KeyFlags) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.write_filter(move |key, value, flags| is_sent(key, value.unwrap_or_default(), flags))
     }
 
     /// Calls `hook` after each write call with the memory size of all buffered writes, in bytes. If
@@ -406,7 +407,7 @@ impl TransactionOptions {
         } else if mode == Mode::Pipelined && self.omits_heartbeats {
             "a pipelined transaction keeps its locks alive: `heartbeats` can't be off"
         } else if mode == Mode::Pipelined && self.hooks.mutation_filter.is_some() {
-            "a pipelined transaction can't have a `mutation_filter`: it may have sent an earlier value of the key"
+            "a pipelined transaction can't have a `write_filter` or a `mutation_filter`: it may have sent an earlier value of the key"
         } else if pipeline.flush_concurrency == 0 || pipeline.resolve_concurrency == 0 {
             "`flush_concurrency` and `resolve_concurrency` must not be zero"
         } else if !(0.0..1.0).contains(&pipeline.write_throttle) {

@@ -68,13 +68,15 @@ pub(super) fn writes_after_inexact_reads() -> Error {
     )
 }
 
+/// # Read options
+///
 /// Options of later plain reads: [`get`](Self::get), [`batch_get`](Self::batch_get),
 /// [`scan`](Self::scan) and their variants, which still see the transaction's own writes.
 ///
 /// Locking reads, such as [`get_for_update`](Self::get_for_update), ignore these options. Options
 /// that contradict each other fail a read as [invalid](Error::InvalidArgument).
 ///
-/// # Inexact reads
+/// ## Inexact reads
 ///
 /// A stale read, or one with [`Isolation::ReadCommitted`], may miss a commit that is not detected
 /// as a conflict. So after one, the commit of an optimistic transaction fails as invalid if it

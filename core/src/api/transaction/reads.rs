@@ -1,4 +1,4 @@
-//! The steps that the reads of a transaction share: its own writes first, then the stored data.
+//! The reads of a transaction: its own writes first, then the stored data.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use super::options::Mode;
 use super::read_options::ReadPurpose;
 use crate::api::read::key_list::KeyList;
 use crate::api::read::scan::{Scan, ScanSource, TxnSource};
+use crate::api::read::snapshot::Snapshot;
 use crate::backoff::budget;
 use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
 use crate::call::CallOptions;
@@ -17,6 +18,132 @@ use crate::commit::pipelined::FlushedRead;
 use crate::replica::Isolation;
 use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
 use crate::txn::snapshot::{LockedRows, ReadValue, SnapshotReader, ValueRequest};
+
+/// # Reads
+impl Transaction {
+    /// Reads the value of a key. Returns `None` if the key does not exist (client-go: `Get`).
+    ///
+    /// # Errors
+    ///
+    /// The region was unavailable until the backoff budget ran out, or a lock could not be
+    /// resolved.
+    ///
+    /// # Dropping the future
+    ///
+    /// Safe at any time: the call changes no data.
+    pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
+        let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::Value);
+        Ok(found.await?.map(value))
+    }
+
+    /// Reads the values of many keys, in the order of `keys`, which may contain duplicates
+    /// (client-go: `BatchGet`).
+    ///
+    /// The values of one region share a buffer, and each keeps the whole buffer in memory. Copy
+    /// values that you keep for a long time, with `Bytes::copy_from_slice(&value)`. A pipelined
+    /// transaction caches up to 32 MiB of the flushed writes that this call reads, until its next
+    /// flush.
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get); if one key fails, the whole call fails.
+    ///
+    /// # Dropping the future
+    ///
+    /// Safe at any time: the call changes no data.
+    pub async fn batch_get<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Bytes>>> {
+        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
+        self.read_many(keys, ReadPurpose::Plain, ValueRequest::Value, value)
+            .await
+    }
+
+    /// Returns whether a key exists.
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get).
+    ///
+    /// # Dropping the future
+    ///
+    /// Safe at any time: the call changes no data.
+    pub async fn key_exists(&self, key: impl Into<Key>) -> Result<bool> {
+        Ok(self.get(key).await?.is_some())
+    }
+
+    /// Returns the rows of a range in key order, as a stream that fetches one page at a time
+    /// (client-go: `Iter`, `IterReverse`).
+    ///
+    /// Writes that the transaction makes during the scan are visible only in pages that have not
+    /// been fetched yet. A write that was [undone](Self::rollback_to) is not returned. In a
+    /// pipelined transaction the scan fails.
+    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
+        self.scan_at_read_timestamp(range.into())
+    }
+
+    /// Returns a snapshot with the transaction's current [read timestamp](Self::read_timestamp) and
+    /// read options, but without its writes. Options that are set on one do not change the other
+    /// (client-go: `GetSnapshot`).
+    pub fn snapshot(&self) -> Snapshot {
+        let mut call_options = self.options();
+        let state = self.inner.reads.lock();
+        state.apply(&mut call_options);
+        Snapshot {
+            driver: self.inner.driver.clone(),
+            reads: state.reader.clone(),
+            call_options,
+        }
+    }
+
+    /// Reads the value of a key and its commit timestamp, which is `None` for the transaction's own
+    /// write (client-go: `WithReturnCommitTS`).
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// txn.put("price/7", "12").await?;
+    /// assert_eq!(txn.get_with_commit_ts("price/7").await?, Some(("12".into(), None)));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get); [`Error::Unsupported`] if TiKV is too old to return commit
+    /// timestamps.
+    ///
+    /// # Dropping the future
+    ///
+    /// Safe at any time: the call changes no data.
+    pub async fn get_with_commit_ts(
+        &self,
+        key: impl Into<Key>,
+    ) -> Result<Option<(Bytes, Option<Timestamp>)>> {
+        let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::CommitTs);
+        Ok(found.await?.map(value_and_commit_ts))
+    }
+
+    /// Reads many keys like [`get_with_commit_ts`](Self::get_with_commit_ts), in the order of
+    /// `keys`.
+    ///
+    /// # Errors
+    ///
+    /// As [`get_with_commit_ts`](Self::get_with_commit_ts); if one key fails, the whole call fails.
+    ///
+    /// # Dropping the future
+    ///
+    /// Safe at any time: the call changes no data.
+    pub async fn batch_get_with_commit_ts<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<(Bytes, Option<Timestamp>)>>> {
+        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
+        let wanted = ValueRequest::CommitTs;
+        self.read_many(keys, ReadPurpose::Plain, wanted, value_and_commit_ts)
+            .await
+    }
+}
 
 impl Transaction {
     /// Reads one key. The commit timestamp of an own write is zero.
@@ -148,6 +275,15 @@ impl TxnCall<'_> {
         let merge = |(buffered, flushed)| Overlay::or(buffered, overlay_of_flushed(flushed));
         Ok(buffered.into_iter().zip(flushed).map(merge).collect())
     }
+}
+
+pub(super) fn value(found: ReadValue) -> Bytes {
+    found.value
+}
+
+fn value_and_commit_ts(found: ReadValue) -> (Bytes, Option<Timestamp>) {
+    let commit_ts = Some(found.commit_ts).filter(|commit_ts| !commit_ts.is_zero());
+    (found.value, commit_ts)
 }
 
 fn uncommitted(value: Bytes) -> ReadValue {

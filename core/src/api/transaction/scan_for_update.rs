@@ -59,23 +59,19 @@ pub struct ScanForUpdate {
     mark: Option<UndoMark>,
 }
 
-impl Transaction {
-    /// Returns a scan that locks its rows, for example for job queues. See [`ScanForUpdate`].
-    pub fn scan_for_update(&self, range: impl Into<KeyRange>) -> ScanForUpdate {
-        let range = range.into();
+impl ScanForUpdate {
+    pub(super) fn new(txn: &Transaction, range: KeyRange) -> Self {
         ScanForUpdate {
-            txn: self.clone(),
+            txn: txn.clone(),
             position: ScanPosition::new(range.clone()),
             left: usize::MAX,
             skip_locked: false,
-            found: Candidates::new(range, false, self.reader()),
+            found: Candidates::new(range, false, txn.reader()),
             locked: VecDeque::new(),
             mark: None,
         }
     }
-}
 
-impl ScanForUpdate {
     /// Returns at most `rows` rows. Only those rows are locked, plus any that are deleted during
     /// the scan, or whose insertion fails during it.
     pub fn limit(mut self, rows: usize) -> Self {

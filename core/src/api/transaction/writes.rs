@@ -1,5 +1,4 @@
-//! The steps that the writes of a transaction share. A call's writes are buffered together or not
-//! at all.
+//! The writes of a transaction. A call's writes are buffered together or not at all.
 
 use std::sync::Arc;
 
@@ -7,10 +6,102 @@ use futures_util::future::BoxFuture;
 
 use super::call::{TxnCall, txn_call};
 use super::{Mode, Transaction};
-use crate::base::{Error, Key, Result, boxed};
+use crate::base::{Error, Key, Result, Value, boxed};
 use crate::commit::pipelined::Pipeline;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{FlagOp, KeyWrite, MemBuffer, collect_batch};
+
+/// # Writes
+impl Transaction {
+    /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it
+    /// is already locked (client-go: `Set`).
+    ///
+    /// The value may be empty, unless the transaction is pipelined. Point reads of client-go report
+    /// a key with an empty value as missing.
+    ///
+    /// # Errors
+    ///
+    /// The value is too large; the transaction is too large, or has ended. If it is pessimistic, as
+    /// [`LockKeys`](crate::LockKeys): nothing is written then. If it is pipelined, the call may
+    /// wait for a flush, and returns the error of an earlier one, as [`flush`](Self::flush); an
+    /// empty value is [`Error::EmptyValue`].
+    ///
+    /// # Dropping the future
+    ///
+    /// The key may be locked until the transaction ends.
+    pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
+        self.write(&[(key.into(), Some(value.into()))], false).await
+    }
+
+    /// Writes a value for a key that must not exist yet.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put); [`Error::KeyExists`] if the key exists. This call returns it if the
+    /// transaction is pessimistic or wrote the key itself; otherwise the commit does. A pipelined
+    /// transaction may return it from any later call, and cannot be committed after that.
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
+        self.write(&[(key.into(), Some(value.into()))], true).await
+    }
+
+    /// Deletes a key, whether or not it exists. A pessimistic transaction locks it first
+    /// (client-go: `Delete`).
+    ///
+    /// # Errors
+    ///
+    /// The transaction is too large, or has ended. If it is pessimistic or pipelined, as
+    /// [`put`](Self::put).
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
+        self.write(&[(key.into(), None)], false).await
+    }
+
+    /// Writes many values. A pessimistic transaction first locks all keys, in a request per region.
+    /// Those run concurrently, so two transactions with the same keys can deadlock.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put). After an error none of the values is written, unless the error comes
+    /// from a [`memory_hook`](TransactionOptions::memory_hook). A batch far above `txn.max_bytes`
+    /// is not read to its end, and the error has the size up to there.
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn batch_put<K: Into<Key>, V: Into<Value>>(
+        &self,
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<()> {
+        let write = |(key, value): (K, V)| (key.into(), Some(value.into()));
+        let writes = self.collect_batch(pairs.into_iter().map(write))?;
+        self.write(&writes, false).await
+    }
+
+    /// Deletes many keys. A pessimistic transaction first locks all keys, in a request per region.
+    ///
+    /// # Errors
+    ///
+    /// As [`delete`](Self::delete). After an error no key is deleted, as for
+    /// [`batch_put`](Self::batch_put).
+    ///
+    /// # Dropping the future
+    ///
+    /// As [`put`](Self::put).
+    pub async fn batch_delete<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<()> {
+        let writes = self.collect_batch(keys.into_iter().map(|key| (key.into(), None)))?;
+        self.write(&writes, false).await
+    }
+}
 
 impl Transaction {
     /// Buffers writes. With `is_insert`, there is one, whose key must not exist.

@@ -2,17 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::call::txn_call;
-use super::{Mode, Transaction, TransactionOptions};
+use super::{Mode, TransactionOptions};
 use crate::api::shared::Shared;
-use crate::backoff::budget;
-use crate::base::{Instant, Mutex, Result, boxed};
+use crate::base::{Instant, Mutex};
 use crate::call::CallOptions;
-use crate::commit::pipelined::{Pipeline, WriteTotals};
+use crate::commit::pipelined::Pipeline;
 use crate::driver::Io;
 use crate::txn::buffer::MemBuffer;
 use crate::txn::pessimistic::TxnLocks;
@@ -107,130 +104,5 @@ impl WrittenState {
                 Some(Box::new(pipeline.roll_back(call_options.clone())?))
             }
         }
-    }
-}
-
-impl Transaction {
-    /// Returns whether heartbeats have stopped extending the transaction's locks, so that other
-    /// transactions can take its keys (client-go: `LockCtx.LockExpired`).
-    ///
-    /// They end when it is older than [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl),
-    /// when one finds the primary lock gone, or when a flush fails. The result is also `true` while
-    /// none has succeeded for [`lock_ttl`](crate::config::TxnConfig::lock_ttl), until one does.
-    /// This call sends no request, and does not learn of the loss of another lock than the primary.
-    /// Only the commit checks all locks.
-    ///
-    /// A pessimistic transaction can still commit if no other has written or locked its keys; see
-    /// [`fail_on_expired_locks`](TransactionOptions::fail_on_expired_locks). A pipelined one fails
-    /// once its heartbeats have ended.
-    /// The result is `false` for a transaction that has no locks, or has ended.
-    ///
-    /// ```
-    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
-    /// if txn.locks_expired() {
-    ///     // More work would probably be lost.
-    ///     txn.rollback().await?;
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn locks_expired(&self) -> bool {
-        let now = self.inner.driver.now();
-        match &self.inner.written {
-            _ if self.has_ended() => false,
-            WrittenState::Nothing => false,
-            WrittenState::Locks(locks) => locks.have_expired(now),
-            WrittenState::Pipeline(pipeline) => pipeline.locks_expired(now),
-        }
-    }
-
-    /// Extends the primary lock of a pessimistic transaction to
-    /// [`lock_ttl`](crate::config::TxnConfig::lock_ttl) from now. For transactions without
-    /// automatic [heartbeats](TransactionOptions::heartbeats) (client-go: `sendTxnHeartBeat`).
-    ///
-    /// Returns the TTL of the lock, which counts from the start timestamp. `None`: the transaction
-    /// has no pessimistic lock, another has removed it, or it is older than
-    /// [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl).
-    ///
-    /// # Errors
-    ///
-    /// The transaction has ended, or PD or the region of the lock is unavailable.
-    ///
-    /// # Dropping the future
-    ///
-    /// The lock may still be extended.
-    pub async fn send_heartbeat(&self) -> Result<Option<Duration>> {
-        let Some(locks) = self.inner.written.locks() else {
-            return self.check_open().map(|()| None);
-        };
-        let heartbeat = txn_call!(self, "heartbeat", |call| {
-            self.check_open()?;
-            locks.send_heartbeat(&call.step(budget::HEARTBEAT_MS)).await
-        });
-        boxed(heartbeat).await
-    }
-
-    /// Returns the total time that writes, [`flush`](Self::flush) and the commit have waited for
-    /// flushes; zero unless the transaction is pipelined. Waits whose future was dropped do not
-    /// count. Keep a clone to read it after the commit (client-go: `FlushWaitMs`).
-    pub fn flush_wait(&self) -> Duration {
-        let pipeline = self.inner.written.pipeline();
-        pipeline.map_or(Duration::ZERO, |pipeline| pipeline.flush_wait())
-    }
-
-    /// Returns the number of keys that the transaction writes or locks, including those that it has
-    /// [flushed](Self::flush). A key counts once in each flush, and the locks of a statement
-    /// count once it is finished (client-go: `Len`).
-    pub fn key_count(&self) -> u64 {
-        self.totals().keys
-    }
-
-    /// Returns the bytes of the keys and values that [`key_count`](Self::key_count) counts
-    /// (client-go: `Size`).
-    pub fn size(&self) -> u64 {
-        self.totals().bytes
-    }
-
-    fn totals(&self) -> WriteTotals {
-        match self.inner.written.pipeline() {
-            Some(pipeline) => pipeline.totals(),
-            None => WriteTotals::default().plus(&self.lock()),
-        }
-    }
-
-    /// Sends the writes of a pipelined transaction to TiKV, and waits until they are locked there.
-    ///
-    /// Writes flush automatically when the buffer is large; an explicit flush detects conflicts
-    /// earlier. In other transaction modes it does nothing. (client-go: `Flush(true)`, `FlushWait`)
-    ///
-    /// If the future is dropped, a flush that has begun continues.
-    ///
-    /// ```
-    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// # use tikv_core::TransactionOptions;
-    /// let txn = client.begin_with(TransactionOptions::pipelined()).await?;
-    /// txn.insert("import/7", "done").await?;
-    /// // If the key exists, this fails before any row is loaded.
-    /// txn.flush().await?;
-    /// txn.put("row/1", "Ada").await?;
-    /// txn.commit().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// [`WriteConflict`](crate::Error::WriteConflict), [`KeyExists`](crate::Error::KeyExists) or
-    /// another failure of this or an earlier flush: the transaction cannot be committed.
-    /// `InvalidArgument` while a stage of the [buffer](Self::buffer) is open.
-    pub async fn flush(&self) -> Result<()> {
-        let Some(pipeline) = self.inner.written.pipeline() else {
-            return self.check_open();
-        };
-        let flush = txn_call!(self, "flush", |call| {
-            self.check_open()?;
-            pipeline.flush_all(call.io, &call.options).await
-        });
-        boxed(flush).await
     }
 }

@@ -74,7 +74,7 @@ fn interceptor() {
     let log = Log::default();
     driver.block_on(async {
         let txn = client.begin().await.unwrap();
-        txn.set_interceptor(Recorder::new("1", &log));
+        txn.add_interceptor(Recorder::new("1", &log));
         txn.put("k", "value").await.unwrap();
         txn.commit().await.unwrap();
         let seen = take(&log);
@@ -82,7 +82,7 @@ fn interceptor() {
         assert_eq!(seen, expected);
 
         let txn = client.begin().await.unwrap();
-        txn.set_interceptor(Recorder::new("2", &log));
+        txn.add_interceptor(Recorder::new("2", &log));
         assert_eq!(txn.get("k").await.unwrap().unwrap(), "value");
         assert_eq!(take(&log), ["2 Get", "2 Get ok"]);
         client.snapshot().await.unwrap().get("k").await.unwrap();

@@ -111,7 +111,11 @@ impl Common {
         set!(sim, txn.set_backoff_weight(self.weight));
         set!(sim, txn.set_retries(self.retries));
         set!(sim, txn.set_retry_timeout(self.retry_timeout));
-        set!(sim, txn.set_interceptor(self.clone()));
+        match self.retries {
+            true => set!(sim, txn.add_interceptor(self.clone())),
+            #[expect(deprecated, reason = "it must keep working")]
+            false => set!(sim, txn.set_interceptor(self.clone())),
+        }
     }
 
     pub(super) fn add_to<M: wire::TikvRequest>(&self, request: Request<M>) -> Request<M> {
@@ -297,7 +301,9 @@ pub(super) async fn commit(admin: &mut Admin) -> Result<()> {
             options = set!(sim, options.write_filter(move |key, _, _| is_sent(key)));
         } else {
             options = set!(sim, options.disk_full(DISK_FULL).txn_source(TXN_SOURCE));
-            options = set!(sim, options.mutation_filter(move |key, _, _| is_sent(key)));
+            #[expect(deprecated, reason = "it must keep working")]
+            let filtered = set!(sim, options.mutation_filter(move |key, _, _| is_sent(key)));
+            options = filtered;
         }
         options = set!(sim, options.async_commit(is_async).one_pc(one_pc));
         options = set!(sim, options.causal_consistency(is_causal).assertions(level));

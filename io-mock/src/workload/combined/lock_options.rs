@@ -59,7 +59,7 @@ impl Forbidden {
     /// Reports each such request of a transaction.
     pub(super) fn watch(self, sim: &Sim, txn: &Transaction) {
         if self.heartbeats || self.status_checks {
-            txn.set_interceptor(Watcher {
+            txn.add_interceptor(Watcher {
                 sim: sim.clone(),
                 start_ts: txn.start_timestamp().as_u64(),
                 forbidden: self,

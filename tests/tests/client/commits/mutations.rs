@@ -104,7 +104,7 @@ fn resolve_pessimistic_lock() {
     const NO_VALUE: &str = "t00000001_i000000002";
     for options in [two_phase(), TransactionOptions::pessimistic()] {
         calm(&[]).run(async |sim| {
-            let options = options.mutation_filter(|key, _, _| *key != Key::from(UNTOUCHED));
+            let options = options.write_filter(|key, _, _| *key != Key::from(UNTOUCHED));
             let txn = sim.client().await?.begin_with(options).await?;
             txn.put(UNTOUCHED, [0, 0, 0, 0, 0, 0, 0, 1, 49]).await?;
             txn.lock_keys([UNTOUCHED, NO_VALUE]).await?;

@@ -150,6 +150,7 @@ fn writes_that_are_left_out_keep_their_locks_until_the_commit() {
             TransactionOptions::optimistic(),
             TransactionOptions::pessimistic(),
         ] {
+            #[expect(deprecated, reason = "it must keep working")]
             let txn = client.begin_with(options.mutation_filter(is_sent)).await?;
             txn.lock_keys(["locked"]).await?;
             txn.delete("deleted").await?;
@@ -184,7 +185,7 @@ fn options_that_do_not_fit_a_pipelined_transaction_are_refused() {
         let pipelined = TransactionOptions::pipelined;
         for options in [
             pipelined().resolve_locks(false),
-            pipelined().mutation_filter(|_, _, _| true),
+            pipelined().write_filter(|_, _, _| true),
         ] {
             let begun = client.begin_with(options).await;
             let error = begun.expect_err("it has no effect");

@@ -112,7 +112,7 @@ fn flushes_have_a_default_source_and_their_wait_is_counted() {
                 client.begin_with(TransactionOptions::pipelined()).await?,
                 Sources::default(),
             );
-            txn.set_interceptor(seen.clone());
+            txn.add_interceptor(seen.clone());
             if let Some(source) = source {
                 txn.set_request_source(source);
             }
