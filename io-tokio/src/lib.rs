@@ -1,39 +1,95 @@
-//! A TiKV client: transactions, snapshots and raw key-value.
+//! A TiKV client: transactions, snapshots, raw key-value and a change feed.
 //!
-//! ```no_run
+//! Start with [`connect`], which returns a [`TransactionClient`]. The guide, which is read in an
+//! hour, is the book in the folder `docs` of the source repository. The client needs TiKV and PD
+//! 8.5.0 or later. You can search these pages for the names of client-go, such as `SetEnable1PC`.
+//!
+//! # Run a transaction
+//!
+//! Calls have no deadline until [`with_timeout`](TransactionClient::with_timeout) sets one.
+//! [`transact`](TransactionClient::transact) commits when the closure returns, and runs it again
+//! after a conflict.
+//!
+//! ```
+//! use std::time::Duration;
+//!
 //! # #[tokio::main]
 //! # async fn main() -> tikv::Result<()> {
-//! let client = tikv::connect("127.0.0.1:2379").await?;
-//! let txn = client.begin().await?;
-//! txn.put("stock/7", "41").await?;
-//! txn.commit().await?;
+//! # let cluster = tikv_mock::server::GrpcCluster::builder().start().await.unwrap();
+//! # let pd = cluster.pd_endpoints().join(",");
+//! let client = tikv::connect(pd).await?; // For example "127.0.0.1:2379".
+//! let client = client.with_timeout(Duration::from_secs(5));
+//!
+//! client.put("cart/7", "a lamp").await?;
+//! let order = async |txn: tikv::Transaction| {
+//!     let cart = txn.get("cart/7").await?.unwrap_or_default();
+//!     txn.put("order/7", cart).await?;
+//!     txn.delete("cart/7").await
+//! };
+//! client.transact(order).await?;
+//! assert_eq!(client.get("order/7").await?, Some("a lamp".into()));
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! This crate runs the protocol of `tikv-core` on tokio and gRPC, and re-exports the parts that
-//! applications need. No type of tokio or tonic is in its everyday API.
+//! A commit can fail with [`Error::Undetermined`]: it may have taken effect. Without TiDB, the
+//! application must run [garbage collection](gc::Gc), or the disks fill up.
 //!
-//! Most programs need only the crate root. The rest is in modules by subject:
+//! # Scan a range
 //!
-//! | module | contains |
-//! |---|---|
-//! | [`error`] | the details of an [`Error`] |
-//! | [`config`] | the sections of [`Config`] |
-//! | [`regions`] | the regions of a cluster |
-//! | [`gc`] | garbage collection |
-//! | [`backoff`] | delays for your own retry loops |
-//! | [`request`] | any request to TiKV, TiFlash or PD |
-//! | [`interceptor`] | hooks that observe each request |
-//! | [`buffer`] | the writes of a transaction, for builders of databases |
-//! | [`codec`] | numbers and bytes in keys, so that they keep their order |
-//! | [`stats`] | statistics of calls and of the driver |
-//! | `blocking` | for programs without an async runtime; with the feature of that name |
-//! | [`driver`] | clients that share connections, other runtimes |
+//! A [`Snapshot`] reads the data as of one timestamp. A [`Scan`] fetches its rows in pages.
 //!
-//! It needs TiKV and PD 8.5.0 or later. Calls have no deadline until
-//! [`TransactionClient::with_timeout`] sets one. Without TiDB, the application must run [garbage
-//! collection](gc::Gc).
+//! ```
+//! # #[tokio::main]
+//! # async fn main() -> tikv::Result<()> {
+//! # let client = tikv_mock::Cluster::start().client().await?;
+//! # client.put("order/7", "a lamp").await?;
+//! let snapshot = client.snapshot().await?;
+//! let mut orders = snapshot.scan(tikv::KeyRange::prefix("order/")).limit(100);
+//! while let Some(row) = orders.try_next().await? {
+//!     println!("{} = {:?}", row.key(), row.value());
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Use raw key-value
+//!
+//! A [`RawClient`] has no transactions. Only [keyspaces](keyspace) keep its data apart from theirs.
+//!
+//! ```
+//! # #[tokio::main]
+//! # async fn main() -> tikv::Result<()> {
+//! # let cluster = tikv_mock::server::GrpcCluster::builder().start().await.unwrap();
+//! # let pd = cluster.pd_endpoints().join(",");
+//! let raw = tikv::connect_raw(pd).await?;
+//! raw.put("session/9", "token").await?;
+//! assert_eq!(raw.get("session/9").await?, Some("token".into()));
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Test without a cluster
+//!
+//! The crate `tikv-mock` has a cluster that runs in the test's process, and a simulator with faults
+//! and virtual time. Both hand out the same client types.
+//!
+//! ```
+//! use tikv_mock::{Cluster, Failure};
+//!
+//! # /*
+//! #[tokio::test]
+//! # */
+//! async fn a_seat_is_booked_once() -> tikv::Result<()> {
+//!     let cluster = Cluster::start();
+//!     let client = cluster.client().await?;
+//!     cluster.fail_next("seat/7", Failure::NotLeader); // The client retries.
+//!     client.insert("seat/7", "ann").await?;
+//!     assert!(client.insert("seat/7", "bob").await.is_err());
+//!     Ok(())
+//! }
+//! # tokio::runtime::Runtime::new().unwrap().block_on(a_seat_is_booked_once()).unwrap();
+//! ```
 //!
 //! # Features
 //!
@@ -59,7 +115,7 @@
 )]
 
 // From the bottom up: a module imports only those above it in this list.
-mod runtime;
+pub mod runtime;
 
 mod net;
 
@@ -88,21 +144,68 @@ pub use net::tls::Tls;
 pub use telemetry::stats;
 
 pub use tikv_core::{
-    AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, Committed,
-    DiskFullPolicy, Endpoints, Error, ErrorKind, FairLocking, HttpRequest, HttpResponse, Isolation,
-    JoinHandle, Key, KeyMode, KeyRange, Keyspace, KeyspaceCodec, KeyspaceInfo, KvPair, Lock,
-    LockKeys, LockScan, LockedKey, LockedKeys, Locks, MetadataChange, MinResolved, Mode, Oracle,
-    Page, PageIter, Pd, Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks,
-    ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
-    ScanForUpdate, Snapshot, Swap, Timestamp, TraceContext, TraceFlags, Transaction,
-    TransactionClient, TransactionOptions, Ttl, TxnStatus, Update, Updated, Value, Watch,
-    redact_keys, transact_fn,
+    Closed, Committed, Endpoints, Error, ErrorKind, Key, KeyRange, KvPair, RawClient, Result, Scan,
+    Snapshot, Timestamp, Transaction, TransactionClient, TransactionOptions, Update, Updated,
+    Value, redact_keys, transact_fn,
+};
+
+// Released paths of names that the documentation shows in the modules below.
+// `tests/tests/released/exports.rs` guards them.
+#[doc(hidden)]
+pub use tikv_core::{
+    AssertionLevel, Burstable, Checksum, ColumnFamily, CommitMode, DiskFullPolicy, FairLocking,
+    HttpRequest, HttpResponse, Isolation, JoinHandle, KeyMode, Keyspace, KeyspaceCodec,
+    KeyspaceInfo, Lock, LockKeys, LockScan, LockedKey, LockedKeys, Locks, MetadataChange,
+    MinResolved, Mode, Oracle, Page, PageIter, Pd, Priority, ReplicaRead, RequestSource,
+    ResolveLocks, ResolvedLocks, ResolvingLock, ResourceGroup, Runtime, SafePointChange, Savepoint,
+    ScanForUpdate, Swap, TraceContext, TraceFlags, Ttl, TxnStatus, Watch,
 };
 
 pub use tikv_core::codec;
 pub use tikv_core::error;
 pub use tikv_core::interceptor;
 pub use tikv_core::txn::buffer;
+
+/// The options of a [`Transaction`](crate::Transaction), and the types of its locks and savepoints.
+pub mod transaction {
+    pub use tikv_core::{
+        AssertionLevel, CommitMode, DiskFullPolicy, FairLocking, LockKeys, LockedKey, LockedKeys,
+        Mode, Savepoint, ScanForUpdate,
+    };
+}
+
+/// The options of reads, and the pages of a [`Scan`](crate::Scan).
+pub mod read {
+    pub use tikv_core::{Isolation, Page, PageIter, ReplicaRead};
+}
+
+/// The options and results of a [`RawClient`](crate::RawClient).
+pub mod raw {
+    pub use tikv_core::{Checksum, ColumnFamily, Swap, Ttl};
+}
+
+/// Keyspaces, which separate applications in one cluster. Start with `keyspace` of
+/// [`Config`](crate::Config).
+pub mod keyspace {
+    pub use tikv_core::{KeyMode, Keyspace, KeyspaceCodec};
+}
+
+/// The placement driver: timestamps, keyspaces, resource groups, watches and its HTTP API. Start
+/// with `pd()` or `oracle()` of a client.
+pub mod pd {
+    pub use tikv_core::{
+        Burstable, HttpRequest, HttpResponse, KeyspaceInfo, MetadataChange, MinResolved, Oracle,
+        Pd, ResourceGroup, SafePointChange, Watch,
+    };
+}
+
+/// The locks of other transactions, for operators and builders of databases. Start with `locks()`
+/// of a client.
+pub mod locks {
+    pub use tikv_core::{
+        Lock, LockScan, Locks, ResolveLocks, ResolvedLocks, ResolvingLock, TxnStatus,
+    };
+}
 
 /// The regions and stores of a cluster, for builders of databases. Start with `regions()` of a
 /// client.
@@ -129,12 +232,15 @@ pub mod feed {
     pub use tikv_core::{Change, ChangeBatch, ChangeFeed, WatchRange};
 }
 
-/// Any request to TiKV, TiFlash or PD, for builders of databases. Start with `send` of a client, or
-/// of its `pd()`.
+/// The options of requests, and any request to TiKV, TiFlash or PD.
+///
+/// Builders of databases start with `send` of a client, or of its `pd()`.
 ///
 /// The messages in `proto` are those of TiKV. They change with it, whatever the version of this
 /// crate.
 pub mod request {
     pub use tikv_core::wire::{Command, PdRequest, Response, TikvRequest, proto};
-    pub use tikv_core::{Replies, Reply, Request};
+    pub use tikv_core::{
+        Priority, Replies, Reply, Request, RequestSource, TraceContext, TraceFlags,
+    };
 }

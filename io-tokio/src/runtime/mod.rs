@@ -1,8 +1,12 @@
-//! Time, locks and tasks on tokio.
+//! Timers and tasks that work with every driver, also in simulations. Start with `runtime()` of a
+//! client.
 
+// The private modules are the time, locks and tasks of this crate, on tokio.
 pub(crate) mod clock;
 pub(crate) mod deadlines;
 pub(crate) mod sync;
 pub(crate) mod tasks;
 pub(crate) mod timers;
 pub(crate) mod writer;
+
+pub use tikv_core::{JoinHandle, Runtime};

@@ -1,11 +1,15 @@
-//! The paths of all public items and re-exports, as of commit `56714ef7`. They include those of
-//! `764d7d0`. `.ci/semver` checks an item only in the crate that defines it.
+//! The paths of all public items and re-exports of `764d7d0` and `56714ef7`, and the modules that
+//! `tikv` has gained since.
+//!
+//! `.ci/semver` checks an item only in the crate that defines it.
 //!
 //! Each path has its own scope, since names repeat.
 #![expect(unused_imports, reason = "the test is that this file compiles")]
 #![allow(deprecated, reason = "a deprecated name must stay, too")]
 
 mod of_tikv {
+    /// Most of these are hidden in the documentation. None may cause a warning.
+    #[deny(deprecated)]
     mod root {
         use tikv::{
             AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, Committed,
@@ -16,9 +20,53 @@ mod of_tikv {
             Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks, ResolvedLocks,
             ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
             ScanForUpdate, Snapshot, Swap, Timestamp, Tls, TraceContext, TraceFlags, Transaction,
-            TransactionClient, TransactionOptions, Ttl, TxnStatus, Value, Watch, connect,
-            connect_raw, redact_keys, transact_fn,
+            TransactionClient, TransactionOptions, Ttl, TxnStatus, Update, Updated, Value, Watch,
+            connect, connect_raw, redact_keys, transact_fn,
         };
+    }
+
+    mod transaction {
+        use tikv::transaction::{
+            AssertionLevel, CommitMode, DiskFullPolicy, FairLocking, LockKeys, LockedKey,
+            LockedKeys, Mode, Savepoint, ScanForUpdate,
+        };
+    }
+
+    mod read {
+        use tikv::read::{Isolation, Page, PageIter, ReplicaRead};
+    }
+
+    mod raw {
+        use tikv::raw::{Checksum, ColumnFamily, Swap, Ttl};
+    }
+
+    mod keyspace {
+        use tikv::keyspace::{KeyMode, Keyspace, KeyspaceCodec};
+    }
+
+    mod pd {
+        use tikv::pd::{
+            Burstable, HttpRequest, HttpResponse, KeyspaceInfo, MetadataChange, MinResolved,
+            Oracle, Pd, ResourceGroup, SafePointChange, Watch,
+        };
+    }
+
+    mod locks {
+        use tikv::locks::{
+            Lock, LockScan, Locks, ResolveLocks, ResolvedLocks, ResolvingLock, TxnStatus,
+        };
+    }
+
+    mod runtime {
+        use tikv::runtime::{JoinHandle, Runtime};
+    }
+
+    mod feed {
+        use tikv::feed::{Change, ChangeBatch, ChangeFeed, WatchRange};
+    }
+
+    mod backoff {
+        use tikv::backoff::{Backoff, BackoffKind};
     }
 
     mod blocking {
@@ -95,7 +143,8 @@ mod of_tikv {
 
     mod request {
         use tikv::request::{
-            Command, PdRequest, Replies, Reply, Request, Response, TikvRequest, proto,
+            Command, PdRequest, Priority, Replies, Reply, Request, RequestSource, Response,
+            TikvRequest, TraceContext, TraceFlags, proto,
         };
     }
 
