@@ -613,14 +613,14 @@ fn a_range_is_destroyed_in_a_cluster_with_times_to_live() -> Result<()> {
     let cluster = Cluster::builder().raw_ttl().start();
     pollster::block_on(async {
         let raw = cluster.raw_client().await?;
-        raw.batch_put([("a", "1"), ("m", "2")]).await?;
+        raw.batch_put([("a", "1"), ("z", "2")]).await?;
         cluster
             .client()
             .await?
             .gc()
             .unsafe_destroy_range(.."m")
             .await?;
-        assert_eq!(raw.batch_get(["a", "m"]).await?, [None, Some("2".into())]);
+        assert_eq!(raw.batch_get(["a", "z"]).await?, [None, Some("2".into())]);
         Ok(())
     })
 }

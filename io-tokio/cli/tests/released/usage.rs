@@ -57,7 +57,10 @@ async fn help_lists_the_options_of_a_command_before_the_global_ones() {
         let help = tikv(&cluster, &format!("{name} -h")).await.ok();
         let (_, options) = help.split_once("\nOptions:\n").expect(name);
         let (before, global) = options.split_once("\nGlobal options:\n").expect(name);
-        let has = |part: &str, flag: &str| part.contains(&format!("  {flag} "));
+        let has = |part: &str, flag: &str| {
+            let mut entries = part.lines().map(|line| line.split_whitespace().take(2));
+            entries.any(|mut words| words.any(|word| word == flag))
+        };
         assert!(has(before, own) && !has(global, own), "{help}");
         for flag in ["--pd", "--ca", "--timeout", "--keyspace", "--raw", "--json"] {
             assert!(has(global, flag) && !has(before, flag), "{flag}: {help}");
