@@ -25,6 +25,10 @@ search name="all":
 semver *commit:
     .ci/semver {{ commit }}
 
+# Checks that the crates are ready to be published, and publishes nothing: all checks, or some by name
+release-check *checks:
+    .ci/release-check {{ checks }}
+
 # The bank in the simulator, one run per seed
 sim seeds="0..200" *args:
     cargo run --release -p tikv-tests --features mutations --bin sim -- --seeds {{ seeds }} {{ args }}

@@ -113,7 +113,7 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks
-      - run: cargo publish --dry-run --locked --workspace --exclude tikv-tests
+      - run: .ci/release-check
       - run: .ci/semver ${{ github.event.pull_request.base.sha }}
 
   deny:

@@ -26,3 +26,5 @@ mod store_connections;
 mod timestamps;
 mod typed_requests;
 mod waiting;
+#[cfg(not(any(feature = "gzip", feature = "tls-no-provider")))]
+mod without_features;
