@@ -45,6 +45,7 @@ use crate::start_versions::{no_member, no_store};
 /// # pollster::block_on(a_value_is_read_while_its_store_is_down()).unwrap();
 /// ```
 #[derive(Clone)]
+#[doc(alias("MVCCStore", "MockCluster", "MockOracle", "MvccStore"))]
 pub struct Cluster {
     pub(crate) host: Arc<dyn Host>,
     /// The keyspace of its clients, and of the keys that its methods take.
@@ -139,6 +140,7 @@ impl Cluster {
     /// # Errors
     ///
     /// PD does not respond, which only a test can cause.
+    #[doc(alias("NewLocalOracle", "NewTestTiKVStore"))]
     pub async fn client(&self) -> Result<TransactionClient> {
         let config = self.client_config();
         TransactionClient::connect_on(self.driver(), self.pd_endpoints(), config).await
@@ -155,6 +157,7 @@ impl Cluster {
     }
 
     /// Creates the driver of a new client, for a client with a custom configuration.
+    #[doc(alias = "MockClient")]
     pub fn driver(&self) -> Arc<dyn Driver> {
         self.host.clone().new_driver()
     }
@@ -205,6 +208,7 @@ impl Cluster {
     }
 
     /// Splits a region: a new one starts at this key.
+    #[doc(alias = "Split")]
     pub fn split_at(&self, key: impl Into<Key>) {
         let key = self.stored(key);
         self.with(|cluster, now_ms| by_key::split(cluster, now_ms, &key));
@@ -213,6 +217,7 @@ impl Cluster {
     /// Splits a range into `count` parts with equally many committed keys, or into one for each key
     /// if it has fewer. Regions start at each part and at the end of the range; existing boundaries
     /// stay (client-go: `SplitKeys`).
+    #[doc(alias = "SplitKeys")]
     pub fn split_evenly(&self, range: impl Into<KeyRange>, count: usize) {
         let (range, prefix) = (range.into(), self.stored(Key::EMPTY));
         let keys: Vec<Key> = self.with(|cluster, _| {
@@ -343,6 +348,7 @@ impl Cluster {
 
     /// Leaves PD without a leader until the result is dropped: timestamp requests and region
     /// lookups fail.
+    #[doc(alias = "Disable")]
     pub fn stop_pd(&self) -> Outage {
         let led = self.with(|cluster, now_ms| {
             let leader = cluster.pd().leader();
@@ -380,6 +386,7 @@ impl Cluster {
     }
 
     /// Fails the next request for the region of a key.
+    #[doc(alias = "EnableFailpoints")]
     pub fn fail_next(&self, key: impl Into<Key>, failure: Failure) {
         let key = self.stored(key);
         self.with(|cluster, _| cluster.fail_next(&key, failure));
@@ -415,6 +422,7 @@ impl Cluster {
 
     /// Moves the clock of the cluster forward: locks and raw values expire, and timestamps grow.
     /// Client timeouts are not affected.
+    #[doc(alias = "AddOffset")]
     pub fn advance_time(&self, by: Duration) {
         self.host.advance_time(by);
     }
@@ -425,6 +433,7 @@ impl Cluster {
     /// # Panics
     ///
     /// A [hook](Cluster::on_request) calls this.
+    #[doc(alias = "Cluster")]
     pub fn with<T>(&self, act: impl FnOnce(&mut ClusterState, u64) -> T) -> T {
         assert_outside_hook();
         let (mut act, mut result) = (Some(act), None);
@@ -443,6 +452,7 @@ impl fmt::Debug for Cluster {
 
 /// A guard for a simulated outage. Dropping it ends the outage.
 #[must_use = "the outage ends when this is dropped"]
+#[doc(alias = "Enable")]
 pub struct Outage {
     cluster: Cluster,
     end: Option<EndOutage>,

@@ -28,6 +28,7 @@ use crate::driver::TokioDriver;
 /// # Dropping the future
 ///
 /// No client is left behind.
+#[doc(alias = "NewClient")]
 pub async fn connect(pd: impl Into<Endpoints>) -> Result<TransactionClient> {
     Config::default().connect(pd).await
 }
@@ -53,6 +54,7 @@ pub async fn connect(pd: impl Into<Endpoints>) -> Result<TransactionClient> {
 /// # Dropping the future
 ///
 /// No client is left behind.
+#[doc(alias = "NewClient")]
 pub async fn connect_raw(pd: impl Into<Endpoints>) -> Result<RawClient> {
     Config::default().connect_raw(pd).await
 }
@@ -84,6 +86,7 @@ impl Config {
     /// # Dropping the future
     ///
     /// No client is left behind.
+    #[doc(alias = "NewKVStore")]
     pub async fn connect(self, pd: impl Into<Endpoints>) -> Result<TransactionClient> {
         let (driver, pd) = (TokioDriver::new(&self)?, self.endpoints(pd.into()));
         TransactionClient::connect_on(Arc::new(driver), pd, self.protocol()).await
@@ -111,6 +114,7 @@ impl Config {
     /// # Dropping the future
     ///
     /// No client is left behind.
+    #[doc(alias = "NewClientWithOpts")]
     pub async fn connect_raw(self, pd: impl Into<Endpoints>) -> Result<RawClient> {
         let (driver, pd) = (TokioDriver::new(&self)?, self.endpoints(pd.into()));
         RawClient::connect_on(Arc::new(driver), pd, self.protocol()).await

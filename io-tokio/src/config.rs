@@ -34,14 +34,18 @@ use crate::net::tls::Tls;
     derive(serde::Deserialize),
     serde(default, deny_unknown_fields)
 )]
+#[doc(alias("ClientOpt", "DefaultConfig", "Option"))]
 pub struct Config {
     /// TLS. Default none: connections are plain.
+    #[doc(alias = "Security")]
     pub tls: Option<Tls>,
     /// The [keyspace](Keyspace) whose keys the client reads and writes, for clusters with API
     /// version 2. Default none, for clusters with API version 1 (client-go: `WithKeyspace`,
     /// `WithAPIVersion`).
     ///
     /// An address can name it as well: `tikv://pd0:2379?keyspace=shop`.
+    #[doc(alias("NewCodecPDClientWithKeyspace", "WithAPIVersion"))]
+    #[doc(alias("WithCodec", "WithKeyspace"))]
     pub keyspace: Option<Keyspace>,
     /// The timeout of connecting to the cluster. Default 10 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
@@ -51,12 +55,18 @@ pub struct Config {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub timeout: Option<Duration>,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
+    #[doc(alias("CommitMaxBackoff", "CommitSecondaryMaxBackoff"))]
+    #[doc(alias("DefBackOffWeight", "DefaultVars", "PrewriteMaxBackoff"))]
+    #[doc(alias = "TsoMaxBackoff")]
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another
     /// member of PD. Default off (client-go: `enable-forwarding`).
+    #[doc(alias = "EnableForwarding")]
     pub forwarding: bool,
     /// Whether requests with a resource group wait for request units of it. Default on. If it is
     /// off, only TiKV applies their group (client-go: `EnableResourceControl`).
+    #[doc(alias("DisableResourceControl", "EnableResourceControl"))]
+    #[doc(alias = "UnsetResourceControlInterceptor")]
     pub resource_control: bool,
     /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then,
     /// whatever their options say, and there is no fair locking. Default off (client-go: the build
@@ -64,14 +74,17 @@ pub struct Config {
     pub next_gen: bool,
     /// The zone of this process. Requests to a store with another `zone` label count as cross-zone
     /// traffic. It does not affect the choice of replicas. Default none (client-go: `ZoneLabel`).
+    #[doc(alias = "ZoneLabel")]
     pub zone: Option<String>,
     /// Connections.
+    #[doc(alias("TiKVClient", "WithGRPCDialOptions"))]
     pub grpc: GrpcConfig,
     /// Opens connections, and adds headers to calls. Default: TCP, and no headers. It can't be set
     /// in a file.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub connector: Connector,
     /// Requests to PD.
+    #[doc(alias("PDClient", "WithPDOptions"))]
     pub pd: PdConfig,
     /// Timestamps.
     pub oracle: OracleConfig,
@@ -101,6 +114,7 @@ pub struct Config {
 pub struct MetricsConfig {
     /// The prefix of metric names. Default `tikv_client_`. Existing dashboards expect
     /// `tikv_client_go_` or `tidb_tikvclient_` (client-go: `InitMetrics`).
+    #[doc(alias = "Namespace")]
     pub prefix: String,
     /// Constant labels that are added to every metric. Default none (client-go:
     /// `InitMetricsWithConstLabels`). A metric that has a label of the same name, such as `store`,
@@ -130,6 +144,7 @@ impl Default for MetricsConfig {
     derive(serde::Deserialize),
     serde(default, deny_unknown_fields)
 )]
+#[doc(alias = "DefaultTiKVClient")]
 pub struct GrpcConfig {
     /// The number of connections to each store. Default 4
     /// (client-go: `grpc-connection-count`).
@@ -139,6 +154,7 @@ pub struct GrpcConfig {
     /// uses the same group. If a group cannot connect, its requests do not move to another group.
     /// For a busy client on many cores, use two connections per worker thread, up to the limit
     /// of 64.
+    #[doc(alias = "GrpcConnectionCount")]
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).
     ///
@@ -151,11 +167,14 @@ pub struct GrpcConfig {
     /// [`Priority::High`](tikv_core::Priority::High), and the lock, commit and clean-up requests
     /// that are exempt from `stores.max_in_flight`, neither wait nor count. Default none: no limit
     /// (client-go: `max-concurrency-request-limit`).
+    #[doc(alias = "DefMaxConcurrencyRequestLimit")]
+    #[doc(alias = "MaxConcurrencyRequestLimit")]
     pub max_in_flight: Option<usize>,
     /// The compression of requests to TiKV. Default [`Compression::None`]
     /// (client-go: `grpc-compression-type`).
     ///
     /// Whether TiKV compresses its responses is its own setting, `server.grpc-compression-type`.
+    #[doc(alias = "GrpcCompressionType")]
     pub compression: Compression,
     /// The timeout of one attempt to connect, up to the server's first HTTP/2 frame. Default 5 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
@@ -167,11 +186,13 @@ pub struct GrpcConfig {
     /// A stream to a store that is silent for this long gets an empty request, too, because a proxy
     /// responds to pings itself.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
+    #[doc(alias = "GrpcKeepAliveTime")]
     pub keepalive_interval: Duration,
     /// The time for which a connection may make no progress after a ping. On Linux, it also limits
     /// how long sent bytes may stay unacknowledged (`TCP_USER_TIMEOUT`). Default 3 s (client-go:
     /// `grpc-keepalive-timeout`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
+    #[doc(alias("GetGrpcKeepAliveTimeout", "GrpcKeepAliveTimeout"))]
     pub keepalive_timeout: Duration,
     /// The time without a request after which connections are closed. They open again with the next
     /// one. Default 3 min.
@@ -181,6 +202,7 @@ pub struct GrpcConfig {
     /// is read. All streams of a connection share 2 GiB. Default 128 MiB. Change feeds use at most
     /// 2 MiB.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
+    #[doc(alias("DefGrpcInitialWindowSize", "GrpcInitialWindowSize"))]
     pub window_bytes: u32,
     /// Replacements for addresses that PD advertises but the client can't reach, as with Docker or
     /// a forwarded port. They apply to the endpoints of PD, too. Default none.
@@ -263,6 +285,7 @@ impl GrpcConfig {
 
 impl Config {
     /// Encrypts every connection.
+    #[doc(alias("ToTLSConfig", "WithSecurity"))]
     pub fn with_tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
         self
@@ -299,6 +322,7 @@ impl Config {
     /// # Errors
     ///
     /// [`Error::InvalidArgument`] that names the option.
+    #[doc(alias = "Valid")]
     pub fn validate(&self) -> Result<()> {
         let refused = |message: String| Err(Error::invalid_argument(message));
         let grpc = &self.grpc;

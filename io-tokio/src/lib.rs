@@ -166,7 +166,7 @@ pub use tikv_core::error;
 pub use tikv_core::interceptor;
 pub use tikv_core::txn::buffer;
 
-/// The options of a [`Transaction`](crate::Transaction), and the types of its locks and savepoints.
+/// The options of a [`Transaction`], and the types of its locks and savepoints.
 pub mod transaction {
     pub use tikv_core::{
         AssertionLevel, CommitMode, DiskFullPolicy, FairLocking, LockKeys, LockedKey, LockedKeys,
@@ -174,18 +174,18 @@ pub mod transaction {
     };
 }
 
-/// The options of reads, and the pages of a [`Scan`](crate::Scan).
+/// The options of reads, and the pages of a [`Scan`].
 pub mod read {
     pub use tikv_core::{Isolation, Page, PageIter, ReplicaRead};
 }
 
-/// The options and results of a [`RawClient`](crate::RawClient).
+/// The options and results of a [`RawClient`].
 pub mod raw {
     pub use tikv_core::{Checksum, ColumnFamily, Swap, Ttl};
 }
 
 /// Keyspaces, which separate applications in one cluster. Start with `keyspace` of
-/// [`Config`](crate::Config).
+/// [`Config`].
 pub mod keyspace {
     pub use tikv_core::{KeyMode, Keyspace, KeyspaceCodec};
 }

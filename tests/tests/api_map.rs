@@ -10,6 +10,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::api_coverage::{read_all, words};
+
 const NAMES: &str = include_str!("data/client-go-api-map.tsv");
 const METRICS: &str = include_str!("data/client-go-metrics.tsv");
 const TESTS: &str = include_str!("data/client-go-tests.tsv");
@@ -60,6 +62,48 @@ fn the_book_gives_the_reason_for_each_name_that_is_not_built() {
     for name in &listed {
         assert!(names.iter().any(|it| it.contains(name)), "{name} is built");
     }
+}
+
+#[test]
+fn a_search_of_the_documentation_finds_each_name() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let source = ["core/src", "io-tokio/src", "io-mock/src"].map(|it| read_all(&root.join(it)));
+    let source = source.concat();
+    let aliases = aliases(&source);
+    // As in rustdoc's search.
+    let plain = |name: &str| name.replace('_', "").to_lowercase();
+    let mut missing = BTreeSet::new();
+    for row in NAMES.lines().skip(1) {
+        let [_, kind, symbol, target, ..] = row.split('\t').collect::<Vec<_>>()[..] else {
+            panic!("too few columns: {row}");
+        };
+        let name = words(symbol).last().unwrap();
+        let is_display = kind == "method" && ["Error", "String"].contains(&name);
+        // Generated messages can't have aliases.
+        if target == "n/a" || target.starts_with("request::proto") || is_display {
+            continue;
+        }
+        let is_found = |item| plain(item) == plain(name) || aliases.contains(&(name, item));
+        if !words(target).any(is_found) {
+            missing.insert(format!("add #[doc(alias = {name:?})] to {target}"));
+        }
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+/// Each alias in a source, with each word of the line that declares its item.
+fn aliases(source: &str) -> BTreeSet<(&str, &str)> {
+    let (mut found, mut pending) = (BTreeSet::new(), Vec::new());
+    for line in source.lines().map(str::trim_start) {
+        if line.starts_with("#[doc(alias") {
+            pending.extend(line.split('"').skip(1).step_by(2));
+        } else if !line.starts_with(['#', '/']) {
+            for alias in pending.drain(..) {
+                found.extend(words(line).map(|item| (alias, item)));
+            }
+        }
+    }
+    found
 }
 
 #[test]

@@ -46,6 +46,7 @@ const PAIRS_MAX: usize = 16;
 /// ```
 #[derive(Clone)]
 #[doc(alias = "Backoffer")]
+#[doc(alias("Clone", "Fork", "UpdateUsingForked"))]
 pub struct Backoff {
     handle: ClientHandle,
     budget: Duration,
@@ -79,6 +80,7 @@ impl Backoff {
     /// # Dropping the future
     ///
     /// The whole delay counts against the budget.
+    #[doc(alias = "Backoff")]
     pub async fn wait<E>(&mut self, kind: BackoffKind, cause: E) -> Result<(), E> {
         let options = &self.handle.call_options;
         let lock_base = options.config.txn.lock_backoff.as_millis();
@@ -114,6 +116,9 @@ impl Backoff {
     /// # Dropping the future
     ///
     /// As [`wait`](Self::wait).
+    #[doc(alias("BackoffFnCfg", "BackoffWithCfgAndMaxSleep"))]
+    #[doc(alias("BackoffWithMaxSleepTxnLockFast", "EqualJitter"))]
+    #[doc(alias("NewBackoffFnCfg", "NewConfig", "SetBackoffFnCfg"))]
     pub async fn wait_between<E>(
         &mut self,
         first: Duration,
@@ -132,6 +137,7 @@ impl Backoff {
     }
 
     /// Returns the sum of the delays so far. The time of the attempts does not count.
+    #[doc(alias = "GetTotalSleep")]
     pub fn waited(&self) -> Duration {
         self.waited
     }

@@ -55,6 +55,7 @@ use crate::wire::TikvRequest;
 /// # }
 /// ```
 #[derive(Clone)]
+#[doc(alias = "Client")]
 pub struct RawClient {
     pub(super) handle: ClientHandle,
     options: RawOptions,
@@ -94,6 +95,7 @@ impl RawClient {
 
     /// Returns a client that uses this column family. TiKV supports them only with API version 1.
     /// See the warning at [`ColumnFamily`]. (client-go: `SetColumnFamily`)
+    #[doc(alias = "SetColumnFamily")]
     pub fn with_column_family(&self, family: ColumnFamily) -> Self {
         let mut client = self.clone();
         client.options.column_family = family;
@@ -107,6 +109,7 @@ impl RawClient {
     /// compare-and-swap. They fail as [undetermined](crate::Error::is_undetermined) instead.
     /// (client-go retries them.) The exception is [`delete_range`](Self::delete_range), which is
     /// not atomic, and is retried.
+    #[doc(alias = "SetAtomicForCAS")]
     pub fn with_atomic(&self) -> Self {
         let mut client = self.clone();
         client.options.atomic = true;
@@ -205,6 +208,7 @@ impl RawClient {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
+    #[doc(alias = "GetKeyTTL")]
     pub async fn ttl(&self, key: impl Into<Key>) -> Result<Option<Ttl>> {
         self.ttl_of(key.into()).await
     }
@@ -548,12 +552,14 @@ impl RawClient {
     }
 
     /// Returns the API for the cluster's regions and stores.
+    #[doc(alias = "GetRegionCache")]
     pub fn regions(&self) -> Regions {
         let handle = self.handle.clone();
         Regions::new(handle)
     }
 
     /// Returns the API of PD, which manages the cluster.
+    #[doc(alias = "GetPDClient")]
     pub fn pd(&self) -> Pd {
         let handle = self.handle.clone();
         Pd { handle }
@@ -574,6 +580,10 @@ impl RawClient {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias("CmdGetKeyTTL", "CmdRawBatchDelete", "CmdRawBatchGet"))]
+    #[doc(alias("CmdRawBatchPut", "CmdRawChecksum", "CmdRawCompareAndSwap"))]
+    #[doc(alias("CmdRawDelete", "CmdRawDeleteRange", "CmdRawGet"))]
+    #[doc(alias("CmdRawGetKeyTTL", "CmdRawPut", "CmdRawScan"))]
     pub fn send<M: TikvRequest>(&self, message: M) -> Request<M> {
         let services = ReadServices::new(self.handle.cluster.clone());
         Request::new(self.handle.clone(), Arc::new(services), message)

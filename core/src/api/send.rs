@@ -74,6 +74,7 @@ use crate::wire::{Command, Response, TikvRequest};
 ///
 /// The request may or may not be executed.
 #[must_use = "nothing is sent until this is awaited or streamed"]
+#[doc(alias = "RegionRequestSender")]
 pub struct Request<M> {
     sender: Sender,
     message: PhantomData<fn() -> M>,
@@ -97,6 +98,7 @@ pub struct Request<M> {
 /// # }
 /// ```
 #[must_use = "nothing is sent until this is polled"]
+#[doc(alias("BatchCopStreamResponse", "Close", "MPPStreamResponse"))]
 pub struct Replies<T> {
     replies: BoxStream<'static, Result<Reply<Response>>>,
     message: fn(Response) -> Option<T>,
@@ -131,6 +133,7 @@ impl<M: TikvRequest> Request<M> {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias("GetTiKVRPCContext", "SendReq", "SendReqAsync", "SendReqCtx"))]
     pub fn to_region(self, region: &Region) -> Self {
         let start = region.range.start().clone();
         self.to(Destination::Region(region.ver_id(), start))
@@ -150,6 +153,7 @@ impl<M: TikvRequest> Request<M> {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "CallDebugRPC")]
     pub fn to_store(self, store: u64) -> Self {
         self.to(Destination::Store(store))
     }
@@ -179,6 +183,8 @@ impl<M: TikvRequest> Request<M> {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias("CallRPC", "SendRequest", "SendRequestAsync", "SetContext"))]
+    #[doc(alias = "SetContextNoAttach")]
     pub fn to_peer(mut self, region: &Region, peer: &Peer) -> Self {
         self.sender.handle.options_mut().set_context(|context| {
             context.region_id = region.id;
@@ -201,6 +207,7 @@ impl<M: TikvRequest> Request<M> {
     /// These ranges replace those in the message. If it has any, reaching beyond them is
     /// [invalid](crate::Error::InvalidArgument). Before a deletion, read the warning at
     /// [`KeyRange`].
+    #[doc(alias = "NewNotifyDeleteRangeTask")]
     pub fn over<R: Into<KeyRange>>(self, ranges: impl IntoIterator<Item = R>) -> Self {
         let ranges = ranges.into_iter().map(Into::into).collect();
         self.to(Destination::Ranges(ranges))
@@ -237,6 +244,7 @@ impl<M: TikvRequest> Request<M> {
     ///
     /// The timeout applies to each region, retries included. Each response of a server's stream has
     /// the timeout `requests.range_timeout`.
+    #[doc(alias("CmdBatchCop", "CmdMPPConn"))]
     pub fn stream(self) -> Replies<M::Response> {
         Replies {
             replies: self.sender.stream(),
@@ -280,6 +288,7 @@ impl Request<coprocessor::Request> {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias("OnSendFailForTiFlash", "StoreTp"))]
     pub fn to_tiflash(self, region: &Region, filter: impl Fn(&Store) -> bool) -> Self {
         let peers = Regions::new(self.sender.handle.clone()).tiflash_peers(region, filter);
         let peers = peers.into_iter().map(Peer::to_wire).collect();
@@ -368,6 +377,7 @@ impl<T> Replies<T> {
     /// # Dropping the future
     ///
     /// Loses no response.
+    #[doc(alias = "Recv")]
     pub async fn try_next(&mut self) -> Result<Option<Reply<T>>> {
         self.next().await.transpose()
     }

@@ -19,10 +19,13 @@ pub enum CommitMode {
 /// The result of a commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "TxnInfo")]
 pub struct Committed {
     /// The commit timestamp; `None` if there was nothing to write.
+    #[doc(alias("GetCommitTS", "GetOnePCCommitTS"))]
     pub commit_ts: Option<Timestamp>,
     /// The commit protocol: 2PC, async commit or 1PC (client-go: `TxnInfo`).
+    #[doc(alias("IsAsyncCommit", "IsOnePC", "TxnCommitMode"))]
     pub mode: CommitMode,
     /// Whether the transaction qualified for async commit, but was committed in two phases
     /// (client-go: `AsyncCommitFallback`).

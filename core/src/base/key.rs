@@ -153,6 +153,7 @@ macro_rules! bytes_newtype {
 /// assert_eq!(format!("{:?}", tikv_core::KvPair::new("card", "4111")), "(?, ?)");
 /// assert_eq!(Key::from("name/Miller").to_string(), "?");
 /// ```
+#[doc(alias("NeedRedact", "RedactKeyErrIfNecessary"))]
 pub fn redact_keys(on: bool) {
     IS_REDACTED.store(on, Ordering::Relaxed);
 }
@@ -168,6 +169,7 @@ pub(crate) fn are_redacted() -> bool {
 ///
 /// Cheap to clone: clones share one buffer.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(alias("CmpKey", "KeyBytes"))]
 pub struct Key(Bytes);
 
 bytes_newtype!(Key, copy_key);
@@ -183,6 +185,7 @@ impl Key {
     pub const EMPTY: Key = Key(Bytes::new());
 
     /// The smallest key after this one: itself and a zero byte.
+    #[doc(alias = "NextKey")]
     pub fn next(&self) -> Key {
         let mut next = BytesMut::with_capacity(self.len() + 1);
         next.put_slice(self);
@@ -192,6 +195,7 @@ impl Key {
 
     /// The smallest key after all keys that begin with this one, `None` if there is none (the
     /// key is empty or all `0xFF`).
+    #[doc(alias = "PrefixNextKey")]
     pub fn prefix_end(&self) -> Option<Key> {
         let keep = self.iter().rposition(|byte| *byte != 0xFF)?;
         let mut end = self[..=keep].to_vec();
@@ -351,11 +355,13 @@ impl KeyRange {
     }
 
     /// The first key of the range.
+    #[doc(alias = "StartKey")]
     pub fn start(&self) -> &Key {
         &self.start
     }
 
     /// The first key after the range, `None` if the range has no end.
+    #[doc(alias = "EndKey")]
     pub fn end(&self) -> Option<&Key> {
         self.end.as_ref()
     }

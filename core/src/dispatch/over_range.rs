@@ -35,8 +35,10 @@ pub(crate) type OnProgress<'t> = Box<dyn FnMut(&Progress) + Send + Sync + 't>;
 /// The progress of a range task (client-go: `rangetask.TaskStat`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "TaskStat")]
 pub struct Progress {
     /// The number of finished regions.
+    #[doc(alias = "CompletedRegions")]
     pub regions: usize,
     /// The keys from the first unfinished part onward; `None` if all parts are done. Parts finish
     /// in any order, so some of these keys may be done already.

@@ -27,6 +27,7 @@ pub trait Span: Send + Sync {
 ///
 /// All clients that share an `Arc` of a driver share its connections. The driver is dropped with
 /// the last of them, and all tasks that it has spawned must stop then.
+#[doc(alias = "Client")]
 pub trait Driver: Send + Sync + 'static {
     /// Starts an action and returns. Its result goes to `reply`, at once or later.
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket;
@@ -43,6 +44,7 @@ pub trait Driver: Send + Sync + 'static {
     }
 
     /// Polls a task until it ends or the driver is closed, independently of the caller.
+    #[doc(alias("Pool", "Run"))]
     fn spawn(&self, task: Task);
 
     /// Returns the time of a monotonic clock.
@@ -54,11 +56,13 @@ pub trait Driver: Send + Sync + 'static {
 
     /// Closes the connections to an address at which another store has responded. The next request
     /// resolves the name again. Requests in flight fail.
+    #[doc(alias = "CloseAddr")]
     fn reconnect(&self, store: &Endpoint) {
         let _ = store;
     }
 
     /// Logs an event, or ignores it.
+    #[doc(alias("SetTraceEventFunc", "TraceEventFunc"))]
     fn report(&self, event: &Event) {
         let _ = event;
     }
@@ -71,6 +75,8 @@ pub trait Driver: Send + Sync + 'static {
 
     /// The categories of [`Event::Trace`] to report for a call or task that begins. Called for
     /// each, so it must be cheap.
+    #[doc(alias("IsCategoryEnabled", "IsCategoryEnabledFunc"))]
+    #[doc(alias = "SetIsCategoryEnabledFunc")]
     fn traces(&self) -> TraceCategories {
         TraceCategories::NONE
     }

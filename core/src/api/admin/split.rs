@@ -60,6 +60,7 @@ impl Regions {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "SplitRegions")]
     pub fn split_at<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> Split {
         Split {
             handle: self.handle.clone(),
@@ -89,6 +90,7 @@ impl Split {
     /// As [`scatter`](Self::scatter), and waits until PD has moved the new regions. If that takes
     /// longer than `timeout` the call fails with [`Error::DeadlineExceeded`], and PD continues.
     /// (client-go: `WaitScatterRegionFinish`)
+    #[doc(alias = "WaitScatterRegionFinish")]
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.wait = Some(timeout);
         self.scatter()

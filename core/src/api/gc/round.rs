@@ -34,6 +34,7 @@ impl Gc {
     ///
     /// The round fails with [`Error::InvalidArgument`] if `safe_point` is in the future, and with
     /// [`Error::SnapshotTooOld`] if an earlier round has passed it.
+    #[doc(alias = "GC")]
     pub fn run_to(&self, safe_point: Timestamp) -> GcRun {
         self.round(Target::At(safe_point))
     }
@@ -106,6 +107,7 @@ impl Gc {
 ///
 /// Has the same effect as an error.
 #[must_use = "nothing is collected until this is awaited"]
+#[doc(alias = "GCOpt")]
 pub struct GcRun {
     gc: Gc,
     target: Target,
@@ -125,6 +127,7 @@ enum Target {
 impl GcRun {
     /// Sets the number of parts of the key space in which locks are resolved concurrently. Default
     /// 8; at most `stores.max_in_flight`.
+    #[doc(alias = "WithConcurrency")]
     pub fn concurrency(mut self, parts: usize) -> Self {
         self.concurrency = parts;
         self

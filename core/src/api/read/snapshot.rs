@@ -35,6 +35,7 @@ use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 /// # }
 /// ```
 #[derive(Clone)]
+#[doc(alias = "KVSnapshot")]
 pub struct Snapshot {
     pub(crate) driver: Arc<dyn Driver>,
     pub(crate) reads: Arc<SnapshotReader>,
@@ -58,6 +59,7 @@ impl Snapshot {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
+    #[doc(alias("Getter", "Value"))]
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         let found = self.get_key(key.into(), ValueRequest::Value).await?;
         Ok(found.map(|found| found.value))
@@ -83,6 +85,7 @@ impl Snapshot {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
+    #[doc(alias("CommitTS", "GetKVPair", "ValueEntry"))]
     pub async fn get_with_commit_ts(
         &self,
         key: impl Into<Key>,
@@ -129,6 +132,8 @@ impl Snapshot {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
+    #[doc(alias("BatchGetSingleRegion", "BatchGetSnapshotTier"))]
+    #[doc(alias = "BatchGetter")]
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -181,6 +186,7 @@ impl Snapshot {
     /// Returns the number of keys in the cache that the snapshot shares with its clones. Gets and
     /// batch gets fill it, also with keys that have no value. It is emptied when it reaches 32 MiB
     /// (client-go: `SnapCacheSize`).
+    #[doc(alias = "SnapCacheSize")]
     pub fn cache_len(&self) -> usize {
         self.reads.cache_len()
     }
@@ -192,6 +198,7 @@ impl Snapshot {
 
     /// Removes keys from the [cache](Self::cache_len), so that their next read goes to TiKV
     /// (client-go: `CleanCache`).
+    #[doc(alias = "CleanCache")]
     pub fn evict<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) {
         for key in keys {
             self.reads.evict(&key.into());
@@ -199,6 +206,7 @@ impl Snapshot {
     }
 
     /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
+    #[doc(alias("Iter", "NewScanner"))]
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         let source = ScanSource::Snapshot(self.reads.clone());
         let call_options = self.call_options.clone();
@@ -217,6 +225,7 @@ impl Snapshot {
 
     /// Returns the timeout of [`with_attempt_timeout`](Self::with_attempt_timeout), if one is set
     /// (client-go: `GetKVReadTimeout`).
+    #[doc(alias = "GetKVReadTimeout")]
     pub fn attempt_timeout(&self) -> Option<Duration> {
         self.call_options.reads.attempt_timeout
     }

@@ -66,6 +66,7 @@ impl Transaction {
     /// The commit normally continues, and may succeed. But if it is still waiting for a lock call,
     /// a flush or a local latch, the transaction is rolled back. It stops after `txn.lock_ttl`
     /// without progress, or sooner if `txn.max_stalled_tasks` is reached.
+    #[doc(alias("ErrMsg", "Execute", "SetCommitCallback"))]
     pub async fn commit(self) -> Result<Committed> {
         self.end(Purpose::Commit, None).await
     }

@@ -55,6 +55,7 @@ use crate::txn::pessimistic::TxnLocks;
 /// keys for conflicts. If a lock call of the statement is still waiting at TiKV, the next lock call
 /// and the commit wait for it to end, which takes up to about a second.
 #[must_use = "dropped, it releases its locks"]
+#[doc(alias("CancelAggressiveLocking", "IsInAggressiveLockingMode"))]
 pub struct FairLocking {
     txn: Transaction,
     locks: Arc<TxnLocks>,
@@ -98,6 +99,7 @@ impl FairLocking {
     /// # Dropping the future
     ///
     /// Either the current attempt continues, or the next one has begun.
+    #[doc(alias = "RetryAggressiveLocking")]
     pub async fn retry(&self) -> Result<()> {
         self.end_attempt(true).await
     }
@@ -114,6 +116,7 @@ impl FairLocking {
     /// # Dropping the future
     ///
     /// The statement is finished or cancelled.
+    #[doc(alias = "DoneAggressiveLocking")]
     pub async fn finish(mut self) -> Result<()> {
         self.end_attempt(false).await?;
         self.is_finished = true;
@@ -123,6 +126,7 @@ impl FairLocking {
     /// Returns whether the current attempt has locked `key` for the statement. It is `false` for a
     /// key that only an earlier attempt or statement has locked, and stays `true` after a write
     /// (client-go: `IsInAggressiveLockingStage`).
+    #[doc(alias("GetAggressiveLockingKeys", "IsInAggressiveLockingStage"))]
     pub fn has_locked(&self, key: impl Into<Key>) -> bool {
         !self.txn.has_ended() && self.locks.is_locked_by_attempt(&key.into())
     }

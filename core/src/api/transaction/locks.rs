@@ -79,6 +79,7 @@ impl Transaction {
 
     /// Locks keys without writing them. In an optimistic transaction, the commit fails if another
     /// transaction writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
+    #[doc(alias("LockKeysFunc", "NewLockCtx"))]
     pub fn lock_keys<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> LockKeys {
         LockKeys::new(self, keys.into_iter().map(Into::into).collect())
     }
@@ -98,6 +99,7 @@ impl Transaction {
     ///
     /// The transaction is not pessimistic, or has ended, or another statement is running. Or
     /// [`next_gen`](crate::ProtocolConfig::next_gen) is on: such clusters have no fair locking.
+    #[doc(alias = "StartAggressiveLocking")]
     pub fn fair_locking(&self) -> Result<FairLocking> {
         FairLocking::begin(self)
     }
@@ -112,8 +114,8 @@ impl Transaction {
     /// Only the commit checks all locks.
     ///
     /// A pessimistic transaction can still commit if no other has written or locked its keys; see
-    /// [`fail_on_expired_locks`](TransactionOptions::fail_on_expired_locks). A pipelined one fails
-    /// once its heartbeats have ended.
+    /// [`fail_on_expired_locks`](super::TransactionOptions::fail_on_expired_locks). A pipelined
+    /// one fails once its heartbeats have ended.
     /// The result is `false` for a transaction that has no locks, or has ended.
     ///
     /// ```
@@ -125,6 +127,7 @@ impl Transaction {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "LockExpired")]
     pub fn locks_expired(&self) -> bool {
         let now = self.inner.driver.now();
         match &self.inner.written {
@@ -137,7 +140,8 @@ impl Transaction {
 
     /// Extends the primary lock of a pessimistic transaction to
     /// [`lock_ttl`](crate::config::TxnConfig::lock_ttl) from now. For transactions without
-    /// automatic [heartbeats](TransactionOptions::heartbeats) (client-go: `sendTxnHeartBeat`).
+    /// automatic [heartbeats](super::TransactionOptions::heartbeats)
+    /// (client-go: `sendTxnHeartBeat`).
     ///
     /// Returns the TTL of the lock, which counts from the start timestamp. `None`: the transaction
     /// has no pessimistic lock, another has removed it, or it is older than

@@ -28,6 +28,7 @@ use crate::txn::buffer::KeyFlags;
 /// ```
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[doc(alias("TxnOption", "TxnOptions"))]
 pub struct TransactionOptions {
     pub(crate) mode: Mode,
     pub(crate) start_ts: Option<Timestamp>,
@@ -116,6 +117,7 @@ impl TransactionOptions {
 
     /// Selects a pessimistic transaction, which locks keys when it writes them or reads them for
     /// update (client-go: `SetPessimistic`).
+    #[doc(alias = "SetPessimistic")]
     pub fn pessimistic() -> Self {
         TransactionOptions {
             mode: Mode::Pessimistic,
@@ -143,6 +145,9 @@ impl TransactionOptions {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias("Enable", "InitPipelinedMemDB", "PipelinedRequestSource"))]
+    #[doc(alias("PipelinedTxn", "PipelinedTxnOptions"))]
+    #[doc(alias = "WithDefaultPipelinedTxn")]
     pub fn pipelined() -> Self {
         TransactionOptions {
             mode: Mode::Pipelined,
@@ -152,6 +157,7 @@ impl TransactionOptions {
 
     /// Sets the maximum number of concurrent flush requests of a pipelined transaction. Default 128
     /// (client-go: `WithPipelinedTxn`).
+    #[doc(alias = "WithPipelinedTxn")]
     pub fn flush_concurrency(mut self, requests: usize) -> Self {
         self.pipeline.flush_concurrency = requests;
         self
@@ -159,6 +165,7 @@ impl TransactionOptions {
 
     /// Sets the number of regions in which a pipelined transaction commits or removes its locks
     /// concurrently. Default 8 (client-go: `WithPipelinedTxn`).
+    #[doc(alias = "ResolveLockConcurrency")]
     pub fn resolve_concurrency(mut self, regions: usize) -> Self {
         self.pipeline.resolve_concurrency = regions;
         self
@@ -166,6 +173,7 @@ impl TransactionOptions {
 
     /// Sets the fraction of time in which a pipelined transaction flushes nothing, to limit the
     /// load on TiKV: from 0 to below 1. Default 0 (client-go: `WithPipelinedTxn`).
+    #[doc(alias = "WriteThrottleRatio")]
     pub fn write_throttle(mut self, ratio: f64) -> Self {
         self.pipeline.write_throttle = ratio;
         self
@@ -196,6 +204,7 @@ impl TransactionOptions {
     /// one, a commit can succeed without writing its values. So a writer needs its own
     /// [`current_timestamp`](crate::TransactionClient::current_timestamp). Timestamps of snapshots
     /// and of the [`oracle`](crate::TransactionClient::oracle) are for reading only.
+    #[doc(alias("SetStartTS", "WithStartTS"))]
     pub fn start_ts(mut self, start_ts: Timestamp) -> Self {
         self.start_ts = Some(start_ts);
         self
@@ -247,6 +256,8 @@ impl TransactionOptions {
     /// pipelined transactions, nor for [`transact`](crate::TransactionClient::transact), which
     /// would meet the lock of a crashed client in every attempt
     /// (client-go: `SetPrewriteEncounterLockPolicy`).
+    #[doc(alias("NoResolvePolicy", "PrewriteEncounterLockPolicy"))]
+    #[doc(alias = "TryResolvePolicy")]
     pub fn resolve_locks(mut self, on: bool) -> Self {
         self.locks_conflict = !on;
         self
@@ -327,6 +338,7 @@ impl TransactionOptions {
     /// })
     /// # }
     /// ```
+    #[doc(alias("CheckBySchemaVer", "SchemaLeaseChecker"))]
     pub fn commit_check(
         mut self,
         check: impl Fn(Timestamp) -> Result<()> + Send + Sync + 'static,
@@ -348,6 +360,7 @@ impl TransactionOptions {
     /// let options = TransactionOptions::optimistic()
     ///     .write_filter(|key, _value, _flags| !key.starts_with(b"tmp/"));
     /// ```
+    #[doc(alias("IsUnnecessaryKeyValue", "KVFilter"))]
     pub fn write_filter(
         mut self,
         is_sent: impl Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync + 'static,

@@ -117,6 +117,7 @@ impl Transaction {
     ///
     /// [`Error::InvalidArgument`] for [`Timestamp::MAX`], and below the start timestamp, where the
     /// commit looks for no conflicts. Reads fail if `read_ts` is in the future.
+    #[doc(alias = "SetSnapshotTS")]
     pub fn set_read_timestamp(&self, read_ts: Timestamp) -> Result<()> {
         let start_ts = self.start_timestamp();
         if read_ts == Timestamp::MAX {

@@ -31,6 +31,7 @@ impl Transaction {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
+    #[doc(alias("ErrNotExist", "IsErrNotFound"))]
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::Value);
         Ok(found.await?.map(value))
@@ -51,6 +52,8 @@ impl Transaction {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
+    #[doc(alias("BatchGetWithTier", "BufferBatchGetter"))]
+    #[doc(alias = "NewBufferBatchGetter")]
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -79,6 +82,7 @@ impl Transaction {
     /// Writes that the transaction makes during the scan are visible only in pages that have not
     /// been fetched yet. A write that was [undone](Self::rollback_to) is not returned. In a
     /// pipelined transaction the scan fails.
+    #[doc(alias = "Iter")]
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         self.scan_at_read_timestamp(range.into())
     }
@@ -86,6 +90,7 @@ impl Transaction {
     /// Returns a snapshot with the transaction's current [read timestamp](Self::read_timestamp) and
     /// read options, but without its writes. Options that are set on one do not change the other
     /// (client-go: `GetSnapshot`).
+    #[doc(alias = "GetSnapshot")]
     pub fn snapshot(&self) -> Snapshot {
         let mut call_options = self.options();
         let state = self.inner.reads.lock();
@@ -110,12 +115,13 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get); [`Error::Unsupported`] if TiKV is too old to return commit
-    /// timestamps.
+    /// As [`get`](Self::get); [`Unsupported`](crate::Error::Unsupported) if TiKV is too old to
+    /// return commit timestamps.
     ///
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
+    #[doc(alias = "WithReturnCommitTS")]
     pub async fn get_with_commit_ts(
         &self,
         key: impl Into<Key>,

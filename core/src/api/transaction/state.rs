@@ -11,6 +11,7 @@ use crate::txn::buffer::MemBuffer;
 impl Transaction {
     /// Returns the start timestamp: the transaction's id, and its initial
     /// [read timestamp](Self::read_timestamp).
+    #[doc(alias("GetStartTS", "StartTS"))]
     pub fn start_timestamp(&self) -> Timestamp {
         self.inner.start_ts
     }
@@ -20,12 +21,14 @@ impl Transaction {
     ///
     /// The values that [`get_for_update`](Self::get_for_update) has returned are visible at this
     /// timestamp. (client-go: `forUpdateTS`)
+    #[doc(alias = "GetForUpdateTS")]
     pub fn for_update_timestamp(&self) -> Timestamp {
         let locks = self.inner.written.locks();
         locks.map_or(self.start_timestamp(), |locks| locks.for_update_ts())
     }
 
     /// Returns the mode: optimistic, pessimistic or pipelined (client-go: `IsPessimistic`).
+    #[doc(alias("IsPessimistic", "IsPipelined", "Pipelined"))]
     pub fn mode(&self) -> Mode {
         self.inner.mode
     }
@@ -33,6 +36,7 @@ impl Transaction {
     /// Returns the number of keys that the transaction writes or locks, including those that it has
     /// [flushed](Self::flush). A key counts once in each flush, and the locks of a statement
     /// count once it is finished (client-go: `Len`).
+    #[doc(alias = "Len")]
     pub fn key_count(&self) -> u64 {
         self.totals().keys
     }
@@ -51,6 +55,7 @@ impl Transaction {
     ///
     /// The returned guard blocks all other calls of this transaction; do not hold it across an
     /// `await`.
+    #[doc(alias("GetMemBuffer", "GetMemDB", "RLock", "RUnlock"))]
     pub fn buffer(&self) -> impl DerefMut<Target = MemBuffer> + '_ {
         let mut buffer = self.lock();
         if self.has_ended() {

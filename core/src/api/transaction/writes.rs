@@ -29,6 +29,7 @@ impl Transaction {
     /// # Dropping the future
     ///
     /// The key may be locked until the transaction ends.
+    #[doc(alias = "Set")]
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
         self.write(&[(key.into(), Some(value.into()))], false).await
     }
@@ -69,8 +70,8 @@ impl Transaction {
     /// # Errors
     ///
     /// As [`put`](Self::put). After an error none of the values is written, unless the error comes
-    /// from a [`memory_hook`](TransactionOptions::memory_hook). A batch far above `txn.max_bytes`
-    /// is not read to its end, and the error has the size up to there.
+    /// from a [`memory_hook`](super::TransactionOptions::memory_hook). A batch far above
+    /// `txn.max_bytes` is not read to its end, and the error has the size up to there.
     ///
     /// # Dropping the future
     ///

@@ -44,22 +44,31 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     /// Another transaction committed a write to a key after this one began, or a newer transaction
     /// holds a lock on the key. Retry in a new transaction.
+    #[doc(alias("ErrWriteConflict", "ErrWriteConflictInLatch"))]
+    #[doc(alias = "IsErrWriteConflict")]
     WriteConflict(Box<WriteConflict>),
     /// An inserted key exists already.
+    #[doc(alias("ErrKeyExist", "IsErrKeyExist"))]
     KeyExists {
         /// The key.
         key: Key,
     },
     /// Waiting for this lock would cause a deadlock. The lock was not taken; earlier locks and
     /// writes remain. Roll back, and begin again.
+    #[doc(alias("ErrDeadlock", "OnDeadlock"))]
     Deadlock(Box<Deadlock>),
     /// Another transaction held a lock on a key for longer than the call could wait.
+    #[doc(alias("ErrLockAcquireFailAndNoWaitSet", "ErrLockWaitTimeout"))]
+    #[doc(alias = "ErrResolveLockTimeout")]
     Locked(Box<Locked>),
     /// An assertion about the existence of a key has failed.
+    #[doc(alias = "ErrAssertionFailed")]
     AssertionFailed(Box<AssertionFailed>),
     /// The transaction can't continue; a new one may succeed.
+    #[doc(alias = "ErrRetryable")]
     Restart {
         /// The reason, with TiKV's name for it if there is one.
+        #[doc(alias = "Retryable")]
         message: Arc<str>,
     },
     /// TiKV rejected the request with an error that is not retryable.
@@ -75,10 +84,18 @@ pub enum Error {
     /// ([`get_for_update`](crate::Transaction::get_for_update)). To learn the outcome without a
     /// retry, wait until the transaction's locks have expired, and then read a value that only it
     /// could have written.
+    #[doc(alias = "ErrResultUndetermined")]
     Undetermined(Box<Undetermined>),
     /// A region, a store or PD could not serve the call within its backoff budget.
+    #[doc(alias("ErrIsWitness", "ErrPDServerTimeout"))]
+    #[doc(alias("ErrRegionNotInitialized", "ErrRegionRecoveryInProgress"))]
+    #[doc(alias("ErrRegionUnavailable", "ErrTiFlashServerBusy"))]
+    #[doc(alias("ErrTiFlashServerTimeout", "ErrTiKVDiskFull"))]
+    #[doc(alias("ErrTiKVMaxTimestampNotSynced", "ErrTiKVServerBusy"))]
+    #[doc(alias("ErrTiKVServerTimeout", "ErrTiKVStaleCommand"))]
     Unavailable(Box<Unavailable>),
     /// The caller's deadline passed.
+    #[doc(alias("ErrQueryInterruptedWithSignal", "MaxExecTimeExceededSignal"))]
     DeadlineExceeded(Box<DeadlineExceeded>),
     /// A request failed with a transport error.
     Transport(Box<RequestFailure>),
@@ -90,9 +107,11 @@ pub enum Error {
     /// The client has reached one of its limits, which the message names:
     /// `Config::stores.max_in_flight`, `Config::txn.max_background_tasks` or
     /// `Config::requests.max_queued_bytes`.
+    #[doc(alias = "ErrTokenLimit")]
     TooManyRequests {
         /// The store. The limits of the whole client have none: 0 stands for tasks, and `u64::MAX`
         /// for bytes.
+        #[doc(alias = "StoreID")]
         store: u64,
         /// The limit in requests, tasks or bytes; `u32::MAX` if it is larger.
         limit: u32,
@@ -107,17 +126,22 @@ pub enum Error {
     /// TiKV returned a region error that the client does not retry: the request is too large, the
     /// region is in a flashback, or the caller has pinned the request to an outdated region epoch.
     /// As the cause of another error, it can be any of TiKV's region errors.
+    #[doc(alias = "ErrRegionFlashbackInProgress")]
+    #[doc(alias = "ErrRegionFlashbackNotPrepared")]
     Region(Box<RegionRefusal>),
     /// PD returned an error or an unusable response, or the client's keyspace is disabled. It is
     /// [temporary](Error::is_temporary) if it passes by itself, as a rate limit does.
+    #[doc(alias = "PDError")]
     Pd {
         /// The name of the request.
         call: &'static str,
         /// PD's error message.
+        #[doc(alias = "Err")]
         message: Arc<str>,
     },
     /// PD belongs to another cluster than when the client connected. Calls fail for as long as
     /// that is so.
+    #[doc(alias = "MismatchClusterID")]
     ClusterIdMismatch {
         /// The cluster of this client.
         expected: u64,
@@ -128,13 +152,16 @@ pub enum Error {
     },
     /// A key exceeds the maximum key size (`Config::requests.max_key_bytes`). Nothing was stored or
     /// sent.
+    #[doc(alias = "ErrKeyTooLarge")]
     KeyTooLarge {
         /// Bytes of the key.
+        #[doc(alias = "KeySize")]
         size: usize,
         /// Bytes allowed.
         limit: usize,
     },
     /// A key and its value exceed the maximum entry size. Nothing was stored or sent.
+    #[doc(alias = "ErrEntryTooLarge")]
     EntryTooLarge {
         /// The key.
         key: Key,
@@ -144,6 +171,7 @@ pub enum Error {
         limit: usize,
     },
     /// The writes of a transaction exceed the maximum transaction size.
+    #[doc(alias = "ErrTxnTooLarge")]
     TransactionTooLarge {
         /// Bytes of all keys and values.
         size: usize,
@@ -152,11 +180,13 @@ pub enum Error {
     },
     /// A pipelined transaction was given an empty value. TiKV cannot tell a flushed empty value
     /// from a deletion. All other transactions store empty values.
+    #[doc(alias = "ErrCannotSetNilValue")]
     EmptyValue {
         /// The key.
         key: Key,
     },
     /// The transaction has ended already.
+    #[doc(alias = "ErrInvalidTxn")]
     TransactionEnded,
     /// The transaction has exceeded its maximum age.
     TransactionTooOld {
@@ -167,6 +197,7 @@ pub enum Error {
     },
     /// PD's clock is too far behind the timestamp after which the transaction was to be committed
     /// ([`set_commit_after`](crate::Transaction::set_commit_after)).
+    #[doc(alias("ErrCommitTSLag", "IsErrorCommitTSLag"))]
     CommitTsLag {
         /// The timestamp that PD granted.
         commit_ts: Timestamp,
@@ -175,19 +206,26 @@ pub enum Error {
     },
     /// The timestamp is below the GC safe point, so versions may be missing: read at a newer one. A
     /// transaction that began there can't commit, since it could miss conflicts: begin a new one.
+    #[doc(alias("ErrGCTooEarly", "ErrTxnAbortedByGC"))]
     SnapshotTooOld {
         /// The read timestamp, or the start timestamp of the transaction.
+        #[doc(alias("TxnStartTS", "TxnStartTSTime"))]
         start_ts: Timestamp,
         /// The safe point of the cluster's transactions.
+        #[doc(alias("GCSafePoint", "TxnSafePoint", "TxnSafePointTime"))]
         safe_point: Timestamp,
     },
     /// An argument or a combination of options is invalid.
+    #[doc(alias("ErrFutureTSRead", "ErrLatestStaleRead"))]
+    #[doc(alias = "ErrLockOnlyIfExistsNoPrimaryKey")]
     InvalidArgument {
         /// A description of the problem.
+        #[doc(alias("CurrentTS", "ReadTS"))]
         message: Arc<str>,
     },
     /// The client is closed, or the runtime on which it was connected has ended. Tests that each
     /// start their own runtime must each connect their own client.
+    #[doc(alias = "ErrTiDBShuttingDown")]
     Closed,
     /// A [spawned task](crate::Runtime::spawn) or a
     /// [`commit_check`](crate::TransactionOptions::commit_check) has panicked.
@@ -202,6 +240,7 @@ pub enum Error {
     },
     /// A response violates the protocol. This is a bug in the server or in this client; please
     /// report it.
+    #[doc(alias = "ErrBodyMissing")]
     Protocol {
         /// A description of the problem.
         message: Arc<str>,
@@ -278,6 +317,7 @@ impl Error {
     }
 
     /// Whether the transaction may or may not be committed.
+    #[doc(alias("GetRPCError", "GetUndeterminedErr", "IsErrorUndetermined"))]
     pub fn is_undetermined(&self) -> bool {
         matches!(self, Error::Undetermined(_))
     }
@@ -442,6 +482,7 @@ pub struct Unavailable {
     /// The last error before giving up.
     pub last: Error,
     /// The causes of the last attempts, oldest first.
+    #[doc(alias = "MaxRecordBackoffErrCount")]
     pub recent: Vec<Arc<str>>,
 }
 
@@ -479,6 +520,7 @@ impl fmt::Display for Unavailable {
 
 impl Unavailable {
     /// An error after `attempts` attempts and `waited` of backoff, most of it because of `reason`.
+    #[doc(alias = "NewErrPDServerTimeout")]
     pub fn new(
         reason: BackoffKind,
         attempts: u32,

@@ -49,6 +49,7 @@ use crate::wire::{Command, Response};
 ///     client.with_interceptor(ReadOnly)
 /// }
 /// ```
+#[doc(alias("NewRPCInterceptor", "RPCInterceptor"))]
 pub trait Interceptor: Send + Sync + 'static {
     /// Runs before a request is sent. An interceptor can change its
     /// [resource tag](RequestInfo::resource_tag) (client-go: `ResourceGroupTagger`).
@@ -73,6 +74,7 @@ pub trait Interceptor: Send + Sync + 'static {
     /// # Errors
     ///
     /// The request is not sent, and the call fails with this error.
+    #[doc(alias("RPCInterceptorFunc", "ResourceGroupTagger", "Wrap"))]
     fn before_request(&self, request: &mut InterceptedRequest<'_>) -> Result<()> {
         self.on_request(&mut request.info)
     }
@@ -149,6 +151,7 @@ pub struct InterceptedRequest<'a> {
     /// group (client-go: `Penalty`).
     pub penalty: Option<Consumption>,
     /// The trace that the request belongs to (client-go: `SetTraceControlExtractor`).
+    #[doc(alias("SetTraceControlExtractor", "TraceControlExtractorFunc"))]
     pub trace: Option<TraceContext>,
     message: &'a Command,
     /// The context before any change.

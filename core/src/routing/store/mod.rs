@@ -111,13 +111,16 @@ pub(crate) struct Label {
 /// The storage engine of a store, from its label `engine`. (client-go: `tikvrpc.EndpointType`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
+#[doc(alias("EndpointType", "IsTiFlashRelatedType", "Name"))]
 pub enum Engine {
     /// TiKV: rows, for reads and writes.
     #[default]
     Tikv,
     /// TiFlash: columns, for coprocessor and MPP requests.
+    #[doc(alias = "EngineLabelTiFlash")]
     Tiflash,
     /// TiFlash without data of its own.
+    #[doc(alias = "EngineLabelTiFlashCompute")]
     TiflashCompute,
 }
 

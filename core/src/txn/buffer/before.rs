@@ -17,6 +17,7 @@ use crate::base::{Error, KeyRange, Result};
 /// [`Error::InvalidArgument`] once the view is invalid: after a write outside of all
 /// stages, and after the outermost stage was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias("BatchSnapshotBufferGetter", "MemBufferSnapshot"))]
 pub struct BufferSnapshot {
     seq: u64,
 }
@@ -24,6 +25,7 @@ pub struct BufferSnapshot {
 impl MemBuffer {
     /// The view from before the outermost open stage, or of the current state if none is open
     /// (client-go: `GetSnapshot`).
+    #[doc(alias = "GetSnapshot")]
     pub fn snapshot(&self) -> BufferSnapshot {
         BufferSnapshot {
             seq: self.snapshot_seq,
@@ -45,6 +47,7 @@ impl MemBuffer {
 
     /// The value of `key` in `snapshot`, `None` if there was neither value nor deletion. A deletion
     /// is returned as an empty value: see [`lookup_at`](Self::lookup_at).
+    #[doc(alias = "SnapshotGetter")]
     pub fn get_at(&self, snapshot: &BufferSnapshot, key: &[u8]) -> Result<Option<Bytes>> {
         self.check_values()?;
         let position = self.check_snapshot(snapshot)?;
@@ -56,6 +59,8 @@ impl MemBuffer {
     /// with [`Iterator::rev`] (client-go: `ForEachInSnapshotRange`). A deletion is returned as an
     /// empty value; [`cursor_at`](Self::cursor_at) with [`next_writes`](Self::next_writes) tells
     /// them apart.
+    #[doc(alias("ForEachInSnapshotRange", "SnapshotIter"))]
+    #[doc(alias = "SnapshotIterReverse")]
     pub fn iter_at(
         &self,
         snapshot: &BufferSnapshot,

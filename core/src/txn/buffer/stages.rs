@@ -36,6 +36,7 @@ impl StageHandle {
 ///
 /// Of two checkpoints that a buffer can still revert to, the earlier one is less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(alias("IsSamePosition", "LessThan", "MemDBCheckpoint"))]
 pub struct Checkpoint {
     serial: u64,
     /// Tells most checkpoints of other buffers apart.
@@ -126,6 +127,7 @@ impl MemBuffer {
     ///
     /// Fails with [`Error::InvalidArgument`] if the buffer was reverted to an earlier state
     /// since, or if the checkpoint lies before the beginning of an open stage.
+    #[doc(alias = "RevertToCheckpoint")]
     pub fn revert_to(&mut self, checkpoint: Checkpoint) -> Result<()> {
         self.check_open()?;
         let found = self

@@ -56,8 +56,10 @@ use crate::wire::{Command, Response};
 /// `RPCContext`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias("RPCContext", "ResponseExt"))]
 pub struct Reply<T> {
     /// The response.
+    #[doc(alias = "Resp")]
     pub message: T,
     /// The id of the region that served the request, `None` if the request went to a store.
     pub region: Option<u64>,
@@ -67,6 +69,7 @@ pub struct Reply<T> {
     /// The id of the store that responded.
     pub store: u64,
     /// The address of that store.
+    #[doc(alias("Addr", "GetStoreAddr"))]
     pub address: Arc<str>,
     /// The number of requests sent, without those that resolved locks.
     pub attempts: u32,

@@ -99,6 +99,9 @@ macro_rules! catalogue {
         #[derive(Clone, Debug, PartialEq)]
         #[non_exhaustive]
         #[allow(clippy::large_enum_variant, missing_docs)]
+        #[doc(alias("BatchCop", "CmdType", "Cop", "DebugGetRegionProperties"))]
+        #[doc(alias("EstablishMPPConn", "IsDebugReq", "IsMPPAlive"))]
+        #[doc(alias("LockWaitInfo", "Req", "StoreSafeTS", "Type"))]
         pub enum Command {
             $( $variant($request), )*
             $( $pd_variant($pd_request), )*
@@ -152,6 +155,7 @@ macro_rules! catalogue {
 
             /// Puts a context into the body itself, for servers that take whole requests.
             /// Requests to PD, and health checks, have none.
+            #[doc(alias = "AttachContext")]
             pub fn set_context(&mut self, context: Box<kvrpcpb::Context>) {
                 match self {
                     $( Command::$variant(request) => request.context = Some(context), )*

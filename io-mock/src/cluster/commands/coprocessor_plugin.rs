@@ -60,9 +60,11 @@ use crate::cluster::types::StoreId;
 /// A handler of coprocessor requests, which stands for a database's extensions of TiKV. A method
 /// that returns `None` does not support the request, and the store returns the error of a TiKV
 /// without the plugin.
+#[doc(alias = "CoprRPCHandler")]
 pub trait CoprocessorPlugin: Send + Sync {
     /// Handles a coprocessor request. The region has been checked, and no lock blocks a read of the
     /// ranges.
+    #[doc(alias = "HandleCmdCop")]
     fn coprocessor(
         &self,
         context: &PluginRequest<'_>,
@@ -73,6 +75,7 @@ pub trait CoprocessorPlugin: Send + Sync {
     }
 
     /// Handles a streaming coprocessor request. By default the stream has one response.
+    #[doc(alias = "HandleCopStream")]
     fn coprocessor_stream(
         &self,
         context: &PluginRequest<'_>,
@@ -96,6 +99,7 @@ pub trait CoprocessorPlugin: Send + Sync {
     /// path. A unary call returns the first message, a streaming call returns all. Nothing has been
     /// checked. The client sends MPP requests only to stores with the label `engine=tiflash`.
     /// Streaming calls arrive only over gRPC, not from an in-process client.
+    #[doc(alias = "HandleBatchCop")]
     fn call(
         &self,
         context: &PluginRequest<'_>,
@@ -125,6 +129,7 @@ impl fmt::Debug for PluginHandle {
 
 /// The context of a request, and access to the data.
 #[derive(Clone, Copy, Debug)]
+#[doc(alias = "RPCSession")]
 pub struct PluginRequest<'a> {
     /// The current time.
     pub now_ms: u64,
@@ -138,6 +143,7 @@ impl PluginRequest<'_> {
     /// The values of the keys in `[start, end)` at a version, without checking locks and regions. A
     /// lagging store returns the data it has. As in TiKV's coprocessor, an empty `end` is the
     /// lowest key, so the range is empty.
+    #[doc(alias = "GetMVCCStore")]
     pub fn scan(&self, version: u64, start: &[u8], end: &[u8]) -> Vec<(Bytes, Bytes)> {
         let (no_locks, open) = (BTreeMap::new(), Bytes::new());
         let everything = Reader {

@@ -40,6 +40,7 @@ use super::connector::BoxStream;
     derive(serde::Deserialize),
     serde(try_from = "Files")
 )]
+#[doc(alias = "Security")]
 pub struct Tls {
     ca: Pem,
     /// A certificate and its key.
@@ -74,6 +75,7 @@ impl Tls {
     }
 
     /// Trusts servers whose certificate was signed by one of the authorities in this file.
+    #[doc(alias("ClusterSSLCA", "NewSecurity"))]
     pub fn ca_file(path: impl Into<PathBuf>) -> Self {
         Tls::new(Pem::File(path.into()))
     }
@@ -85,6 +87,7 @@ impl Tls {
 
     /// Presents the client certificate in this file to servers that request one.
     #[must_use]
+    #[doc(alias("ClusterSSLCert", "ClusterSSLKey"))]
     pub fn identity_files(
         mut self,
         certificate: impl Into<PathBuf>,

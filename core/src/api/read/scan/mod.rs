@@ -69,6 +69,7 @@ use crate::txn::buffer::UndoMark;
 ///
 /// Ends the scan; its requests in flight are cancelled.
 #[must_use = "a scan reads nothing before rows are taken from it"]
+#[doc(alias("Close", "Scanner"))]
 pub struct Scan {
     /// The position after the fetched rows.
     cursor: ScanCursor,
@@ -145,6 +146,7 @@ impl Scan {
     }
 
     /// Returns the rows in descending key order.
+    #[doc(alias("IterReverse", "ReverseScan"))]
     pub fn reverse(mut self) -> Self {
         self.cursor.reverse = true;
         self.fetcher.parts.clear();
@@ -152,6 +154,7 @@ impl Scan {
     }
 
     /// Fetches only the keys. The values of the rows are empty.
+    #[doc(alias("ScanKeyOnly", "SetKeyOnly"))]
     pub fn keys_only(mut self) -> Self {
         (self.cursor.keys_only, self.plan.keys_only) = (true, true);
         self
@@ -164,6 +167,7 @@ impl Scan {
     ///
     /// TiKV does not limit the bytes of a page. Set a small number if rows of hundreds of KiB
     /// follow many small ones. That also limits [reading ahead](Self::prefetch).
+    #[doc(alias = "SetScanBatchSize")]
     pub fn page_size(mut self, rows: u32) -> Self {
         self.plan.page_size.set(rows);
         self
@@ -193,6 +197,7 @@ impl Scan {
     /// Returns approximately every `step`-th row, for statistics. TiKV restarts the count for each
     /// page, and returns locked rows regardless of the step. Other scans than those of snapshots
     /// fail as invalid (client-go: `SetSampleStep`).
+    #[doc(alias = "SetSampleStep")]
     pub fn sample(mut self, step: u32) -> Self {
         self.cursor.sample_step = step;
         self
@@ -234,6 +239,7 @@ impl Scan {
     ///
     /// Loses no row. The next call has a new timeout, unless dropped calls have together waited
     /// that long for the row: a loop around `select!` still detects an outage.
+    #[doc(alias("Next", "Valid"))]
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
         self.begin_call();
         let call = ScanCall(self);
