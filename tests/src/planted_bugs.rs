@@ -2,8 +2,11 @@
 //! finds them.
 //!
 //! They are compiled into builds with debug assertions, and into others with the feature
-//! `mutations`. A table of the book, `docs/src/mutations.md`, names the run that finds each; it is
-//! read here and compared with the code.
+//! `mutations`. The table in `planted_bugs.md` names the run that finds each; it is read here and
+//! compared with the code.
+//!
+//! This package enables the feature `debug-mutations`, and so does any build with `--workspace`.
+//! `just sim`, `just replay`, `just search` and `.ci/run` enable `mutations`.
 
 use std::fmt;
 use std::ops::Range;
@@ -135,7 +138,7 @@ impl Mistake {
         Mistake::all().map(Mistake::name)
     }
 
-    /// The row of this mistake in the book's table.
+    /// The row of this mistake in the table.
     pub fn row(self) -> Option<Row> {
         table()
             .ok()?
@@ -151,8 +154,8 @@ impl Mistake {
         result.err().map(|failure| Found { workload, failure })
     }
 
-    /// The run of the book's table if that still finds the mistake, else the first of these seeds that does: of the
-    /// same workload, or else of any.
+    /// The run of the table if that still finds the mistake, else the first of these seeds that
+    /// does: of the same workload, or else of any.
     pub fn search(self, seeds: Range<u64>) -> Option<Found> {
         let known = self.row().into_iter();
         let like_known = known.flat_map(|Row { workload, seed, .. }| {
@@ -187,7 +190,7 @@ impl FromStr for Mistake {
     }
 }
 
-/// A row of the book's table.
+/// A row of the table in `planted_bugs.md`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     /// The mistake.
@@ -246,13 +249,13 @@ impl FromStr for Row {
     }
 }
 
-/// The rows of the book's table.
+/// The rows of the table in `planted_bugs.md`.
 ///
 /// # Errors
 ///
 /// One that can't be read.
 pub fn table() -> Result<Vec<Row>, String> {
-    include_str!("../../docs/src/mutations.md")
+    include_str!("planted_bugs.md")
         .lines()
         .filter(|line| line.starts_with("| `"))
         .map(str::parse)
@@ -264,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_of_the_book_names_every_mistake_and_no_other() {
+    fn the_table_names_every_mistake_and_no_other() {
         let rows = table().unwrap();
         let told: Vec<(&str, &str)> = rows
             .iter()

@@ -27,6 +27,27 @@
 //!
 //! `transactions`, `raw_calls` and `constant_total::constant_total` fail if the history
 //! contains nothing for them to check.
+//!
+//! # Exceptions
+//!
+//! The checks accept what TiKV or a fault makes unavoidable. These exceptions are shared; each
+//! workload describes its own.
+//!
+//! - A leader can serve a stale read above its safe timestamp to a client that took it for a
+//!   follower. The read can miss an async commit, so stale reads at that timestamp are excused
+//!   (`sim::state::stale_reads`).
+//! - A paused client gets no timers. Its calls may outlive their timeout until it resumes.
+//! - A transaction that has deleted its own insert may leave no `Delete` record (`txn_outcome`).
+//! - The `for_update_ts` of a dropped lock call is not known. A commit that only locks the key may
+//!   then overlap an earlier write (`isolation`).
+//! - TiKV applies each copy of a raw write, so each further copy counts as a write of its own. A
+//!   key counts as linearizable if the search for an order, which is exponential, exceeds its limit
+//!   of steps (`raw`).
+//! - A call may send a few requests with a stale epoch, and commits, flushes and rollbacks may send
+//!   more requests a second than other calls (`sim::protocol_checks`).
+//! - Right after the faults, a lost request or an unfinished transaction can still be in the way.
+//!   Work is then repeated after up to 100 conflicts or `Locked` errors. `Locked` after a long wait
+//!   passes only in the first 60 s (`workload::recorded_client`).
 
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod append;

@@ -2,6 +2,10 @@
 //! options it has set, and checks the duration, the error and the metrics of each call.
 //!
 //! The macros take the recorded name from the call itself, so the two can't differ.
+//!
+//! `Unsupported` passes only for a call and a server in the table of `refusals`. If a client has
+//! metrics, each failed call must count once. In half of the runs of `admin` and `combined`,
+//! clients have drawn options and metrics.
 
 use std::future::poll_fn;
 use std::sync::Arc;

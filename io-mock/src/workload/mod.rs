@@ -31,7 +31,17 @@
 //! The seed also draws the versions of the servers, and rolling upgrades. A client may refuse
 //! only a call that uses a feature, and only while a server lacks that.
 //!
-//! Seeds whose last digit is 2 run without faults and upgrades. No lock may then be left or expire.
+//! # Runs without faults
+//!
+//! Seeds whose last digit is 2 run without faults and upgrades; so does every seed with `--faults
+//! none` and `--server-version`. Calls can still time out. These runs have more violations:
+//!
+//! - "lock left after a rollback": `rollback` has returned before its timeout, and the transaction
+//!   still has a lock.
+//! - "lock left without faults": all transactions have ended, and their clients do not remove all
+//!   locks.
+//! - "waited for a lock to expire": a transaction finds another's lock expired. Locks live for at
+//!   least 5 s in these runs, or 3 s without heartbeats. `sim::lock_expiry` has the exceptions.
 
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod admin;

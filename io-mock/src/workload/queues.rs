@@ -3,6 +3,9 @@
 //!
 //! A queue has two counters, and an item for each number between them. Clients lock keys in any
 //! order, so some deadlock.
+//!
+//! The workload also checks that deadlocks are detected, that the order holds with joined lock
+//! calls, and that `skip_locked` returns only locked rows.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

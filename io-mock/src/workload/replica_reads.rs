@@ -3,6 +3,11 @@
 //!
 //! Stores have labels, and regions advance the safe timestamps up to which replicas serve stale
 //! reads.
+//!
+//! A request that is lost on an open connection, or whose store has no quorum, waits for
+//! `requests.timeout`. So such connections are reset when the faults end, before the workload
+//! demands progress. A stale read on an unknown leader is excused only if its region later gets a
+//! commit at or below its timestamp.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -15,6 +15,7 @@
 //!
 //! `--mutate` and `--search` need the planted bugs, which a release build has only with the feature
 //! `mutations`. Under `cargo run`, the program builds and runs itself again with that feature.
+//! Started without Cargo, it fails with an error that names the feature.
 //!
 //! The first run that fails is made smaller: fewer clients, operations and fault events. The command that
 //! repeats the smaller run is printed.

@@ -145,11 +145,12 @@ mod tests {
     }
 
     #[test]
-    fn the_book_names_every_fault() {
-        let book = include_str!("../../../docs/src/faults.md");
+    fn the_documentation_names_every_fault() {
+        let source = include_str!("../../../io-mock/src/sim/fault_plan/list.rs");
+        let (docs, _) = source.split_once("pub enum Fault {").unwrap();
         for fault in Fault::ALL {
             let name = fault.name().replace(' ', "-");
-            assert!(book.contains(&format!("`{name}`")), "the book lacks {name}");
+            assert!(docs.contains(&format!("`{name}`")), "`Fault` lacks {name}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The proof that the checks find real mistakes: replays the book's table of planted bugs.
+//! The proof that the checks find real mistakes: replays the table of planted bugs.
 
 use tikv_mock::sim::FailureKind;
 

@@ -13,6 +13,29 @@ use crate::sim::rng::{Ppm, SimRng};
 macro_rules! faults {
     ($( $(#[$doc:meta])* $fault:ident = $name:literal, )*) => {
         /// A kind of fault that the simulator can inject.
+        ///
+        /// [`Faults`] is parsed from these names, which `--faults` and `--fault-events` also take:
+        ///
+        /// - Network: `drop-request`, `drop-response`, `delay`, `duplicate`, `connection-reset`,
+        ///   `link-partition`, `half-open`, `close-stream`.
+        /// - Regions: `split`, `multi-split`, `merge`, `region-change-at-request`,
+        ///   `epoch-change-in-write`, `relocate-region`, `flashback`.
+        /// - Replicas: `add-or-remove-peer`, `learner-and-witness`, `lagging-follower`,
+        ///   `leader-behind-on-split`.
+        /// - Leaders: `transfer-leader`, `slow-leader-transfer`, `no-leader`, `leader-step-down`,
+        ///   `store-partition`, `unsafe-recovery`.
+        /// - Stores: `store-restart`, `store-crash-in-write`, `graceful-shutdown`, `slow-store`,
+        ///   `busy-store`, `disk-full`, `store-address-change`, `add-or-remove-store`.
+        /// - PD: `PD-leader-change`, `PD-leader-partition`, `PD-outage`, `PD-rate-limit`,
+        ///   `PD-HTTP-rate-limit`, `etcd-failure`, `keyspace-disabled`, `PD-not-bootstrapped`,
+        ///   `PD-unknown-leaders`, `PD-membership-change`, `stale-PD`, `PD-partial-split`.
+        /// - Timestamps: `TSO-jump`, `TSO-regression`, `slow-TSO`, `TSO-rate-limit`,
+        ///   `TSO-service-change`.
+        /// - Transactions: `competing-transactions`, `max-ts-not-synced`, `async-apply`, `GC`.
+        /// - Clients: `client-pause`, `client-crash`, `drop-future`.
+        ///
+        /// Wrong clocks of clients and stores, and resource groups that run out of units, are not
+        /// simulated.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum Fault {
@@ -41,6 +64,8 @@ faults! {
     /// A message is delayed, sometimes beyond every deadline.
     Delay = "delay",
     /// A request arrives twice, the second time perhaps much later.
+    ///
+    /// The copy is up to 70 s late. A write is repeated only if the first one took effect.
     Duplicate = "duplicate",
     /// A connection is reset with requests in flight.
     ConnectionReset = "connection reset",
@@ -128,26 +153,41 @@ faults! {
     /// PD learns of one part of a split long before the others.
     PdPartialSplit = "PD partial split",
     /// Other clients run transactions of all commit protocols and may crash during them.
+    ///
+    /// They write the values that are already there, unless the test calls
+    /// [`Sim::allow_competing_writes`](crate::sim::Sim::allow_competing_writes).
     CompetingTxns = "competing transactions",
     /// The `max_ts` of a new leader is not synchronized yet.
+    ///
+    /// It affects all async and one-phase commits.
     MaxTsNotSynced = "max-ts not synced",
     /// A write is acknowledged before it is applied.
+    ///
+    /// It affects all async and one-phase commits.
     AsyncApply = "async apply",
     /// GC removes old versions while older transactions are running.
+    ///
+    /// It moves the safe point, and the cluster then refuses older reads. Once a change feed has
+    /// been opened, it removes no more versions: a feed's scan can't be refused as a read is.
     Gc = "GC",
     /// The timestamp microservice is switched on or off, or its primary fails.
     TsoServiceChange = "TSO service change",
     /// Clients can't reach the leader of PD. The other members can.
     PdLeaderPartition = "PD leader partition",
     /// One response of PD has timestamps that are not above one that its client has already.
+    ///
+    /// Any member may send it. Other low timestamps are not simulated: no client can detect them.
     TsoRegression = "TSO regression",
     /// PD refuses a new stream of timestamps because of its rate limit.
     TsoRateLimit = "TSO rate limit",
     /// PD's HTTP API rejects requests with the status 429 because of its rate limit.
     PdHttpRateLimit = "PD HTTP rate limit",
     /// PD's requests to etcd fail for a while. A write that fails may have been applied.
+    ///
+    /// Most of them fail, for up to 3 s at a time. As in PD, the handler decides whether the error
+    /// is in the header, a gRPC status or the HTTP status 500. Watches do not fail.
     EtcdFailure = "etcd failure",
-    /// The keyspace of the clients is disabled for a while. It needs
+    /// The keyspace of the clients is disabled for up to 2 minutes. It needs
     /// [`Sim::allow_disabled_keyspace`](crate::sim::Sim::allow_disabled_keyspace).
     KeyspaceDisabled = "keyspace disabled",
 }

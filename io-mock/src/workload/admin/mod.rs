@@ -9,6 +9,16 @@
 //! In half of the runs, the clients have other options than the defaults, and metrics. Half of
 //! their tasks are then about options.
 //!
+//! The checks have these exceptions:
+//!
+//! - A repeated request to PD or a merge can undo the effect of a call. So the removal of a barrier
+//!   or a resource group, the renewal of a left barrier and the scattering of a region are checked
+//!   only without faults, and the bounds of a split only without merges.
+//! - The prewrites of a failed or dropped commit may go on in the background, so later calls of
+//!   that client may fail with `TooManyRequests`.
+//! - After the faults, a task may still fail three times. A call may take `DESTROY_TIMEOUT` longer
+//!   than in other workloads, since a request of `unsafe_destroy_range` may be lost.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `data` | the keys, and the check that nothing else was deleted |

@@ -5,6 +5,13 @@
 //! A run has two parts. In the first no request is lost, so it can also check how long calls wait,
 //! and that no lock is left. The second has the faults of the seed.
 //!
+//! In the first part, `skip_locked` may wait for 300 ms, because the `commit` of an async commit
+//! that it meets may have returned already. A read may wait for 10 s. The disturbances of that part
+//! are not fault events, so a reduced run keeps them.
+//!
+//! Dropped calls of a scan may together wait a whole timeout for one row. The next call may then
+//! time out early, because a loop around `select!` must notice an outage.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `mix` | the keys, and how often a run makes each call |

@@ -5,6 +5,9 @@
 //! fail only for a documented cause. After the faults, each feed must pass the last commit. No
 //! other client removes the abandoned locks for it.
 //!
+//! A feed must also keep the order and the old values of its changes, and stay within `max_bytes`.
+//! GC must not pass a feed that has a barrier, and a dropped feed must leave no call open.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `keys` | the keys and the ranges |

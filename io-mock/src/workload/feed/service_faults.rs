@@ -1,4 +1,8 @@
 //! The faults that only the change data service has. Each run enables a random part of them.
+//!
+//! They are broken and silent calls, ended and refused registrations, held scans, withheld resolved
+//! timestamps, remembered locks that are gone, and low limits for memory and scans. They are not
+//! fault events, so a reduced run keeps them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

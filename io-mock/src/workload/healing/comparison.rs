@@ -2,6 +2,11 @@
 //!
 //! Both clients run each [probe](Probe), with one key in each region. A probe is repeated until the
 //! survivor has the result of the new client, and needs no kind of request more often.
+//!
+//! The new client has the options of the survivor. Forwarded requests and replica reads are kinds
+//! of their own. Another result after `SAME_RESULTS` is the violation "client does not heal", and
+//! more requests after `SAME_SPEED` are "client stays slower". A real driver gets 180 s more for
+//! both, since nothing repairs some of its connections.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,6 +4,14 @@
 //! The other workloads end with the same comparison in a part of their runs, when their clients
 //! have been idle for some time.
 //!
+//! Besides the comparison, this workload has two violations. `call!` judges `Unsupported`.
+//!
+//! - "passing fault reported as final": an error is not temporary, undetermined or retryable, and
+//!   neither a flashback nor the disabled keyspace has caused it. The other workloads check only
+//!   that an error from etcd or a rate limit is temporary or undetermined.
+//! - "state of the keyspace missed": the survivor does not fail like `connect` within 75 s after
+//!   its keyspace is disabled, or does not succeed 10 s after it is enabled.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `probes` | the calls |

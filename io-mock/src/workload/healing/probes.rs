@@ -2,6 +2,10 @@
 //!
 //! A probe has the same result whichever client runs it, and however often. One that writes reads
 //! its keys back, so that its result shows whether the write has taken effect.
+//!
+//! The probes cover timestamps, reads and scans, follower and stale reads, commits of each mode,
+//! locks, raw calls, GC state and barriers, requests to PD over gRPC and HTTP, and the calls that
+//! need newer servers.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
