@@ -11,6 +11,9 @@
 //! | [`script`] | the input, taken byte by byte |
 //!
 //! A law that does not hold is a panic; so is an operation that never ends.
+//!
+//! The corpus of each target is in `fuzz/corpus`. Its archive is reduced with libFuzzer's
+//! `-set_cover_merge=1 -use_counters=0`.
 
 #![forbid(unsafe_code)]
 

@@ -1,6 +1,19 @@
 //! Every test of client-go, every test of the servers that the simulated cluster is held to, and
 //! every known incident of other clients is accounted for: by a test here that exists, or as
-//! impossible, with the reason. `docs/src/testing.md` describes the tables.
+//! impossible, with the reason.
+//!
+//! The tables are in `tests/tests/data`. The last column of a row is `path::function` or `n/a:
+//! reason`.
+//!
+//! - `client-go-tests.tsv`: all tests of client-go at `b75f6ef`.
+//! - `server-tests.tsv`: a selection of the servers' tests.
+//! - `incidents.tsv`: known bugs of other clients.
+//! - `mutations.tsv`: one-off bugs.
+//!
+//! `just parity CHECKOUT -write` adds the new tests and names of client-go to their tables. Those
+//! rows are `pending`, and fail the tests until they are filled in. The names, fields too, are in
+//! `client-go-api-map.tsv`, whose paths a test compiles from outside the crate, and in
+//! `client-go-metrics.tsv`, whose metrics and labels a test looks for in a scrape.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -10,6 +10,10 @@
 //!
 //! `v8.5.7` has recordings of that release: the scenarios whose responses differ from those of
 //! `master`, a few for each command and kind of difference, and every tenth of the others.
+//!
+//! Responses are compared byte for byte, apart from times, execution details and message texts. The
+//! recordings contain no deadlocks. To replay others, run `cargo run --release -p tikv-tests --bin
+//! golden -- FILES`, with `--server-version` if they are not from `master`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

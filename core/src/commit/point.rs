@@ -1,5 +1,11 @@
 //! The commit point: once it is passed, the transaction may be committed, even if the call returns
 //! an error. The [parent module](super) has the diagram.
+//!
+//! Each request that may commit is marked before it is sent. A caller that times out can forbid the
+//! rest, so every error but `Undetermined` is definite.
+//!
+//! The commit of the primary is idempotent. So it is retried, and a response also decides the
+//! earlier attempts; a transport error decides nothing.
 
 use std::fmt;
 

@@ -4,6 +4,8 @@
 //! not recognize a repeated one. Either would restore the deleted value. The check at the start of
 //! the commit does not rule that out, since the waits for PD, locks and busy stores come after it.
 //! So a prewrite that may commit is checked again if it is a resend or its transaction is old.
+//!
+//! The client cannot stop a request that the network delays until GC has passed it.
 
 use std::sync::Arc;
 

@@ -22,6 +22,9 @@ use crate::wire::{Command, HttpRequest, HttpResponse, Response};
 ///
 /// More kinds may be added. A driver that does not know one drops its responder, and the call
 /// fails.
+///
+/// An action borrows its request, and only the context is built for each attempt. So a retry copies
+/// nothing.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Action<'a> {

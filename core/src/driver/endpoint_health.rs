@@ -8,6 +8,9 @@
 //!
 //! Only reads that could go to another store are counted, each in the counters of its own store.
 //! Once per round, [`compare`] collects the counters. (client-go: `StoreHealthStatus`)
+//!
+//! Latency is compared with the median of the stores, because a comparison with a store's own past
+//! alone misses constant slowness.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -6,11 +6,16 @@
 //! - [`Driver::start`] receives one [`Action`] and a [`Responder`], and returns without waiting.
 //! - The driver completes the responder with the [`Reply`] that the action names: at once or later,
 //!   on any thread, and for a request no later than its deadline. Dropping the responder fails the
-//!   action.
+//!   action, with an unknown outcome.
 //! - A [`TransportError`] must say truthfully whether the request [may have been
-//!   sent](TransportError::may_have_been_sent). The outcome of commits depends on it.
+//!   sent](TransportError::may_have_been_sent). The outcome of commits depends on it. If in doubt,
+//!   say that it was sent: otherwise a commit that TiKV applies could be reported as failed.
+//! - A request with [`Rpc::via`] goes to that server, with the gRPC metadata `tikv-forwarded-host`
+//!   or `pd-forwarded-host` set to [`Rpc::to`]. Errors name the server that was contacted.
 //! - After [`Driver::cancel`], the reply is ignored.
 //! - [`Driver::spawn`] runs background tasks until they end or the driver is dropped.
+//! - A closed driver completes all pending actions: sleeps with [`Reply::Woke`], and the others
+//!   with [`TransportError::Closed`].
 //! - [`Driver::now`] is the core's only clock, and [`Driver::seed`] its only source of randomness.
 //!
 //! # A driver for raw clients
@@ -94,6 +99,7 @@
 // request_stream   the request side of a bidirectional call
 // io               `Io`: the core's side, which turns actions into futures
 // endpoint_health  the slowness signals of a store, which its `Endpoint` holds
+// expected_wait    the waits that a call expects
 // task_progress    the progress of a background task, which its `Io` holds
 // test_driver      the driver of unit tests
 pub(crate) mod action;

@@ -10,8 +10,8 @@
 //! | `forward` | reaching an unreachable leader through another store |
 //!
 //! A new read option needs a field and a check in `read_options`, and a setter in
-//! `api/read/options.rs` and `api/send.rs`. If it affects the choice of replica, it also goes
-//! into `SelectorOptions`; if TiKV must see it, into `wire/context.rs`.
+//! `api/read/options.rs`. If it affects the choice of replica, it also goes into
+//! `SelectorOptions`; if TiKV must see it, into `wire/context.rs`.
 
 mod forward;
 mod read_options;

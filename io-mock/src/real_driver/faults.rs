@@ -25,6 +25,7 @@ pub(super) enum NetworkFault {
     ResetStreams,
     ErrorTrailers,
     MalformedTrailers,
+    /// A proxy that responds only to pings.
     Mute,
 }
 

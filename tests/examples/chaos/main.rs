@@ -9,6 +9,15 @@
 //! It starts its own servers on loopback, and touches no other process. Each round runs one
 //! workload on the emptied cluster. It ends with 0 if all rounds have passed, and otherwise with 1.
 //!
+//! The workload is `txn-register`, `mixed`, `bank` or `append`, with six clients and a change feed.
+//! Meanwhile a store and a member of PD are killed or paused for up to 12 s at a time. Depending on
+//! the seed, clients also crash and drop calls.
+//!
+//! The simulator's checkers compare the history and the feed with the versions that the stores
+//! list. Calls may be 2 s late, and single requests are not checked. A server that ends by itself
+//! fails the run, except for one known crash of PD, which is counted. A failed run keeps its
+//! folder: the faults, the transactions, the versions, and the logs of clients and servers.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `servers` | the processes of PD and TiKV |
@@ -57,7 +66,7 @@ struct Args {
     /// The seed of the first round. It repeats the choices, but not the timing. Default: the time.
     #[arg(long)]
     seed: Option<u32>,
-    /// Plant this bug in the client; see the book's page on planted bugs.
+    /// Plant this bug in the client; tests/src/planted_bugs.md has the names.
     #[arg(long, value_parser = parse_bug)]
     mutate: Option<Bug>,
     /// The first of the twelve ports that the servers use.
@@ -76,7 +85,7 @@ fn parse_bug(name: &str) -> Result<Bug> {
         return Err(tikv_tests::planted_bugs::NOT_COMPILED_IN.into());
     }
     let found = Bug::ALL.iter().find(|bug| bug.name() == name);
-    Ok(*found.ok_or("no bug of the client has this name; see docs/src/mutations.md")?)
+    Ok(*found.ok_or("no bug of the client has this name; see tests/src/planted_bugs.md")?)
 }
 
 #[tokio::main(worker_threads = 1)]

@@ -1,4 +1,20 @@
 //! Every workload over many seeds with every fault on, and the states that these runs must reach.
+//!
+//! `one_seed_is_one_run` runs seeds twice and compares a digest of all events. It relies on these
+//! controls:
+//!
+//! - Time is `Driver::now` and PD's timestamps, both from the virtual clock.
+//! - Random choices come from `Driver::seed` in the client, and from named streams of the seed in
+//!   the simulator. The generator is `oorandom`, whose output is stable.
+//! - A run has one thread, and the seed picks the next task. Simultaneous events and waiters keep
+//!   their order.
+//! - With the feature `tokio`, tokio's tasks run in the order in which they are woken, and the seed
+//!   decides `select!` only with `--cfg tokio_unstable`. A watchdog in real time ends a run in
+//!   which no virtual time passes.
+//! - Maps are ordered, or have a hasher with a fixed key.
+//! - The simulator's probabilities are integers. Floating point is used for lock TTLs, pipelined
+//!   throttling and request units, also in the simulated PD.
+//! - A run reads neither the environment nor addresses, and the digest uses fixed-width integers.
 
 use std::ops::Range;
 

@@ -1,6 +1,23 @@
 //! A model of the transactional API: random calls run on the client and on a plain reference, and
 //! must have the same results, locks, data and metrics.
 //!
+//! The workloads judge histories under faults; the model judges each call, without faults. It
+//! covers `TransactionClient`, `Transaction`, `Snapshot`, the scans and `FairLocking`. Values and
+//! error variants are compared at once; locks, data and `calls_total` once background work has
+//! settled.
+//!
+//! A case draws the server version, region borders, size limits, modes, options, expired locks and
+//! dropped futures, and uses handles after their transaction has ended. A failure is shrunk to a
+//! few calls, which are printed with the result that was found and those that were allowed.
+//! `TIKV_MODEL_CASES` sets the number of cases, by default 1,000, and `TIKV_MODEL_SEED` the first
+//! seed.
+//!
+//! Calls run one after the other, on seven keys. So the model has no deadlocks, no lock wait that
+//! succeeds, and no large pages. `contract::random_calls` in `tests/tests/client` runs lock calls
+//! and statements together, also with late requests. It reads `TIKV_MODEL_CASES` too.
+//!
+//! A new call or option needs a variant in `calls`, a rule in `reference`, and a weight in `cases`.
+//!
 //! | File | Contents |
 //! |---|---|
 //! | `calls` | the calls and their outcomes, as data |

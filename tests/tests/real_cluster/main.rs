@@ -10,6 +10,9 @@
 //! | `FEED_SECONDS` | how long the writers of `feed` run. It needs `DISPOSABLE_CLUSTER` |
 //!
 //! The tests leave keys and regions behind, mostly under `real/`.
+//!
+//! They also delete keys under fixed prefixes, and skip features that the stores lack. With
+//! `TRANSFERS=400` or `FEED_SECONDS=600`, those tests run long enough to restart servers meanwhile.
 
 mod basics;
 mod feed;

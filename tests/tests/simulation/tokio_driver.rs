@@ -1,5 +1,9 @@
 //! The workloads through `TokioDriver` and gRPC, on a simulated network in virtual time.
 //!
+//! The slow tests must also find the planted bugs `stream-panic-not-reported` and
+//! `silent-stream-kept`. `tikv_mock::real_driver` describes the faults of connections, and the
+//! check that a driver recovers from them.
+//!
 //! These variables change what `workloads_survive_every_fault` runs. `just sim-driver` sets them.
 //!
 //! | variable | value |

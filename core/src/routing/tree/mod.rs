@@ -7,6 +7,10 @@
 //! fetched together, the second word only if the first is equal, and a whole key only if both are.
 //! A tree that compares whole keys has one memory access per comparison, which dominates a lookup
 //! among a million regions. It has only the operations that the region index needs.
+//!
+//! With 100,000 and 1,000,000 cached regions, a get of 64 callers needs 39 and 58 % more CPU time
+//! with a `BTreeMap`, and 10 and 13 % more if its keys are inline. These are medians of rounds that
+//! alternate between the maps.
 
 use std::cmp::Ordering;
 use std::hint::black_box;

@@ -5,6 +5,9 @@
 //! It has no stream, clock, message types, leader discovery or timers. Each waiter watches its own
 //! deadline and [cancels](TsoBatcher::cancel) its request.
 //!
+//! One stream carries all timestamps. More streams would save less than a round trip, and add load
+//! to PD.
+//!
 //! # The writer pulls batches
 //!
 //! The stream's writer calls [`TsoBatcher::poll_batch`] whenever it can write. While the maximum

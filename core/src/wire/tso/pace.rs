@@ -4,6 +4,8 @@
 //! first few are sent at once: a timer for them would add up to a millisecond to the slowest calls.
 //! Further ones are spread evenly, or they would leave in bursts. Near PD, the messages would cost
 //! more than the wait.
+//!
+//! A busy client sends a distant PD about eight messages in each round trip.
 
 use std::time::Duration;
 

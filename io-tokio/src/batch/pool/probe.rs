@@ -1,5 +1,8 @@
 //! Finds a BatchCommands stream that is dead on a live connection. An HTTP/2 ping covers one hop
 //! only: a proxy responds to it even if it has lost its connection to the store.
+//!
+//! So a silent stream gets an empty request. Timeouts of requests can't tell a dead stream from a
+//! slow store, and a health check would take another connection.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

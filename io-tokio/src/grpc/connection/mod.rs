@@ -2,6 +2,9 @@
 //!
 //! It never reconnects. When the last handle and the last call are gone, its tasks stop at once and
 //! drop the byte stream, so that nothing more is delivered.
+//!
+//! It runs hyper's connection itself, without tonic's `Channel`: the driver must stop a connection
+//! at once, count any progress as a sign of life, and know when the server has responded.
 
 mod keepalive;
 mod transport;

@@ -1,5 +1,9 @@
 //! Adds the prefix of a client's keyspace to the keys of its requests, and removes it from those of
 //! the responses.
+//!
+//! One table, that of the parent module, names the keys of all messages, so no call can omit the
+//! prefix. A key of another keyspace must not reach the caller: a response with one is an error,
+//! unless the key is only informational, as in a deadlock's wait chain.
 
 use std::sync::Arc;
 
