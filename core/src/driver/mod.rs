@@ -99,7 +99,7 @@
 // request_stream   the request side of a bidirectional call
 // io               `Io`: the core's side, which turns actions into futures
 // endpoint_health  the slowness signals of a store, which its `Endpoint` holds
-// expected_wait    the waits that a call expects
+// expected_wait    whether a call waits for another transaction
 // task_progress    the progress of a background task, which its `Io` holds
 // test_driver      the driver of unit tests
 pub(crate) mod action;
