@@ -8,6 +8,14 @@
 //!
 //! This process is the cluster and the writer. Delays and backlogs are read by a new child process
 //! each, so that the memory is that of the client.
+//!
+//! - The delay of each change counts from the moment at which the store sends the resolved
+//!   timestamp that covers it, and from its commit. With API v2, the resolved timestamps of a real
+//!   TiKV are 3 s old, which comes on top.
+//! - Each change of a backlog is checked. The time includes the server's scans, and in each pass
+//!   the wait for a resolved timestamp. Memory is the peak resident size of the client's process.
+//!   10⁶ changes count as 481 MiB against `max_bytes`.
+//! - For an idle feed, both ordinary requests and those on the feed's calls are counted.
 
 #[path = "../examples/support/numbers.rs"]
 #[allow(dead_code, reason = "shared with the examples")]

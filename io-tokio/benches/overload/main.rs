@@ -4,6 +4,11 @@
 //! ```text
 //! cargo bench -p tikv --bench overload
 //! ```
+//!
+//! A commit writes 1 KiB to each of two regions. Tasks and heap are each minute's peak growth since
+//! the fault began, for client and cluster together. Background work is timed from the last call.
+//! Recovery is timed from the end of the fault to the end of the first second with 90 % of the
+//! earlier throughput.
 
 mod scenario;
 

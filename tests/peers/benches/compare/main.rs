@@ -9,6 +9,54 @@
 //!
 //! This process is the server. Each measurement starts one client as a process of its own, so that its CPU time
 //! is not mixed with that of others. The clients take turns, and the median of each figure is printed.
+//!
+//! `--only`, `--clients`, `--callers` and `--records` choose the rows, the clients and the sizes.
+//!
+//! Without `--pd`, each measurement has a new `tikv-mock`. With it, the records of YCSB are loaded
+//! once, under a new prefix in `ycsb/`, and deleted after the last row. The order of the clients
+//! rotates, and with `--pd` each is by default equally often in each position.
+//!
+//! # The delay
+//!
+//! `--delay` puts a TCP proxy before each store and each member of PD, which holds every response
+//! for this time. All servers must be on loopback, without TLS. Every connection of a client is
+//! delayed, and none between the servers. The proxies' own latency is measured first and
+//! subtracted. The run prints the resulting round trip to an echo server, and fails if a client's
+//! p50 is less than its round trips need.
+//!
+//! # The calls of YCSB
+//!
+//! The workloads are those of `tikv bench`. All clients draw the same sequence of operations, and
+//! have one-phase and async commit on.
+//!
+//! | in `--clients` | read | update, insert |
+//! |---|---|---|
+//! | `tikv`, this client | `get` | `put`, `insert` |
+//! | `go`, `tikv-client`, `compat` | a timestamp and a snapshot | begin, set, commit |
+//! | `go-tuned` | a snapshot at `math.MaxUint64` | as `go` |
+//! | `go-causal` | as `go-tuned` | as `go`, with `SetCausalConsistency` |
+//!
+//! The other clients repeat a transaction at once after a conflict. In all clients, a scan takes a
+//! timestamp and requests as many rows as it needs. A read-modify-write is `update` in this client,
+//! and an optimistic transaction in the others. `tikv-client` and the layer fetch no timestamp
+//! before a one-phase commit, which saves a round trip and gives only causal consistency. The p50
+//! of A and F lies between the times of reads and writes, so it is not stable.
+//!
+//! # Single operations
+//!
+//! The clients do not do exactly the same work; see [`Operation`]. In the first scan, client-go
+//! reads pages of 256 rows. In the second, only `tikv-client` cannot borrow the rows. It also takes
+//! each value as a vector, and starts a heartbeat task for each transaction. The rows of timestamps
+//! are noisier than the others.
+//!
+//! `tikv-mock` takes most of the CPU time in batch gets, scans and writes, so the clients' CPU time
+//! compares them best there.
+//!
+//! This client sends a batch as soon as all ready tasks have run. client-go may wait for more
+//! requests, unless it is `go-basic`.
+//!
+//! With `--instructions`, the profile of this client's one-phase commit is flat, except for the
+//! allocator.
 
 mod cost;
 mod delay;
