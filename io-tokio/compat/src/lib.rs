@@ -1,5 +1,5 @@
-//! The API of `tikv-client` 0.4, as a thin layer over the crate [`tikv`]. A program changes one
-//! line of its manifest, and no source:
+//! The API of `tikv-client` 0.4, as a thin layer over the crate [`tikv`]. Most programs change one
+//! line of their manifest, and no source:
 //!
 //! ```toml
 //! tikv-client = { package = "tikv-client-compat", path = "../tikv-client-rs/io-tokio/compat" }
@@ -10,7 +10,36 @@
 //! With the feature `sim`, clients that are created inside of `tikv_mock::simulate` connect to the
 //! simulated cluster.
 //!
-//! *Moving from `tikv-client`* in the book lists what is left out, and what behaves differently.
+//! The README of this crate lists what behaves differently. *Moving from `tikv-client`* in the book
+//! lists what is left out, and the native forms of the everyday calls.
+//!
+//! # Native forms of other calls
+//!
+//! | `tikv-client` 0.4 | [`tikv`] |
+//! |---|---|
+//! | `new_with_config` | `Config::default()`, change its fields, then `config.connect(pd)` |
+//! | `Config::with_security` | `Config::with_tls(Tls::ca_file(ca).identity_files(cert, key))` |
+//! | `Config::with_timeout` | `client.with_timeout` |
+//! | `new_optimistic`, `new_pessimistic` | `TransactionOptions::optimistic()`, `pessimistic()` |
+//! | `read_only()` | `client.snapshot()` |
+//! | `no_resolve_locks()` | `fail_on_locks(true)`; for snapshots, `with_fail_on_locks(true)` |
+//! | `retry_options(..)`, `Backoff` | `with_retry_timeout`, `with_backoff_weight` |
+//! | a `Backoff` for locks | `lock_timeout`, `commit_lock_timeout` |
+//! | `no_backoff` | `with_retries(false)` |
+//! | `drop_check(..)` | none needed |
+//! | `HeartbeatOption::NoHeartbeat`, `send_heart_beat` | `heartbeats(false)`, `send_heartbeat` |
+//! | `gc(safepoint)` | `gc().run_to(safepoint)`, `gc().run(keep)` or `gc().worker(keep)` |
+//! | `cleanup_locks(range, safepoint, options)` | `locks().resolve(range)` |
+//! | `scan_locks(..)`, `resolve_locks(..)` | `locks().scan(range)`, `locks().try_resolve(..)` |
+//! | `unsafe_destroy_range(range)` | `gc().unsafe_destroy_range(range)` |
+//! | `txn.batch_mutate(mutations)` | `batch_put(rows)`, `batch_delete(keys)` |
+//! | `with_cf(..)`, `with_atomic_for_cas()` | `with_column_family(..)`, `with_atomic()` |
+//! | `raw.batch_put_with_ttl(..)` with TTLs of zero | `batch_put_with_expiry` |
+//! | `raw.get_key_ttl_secs(key)` | `ttl(key)`. In both, a value can expire up to a second early |
+//! | `raw.batch_scan(..)` | the same, with one list for each range, and a limit across regions |
+//! | `raw.coprocessor(..)` | `send(request).over_with(ranges, build)` |
+//! | `SyncTransactionClient` | `tikv::blocking`, with the feature `blocking` |
+//! | `Timestamp::version()`, `from_version` | `as_u64()`, `from_u64` |
 
 #![cfg_attr(
     not(test),

@@ -14,7 +14,7 @@ struct Step {
     text: String,
     /// `OUTCOME` or `ORIGINAL != LAYER`. Without it, both must be equal.
     expected: Option<String>,
-    /// The row of the migration page that accepts a difference.
+    /// The row of the layer's README that accepts a difference.
     subject: Option<String>,
 }
 

@@ -1,5 +1,5 @@
 //! The differential test: the same calls and faults on `tikv-client` 0.4 and on the compatibility
-//! layer, each with a cluster of its own. The table of the book's migration page is the list of
+//! layer, each with a cluster of its own. The table in the layer's README is the list of
 //! accepted differences, and any other difference fails.
 //!
 //! `cases/README.md` describes the scripts.
@@ -33,7 +33,7 @@ use std::collections::BTreeSet;
 
 #[test]
 fn the_migration_page_lists_the_accepted_differences() {
-    let page = include_str!("../../../../docs/src/from-tikv-client.md");
+    let page = include_str!("../../../../io-tokio/compat/README.md");
     let mut sections = page.split("\n## ");
     let section = sections.find(|it| it.starts_with("Differences\n")).unwrap();
     let rows = section.lines().filter_map(|line| line.strip_prefix("| "));

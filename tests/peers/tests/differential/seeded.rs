@@ -11,7 +11,7 @@ const CONFLICT: &str = "MultipleKeyErrors(KeyError(conflict retryable))";
 const EXISTS: &str = "MultipleKeyErrors(KeyError(already_exist))";
 const LOCKED: &str = "ResolveLockError";
 
-/// A row of the migration page, and a test of a step with its two outcomes.
+/// A row of the layer's README, and a test of a step with its two outcomes.
 type Accepted = (&'static str, fn(&str, &str, &str) -> bool);
 
 /// The differences that a script cannot avoid. They leave both sides in the same state.
