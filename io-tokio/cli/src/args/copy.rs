@@ -34,9 +34,15 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     pub(crate) overwrite: bool,
     /// Write nothing. Print the first differences between the file and the cluster, and fail if there is one.
+    ///
+    /// It prints up to 20. Expiry times may differ by a minute, so a missing raw value that has
+    /// less time left is ignored.
     #[arg(long, conflicts_with = "overwrite")]
     pub(crate) verify: bool,
     /// Read rows of `tikv scan --json`, or a part of an export. They have no range, so no other key is compared or deleted.
+    ///
+    /// The rows may be in any order, but each key should occur once. Raw data needs --raw, and the
+    /// rows of `scan` have no TTLs. If you edit a row, remove its `crc`.
     #[arg(long)]
     pub(crate) no_header: bool,
     #[command(flatten)]

@@ -54,6 +54,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FROM=TO", value_parser = address_pair, value_delimiter = ',', global = true)]
     address_map: Vec<(String, String)>,
     /// How long connecting may take, and each call with its retries.
+    ///
+    /// It limits neither the writes of `mirror`, nor `watch` after its start.
     #[arg(long, default_value = "30s", value_parser = duration, global = true)]
     pub(crate) timeout: Duration,
     /// The keyspace, for clusters with API version 2.
@@ -88,6 +90,10 @@ pub(crate) enum Command {
         value_file: Option<PathBuf>,
     },
     /// Write a value.
+    ///
+    /// The limit is 6 MiB with the key. With --raw it is 64 MiB, or --max-value-bytes, and TiKV's
+    /// raft-entry-max-size (8 MiB by default) must allow the value. A value above the limit is
+    /// refused before all of it is read.
     #[command(after_long_help = ESCAPES)]
     Put(PutArgs),
     /// Delete keys.
@@ -106,12 +112,21 @@ pub(crate) enum Command {
     ///
     /// It prints its start as a checkpoint, and another after each batch of changes, until Ctrl-C. --timeout limits only
     /// the start.
+    ///
+    /// Checkpoints come about once a second. An outage or a long transaction causes warnings on
+    /// standard error, and the command continues. Ctrl-C ends it after a checkpoint, with status 0.
     #[command(after_long_help = ESCAPES)]
     Watch(WatchArgs),
     /// Write one snapshot of a range to a file, as JSON Lines.
     ///
     /// It holds back garbage collection while it runs. The file is FILE.partial until it is complete, and repeating the
     /// command resumes it. With --raw, it writes raw data with its TTLs, which is no snapshot.
+    ///
+    /// After --barrier-ttl, a repeated export warns and starts again. To start again earlier,
+    /// delete FILE.partial. Progress is shown on a terminal.
+    ///
+    /// With --raw on a cluster that has TTLs enabled, each row costs up to three more requests. A
+    /// value that is replaced between them gets the TTL of its successor.
     #[command(after_long_help = ESCAPES)]
     Export(ExportArgs),
     /// Write a file of `export` into the cluster, or compare the two.
@@ -120,6 +135,14 @@ pub(crate) enum Command {
     /// file's, so an interrupted import can be repeated; one from a pipe needs --overwrite for that.
     ///
     /// It is not atomic: readers see the rows appear in batches of about 1 MiB, in any order.
+    ///
+    /// An error in the input names its line, and a failed import reports how many rows it has
+    /// written. An export from a pipe can't be compared with its range beforehand, so it needs
+    /// --overwrite if the range holds any data. A row above 6 MiB (raw: 64 MiB) needs
+    /// --max-value-bytes.
+    ///
+    /// The header says whether the data is raw. A raw value expires at its original time, by the
+    /// clocks of the machines that ran the export and the import. An expired value is not written.
     Import(ImportArgs),
     /// Copy a range to another cluster or keyspace, and then its changes. The source must not be an API v1 cluster that
     /// takes raw writes.
@@ -130,9 +153,23 @@ pub(crate) enum Command {
     /// It prints its lag every second, until Ctrl-C. Repeating the command resumes it, and ends a mirror of the same
     /// range that still runs. --pd, --keyspace and the TLS options are those of the source. --timeout does not limit its
     /// writes.
+    ///
+    /// The target inherits no connection option of the source: it has --target-keyspace and the
+    /// other options that begin with --target. A mirror is refused if another one writes a
+    /// different range that overlaps its own, or the same range from another source.
+    ///
+    /// It writes one transaction at a time, of about 4 MiB during the first copy. Each stores the
+    /// checkpoint in the target, about once a second even without changes, so the target needs
+    /// garbage collection.
     #[command(after_long_help = ESCAPES)]
     Mirror(Box<MirrorArgs>),
     /// Print the stores of the cluster, and check whether they respond.
+    ///
+    /// A store is Up if PD's last heartbeat from it is at most 20 s old, Disconnected if that is
+    /// older, and Down after 30 min (the default of PD's max-store-down-time). It is Offline while
+    /// an operator removes it. Removed stores are not listed.
+    ///
+    /// A health check waits at most 2 s. --json always includes the health.
     Stores {
         /// Print the state, last heartbeat and version of healthy stores, too. The default on a terminal.
         #[arg(long, short)]
@@ -142,6 +179,10 @@ pub(crate) enum Command {
         check: bool,
     },
     /// Print the regions of a range, and mark replicas that are down, pending or on a store that does not respond.
+    ///
+    /// `DOWN on` and `pending on` list the stores whose replicas the region's leader reports as
+    /// silent, or as lagging. `NO RESPONSE from` lists those that have failed the health check of
+    /// this command, which waits at most 2 s.
     Regions {
         #[command(flatten)]
         range: RangeArgs,
@@ -168,6 +209,14 @@ pub(crate) enum Command {
     /// On a terminal and without --keep, it shows the safe point and asks first.
     Gc(GcArgs),
     /// Measure reads and writes. Writes keys that begin with `tikv-bench/`, and deletes them at the end.
+    ///
+    /// Without --workload, the calls choose their keys uniformly, and the run deletes all of
+    /// `tikv-bench/`. A workload uses and deletes only a random prefix under it, so several can run
+    /// at once.
+    ///
+    /// Latencies include retries after conflicts. The first call that fails ends the run without
+    /// results. Ctrl-C ends it early: it prints what it has measured, and deletes its keys. After a
+    /// second Ctrl-C or a failed deletion, it prints the prefix of the keys that are left.
     Bench(BenchArgs),
 }
 
@@ -279,6 +328,9 @@ pub(crate) struct WatchArgs {
     #[arg(long, value_name = "TS", value_parser = Start::parse)]
     pub(crate) after: Option<Start>,
     /// Print the value before each change, too.
+    ///
+    /// It is a row `old` before the change, or `old_value` in JSON. An empty old value counts as
+    /// none.
     #[arg(long)]
     pub(crate) old_values: bool,
     /// Hold back garbage collection with a barrier of this name, so that --after can resume later.
@@ -301,6 +353,8 @@ pub(crate) struct FeedArgs {
     #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = size)]
     max_bytes: usize,
     /// Fail instead of splitting a region in which writes of keys that begin with `r` keep interrupting the feed.
+    ///
+    /// Without this option, such a region is split at `r` and `s`.
     #[arg(long)]
     no_split: bool,
 }
@@ -329,6 +383,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) keys: u32,
     /// How long the values are, in bytes. With --workload, the default is 1000.
+    ///
+    /// The limits of `put` apply.
     #[arg(
         long,
         default_value_t = 64,
@@ -337,9 +393,16 @@ pub(crate) struct BenchArgs {
     )]
     pub(crate) value_bytes: usize,
     /// Run a core workload of YCSB on --keys records.
+    ///
+    /// Keys are hashed. A record is one value of random characters, which an update replaces as a
+    /// whole. Reads, updates, inserts and read-modify-writes are the client's `get`, `put`,
+    /// `insert` and `update`. With --raw, an insert is a `put`, and a read-modify-write is a `get`
+    /// and a `put`. The output has one more line, `all`, for all operations together.
     #[arg(long, ignore_case = true, conflicts_with = "reads")]
     pub(crate) workload: Option<Workload>,
     /// Which records the workload chooses. The default is latest for d, and zipfian for the others.
+    ///
+    /// zipfian is YCSB's scrambled distribution with the constant 0.99.
     #[arg(
         long,
         ignore_case = true,
