@@ -28,6 +28,20 @@ use crate::handle::Cluster;
 /// service.on_store(1).hold_scans(true);
 /// assert_eq!(service.stats().open_calls, 0);
 /// ```
+///
+/// # Differences from TiKV
+///
+/// Stores serve change feeds as TiKV 8.5.7 does: over gRPC, in process and in simulations. Live
+/// rows come from the writes that a leader applies, and the first scan from a snapshot. The
+/// differences are:
+///
+/// - An input that stops a real store, such as reversed bounds, only ends the store's calls. A
+///   simulation fails.
+/// - GC also removes the newest deletion of a key at once.
+/// - Raw scans with API v1 return the long values of transactions only
+///   [on request](Self::set_raw_scans_see_transactions).
+/// - Raw feeds with API v2 get resolved timestamps, but no rows.
+/// - Ingested files, the watchdog for idle calls, and `EventFeed` are not simulated.
 #[derive(Clone, Debug)]
 pub struct ChangeDataControl {
     cluster: Cluster,

@@ -20,7 +20,7 @@ use tikv_proto::kvrpcpb::ApiVersion;
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
-    /// Number of stores.
+    /// Number of stores. Each has its own port.
     #[arg(long, default_value_t = 3, value_parser = servers())]
     stores: u64,
     /// Number of regions. They split the key space evenly by the first two bytes.
@@ -39,11 +39,11 @@ struct Args {
     /// Storage API version. Default v1, or v2 with a keyspace.
     #[arg(long, value_enum)]
     api_version: Option<Api>,
-    /// A keyspace to create; may be given several times.
+    /// A keyspace to create, with regions of its own; may be given several times.
     #[arg(long, value_name = "NAME")]
     keyspace: Vec<String>,
     /// Encrypt all connections with DIR/cert.pem and DIR/key.pem. Both are created if neither
-    /// exists.
+    /// exists, for localhost and 127.0.0.1.
     #[arg(long, value_name = "DIR")]
     tls: Option<PathBuf>,
     /// Serve the admin commands over HTTP at this address, by default at a free port. The second
@@ -54,7 +54,8 @@ struct Args {
     /// milliseconds, like TiKV's `resolved-ts.advance-ts-interval`. 0 disables it.
     #[arg(long, value_name = "MS", default_value_t = 20_000)]
     resolved_ts_interval_ms: u64,
-    /// The version of TiKV and PD to simulate: a release such as 8.5.7, or master.
+    /// The version of TiKV and PD to simulate: a release such as 8.5.7, or master. Calls that it
+    /// lacks return UNIMPLEMENTED, and fields that it lacks are ignored.
     #[arg(long, value_name = "VERSION", default_value_t)]
     server_version: ServerVersion,
 }

@@ -34,6 +34,16 @@
 //! Faults are set for an address, as clients name it, or for one [`Connection`]. Nothing is random,
 //! and the network has no tasks. Deliberately absent: congestion control, TCP keepalive, and faults
 //! between servers.
+//!
+//! - An address has [`partition`](Network::partition), [`reset`](Network::reset),
+//!   [`refuse_connects`](Network::refuse_connects),
+//!   [`black_hole_connects`](Network::black_hole_connects), [`heal`](Network::heal) and
+//!   [`alias`](Network::alias). Its [`Link`] sets latency, bandwidth and slow handshakes.
+//! - Each of its [`connections`](Network::connections) can lose packets, stop reading or be reset.
+//!   Without TLS, it can also inject faults of HTTP/2.
+//! - [`advertise_store`](crate::server::GrpcCluster::advertise_store) and
+//!   [`advertise_pd_member`](crate::server::GrpcCluster::advertise_pd_member) make PD name another
+//!   address.
 
 mod connection;
 mod http2;

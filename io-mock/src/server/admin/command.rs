@@ -11,6 +11,10 @@ use crate::cluster::version::ParseVersionError;
 
 /// A command that changes a cluster. In JSON, the name in snake case with the arguments:
 /// `{"transfer_leader": {"region": 4, "store": 2}}`.
+///
+/// Over HTTP, the name is the path, and the body has the arguments. `raw`, `learner`, `load`,
+/// `entries`, `blocked` and the arguments of type `Option` may be left out. Values of enums are in
+/// snake case, too, such as `"almost_full"`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
@@ -125,7 +129,8 @@ pub enum AdminCommand {
     SetBusy {
         /// The store.
         store: StoreId,
-        /// The load. Absent fields have their defaults: no load.
+        /// The load, such as `{"scheduler_full": true}`. Absent fields have their defaults: no
+        /// load.
         #[serde(default)]
         load: StoreLoad,
     },
