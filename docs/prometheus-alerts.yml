@@ -6,6 +6,8 @@ groups:
   - name: tikv-client
     rules:
       - alert: TikvStoreUnreachable
+        # Fires when a store has failed its health checks for 30 s. A client checks a store when a
+        # request to it fails, or when PD has had no heartbeat of it for 20 s.
         # One alert for each store, however many clients have lost it.
         expr: |
           count by (job, store) (tikv_client_store_liveness_state > 0)
@@ -21,6 +23,7 @@ groups:
             considers it down, too.
 
       - alert: TikvPdUnreachable
+        # Fires when PD has not responded, or has had no leader, for 30 s.
         expr: count by (job) (tikv_client_pd_liveness_state > 0)
         for: 30s
         labels:
@@ -32,6 +35,7 @@ groups:
             begin or commit. The log event `PD is unavailable` has the cause.
 
       - alert: TikvCallsFailing
+        # Fires when more than 5 % of the calls have timed out or failed, for 30 s.
         expr: |
           sum by (job) (rate(tikv_client_calls_total{result=~"timeout|unavailable|undetermined|error"}[1m]))
             /
@@ -47,6 +51,8 @@ groups:
             dashboard, and at the log event `slow call`.
 
       - alert: TikvUndeterminedWrites
+        # Fires when, in the last two minutes, a write has ended as `Undetermined` and a connection
+        # to a store has failed. `calls_total` shows all undetermined writes.
         # Contention alone can leave a write undetermined, when the caller's timeout passes during
         # its commit. So this also needs a lost connection. `transact` repeats its commit's result.
         expr: |
@@ -60,6 +66,8 @@ groups:
           description: "Each of them may have been applied. The application got `Error::Undetermined`."
 
       - alert: TikvStoreRefusesRequests
+        # Fires when a store that is busy or out of disk space has refused more than one request per
+        # second, for five minutes.
         expr: |
           sum by (job, store, type) (rate(tikv_client_region_err_total{type=~"disk_full|server_is_busy"}[1m])) > 1
         for: 5m
@@ -70,7 +78,7 @@ groups:
           description: "It refuses {{ $value | humanize }} requests of {{ $labels.job }} per second."
 
       - alert: TikvGarbageCollectionFailing
-        # A worker retries after a minute.
+        # Fires when rounds have kept failing for 20 minutes. A worker retries after a minute.
         expr: sum by (job) (increase(tikv_client_gc_rounds_total{result="error"}[10m])) > 0
         for: 20m
         labels:
@@ -80,6 +88,7 @@ groups:
           description: "The log event `garbage collection failed` has the cause."
 
       - alert: TikvGarbageCollectionStalled
+        # Fires when the GC safe point has been over six hours old for 15 minutes.
         # Only applications that run a GC worker have this series.
         expr: time() - max by (job) (tikv_client_gc_safe_point_timestamp_seconds > 0) > 6 * 3600
         for: 15m
@@ -92,6 +101,7 @@ groups:
             safe point back. Raise the limit of this rule if you keep versions for hours.
 
       - alert: TikvChangeFeedFailed
+        # Fires when a change feed has ended with an error in the last ten minutes.
         # A feed that has ended has no lag.
         expr: sum by (job) (increase(tikv_client_feed_errors_total{type="final"}[10m])) > 0
         labels:
@@ -103,6 +113,8 @@ groups:
             from the same checkpoint fails again.
 
       - alert: TikvChangeFeedBehind
+        # Fires when the last batch that the application has taken from a change feed has been over
+        # a minute old for two minutes.
         # It must fire before GC passes the feed, which ends it: by default after ten minutes.
         expr: max by (job) (tikv_client_feed_lag_seconds) > 60
         for: 2m

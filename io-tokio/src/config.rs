@@ -103,6 +103,60 @@ pub struct Config {
 
 /// The names of metrics. Each client passes its metrics to the recorder that the application has
 /// installed for the crate `metrics`; without one they are lost.
+///
+/// # Gauges
+///
+/// The liveness and GC gauges are rewritten every second, so that an idle timeout of the recorder
+/// does not remove them. Without a running `GcWorker`, `gc_safe_point_timestamp_seconds` is 0 or
+/// absent.
+///
+/// Clients that share a driver export the maximum of their readings of the stores and PD. Give the
+/// other clients of a process different [`labels`](Self::labels). Otherwise they overwrite each
+/// other's gauges, though a liveness of 0 does not hide another's 1 for more than a second.
+///
+/// # Counted calls
+///
+/// `calls_total` counts each call that may send a request once, also if it is refused, dropped or
+/// served from the buffer. Its steps do not count. The exceptions are:
+///
+/// - A scan counts once for each page or error. A watch of PD counts when a request begins it, and
+///   for each error. A change feed counts only when it starts; its errors are in
+///   `feed_errors_total`.
+/// - `transact`, `for_each` and the writes of `TransactionClient` count once, and the calls inside
+///   them count under their own types. The check of the locks after a failed pessimistic closure
+///   counts as `rollback`.
+/// - The rounds of a `GcWorker` (see `gc_rounds_total`) and the renewals of a barrier do not count.
+///   The removal of a barrier does.
+///
+/// These are the values of the label `type` for reads and writes. Other calls have names of their
+/// own, such as `split` and `gc_run`.
+///
+/// | `type` | calls |
+/// |---|---|
+/// | `connect` | the creation of a client |
+/// | `timestamp` | `begin`, `snapshot`, `current_timestamp` |
+/// | `begin` | `begin_with`, if it is pipelined or has a `start_ts` |
+/// | `get`, `batch_get`, `scan` | reads that take no lock |
+/// | `lock_keys`, `shared_lock_keys` | pessimistic writes, `lock_keys` and `get_for_update` |
+/// | `scan_for_update` | each `try_next` or `into_vec` of that scan |
+/// | `fair_locking` | `retry` and `finish` of a statement |
+/// | `pipelined_write`, `flush` | writes and `flush` of pipelined transactions |
+/// | `heartbeat` | `send_heartbeat` of pessimistic transactions |
+/// | `commit`, `transact` | the calls of these names |
+/// | `rollback` | `rollback`, `rollback_checked`, `wait_for_release` |
+/// | `put`, `insert`, `delete`, `batch_put` | writes of `TransactionClient` |
+/// | `update` | its `update` and `try_update` |
+/// | `raw_get`, `raw_put`, … | calls of `RawClient` |
+///
+/// The label `result` is a [`CallResult`](crate::driver::CallResult), by these rules:
+///
+/// - If the closure of `transact` fails and the last call of its transaction has failed, `transact`
+///   has the result of that call. Other errors of the closures of `transact` and `try_update` are
+///   `invalid`. So is a timeout while the closure was in no call of the client.
+/// - A call that the caller drops after a second or more, as `tokio::time::timeout` does, is a
+///   `timeout`. For `lock_keys`, `shared_lock_keys` and `scan_for_update`, that takes two seconds.
+/// - A stream, a call that waited for a lock, and the long calls `transact`, `for_each`,
+///   `resolve_locks`, `split`, `gc_run` and `close` are `dropped` however late they are dropped.
 #[cfg(feature = "metrics")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -14,6 +14,11 @@ pub enum Event {
     /// A call takes longer than a second, or has failed ten times. Reported once for each call:
     /// during the wait if the driver [sweeps](crate::driver::SlowCallWatch), else after it. Level:
     /// warning.
+    ///
+    /// The driver of `tikv` reports it within a quarter of a second after the first second.
+    /// `region` and `store` are those of the awaited request or of the last error. A region lookup
+    /// that several calls share is reported under its own name, such as `query_regions`, and the
+    /// waiting calls afterwards.
     SlowCall {
         /// The name of the call.
         call: &'static str,

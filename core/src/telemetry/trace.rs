@@ -9,6 +9,19 @@ use crate::base::{Error, Timestamp};
 
 /// A set of categories of [`TraceEvent`] (client-go: `trace.Category`).
 ///
+/// The crate `tikv` passes the events to `tracing` at level trace, with a target for each category.
+/// A filter such as `tikv::commit=trace` enables one. The filter is checked when a call begins, and
+/// events that are off are not built.
+///
+/// - `tikv::commit`: `prewrite.batch.start`, `prewrite.batch.result`, `commit.batch.start` and
+///   `commit.batch.result`, for each attempt.
+/// - `tikv::lock_resolution`: `resolve_locks.start` and `resolve_locks.finish`.
+/// - `tikv::request`: `kv.request.send`, `kv.request.result` and `cop.other_error`.
+/// - `tikv::region_cache`: `region_cache.locate` for a cache miss, and
+///   `region_cache.batch_locate.start`, `.pd_response` and `.merged`.
+/// - `tikv::execution`: the steps of a request inside TiKV, such as `tikv.Wait` and
+///   `tikv.CommitLog`, with the fields `start` and `time`.
+///
 /// ```
 /// use tikv_core::driver::TraceCategories;
 ///
