@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use tikv_mock::{Cluster, Failure};
-
 /// The README's example, compiled.
 #[allow(dead_code)]
 #[path = "data/readme.rs"]
@@ -427,23 +425,16 @@ fn the_messages_for_troubleshooting_are_in_the_code() {
     }
 }
 
-#[tokio::test]
-async fn a_payment_can_be_repeated_after_an_undetermined_commit() -> tikv::Result<()> {
-    let cluster = Cluster::start();
-    let client = cluster.client().await?;
-    cluster.on_request(|request| (request.command == "Prewrite").then_some(Failure::LoseReply));
-    let hasty = client.with_timeout(std::time::Duration::from_secs(1));
-    let error = snippets::pay_once(&hasty, "7").await.unwrap_err();
-    assert!(error.is_undetermined(), "{error}");
-
-    cluster.on_request(|_| None);
-    let before = client.snapshot().await?;
-    let before = before.get_with_commit_ts("receipt/7").await?;
-    snippets::pay_once(&client, "7").await?;
-    let after = client.snapshot().await?;
-    assert!(before.is_some());
-    assert_eq!(after.get_with_commit_ts("receipt/7").await?, before);
-    Ok(())
+#[test]
+fn the_guide_is_read_in_an_hour() {
+    let words = |name: &str| read(&format!("docs/src/{name}")).split_whitespace().count();
+    let summary = read("docs/src/SUMMARY.md");
+    let (guide, _) = summary.split_once("# Reference").unwrap();
+    let guide: usize = links(guide).map(words).sum();
+    let book: usize = pages().iter().map(|(name, _)| words(name)).sum();
+    let advice = "move details to the reference, or beside their code";
+    assert!(guide <= 7_500, "the guide has {guide} words: {advice}");
+    assert!(book <= 30_000, "the book has {book} words: {advice}");
 }
 
 #[test]
@@ -458,7 +449,7 @@ fn every_package_has_its_readme_and_licence() {
 
 #[test]
 fn every_error_is_in_the_table() {
-    let page = read("docs/src/errors.md");
+    let page = read("docs/src/troubleshooting.md");
     let source = read("core/src/base/error/mod.rs");
     let (_, body) = source
         .split_once("pub enum Error {")
@@ -477,7 +468,7 @@ fn every_error_is_in_the_table() {
     for variant in variants {
         assert!(
             page.contains(&format!("`{variant}`")),
-            "docs/src/errors.md lacks `{variant}`"
+            "troubleshooting.md lacks `{variant}`"
         );
         count += 1;
     }

@@ -29,7 +29,6 @@ async fn a_seat_is_booked_once() -> Result<()> {
 }
 // ANCHOR_END: unit
 
-// ANCHOR: paused
 #[tokio::test(start_paused = true)]
 async fn a_seat_is_freed_by_a_timer() -> Result<()> {
     let cluster = Cluster::start();
@@ -50,7 +49,6 @@ async fn a_seat_is_freed_by_a_timer() -> Result<()> {
     assert_eq!(cluster.get("seat/7"), None);
     Ok(())
 }
-// ANCHOR_END: paused
 
 // ANCHOR: simulation
 #[test]
@@ -208,3 +206,21 @@ fn a_seat_is_free_after_an_hour() {
     });
 }
 // ANCHOR_END: runtime
+
+// ANCHOR: options
+#[test]
+fn a_failed_booking_can_be_repeated() {
+    use tikv_mock::{Fault, Faults, Simulation};
+
+    let faults = Faults::all().without(Fault::Flashback).without(Fault::Gc);
+    let simulation = Simulation::new("a_failed_booking_can_be_repeated");
+    simulation.runs(20).faults(faults).run(async |sim| {
+        let client = sim.client().await?;
+        sim.start_faults();
+        while let Err(error) = client.put("seat/7", "ann").await {
+            assert!(error.is_temporary() || error.is_undetermined(), "{error}");
+        }
+        Ok(())
+    });
+}
+// ANCHOR_END: options

@@ -3,6 +3,7 @@
 mod api_coverage;
 mod api_map;
 mod book_driver;
+mod book_guide;
 mod book_migration;
 mod book_testing;
 mod compat;

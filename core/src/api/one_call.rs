@@ -9,8 +9,8 @@ use crate::txn::buffer::{MemBuffer, collect_batch};
 
 /// # Reads and writes in one call
 ///
-/// Reads and writes in one call. The calls on each key are linearizable, also together with
-/// transactions: each takes effect at one moment between its start and its return.
+/// The calls on each key are linearizable, also together with transactions: each takes effect at
+/// one moment between its start and its return.
 impl TransactionClient {
     /// Reads the newest value of a key from its leader. Returns `None` if the key does not exist.
     ///

@@ -4,7 +4,7 @@ use tikv_mock::sim::FailureKind;
 
 use crate::planted_bugs::{Mistake, Row};
 
-pub(super) fn every_mistake_is_found_by_the_run_that_the_book_names() {
+pub(super) fn every_mistake_is_found_by_the_run_that_the_table_names() {
     Mistake::all().for_each(replay);
 }
 
@@ -34,7 +34,7 @@ mod tests {
         not(any(debug_assertions, feature = "mutations")),
         ignore = "needs the feature `mutations`"
     )]
-    fn every_tenth_mistake_is_found_by_the_run_that_the_book_names() {
+    fn every_tenth_mistake_is_found_by_the_run_that_the_table_names() {
         Mistake::all().step_by(10).for_each(replay);
     }
 }

@@ -35,7 +35,7 @@ pub const ALL: &[Search] = searches![
     budgets::raw_calls_end_when_nothing_ever_answers,
     budgets::transactional_calls_end_when_nothing_ever_answers,
     faults::every_fault_alone_is_survived_and_covered,
-    mistakes::every_mistake_is_found_by_the_run_that_the_book_names,
+    mistakes::every_mistake_is_found_by_the_run_that_the_table_names,
     modes::a_pipelined_load_is_all_or_nothing,
     modes::no_update_is_lost_in_any_mode,
     workloads::every_state_is_reached_under_every_fault,

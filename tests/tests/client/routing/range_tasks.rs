@@ -202,7 +202,6 @@ fn resuming_a_finished_deletion_deletes_nothing() {
     });
 }
 
-// ANCHOR: resume
 /// The start of the keys that are left, and their end if they have one.
 type Saved = (Vec<u8>, Option<Vec<u8>>);
 
@@ -215,7 +214,6 @@ async fn resume_deletion(client: &TransactionClient, saved: &mut Saved) -> Resul
     });
     delete.await
 }
-// ANCHOR_END: resume
 
 #[test]
 fn a_deletion_that_is_longer_than_the_timeout_ends_with_small_parts() {

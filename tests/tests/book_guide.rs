@@ -1,0 +1,375 @@
+//! The programs of the guide, each run against the simulated cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use tikv::{Key, Value};
+use tikv_mock::server::GrpcCluster;
+use tikv_mock::{Cluster, Failure};
+
+// ANCHOR: first
+use std::time::Duration;
+use tikv::{KeyRange, Result, Transaction, TransactionClient};
+
+async fn first_steps(pd: &str) -> Result<()> {
+    let client = tikv::connect(pd).await?; // Such as "127.0.0.1:2379".
+    let client = client.with_timeout(Duration::from_secs(5));
+
+    client.put("user/7", "Ada").await?;
+    assert_eq!(client.get("user/7").await?, Some("Ada".into()));
+
+    // Changes one key, depending on its value.
+    let visit = client.update("visits", |old| match old {
+        None => tikv::Update::put("1"),
+        Some(_) => tikv::Update::Keep,
+    });
+    println!("before: {:?}", visit.await?.previous);
+
+    // Writes both keys or neither.
+    let txn = client.begin().await?;
+    txn.delete("user/7").await?;
+    txn.put("former/7", "Ada").await?;
+    txn.commit().await?;
+
+    client.close(Duration::from_secs(5)).await;
+    Ok(())
+}
+// ANCHOR_END: first
+
+#[tokio::test]
+async fn the_first_program_moves_a_value() -> Result<()> {
+    let served = GrpcCluster::builder().start().await.unwrap();
+    first_steps(&served.pd_endpoints()[0]).await?;
+    assert_eq!(served.cluster().get("user/7"), None);
+    assert_eq!(served.cluster().get("former/7"), Some("Ada".into()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_client_connects_to_a_keyspace() -> Result<()> {
+    let served = GrpcCluster::builder()
+        .keyspace("shop")
+        .start()
+        .await
+        .unwrap();
+    let pd = served.pd_endpoints().join(",");
+    // ANCHOR: connect
+    let mut config = tikv::Config::default();
+    config.timeout = Some(Duration::from_secs(5));
+    config.keyspace = Some("shop".into()); // Only with API v2.
+    let client = config.connect(pd).await?; // Such as "pd0:2379,pd1:2379".
+    // ANCHOR_END: connect
+    client.put("k", "v").await?;
+    assert_eq!(
+        served.cluster().in_keyspace("shop").get("k"),
+        Some("v".into())
+    );
+    Ok(())
+}
+
+// ANCHOR: transact
+/// Sells one item, if there is any.
+async fn sell(client: &TransactionClient) -> Result<bool> {
+    let sale = async |txn: Transaction| {
+        let stock = txn.get_for_update("stock/7").await?.unwrap_or_default();
+        let stock: u64 = String::from_utf8_lossy(&stock).parse().unwrap_or(0);
+        if stock > 0 {
+            txn.put("stock/7", (stock - 1).to_string()).await?;
+        }
+        Ok(stock > 0)
+    };
+    client.transact(sale).await
+}
+// ANCHOR_END: transact
+
+#[tokio::test]
+async fn no_item_is_sold_twice() -> Result<()> {
+    let cluster = Cluster::start();
+    let client = cluster.client().await?;
+    cluster.put("stock/7", "2");
+    let sold = tokio::try_join!(sell(&client), sell(&client), sell(&client))?;
+    assert_eq!(u8::from(sold.0) + u8::from(sold.1) + u8::from(sold.2), 2);
+    assert_eq!(cluster.get("stock/7"), Some("0".into()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_closure_changes_a_variable() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    // ANCHOR: closure
+    let mut attempts = 0;
+    let body = tikv::transact_fn!(async |txn| {
+        attempts += 1;
+        txn.put("stock/7", "41").await
+    });
+    client.transact(body).await?;
+    // ANCHOR_END: closure
+    assert_eq!(attempts, 1);
+    Ok(())
+}
+
+// ANCHOR: queue
+/// Completes one job that no other worker has locked, if there is any.
+async fn work_once(client: &TransactionClient) -> Result<bool> {
+    let take = async |txn: Transaction| {
+        let jobs = txn.scan_for_update(KeyRange::prefix("job/"));
+        let Some(job) = jobs.skip_locked().limit(1).try_next().await? else {
+            return Ok(false);
+        };
+        let done = [b"done/", job.key().as_bytes()].concat();
+        txn.put(done, job.value().clone()).await?;
+        txn.delete(job.key().clone()).await?;
+        Ok(true)
+    };
+    let options = tikv::TransactionOptions::pessimistic();
+    client.transact_with(options, take).await
+}
+// ANCHOR_END: queue
+
+#[tokio::test]
+async fn two_workers_take_different_jobs() -> Result<()> {
+    let cluster = Cluster::start();
+    let client = cluster.client().await?;
+    client.batch_put([("job/1", "a"), ("job/2", "b")]).await?;
+    let worked = tokio::try_join!(work_once(&client), work_once(&client))?;
+    assert_eq!((worked, work_once(&client).await?), ((true, true), false));
+    assert_eq!(cluster.get("done/job/1"), Some("a".into()));
+    assert_eq!(cluster.get("done/job/2"), Some("b".into()));
+    Ok(())
+}
+
+// ANCHOR: once
+/// Takes a payment once, however often it is called with the same id.
+async fn pay_once(client: &TransactionClient, id: &str) -> Result<()> {
+    let marker = format!("paid/{id}");
+    let pay = async |txn: Transaction| {
+        if txn.get_for_update(marker.as_str()).await?.is_none() {
+            txn.put(marker.as_str(), "yes").await?;
+            // The other writes of the payment go here.
+        }
+        Ok(())
+    };
+    client.transact(pay).await
+}
+// ANCHOR_END: once
+
+#[tokio::test]
+async fn a_payment_can_be_repeated_after_an_undetermined_commit() -> Result<()> {
+    let cluster = Cluster::start();
+    let client = cluster.client().await?;
+    cluster.on_request(|request| (request.command == "Prewrite").then_some(Failure::LoseReply));
+    let hasty = client.with_timeout(Duration::from_secs(1));
+    let error = pay_once(&hasty, "7").await.unwrap_err();
+    assert!(error.is_undetermined(), "{error}");
+
+    cluster.on_request(|_| None);
+    let before = client.snapshot().await?;
+    let before = before.get_with_commit_ts("paid/7").await?;
+    pay_once(&client, "7").await?;
+    let after = client.snapshot().await?;
+    assert!(before.is_some());
+    assert_eq!(after.get_with_commit_ts("paid/7").await?, before);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_snapshot_is_read_from_leaders_and_other_replicas() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    client.put("stock/7", "41").await?;
+    // ANCHOR: snapshot
+    let snapshot = client.snapshot().await?;
+    // One result for each key, in their order. A missing key is `None`.
+    let values = snapshot.batch_get(["stock/7", "stock/8"]).await?;
+
+    let mut rows = snapshot.scan(KeyRange::prefix("stock/")).limit(1_000);
+    while let Some(row) = rows.try_next().await? {
+        println!("{} = {:?}", row.key(), row.value());
+    }
+    // ANCHOR_END: snapshot
+    assert_eq!(values, [Some("41".into()), None]);
+
+    // ANCHOR: replicas
+    let nearby = snapshot
+        .with_replica_read(tikv::read::ReplicaRead::Mixed)
+        .with_labels([("zone", "eu-1")]);
+    // ANCHOR_END: replicas
+    assert_eq!(nearby.get("stock/7").await?, Some("41".into()));
+    Ok(())
+}
+
+// ANCHOR: feed
+/// Keeps a cache current until the client is closed.
+async fn follow(client: &TransactionClient, cache: &Mutex<BTreeMap<Key, Value>>) -> Result<()> {
+    let range = KeyRange::prefix("stock/");
+    let mut feed = client.watch(range.clone()).await?;
+    // The feed has exactly the changes after this snapshot.
+    let scan = client.snapshot_at(feed.checkpoint()).scan(range);
+    let rows = scan.into_vec().await?.into_iter();
+    let rows = rows.map(|row| (row.key().clone(), row.value().clone().into()));
+    *cache.lock().unwrap() = rows.collect();
+    loop {
+        let batch = match feed.try_next().await {
+            Ok(Some(batch)) => batch,
+            Ok(None) => return Ok(()),
+            Err(error) if error.is_temporary() => continue,
+            Err(error) => return Err(error),
+        };
+        let mut cache = cache.lock().unwrap();
+        for change in batch.changes {
+            match change.value {
+                Some(value) => cache.insert(change.key, value),
+                None => cache.remove(&change.key),
+            };
+        }
+    }
+}
+// ANCHOR_END: feed
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_follows_the_feed() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    client
+        .batch_put([("stock/6", "1"), ("stock/7", "41")])
+        .await?;
+    let cache = Mutex::default();
+    let application = async {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        client.put("stock/8", "3").await?;
+        client.delete("stock/7").await?;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        Ok(client.clone().close(Duration::ZERO).await)
+    };
+    tokio::try_join!(follow(&client, &cache), application)?;
+    let expected = [("stock/6", "1"), ("stock/8", "3")];
+    let expected = expected.map(|(key, value)| (key.into(), value.into()));
+    assert_eq!(cache.into_inner().unwrap(), expected.into());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_feed_is_resumed() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    let saved = client.current_timestamp().await?;
+    client.put("order/7", "paid").await?;
+    // ANCHOR: feed_resume
+    let watch = client.watch(KeyRange::prefix("order/")).after(saved);
+    let downtime = Duration::from_secs(3_600);
+    let mut feed = watch.barrier("order index", downtime).await?;
+    // ANCHOR_END: feed_resume
+    let mut keys = Vec::new();
+    for _ in 0..3 {
+        let changes = feed.try_next().await?.unwrap().changes;
+        keys.extend(changes.into_iter().map(|change| change.key));
+    }
+    assert_eq!(keys, [Key::from("order/7")]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn raw_values_expire_and_are_swapped() -> Result<()> {
+    let served = GrpcCluster::builder()
+        .keyspace("shop")
+        .start()
+        .await
+        .unwrap();
+    let pd = format!("{}?keyspace=shop", served.pd_endpoints()[0]);
+    // ANCHOR: raw
+    let raw = tikv::connect_raw(pd).await?;
+    raw.put("city/osl", "Oslo").await?;
+    assert_eq!(raw.get("city/osl").await?, Some("Oslo".into()));
+
+    let hour = Duration::from_secs(3_600);
+    raw.put_with_ttl("session/9", "token", hour).await?;
+
+    // Writes the key only if it has the expected value.
+    let atomic = raw.with_atomic();
+    atomic.put("leader", "ann").await?;
+    let swap = atomic.compare_and_swap("leader", Some("ann"), "bob");
+    assert!(swap.await?.swapped);
+    // ANCHOR_END: raw
+    served.cluster().advance_time(2 * hour);
+    assert_eq!(raw.get("session/9").await?, None);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_ends_at_its_timeout() -> Result<()> {
+    let cluster = Cluster::builder().stores(1).start();
+    let client = cluster.client().await?;
+    let _outage = cluster.stop_leader_of("user/7");
+    // ANCHOR: timeout
+    let hasty = client.with_timeout(Duration::from_millis(200));
+    let name = match hasty.get("user/7").await {
+        Err(error) if error.is_temporary() => Some("a guest".into()),
+        result => result?,
+    };
+    // ANCHOR_END: timeout
+    assert_eq!(name, Some("a guest".into()));
+    Ok(())
+}
+
+// ANCHOR: errors
+fn http_status(error: &tikv::Error) -> u16 {
+    match error.kind() {
+        tikv::ErrorKind::Conflict | tikv::ErrorKind::Constraint => 409,
+        // The write may have taken effect, so the caller must not simply repeat it.
+        tikv::ErrorKind::Undetermined => 500,
+        _ if error.is_temporary() => 503,
+        _ => 500,
+    }
+}
+// ANCHOR_END: errors
+
+#[tokio::test(start_paused = true)]
+async fn errors_have_a_status() -> Result<()> {
+    let cluster = Cluster::start();
+    let client = cluster.client().await?;
+    client.insert("user/7", "Ada").await?;
+    assert_eq!(
+        http_status(&client.insert("user/7", "Bob").await.unwrap_err()),
+        409
+    );
+    let _outage = cluster.stop_pd();
+    assert_eq!(http_status(&client.begin().await.unwrap_err()), 503);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_barrier_protects_a_long_read() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    client.put("order/7", "paid").await?;
+    // ANCHOR: barrier
+    let snapshot = client.snapshot().await?;
+    let (at, ttl) = (snapshot.timestamp(), Duration::from_secs(600));
+    let name = format!("report at {at}");
+    let barrier = client.gc().barrier(&name, at, ttl).await?;
+    let rows = snapshot.scan(KeyRange::prefix("order/")).count().await?;
+    drop(barrier);
+    // ANCHOR_END: barrier
+    assert_eq!(rows, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_service_starts_and_shuts_down() -> Result<()> {
+    let served = GrpcCluster::builder().start().await.unwrap();
+    let pd = served.pd_endpoints().join(",");
+    let serve = async |client: &TransactionClient| client.put("k", "v").await.unwrap();
+    // ANCHOR: service
+    let client = tikv::connect(pd).await?;
+    let client = client.with_timeout(Duration::from_secs(5));
+    // Waits until PD and the stores respond.
+    client.ready(Duration::from_secs(30)).await?;
+    // Only on a cluster without TiDB. Old versions stay readable for an hour.
+    let gc = client.gc().worker(Duration::from_secs(3_600));
+
+    serve(&client).await; // Returns when the last request of the service has ended.
+
+    drop(gc);
+    let closed = client.close(Duration::from_secs(10)).await;
+    println!("{} commits or rollbacks did not finish", closed.left);
+    // ANCHOR_END: service
+    assert_eq!(closed.left, 0);
+    served.cluster().assert_no_locks();
+    Ok(())
+}
