@@ -25,8 +25,14 @@ macro_rules! call_options {
             /// (client-go: `SetResourceGroupName`).
             ///
             /// Requests wait while the group has no request units left, and fail with
-            /// [`Error::Throttled`](crate::Error::Throttled) if that would take too long. If PD
-            /// does not know the group, the first call fails. An empty name turns this off.
+            /// [`Error::Throttled`](crate::Error::Throttled) if that would exceed 30 s or the
+            /// call's timeout. If PD does not know the group, the first call fails. An empty name
+            /// turns this off.
+            ///
+            /// Pessimistic lock requests, commits after the prewrite, rollbacks, lock resolution,
+            /// status checks and heartbeats do not wait for units, because other transactions would
+            /// wait for their locks. While PD is unreachable, each client that already uses the
+            /// group continues at the group's full rate.
             #[doc(alias("SetResourceGroupName", "WithResourceGroupName"))]
             with_resource_group set_resource_group resource_group
             (name: impl Into<String>) call_options => call_options.set_resource_group(name.into());
@@ -72,9 +78,9 @@ macro_rules! call_options {
             #[doc(alias = "NewNoopBackoff")]
             with_retries set_retries retries
             (on: bool) call_options => call_options.retries = on;
-            /// a limit on the time for which each request is retried, from its first failure on.
-            /// It also limits each wait for work that calls share, such as a region lookup, even
-            /// if no request has failed.
+            /// a limit on the time for which each request is retried, from its first failure on. It
+            /// also limits each wait for work that calls share, such as a region lookup, even if no
+            /// request has failed. So keep it above PD's latency.
             ///
             /// Unlike a timeout, it does not limit the number of successful requests that a call
             /// makes. At the limit, a call fails as it does without

@@ -109,6 +109,9 @@ impl RawClient {
     /// compare-and-swap. They fail as [undetermined](crate::Error::is_undetermined) instead.
     /// (client-go retries them.) The exception is [`delete_range`](Self::delete_range), which is
     /// not atomic, and is retried.
+    ///
+    /// A region error after which the write may still be applied, such as `region_not_found`, is
+    /// undetermined too: TiKV may have proposed the write before the region moved.
     #[doc(alias = "SetAtomicForCAS")]
     pub fn with_atomic(&self) -> Self {
         let mut client = self.clone();

@@ -30,6 +30,20 @@ use crate::wire::{Command, Response, TikvRequest};
 /// the keyspace prefix. Other context fields, such as the isolation level or resource group, are
 /// sent with the request.
 ///
+/// # Messages that would crash TiKV
+///
+/// The client does not send:
+///
+/// - a message with a timestamp in the future;
+/// - `UnsafeDestroyRange` with an empty bound, from a client without a keyspace;
+/// - a prewrite, a flush or a pessimistic lock request with a mutation whose `op` does not fit it;
+/// - `ResolveLock` with keys but no `start_version`;
+/// - `BatchCoprocessor`, `DispatchMppTask`, `CancelMppTask` or `EstablishMppConnection` to a TiKV
+///   store. A store with the label `batch-coprocessor=true`, as the mock's with a plugin, gets the
+///   first.
+///
+/// # Examples
+///
 /// ```
 /// # mod tikv { pub use tikv_core::wire as request; }
 /// use tikv::request::proto::coprocessor;

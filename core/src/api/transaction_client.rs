@@ -30,6 +30,11 @@ use crate::wire::TikvRequest;
 /// the last clone, snapshot, scan and transaction, and the driver, are dropped;
 /// [`close`](Self::close) first waits for it.
 ///
+/// A client need not be replaced after an outage. From 10 s after the cluster has recovered, its
+/// new calls succeed wherever those of a new client do. After 90 s of use, they also need no more
+/// requests. A connection that hangs without being closed can add up to 3 minutes. An earlier call
+/// may still wait for a lost response, for up to `requests.timeout`.
+///
 /// ```
 /// # use std::time::Duration;
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -91,6 +96,10 @@ impl TransactionClient {
     /// [`transact`](Self::transact) the timeout covers all attempts together. If it expires during
     /// a commit that may have taken effect, the call fails as
     /// [undetermined](crate::Error::is_undetermined) and the commit continues in the background.
+    ///
+    /// The timeout includes retries and lock waits. It also applies to each call of the
+    /// transactions and snapshots that the client creates. A pessimistic call that still waits for
+    /// a lock fails with [`Error::Locked`](crate::Error::Locked) shortly before its deadline.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         self.with(|call_options| call_options.timeout = Some(timeout))
     }

@@ -146,6 +146,9 @@ macro_rules! bytes_newtype {
 /// client (client-go: `redact.NeedRedact`). Values that calls return as plain `Bytes`, and wire
 /// messages, are not redacted.
 ///
+/// TiKV's own texts contain keys as they are stored. The client leaves those out of the refusals
+/// that it knows. With redaction, it also hides the text of any other.
+///
 /// ```
 /// use tikv_core::{Key, redact_keys};
 ///
@@ -269,6 +272,9 @@ impl KvPair {
 
     /// Copies the key and the value. Unlike a `clone`, the copy does not keep the response in
     /// memory.
+    ///
+    /// The rows of a scan are slices of their response. A large response also keeps those that
+    /// arrived with it.
     ///
     /// ```
     /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {

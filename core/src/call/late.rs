@@ -3,7 +3,7 @@
 //! A pessimistic rollback leaves no record, so a lock request that arrives after it locks the key
 //! again. The attempt ends at its deadline like any other, but the request is kept open, so that
 //! its sender can roll back once more. A request that is still queued at its deadline is withdrawn
-//! instead.
+//! instead. Closing the client waits for the open ones, within its grace period.
 
 use std::future::poll_fn;
 use std::sync::Arc;

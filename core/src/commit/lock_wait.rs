@@ -9,6 +9,9 @@
 //! | async with locks; pessimistic, extended by a heartbeat or with a long TTL | 2 s | `GiveUp` |
 //! | not async, or no locks yet; pessimistic or above 32 MiB | any time | `KeepAlive` |
 //! | any other | any time | `LetExpire` |
+//!
+//! The numbers are details that may change. With `LetExpire`, the locks of an optimistic commit
+//! expire after their TTL: 3 s, or up to `txn.lock_ttl` if it is large (`txn::lock::ttl`).
 
 use std::time::Duration;
 

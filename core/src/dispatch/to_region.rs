@@ -259,6 +259,9 @@ fn deadline_exceeded() -> errorpb::Error {
 }
 
 /// Waits while other reads use `requests.max_queued_bytes`, for as long as a request may take.
+///
+/// Reads are admitted in order. As with a semaphore, a read keeps its share while its future is not
+/// polled.
 async fn wait_for_bytes(call: &Call<'_>, permit: &BytePermit<'_>, max: usize) -> Result<()> {
     let end = call.now() + call.config().requests.timeout;
     let admitted = until(call.io(), Some(end), Why::QueuedReads, permit.wait());

@@ -4,6 +4,35 @@
 //! Such work is stopped by dropping it. To the cluster that is the same as a client that has
 //! crashed, so it is safe at any point: other transactions resolve the locks by their primary.
 //! (client-go: none; only backoff is limited)
+//!
+//! Work continues as long as it makes progress, which means that it completes a batch of keys or a
+//! region. So a large clean-up finishes if each of its steps does. Without progress, the *progress
+//! limit* applies. Its times, like those below, are details that may change:
+//!
+//! - After 2 s, the task is stalled if it has had a request in flight for 1 s to a store that has
+//!   responded to no such work for 2 s. A backoff is no stall. A stalled task stops if
+//!   `txn.max_stalled_tasks` others are stalled.
+//! - After `txn.lock_ttl`, but at least 3 s, it stops. Only this applies to a rollback whose caller
+//!   waits.
+//!
+//! | work | keeps | bound |
+//! |---|---|---|
+//! | an abandoned commit | its writes | the progress limit; half of it for a lock wait |
+//! | the commit of secondary keys; a rollback | keys | the progress limit |
+//! | a dropped lock call | keys | the next response, or the progress limit |
+//! | a lock request that timed out or was stopped | keys | the limits in `call::late` |
+//! | the flush of an abandoned transaction | its writes | the progress limit |
+//! | the removal of flushed locks | a range | the progress limit, at least 2 s + request timeout |
+//! | the removal of locks that reads have met | keys | the progress limit; 10,000 keys or regions |
+//! | a shared request that resolves a region | a key | its last waiter, but see below |
+//! | the check of an expired async commit | keys | 10 s, and then the progress limit |
+//! | heartbeats | the primary key | the end of the commit, or the start of the rollback |
+//! | the last broadcast of a pipelined transaction | timestamps | 10 s |
+//!
+//! Up to `txn.max_stalled_tasks` requests that resolve a region may run without a waiter, until
+//! they are five times `pd.timeout` old. A commit that stops is rolled back, unless it may be
+//! committed. So one step can follow another: a dropped commit may take one TTL, and its rollback a
+//! second one.
 
 use std::future::{pending, poll_fn, ready};
 use std::pin::pin;

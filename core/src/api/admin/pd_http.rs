@@ -24,6 +24,12 @@ impl Pd {
     /// [idempotent](HttpRequest::is_idempotent) one is also repeated after its response was lost,
     /// until three attempts have timed out. Interceptors do not see it.
     ///
+    /// The request has the client's TLS options, connector and timeout. PD does not check its
+    /// cluster id, so the client first asks the server for its id, unless it has just done so. A
+    /// `GET`, `HEAD` or `OPTIONS` is sent even without a response to that query. The query uses the
+    /// open gRPC connection, whereas this request connects anew: after moving PD's host name to
+    /// another cluster, connect new clients.
+    ///
     /// # Errors
     ///
     /// [`Error::InvalidArgument`](crate::Error::InvalidArgument): the method, the path or a header

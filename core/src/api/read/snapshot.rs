@@ -184,8 +184,8 @@ impl Snapshot {
     }
 
     /// Returns the number of keys in the cache that the snapshot shares with its clones. Gets and
-    /// batch gets fill it, also with keys that have no value. It is emptied when it reaches 32 MiB
-    /// (client-go: `SnapCacheSize`).
+    /// batch gets fill it, also with keys that have no value. Stale reads do not. It is emptied
+    /// when it reaches 32 MiB; that size may change (client-go: `SnapCacheSize`).
     #[doc(alias = "SnapCacheSize")]
     pub fn cache_len(&self) -> usize {
         self.reads.cache_len()

@@ -3,6 +3,9 @@
 //! The backoff is random, within a window that scales with the duration of the attempt. A constant
 //! window makes the requests of many clients on one key quadratic. A growing one starves the call
 //! that has failed most often. So it grows only after more conflicts than a few clients cause.
+//!
+//! On one key, an optimistic call needs about 4 attempts among 10 clients, and 12 among 100. A
+//! pessimistic one waits in TiKV instead, and needs about five requests.
 
 use std::time::Duration;
 

@@ -240,7 +240,8 @@ impl TransactionClient {
     /// # Errors
     ///
     /// As [`transact`](Self::transact). [`Error::InvalidArgument`]: the options set
-    /// [`start_ts`](TransactionOptions::start_ts), or turn
+    /// [`start_ts`](TransactionOptions::start_ts) or
+    /// [`fail_on_locks`](TransactionOptions::fail_on_locks), or turn
     /// [`resolve_locks`](TransactionOptions::resolve_locks) off.
     ///
     /// # Dropping the future

@@ -43,7 +43,10 @@ impl Transaction {
     /// ```
     ///
     /// A commit that waits for another transaction's lock can fail with a retryable error after a
-    /// few seconds, so that its own locks do not block others for long.
+    /// few seconds, so that its own locks do not block others for long. An optimistic one lets its
+    /// locks expire meanwhile, unless it is very large, and a transaction that needs those keys
+    /// then rolls it back. An async commit with long-lived locks removes them itself, and fails
+    /// with [`Error::WriteConflict`] when the wait ends.
     ///
     /// # Errors
     ///

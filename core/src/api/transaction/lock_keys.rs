@@ -30,6 +30,12 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// transaction's timeout limits the wait for other calls;
 /// [`no_wait`](Self::no_wait) and [`lock_timeout`](Self::lock_timeout) do not.
 ///
+/// Once the transaction has a lock, ten joined puts thus take one round trip, and ten awaited puts
+/// take ten. A call locks its regions concurrently, in no fixed order.
+///
+/// A lock that a request takes after it has timed out is removed when its response arrives, or else
+/// expires.
+///
 /// ```
 /// # use tikv_core::{Error, Result, Transaction};
 /// # async fn example(txn: Transaction) -> Result<bool> {

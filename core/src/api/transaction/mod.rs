@@ -132,6 +132,9 @@ use crate::txn::removals::Removals;
 /// If the driver ends with it, they stay until they expire; await [`rollback`](Self::rollback) in
 /// that case, or set [`keep_driver`](TransactionOptions::keep_driver).
 ///
+/// Clones also share its locks. So a lock does not exclude the task of another clone, and a
+/// statement with fair locking includes the `lock_keys` calls of all clones.
+///
 /// After the end, each clone, scan and snapshot returns the correct result or fails with
 /// [`Error::TransactionEnded`], regardless of timing:
 ///

@@ -242,7 +242,8 @@ impl TransactionOptions {
     /// The commit is still ordered after all that were acknowledged before the transaction began.
     /// So this is safe for a [`transact`](crate::TransactionClient::transact) closure that learns
     /// of other commits only through its own transaction: not through another transaction,
-    /// [`TransactionClient::get`](crate::TransactionClient::get), a channel or shared memory.
+    /// [`TransactionClient::get`](crate::TransactionClient::get), a channel or shared memory. A
+    /// read-modify-write then takes three round trips instead of four.
     pub fn causal_consistency(mut self, only: bool) -> Self {
         self.causal_consistency = only;
         self
@@ -277,8 +278,8 @@ impl TransactionOptions {
     /// expired are resolved in any case. Default: until the timeout, or the end of the backoff
     /// budget.
     ///
-    /// An async commit that has rolled back after 2 s, since its own locks blocked readers, waits
-    /// this long again before it reports the lock.
+    /// An async commit that has rolled back early, since its own locks blocked readers, waits this
+    /// long again before it reports the lock.
     pub fn commit_lock_timeout(mut self, wait: Duration) -> Self {
         self.commit_lock_timeout = Some(wait);
         self

@@ -73,8 +73,9 @@ pub(super) fn writes_after_inexact_reads() -> Error {
 /// Options of later plain reads: [`get`](Self::get), [`batch_get`](Self::batch_get),
 /// [`scan`](Self::scan) and their variants, which still see the transaction's own writes.
 ///
-/// Locking reads, such as [`get_for_update`](Self::get_for_update), ignore these options. Options
-/// that contradict each other fail a read as [invalid](Error::InvalidArgument).
+/// Locking reads, such as [`get_for_update`](Self::get_for_update), and reads of flushed writes
+/// ignore these options, and go to leaders. Options that contradict each other fail a read as
+/// [invalid](Error::InvalidArgument).
 ///
 /// ## Inexact reads
 ///

@@ -43,7 +43,7 @@ impl Transaction {
     /// The values of one region share a buffer, and each keeps the whole buffer in memory. Copy
     /// values that you keep for a long time, with `Bytes::copy_from_slice(&value)`. A pipelined
     /// transaction caches up to 32 MiB of the flushed writes that this call reads, until its next
-    /// flush.
+    /// flush, so this call can prefetch keys. That size may change.
     ///
     /// # Errors
     ///

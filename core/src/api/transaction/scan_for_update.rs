@@ -29,6 +29,10 @@ use crate::txn::snapshot::ValueRequest;
 /// first free row, so many workers should take several jobs at once with
 /// [`into_vec`](Self::into_vec), or use separate prefixes.
 ///
+/// Take all jobs of a transaction from one scan. A new scan again returns the rows that the
+/// transaction has locked, and TiKV steps over those that it has deleted, with a request for each
+/// such region.
+///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
 /// # use tikv_core::KeyRange;
@@ -92,8 +96,9 @@ impl ScanForUpdate {
     /// A pessimistic lock counts as held until it is removed or expires, even if its transaction
     /// has ended. [`try_next`](Self::try_next) locks only the row that it returns.
     ///
-    /// The scan waits for an async commit up to 250 ms after its prewrite. If its locks stay
-    /// longer, its rows are skipped, even if its `commit` has returned.
+    /// The scan waits for an async commit for a short time after its prewrite, because its `commit`
+    /// may have returned already. If its locks stay longer, its rows are skipped all the same. That
+    /// time is 250 ms, and may change.
     pub fn skip_locked(mut self) -> Self {
         self.skip_locked = true;
         self
@@ -114,8 +119,8 @@ impl ScanForUpdate {
         Ok(self.take(false).await?.pop())
     }
 
-    /// Collects all remaining rows. This is one call: a timeout covers all rows. It locks up to
-    /// 256 rows in one round trip.
+    /// Collects all remaining rows. This is one call: a timeout covers all rows. It locks up to 256
+    /// rows in one round trip; that number may change.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {

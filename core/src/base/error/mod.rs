@@ -125,7 +125,8 @@ pub enum Error {
     },
     /// TiKV returned a region error that the client does not retry: the request is too large, the
     /// region is in a flashback, or the caller has pinned the request to an outdated region epoch.
-    /// As the cause of another error, it can be any of TiKV's region errors.
+    /// As the cause of another error, it can be any of TiKV's region errors. After
+    /// `flashback_in_progress`, retry when the flashback has ended.
     #[doc(alias = "ErrRegionFlashbackInProgress")]
     #[doc(alias = "ErrRegionFlashbackNotPrepared")]
     Region(Box<RegionRefusal>),
@@ -170,7 +171,8 @@ pub enum Error {
         /// Bytes allowed.
         limit: usize,
     },
-    /// The writes of a transaction exceed the maximum transaction size.
+    /// The writes of a transaction exceed the maximum transaction size. A pessimistic transaction
+    /// may keep the lock of the refused key.
     #[doc(alias = "ErrTxnTooLarge")]
     TransactionTooLarge {
         /// Bytes of all keys and values.
@@ -239,7 +241,7 @@ pub enum Error {
         name: Arc<str>,
     },
     /// A response violates the protocol. This is a bug in the server or in this client; please
-    /// report it.
+    /// report it. The exception is [`is_txn_not_found`](Error::is_txn_not_found).
     #[doc(alias = "ErrBodyMissing")]
     Protocol {
         /// A description of the problem.

@@ -227,6 +227,10 @@ pub enum FlagOp {
     /// Assert nothing.
     SetAssertNone,
     /// Check the key for conflicts at prewrite.
+    ///
+    /// With it, a write of a pessimistic transaction through its buffer needs no lock and sends no
+    /// request. The commit fails if another transaction has written the key since this one began.
+    /// Pass it with every such write: a write without it clears the flag.
     SetNeedConstraintCheckInPrewrite,
     /// Clears [`KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE`].
     DelNeedConstraintCheckInPrewrite,

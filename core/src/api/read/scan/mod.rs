@@ -166,7 +166,9 @@ impl Scan {
     /// [`PageSizing`](crate::config::PageSizing).
     ///
     /// TiKV does not limit the bytes of a page. Set a small number if rows of hundreds of KiB
-    /// follow many small ones. That also limits [reading ahead](Self::prefetch).
+    /// follow many small ones. That also limits [reading ahead](Self::prefetch). A gRPC message
+    /// cannot exceed 4 GiB, and a page that is sized automatically shrinks only after
+    /// [`try_next`](Self::try_next) has returned an error.
     #[doc(alias = "SetScanBatchSize")]
     pub fn page_size(mut self, rows: u32) -> Self {
         self.plan.page_size.set(rows);
@@ -182,7 +184,8 @@ impl Scan {
     /// [`page_size`](Self::page_size) or `stores.max_in_flight` is set. In other scans (raw,
     /// read-committed, or at `Timestamp::MAX`), rows that are read ahead miss later writes. After
     /// empty regions any scan reads ahead, unless `pages` is 0, or unset while `max_in_flight` is
-    /// set.
+    /// set. An error in a region that the scan does not reach is not reported. These numbers may
+    /// change.
     ///
     /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is
     /// at most one page ahead. A page whose prefetch fails is fetched again when its rows are
@@ -293,7 +296,8 @@ impl Scan {
     /// Collects all rows. This is one call: a timeout covers all pages.
     ///
     /// A [`limit`](Self::limit) of up to four default pages takes one request for each region,
-    /// unless the transaction has deleted some of the rows, or they follow empty regions.
+    /// unless the transaction has deleted some of the rows, or they follow empty regions. That
+    /// number may change.
     ///
     /// # Errors
     ///

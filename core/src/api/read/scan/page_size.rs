@@ -1,4 +1,13 @@
 //! Decides the row limit of each request of a scan. No I/O.
+//!
+//! The numbers are details that may change. By default, a page has as many rows as are expected to
+//! fill 4 MiB, from 1 to 4,096. The first has 32 rows, or up to 256 for keys only or a limit of up
+//! to 256. The page after one of 32 rows has at most 512, and each page has at most 480 more than
+//! all before it together. `into_vec` requests a limit of up to 1,024 at once.
+//!
+//! A transaction's scan reads the rows that it has deleted, and discards them. With a limit of 256
+//! or less, it requests values for up to four times the limit, or 256 rows if that is more, and
+//! then keys first.
 
 use crate::base::config::PageSizing;
 

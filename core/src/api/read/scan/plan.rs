@@ -1,4 +1,12 @@
 //! Decides what a scan requests: how many rows, of how many regions, and when. No I/O.
+//!
+//! The numbers are details that may change. Small regions are read up to 16 at once, so a scan of
+//! 1,000 takes at most 70 round trips, or 90 on a new client. Each request asks for about twice the
+//! rows of recent regions, and all together for about one page.
+//!
+//! Regions with rows are read one at a time in the first eight regions of a scan with a small
+//! limit. Unless `prefetch` is set, so are those of a scan with a fixed page size, and of one that
+//! is neither repeatable nor one call. After two empty regions, these scans read ahead too.
 
 use super::page_size::{DEFAULT_ROWS, PageSize, saturate};
 use crate::base::ProtocolConfig;
