@@ -9,6 +9,14 @@ use crate::driver::TokioDriver;
 
 /// Connects a transactional client with the default options. (client-go: `txnkv.NewClient`)
 ///
+/// It retries for [`Config::connect_timeout`], also if a host name does not resolve yet. Connect
+/// once and clone the client: clones share connections and caches. When the runtime on which it was
+/// connected ends, its calls fail with [`Error::Closed`](crate::Error::Closed).
+///
+/// Connecting takes two round trips to PD, and one more with a keyspace. The first read then takes
+/// up to three: the timestamp, the region and the value. Each new connection adds its handshakes; a
+/// store gets none until it is used.
+///
 /// ```no_run
 /// # async fn example() -> tikv::Result<()> {
 /// let client = tikv::connect("127.0.0.1:2379").await?;

@@ -61,6 +61,10 @@ pub struct Config {
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another
     /// member of PD. Default off (client-go: `enable-forwarding`).
+    ///
+    /// Of the requests to PD, those for timestamps, regions, stores, splits and the check of the
+    /// safe point are forwarded. Those for keyspaces, resource groups and PD's metadata storage
+    /// need its leader. The client returns to the leader once it can reach it again.
     #[doc(alias = "EnableForwarding")]
     pub forwarding: bool,
     /// Whether requests with a resource group wait for request units of it. Default on. If it is
@@ -238,13 +242,18 @@ pub struct GrpcConfig {
     /// for too many pings.
     ///
     /// A stream to a store that is silent for this long gets an empty request, too, because a proxy
-    /// responds to pings itself.
+    /// responds to pings itself. Without a response in `keepalive_timeout`, the connection is
+    /// replaced, but not before the earlier requests of the stream have timed out.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "GrpcKeepAliveTime")]
     pub keepalive_interval: Duration,
     /// The time for which a connection may make no progress after a ping. On Linux, it also limits
     /// how long sent bytes may stay unacknowledged (`TCP_USER_TIMEOUT`). Default 3 s (client-go:
     /// `grpc-keepalive-timeout`).
+    ///
+    /// A TCP connection that the client gives up is reset, so its unsent bytes are discarded. A
+    /// proxy that already has them can still deliver a request after the client has repeated it.
+    /// That is harmless for transactions, but a raw write may be applied late.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias("GetGrpcKeepAliveTimeout", "GrpcKeepAliveTimeout"))]
     pub keepalive_timeout: Duration,

@@ -134,9 +134,13 @@ impl WatchRange {
     /// counts with its key, its values and 384 bytes. One message of each store, about 10 MB, and
     /// the driver's buffer for it (2 MiB with tokio) come on top. Default: 256 MiB.
     ///
-    /// At the limit, the feed drops its newest changes, and reads them again later. A backlog of
-    /// *n* times the limit takes about 2*n* scans of the range, of at least a second each. The
-    /// changes of one commit timestamp must fit: see [`Error::ChangesTooLarge`].
+    /// At the limit, the feed drops its newest changes and closes its calls, so a slow consumer
+    /// costs the stores nothing. Once you have taken the batches, it scans the range again from the
+    /// checkpoint. A backlog of *n* times the limit takes about 2*n* such scans, of at least a
+    /// second each, and the stores send the rest of the backlog in each one. So give a feed that
+    /// can fall behind a higher limit, and a [`barrier`](Self::barrier).
+    ///
+    /// The changes of one commit timestamp must fit: see [`Error::ChangesTooLarge`].
     pub fn max_bytes(mut self, bytes: usize) -> Self {
         self.max_bytes = bytes;
         self
@@ -267,7 +271,9 @@ impl fmt::Debug for WatchRange {
 ///   keys of each.
 /// - A change arrives up to a second after its commit, with API v2 after three to four.
 /// - A transaction that has prewritten or flushed a key of the range delays all later changes until
-///   it ends. So does a region without a leader. The feed removes expired locks.
+///   it ends. So does a region without a leader. The feed removes expired locks. Waiting for an
+///   open transaction is no error: the feed logs its region and key every 30 s.
+/// - The stores' `cdc.min-ts-interval` (default 1 s) must be below 10 s.
 /// - TiKV does not report [range deletions](crate::Gc::delete_range), transactions with a
 ///   [`txn_source`](crate::TransactionOptions::txn_source) of 256 or more, or imported SST files.
 ///
@@ -282,7 +288,8 @@ impl fmt::Debug for WatchRange {
 /// - [`Error::ChangesTooLarge`]: one commit exceeds [`max_bytes`](WatchRange::max_bytes).
 /// - Those of [`WatchRange`], if the cluster changes; [`Error::Unsupported`] also if the client's
 ///   driver has no change feeds.
-/// - [`Error::Protocol`]: a commit came after its checkpoint, so an earlier batch lacks it.
+/// - [`Error::Protocol`]: a commit came after its checkpoint, so an earlier batch lacks it. Look
+///   for a writer whose timestamps are not from this cluster's PD, and copy the range again.
 ///
 /// It ends without an error when the client is closed. Dropping it cancels its calls.
 #[must_use = "dropping the feed ends it"]

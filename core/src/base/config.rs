@@ -269,7 +269,7 @@ pub struct RequestConfig {
     pub raw_concurrency: usize,
     /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding
     /// of transactional keys adds one byte to every eight, so with the default of 8 KiB they can
-    /// have up to 7279 bytes.
+    /// have up to 7279 bytes. In a keyspace, its prefix counts, too.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_key_bytes: usize,
     /// The limit on the bytes of keys and values that the client's commits, lock calls, flushes and
@@ -294,6 +294,9 @@ pub struct RequestConfig {
 pub struct TxnConfig {
     /// The TTL of a lock that heartbeats extend. At most 24 h. Default 20 s (client-go:
     /// `ManagedLockTTL`).
+    ///
+    /// So the locks of a pessimistic or large transaction whose client has crashed expire this long
+    /// after its last heartbeat. Those of a small optimistic commit expire after about 3 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "ManagedLockTTL")]
     pub lock_ttl: Duration,
@@ -472,8 +475,8 @@ pub enum PageSizing {
     /// About 4 MiB, judging by the rows so far: from 1 to 4,096 rows. The first page has 32,
     /// unless the scan reads only keys or has a limit of up to 256.
     ByBytes,
-    /// `page_size` rows at first, and twice as many after each full page, up to 16 times as many.
-    /// `into_vec` reads a limit of up to four times as many at once.
+    /// `page_size` rows at first, and twice as many after each full page, up to 16 times as many
+    /// and at most 65,536. `into_vec` reads a limit of up to four times `page_size` at once.
     Doubling,
     /// Always `page_size` rows.
     Fixed,

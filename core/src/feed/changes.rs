@@ -38,7 +38,8 @@ pub struct ChangeBatch {
     /// The changes, ordered by commit timestamp, start timestamp and key. It can be empty.
     pub changes: Vec<Change>,
     /// The timestamp [`after`](crate::WatchRange::after) which a feed resumes, once these changes
-    /// are applied. It is above the previous one.
+    /// are applied. It is above the previous one. Save it together with the effect of the changes:
+    /// with `as_u64` and `from`, or `to_string` and `parse`.
     pub checkpoint: Timestamp,
 }
 

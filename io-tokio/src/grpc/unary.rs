@@ -26,7 +26,8 @@ use crate::runtime::tasks::{Tasks, catch_panic};
 
 /// The least time between a failed attempt to connect and the next one.
 const CONNECT_BACKOFF: Duration = Duration::from_millis(100);
-/// A connection that has not responded for this long may be dead.
+/// A connection that has not responded for this long may be dead. It is replaced when a request
+/// times out after this time or more, such as one to PD or a health check.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 type Connecting = BoxFuture<'static, Result<Connection, TransportError>>;

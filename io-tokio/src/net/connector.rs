@@ -89,6 +89,9 @@ impl Connector {
     /// Most requests share a few long streams, each of which is one call. A new header value, such
     /// as a renewed token, is sent when a stream is opened again.
     ///
+    /// The client retries a call that a proxy rejects like one whose connection broke. So a
+    /// rejected token can leave a commit [undetermined](crate::Error::is_undetermined).
+    ///
     /// ```
     /// let connector = tikv::Connector::default().with_headers(|headers| {
     ///     let token = std::env::var("GATEWAY_TOKEN").unwrap_or_default();

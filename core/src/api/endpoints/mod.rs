@@ -21,6 +21,17 @@ use crate::base::{Error, Keyspace, Result};
 /// With anything else, connecting fails with [`Error::InvalidArgument`], which names the wrong
 /// part. Neither that error nor `Debug` shows a password or the value of an unknown parameter.
 ///
+/// In place of a path, use a keyspace or a prefix in your keys. In place of `?ca=`, `cert=`, `key=`
+/// or a password, use `Config::with_tls` and a client certificate; `https://` needs that call, too.
+///
+/// Addresses of different clusters are an [`Error::InvalidArgument`] that names both. Connecting
+/// waits only briefly for an address that no member advertises, since it may be down. If another
+/// cluster responds there later, within `pd.timeout`, the client's reads and writes fail instead.
+///
+/// The client then uses the URLs that the members advertise; one reachable URL of each is enough.
+/// If no known member responds, it asks these addresses again, and accepts only members of the same
+/// cluster.
+///
 /// ```
 /// # use tikv_core::Endpoints;
 /// let one = Endpoints::from("127.0.0.1:2379");

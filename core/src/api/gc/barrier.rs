@@ -30,6 +30,15 @@ const RETRY: Duration = Duration::from_secs(1);
 /// If two processes hold the same name, dropping either barrier removes it for both until the next
 /// renewal. An early return with `?` drops it, too.
 ///
+/// So a read can resume after a restart. Choose a time to live that is longer than the restart, and
+/// save the timestamp and [`Scan::remaining`](crate::Scan::remaining) with each batch of output.
+/// Leave the barrier before you return an error. After the restart, set it again, and read
+/// `client.snapshot_at(timestamp).scan(remaining)`; after `SnapshotTooOld`, start over.
+///
+/// To remove a barrier that another process has left, set one with its name at the current time,
+/// and drop that. On PD 8.5, a barrier is a service safe point, which `pd-ctl service-gc-safepoint`
+/// lists.
+///
 /// A barrier replaces an earlier one with its name. To move a barrier, assign the new one to the
 /// same variable. Until a move has succeeded, PD has a second barrier at the old timestamp, named
 /// `NAME (moving from TS)`. PD removes a barrier by its name alone. If you drop one and set the

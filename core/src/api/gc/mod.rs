@@ -57,8 +57,13 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 /// set barriers, but rounds need a client without a keyspace, or [`GcRun::all_keyspaces`]. Only
 /// next-generation clusters ([`next_gen`](crate::ProtocolConfig::next_gen)) can collect a keyspace
 /// by its own safe point. On others, do not create a keyspace with
-/// `gc_management_type = keyspace_level`: TiKV ignores its safe point, and with PD `master`, rounds
-/// are refused until it is archived.
+/// `gc_management_type = keyspace_level`: TiKV ignores its safe point, and would remove versions
+/// there while locks are unresolved, which can lose committed writes. So with PD `master`, rounds
+/// are refused until it is archived, and no old versions are removed in the whole cluster. PD 8.5
+/// does not know the setting, so this begins with the upgrade.
+///
+/// A client without a keyspace lists and resolves the locks of all keyspaces, but cannot delete
+/// their data.
 #[derive(Clone)]
 pub struct Gc {
     collector: Collector,
@@ -169,6 +174,9 @@ impl Gc {
     /// [`Error::SnapshotTooOld`]: the safe point is above `at` already. [`Error::Pd`]: the name is
     /// empty or `gc_worker`, or `ttl` is zero. [`Error::Unsupported`]: PD 8.5 can't store a name
     /// with an empty, `.` or `..` part between slashes. Others: PD did not respond.
+    ///
+    /// PD 8.5 refuses a barrier as soon as a round has claimed a later safe point, which can be
+    /// before [`safe_point`](Self::safe_point) shows it.
     ///
     /// # Dropping the future
     ///

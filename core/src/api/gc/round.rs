@@ -82,6 +82,12 @@ impl Gc {
 ///
 /// Beside TiDB it is not needed: TiDB's rounds cover all keys. If both run, the shorter retention
 /// applies to all data, TiDB's too; a round stays below TiDB's open transactions.
+/// TiDB's retention time is `tidb_gc_life_time`, and [`Timestamp::from_gc_time`] parses the safe
+/// point that it keeps in `mysql.tidb`.
+///
+/// On PD 8.5, collectors can overwrite each other's safe point. A round starts again if its own was
+/// lowered, and fails after three attempts. A lowered value that goes unnoticed can make a reader
+/// that has lost PD miss rows, so use one kind of collector there.
 ///
 /// ```
 /// # use std::time::Duration;

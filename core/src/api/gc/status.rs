@@ -14,7 +14,8 @@ pub struct GcStatus {
     /// The [safe point for transactions](Gc::safe_point); zero before the first round.
     pub safe_point: Timestamp,
     /// The [safe point of the last complete round](Gc::collected_safe_point). If it is below
-    /// `safe_point`, a round is running or has failed.
+    /// `safe_point`, a round is running or has failed. With a worker, it should be no older than
+    /// the retention time plus about fifteen minutes. PD does not record when a round ended.
     pub collected: Timestamp,
     /// The barriers of all processes, the lowest first. The open transactions of TiDB hold the safe
     /// point back, too, and are not listed.

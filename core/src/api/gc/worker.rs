@@ -23,6 +23,9 @@ const RETRY: Duration = Duration::from_secs(60);
 /// fails is reported to the log, and repeated a minute after its start. The client's timeout does
 /// not apply.
 ///
+/// It logs the safe point, each round, and the `blocker` that holds a round back. If you raise
+/// `keep`, it waits until the old safe point is that old, while [`Gc::run`] fails until then.
+///
 /// Beside TiDB it is not needed; see [`GcRun`](super::GcRun).
 ///
 /// ```

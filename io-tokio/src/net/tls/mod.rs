@@ -17,12 +17,15 @@ use super::connector::BoxStream;
 /// (client-go: `Security`)
 ///
 /// Files are read again for each new connection, so certificates can be renewed while the client
-/// runs. A file may have up to 16 MiB. All certificates of a bundle are used, and a damaged one is
-/// an error. The client's certificate comes first, before its issuers; of several keys, the one
-/// that fits it is used.
+/// runs. A file may have up to 16 MiB, with comments and other sections. All certificates of a
+/// bundle are used, and a damaged one is an error that gives its line. An intact one that can't be
+/// an authority is skipped, and named if a server's issuer is unknown. The client's certificate
+/// comes first, before its issuers; of several keys, the one that fits it is used.
 ///
 /// The client uses the default `CryptoProvider` of rustls if the process has one, and otherwise
 /// ring. It installs no provider, and turns on none in the application's rustls.
+/// To choose one, call for example `rustls::crypto::aws_lc_rs::default_provider()` and its
+/// `install_default()` before you connect.
 ///
 /// Certificates must be of X.509 version 3, and a server's needs its host as a subject alternative
 /// name. A key is RSA (2048 to 4096 bits), ECDSA (P-256 or P-384) or Ed25519, and not encrypted.
