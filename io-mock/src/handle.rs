@@ -29,6 +29,20 @@ use crate::start_versions::{no_member, no_store};
 /// [`Sim::cluster`](crate::Sim::cluster) is the one of a simulation. Methods select a region or
 /// store by a transactional key.
 ///
+/// | to | call |
+/// |---|---|
+/// | choose stores, regions, keyspaces or versions | [`builder`](Self::builder) |
+/// | connect a client | [`client`](Self::client), `raw_client`, `in_keyspace` |
+/// | prepare or check data | [`put`](Self::put), `get`, `leave_lock`, `assert_no_locks` |
+/// | change regions | [`split_at`](Self::split_at), `merge_at`, `move_leader_of` |
+/// | cause an outage | [`stop_leader_of`](Self::stop_leader_of), `stop_pd`, `lag_followers_of` |
+/// | restart servers | [`restart_leader_of`](Self::restart_leader_of), `upgrade` |
+/// | make requests fail with a [`Failure`] | [`fail_next`](Self::fail_next), `on_request` |
+/// | count requests | [`requests`](Self::requests) |
+/// | let locks and raw values expire | [`advance_time`](Self::advance_time) |
+/// | open gRPC ports, with the feature `serve` | `serve` |
+/// | cause other region errors | [`with`](Self::with), and the methods of [`ClusterState`] |
+///
 /// ```
 /// use tikv_mock::{Cluster, Failure, Result};
 ///
@@ -257,7 +271,8 @@ impl Cluster {
     }
 
     /// Stops the store that leads the region of a key, until the result is dropped. Its regions
-    /// elect leaders on other stores.
+    /// elect leaders on other stores. To keep them unavailable, use a cluster with
+    /// [one store](crate::ClusterBuilder::stores).
     pub fn stop_leader_of(&self, key: impl Into<Key>) -> Outage {
         let key = self.stored(key);
         let store = self.with(|cluster, now_ms| by_key::stop_leader(cluster, now_ms, &key));
@@ -422,13 +437,17 @@ impl Cluster {
 
     /// Moves the clock of the cluster forward: locks and raw values expire, and timestamps grow.
     /// Client timeouts are not affected.
+    ///
+    /// Raw values can have a TTL only in a [keyspace](crate::ClusterBuilder::keyspace), or with
+    /// [`raw_ttl`](crate::ClusterBuilder::raw_ttl).
     #[doc(alias = "AddOffset")]
     pub fn advance_time(&self, by: Duration) {
         self.host.advance_time(by);
     }
 
     /// Calls `act` with the cluster's state and its time in milliseconds, for changes that have no
-    /// method here.
+    /// method here. To start tests from prepared data, clone the state and pass it to
+    /// [`from_cluster`](crate::ClusterBuilder::from_cluster).
     ///
     /// # Panics
     ///

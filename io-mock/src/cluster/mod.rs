@@ -89,6 +89,34 @@ pub use self::{
 };
 
 /// The state of a simulated cluster: its stores, regions, data and PD.
+///
+/// It checks requests in the same order as TiKV, and returns region errors with the same fields.
+/// Tests reach it through [`Cluster::with`](crate::Cluster::with).
+///
+/// | error or effect | caused by |
+/// |---|---|
+/// | `server_is_busy`, also with an estimated wait or during a shutdown | `store_mut(id).load` |
+/// | `disk_full` | `store_mut(id).disk` |
+/// | `not_leader` without a hint | `set_transferring` |
+/// | `recovery_in_progress` | `set_force_leader` |
+/// | `read_index_not_ready` | `set_splitting`, `prepare_merge` |
+/// | `data_is_not_ready` | `set_safe_ts`, `advance_safe_ts` |
+/// | `region_not_initialized` | `set_peer_state` |
+/// | outdated data, regions and leaders of a replica | `pause_replication`, `resume_replication` |
+/// | a replica read that waits | `block_replica_reads` |
+/// | a replica read that is rejected because the replica lags too far | `add_log_gap` |
+/// | `is_witness` | `set_witness` |
+/// | learners, joint consensus | `add_peer`, `enter_joint`, `leave_joint` |
+/// | `flashback_in_progress` | `set_flashback` |
+/// | `bucket_version_not_match` | `set_buckets` |
+/// | no response, or `stale_command`, after a write has started | `crash_next_write_at` |
+/// | a commit that is not applied yet | `pause_apply`, `apply_pending_writes` |
+/// | a put between the read and the write of a compare-and-swap | the same |
+/// | any other region error, for a given number of requests | `inject_region_error` |
+///
+/// For a coprocessor request, a store checks the region, locks, buckets and load, but does not
+/// execute the plan. It returns `unsupported tp` (`UNIMPLEMENTED` for MPP calls), unless
+/// [`ClusterBuilder::coprocessor`](crate::ClusterBuilder::coprocessor) sets a plugin.
 #[derive(Clone, Debug)]
 pub struct ClusterState {
     config: Config,

@@ -148,6 +148,7 @@ impl ClusterBuilder {
     /// Only its own runtime can wait for a paused clock. So the cluster changes to real time, and
     /// does not change back, when a client is used on another thread or runtime, `serve` is called,
     /// the runtime shuts down, or its thread is blocked for 5 s while a client has work to do.
+    /// A running task of `spawn_blocking` stops the clock in the same way.
     ///
     /// # Panics
     ///

@@ -26,6 +26,18 @@ use crate::sim::state::Shared;
 use crate::sim::trace::coverage::CoveragePoint;
 
 /// A running simulation. Cheap to clone.
+///
+/// | call | effect |
+/// |---|---|
+/// | [`cluster`](Self::cluster) | returns the [`Cluster`] of unit tests |
+/// | [`client`](Self::client) | returns a client whose calls are recorded for the checks |
+/// | [`race`](Self::race) | starts the faults, and runs a task several times at once |
+/// | [`start_faults`](Self::start_faults) | only starts them |
+/// | [`stop_faults`](Self::stop_faults) | ends them, and repairs the cluster |
+/// | [`rng`](Self::rng) | returns random numbers that the seed decides |
+/// | [`maybe_cancel`](Self::maybe_cancel) | may drop a call at one of its awaits |
+/// | [`should_inject`](Self::should_inject) | says when to crash a client |
+/// | [`check`](Self::check) | offers more checkers |
 #[derive(Clone)]
 pub struct Sim {
     pub(crate) shared: Arc<Shared>,
@@ -293,7 +305,7 @@ impl Sim {
     }
 
     /// Ends all faults, repairs their effects and waits until the cluster has recovered. From
-    /// now on every call must end in time.
+    /// now on, a call that hangs fails the run. Other tasks keep running during the wait.
     ///
     /// In [`simulate`](crate::simulate), it also waits until delayed messages have arrived and
     /// abandoned locks have expired, and resolves those locks, so that later calls are as fast as
@@ -376,7 +388,8 @@ impl Sim {
     }
 
     /// Decides randomly whether a fault of the application happens now. For applications that crash
-    /// their clients.
+    /// their clients: if it is true for [`Fault::ClientCrash`], call [`SimDriver::crash`] on the
+    /// driver of a client from [`client_on`](Self::client_on).
     pub fn should_inject(&self, fault: Fault) -> bool {
         let mut state = self.shared.lock();
         let now = state.now;

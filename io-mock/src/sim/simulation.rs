@@ -6,6 +6,15 @@ use super::seeded_run::SeededRun;
 use crate::start_versions::{StartVersions, version_setters};
 
 /// A simulation test with options; see [`simulate`](crate::simulate).
+///
+/// | call | effect |
+/// |---|---|
+/// | [`runs`](Self::runs) | sets the number of seeds |
+/// | [`faults`](Self::faults) | sets the faults, such as `Faults::none().with(Fault::Split)` |
+/// | [`keyspace`](Self::keyspace) | runs in a keyspace, which raw values with a TTL need |
+/// | [`server_version`](Self::server_version) | simulates that version of TiKV and PD |
+/// | [`run`](Self::run), [`run_with_error`](Self::run_with_error) | runs a body with every seed |
+/// | [`seed`](Self::seed) | makes a single run, which can be recorded |
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens before `run`"]
 pub struct Simulation {
@@ -32,6 +41,10 @@ impl Simulation {
     }
 
     /// Creates a single run of this seed, without faults and without checks.
+    ///
+    /// While no faults happen, a call may take 180 s of virtual time, and the run 24 h.
+    /// [`event_log`](SeededRun::event_log), [`html_timeline`](SeededRun::html_timeline) and
+    /// [`svg_timeline`](SeededRun::svg_timeline) record it.
     pub fn seed(seed: u64) -> SeededRun {
         SeededRun::new(seed)
     }
@@ -45,6 +58,8 @@ impl Simulation {
     /// Creates a keyspace, in which raw values may also have a TTL.
     /// [`Sim::client`](crate::Sim::client) is in the first one;
     /// [`Cluster::in_keyspace`](crate::Cluster::in_keyspace) reaches the others.
+    ///
+    /// The checks accept that a raw value with a TTL is absent at any time.
     pub fn keyspace(mut self, name: impl Into<String>) -> Self {
         self.keyspaces.push(name.into());
         self

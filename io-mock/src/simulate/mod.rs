@@ -22,10 +22,6 @@ use crate::sim::{
 
 /// Runs `body` with 200 seeds on all cores, under random faults in virtual time.
 ///
-/// Each run is checked: reads return a consistent snapshot, no commit is lost, no transaction is
-/// committed that its client has rolled back, and no lock is left. A run without faults, or without
-/// a client of the simulation, fails, since it has checked nothing.
-///
 /// ```
 /// tikv_mock::simulate("a_value_is_written_at_most_once", async |sim| {
 ///     let client = sim.client().await?;
@@ -42,14 +38,58 @@ use crate::sim::{
 /// searches longer. More options: [`Simulation`]. For a body with another error type, use
 /// [`simulate_with_error`].
 ///
+/// A seed alone, as in `TIKV_SIM_SEED=31`, repeats the run with all its faults. A replay also
+/// prints where it panics. A long search prints its running or failed seeds every 30 s.
+///
+/// # Checks
+///
+/// Besides your assertions, each run is checked for these violations. Write skew is not one:
+/// snapshot isolation allows it.
+///
+/// | violation | what must hold |
+/// |---|---|
+/// | not atomic | all writes of a transaction are committed at one timestamp, or none |
+/// | lost commit | an acknowledged commit exists, at the timestamp that was returned |
+/// | committed but reported failed | a transaction that was reported as failed is not committed |
+/// | inconsistent snapshot | a read returns exactly the commits at or below its timestamp |
+/// | lost update | two transactions that write one key do not overlap |
+/// | leftover lock | once faults have ended, every lock can be resolved |
+/// | lost raw write, stale raw read, not linearizable | raw calls on one key are linearizable |
+/// | nothing to check | the run has a client of the simulation, and faults were started |
+///
 /// # tokio
 ///
 /// With the feature `tokio`, the body runs on a current-thread runtime of its own, and
-/// `tokio::time` shows the virtual time in whole milliseconds. A panic in a task fails the run.
-/// Tasks that are left when the body returns are dropped, as at the end of `#[tokio::main]`.
+/// `tokio::time` shows the virtual time in whole milliseconds. `std::time` does not: for times that
+/// you store, use PD's clock, as in `txn.start_timestamp().physical_ms()`. Code that must not
+/// depend on tokio takes its sleeps and tasks from `client.runtime()`, which needs no feature.
 ///
-/// tokio picks among the ready branches of `select!` at random. The seed only decides that in a
-/// build with `RUSTFLAGS="--cfg tokio_unstable"`. A failure that does not repeat says so.
+/// - A panic in a task fails the run, even if the task is not awaited or catches it. A panic hook
+///   notices it, so a hook that you set later must call the previous one.
+/// - If tokio tasks are left when the body returns, all tasks are dropped, as at the end of
+///   `#[tokio::main]`. Panics in their destructors are ignored, and the checks resolve their locks.
+/// - The body is inside a runtime, where `block_on` and `blocking_lock` panic.
+/// - No virtual time passes while a task of `spawn_blocking` runs, so it can't wait for a client or
+///   a timer. Its thread can also keep a run from repeating.
+///
+/// tokio picks among the ready branches of `select!` and the receivers of a `watch` at random. The
+/// seed only decides that in a build with `RUSTFLAGS="--cfg tokio_unstable"`, or with that flag in
+/// `build.rustflags` of `.cargo/config.toml`; changing it rebuilds all crates. Without it, a replay
+/// tries up to ten times to fail. A failure that does not repeat says so.
+///
+/// # Limits
+///
+/// - All tasks share one thread, and virtual time passes only when all of them wait. tokio's tasks
+///   run in the order in which they are woken. If they keep virtual time from passing for 20 s of
+///   real time, the run fails. A task that never yields can't be stopped, and is only reported on
+///   stderr.
+/// - Idle virtual time is free, but each poll costs real time. A body that polls for something that
+///   never happens fails only after 24 virtual hours, so put a timeout around it.
+/// - Only traffic to TiKV and PD is simulated: there are no sockets and no signals. Pass the
+///   clients of [`Sim`] to your code. With its feature `sim`, `tikv-client-compat` connects to the
+///   simulation by itself.
+/// - The simulator replaces the tokio driver. The module `network`, with the feature `serve`, runs
+///   real gRPC in virtual time.
 ///
 /// # Panics
 ///

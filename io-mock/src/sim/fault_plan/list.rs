@@ -127,6 +127,8 @@ faults! {
     /// Peers become learners, witnesses and voters.
     LearnerAndWitness = "learner and witness",
     /// A region is blocked by a flashback.
+    ///
+    /// Calls fail with `Error::Region`, which is neither retryable nor temporary.
     Flashback = "flashback",
     /// A region moves to other stores.
     RelocateRegion = "relocate region",
@@ -169,6 +171,12 @@ faults! {
     ///
     /// It moves the safe point, and the cluster then refuses older reads. Once a change feed has
     /// been opened, it removes no more versions: a feed's scan can't be refused as a read is.
+    ///
+    /// Open transactions can then fail with a `…TooOld` error, or with `Aborted` where a real TiKV
+    /// would return incomplete data. These errors are neither retryable nor temporary.
+    ///
+    /// It moves the cluster's clock about ten minutes ahead, so barriers can expire. Test barriers
+    /// without this fault, with your own `gc().worker(keep)` and without a keyspace.
     Gc = "GC",
     /// The timestamp microservice is switched on or off, or its primary fails.
     TsoServiceChange = "TSO service change",
