@@ -8,6 +8,8 @@ mod blocking_feed;
 #[cfg(feature = "tls")]
 mod certificates;
 mod clients;
+#[cfg(feature = "gzip")]
+mod compression;
 mod disasters;
 mod endings;
 mod failures;

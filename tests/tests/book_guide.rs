@@ -48,7 +48,7 @@ async fn the_first_program_moves_a_value() -> Result<()> {
 #[tokio::test]
 async fn a_client_connects_to_a_keyspace() -> Result<()> {
     let served = GrpcCluster::builder()
-        .keyspace("shop")
+        .keyspaces(["shop"])
         .start()
         .await
         .unwrap();
@@ -116,8 +116,8 @@ async fn work_once(client: &TransactionClient) -> Result<bool> {
         let Some(job) = jobs.skip_locked().limit(1).try_next().await? else {
             return Ok(false);
         };
-        let done = [b"done/", job.key().as_bytes()].concat();
-        txn.put(done, job.value().clone()).await?;
+        let id = &job.key()["job/".len()..];
+        txn.put([b"done/", id].concat(), "ok").await?;
         txn.delete(job.key().clone()).await?;
         Ok(true)
     };
@@ -133,8 +133,8 @@ async fn two_workers_take_different_jobs() -> Result<()> {
     client.batch_put([("job/1", "a"), ("job/2", "b")]).await?;
     let worked = tokio::try_join!(work_once(&client), work_once(&client))?;
     assert_eq!((worked, work_once(&client).await?), ((true, true), false));
-    assert_eq!(cluster.get("done/job/1"), Some("a".into()));
-    assert_eq!(cluster.get("done/job/2"), Some("b".into()));
+    assert_eq!(cluster.get("done/1"), Some("ok".into()));
+    assert_eq!(cluster.get("done/2"), Some("ok".into()));
     Ok(())
 }
 
@@ -268,7 +268,7 @@ async fn a_feed_is_resumed() -> Result<()> {
 #[tokio::test]
 async fn raw_values_expire_and_are_swapped() -> Result<()> {
     let served = GrpcCluster::builder()
-        .keyspace("shop")
+        .keyspaces(["shop"])
         .start()
         .await
         .unwrap();

@@ -473,7 +473,7 @@ pub enum PageSizing {
     #[default]
     Auto,
     /// About 4 MiB, judging by the rows so far: from 1 to 4,096 rows. The first page has 32,
-    /// unless the scan reads only keys or has a limit of up to 256.
+    /// unless the scan reads only keys or has a limit of up to 256. These numbers may change.
     ByBytes,
     /// `page_size` rows at first, and twice as many after each full page, up to 16 times as many
     /// and at most 65,536. `into_vec` reads a limit of up to four times `page_size` at once.

@@ -18,7 +18,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let pd = match std::env::args().nth(1) {
         Some(pd) => pd,
         None => {
-            embedded = GrpcCluster::builder().keyspace("shop").start().await?;
+            embedded = GrpcCluster::builder().keyspaces(["shop"]).start().await?;
             format!("{}?keyspace=shop", embedded.pd_endpoints().join(","))
         }
     };

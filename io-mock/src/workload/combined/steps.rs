@@ -169,7 +169,7 @@ impl Txn {
         let start_ts = self.inner.start_timestamp().as_u64();
         match reads {
             Reads::PastLocks => Version::Older,
-            // It can miss an async commit: see "Isolation" in `docs/src/guarantees.md`. The other
+            // It can miss an async commit: see `docs/src/locking.md`. The other
             // reads of the transaction have no such excuse.
             Reads::Stale if self.caller.run.sim.was_read_stale_on_leader(start_ts) => {
                 Version::Older

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, abortable, pending, select};
 use tikv_core::wire::proto::kvrpcpb;
-use tikv_core::{Error, ErrorKind, RawClient, Result};
+use tikv_core::{Error, ErrorKind, Result};
 use tikv_mock::cluster::store::{CrashKind, CrashPoint};
 use tikv_mock::sim::{Sim, Simulation};
 use tikv_mock::{Cluster, Failure};
