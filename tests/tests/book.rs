@@ -171,7 +171,7 @@ fn source_paths_exist() {
 fn broken_links_are_noticed() {
     for (link, expected) in [
         ("gc.md#barriers", Ok(())),
-        ("#examples", Ok(())),
+        ("#start-a-cluster", Ok(())),
         ("missing.md", Err("no such file")),
         ("gc.md#missing", Err("no such heading")),
         // A comment in a shell script is not a heading.

@@ -47,12 +47,9 @@ async fn the_first_program_moves_a_value() -> Result<()> {
 
 #[tokio::test]
 async fn a_client_connects_to_a_keyspace() -> Result<()> {
-    let served = GrpcCluster::builder()
-        .keyspaces(["shop"])
-        .start()
-        .await
-        .unwrap();
-    let pd = served.pd_endpoints().join(",");
+    let cluster = Cluster::builder().keyspace("shop").start();
+    cluster.serve().await.unwrap();
+    let pd = cluster.pd_endpoints();
     // ANCHOR: connect
     let mut config = tikv::Config::default();
     config.timeout = Some(Duration::from_secs(5));
@@ -60,10 +57,7 @@ async fn a_client_connects_to_a_keyspace() -> Result<()> {
     let client = config.connect(pd).await?; // Such as "pd0:2379,pd1:2379".
     // ANCHOR_END: connect
     client.put("k", "v").await?;
-    assert_eq!(
-        served.cluster().in_keyspace("shop").get("k"),
-        Some("v".into())
-    );
+    assert_eq!(cluster.get("k"), Some("v".into()));
     Ok(())
 }
 
@@ -267,12 +261,9 @@ async fn a_feed_is_resumed() -> Result<()> {
 
 #[tokio::test]
 async fn raw_values_expire_and_are_swapped() -> Result<()> {
-    let served = GrpcCluster::builder()
-        .keyspaces(["shop"])
-        .start()
-        .await
-        .unwrap();
-    let pd = format!("{}?keyspace=shop", served.pd_endpoints()[0]);
+    let cluster = Cluster::builder().keyspace("shop").start();
+    cluster.serve().await.unwrap();
+    let pd = format!("{}?keyspace=shop", cluster.pd_endpoints()[0]);
     // ANCHOR: raw
     let raw = tikv::connect_raw(pd).await?;
     raw.put("city/osl", "Oslo").await?;
@@ -287,7 +278,7 @@ async fn raw_values_expire_and_are_swapped() -> Result<()> {
     let swap = atomic.compare_and_swap("leader", Some("ann"), "bob");
     assert!(swap.await?.swapped);
     // ANCHOR_END: raw
-    served.cluster().advance_time(2 * hour);
+    cluster.advance_time(2 * hour);
     assert_eq!(raw.get("session/9").await?, None);
     Ok(())
 }

@@ -10,7 +10,7 @@ mod lead;
 use std::time::Duration;
 
 use lead::lead;
-use tikv_mock::server::GrpcCluster;
+use tikv_mock::Cluster;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -18,7 +18,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let pd = match std::env::args().nth(1) {
         Some(pd) => pd,
         None => {
-            embedded = GrpcCluster::builder().keyspaces(["shop"]).start().await?;
+            embedded = Cluster::builder().keyspace("shop").start();
+            embedded.serve().await?;
             format!("{}?keyspace=shop", embedded.pd_endpoints().join(","))
         }
     };
