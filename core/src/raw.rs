@@ -75,7 +75,6 @@ pub enum Ttl {
 /// checksum, so equal data has a different checksum in another keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-#[doc(alias = "RawChecksum")]
 pub struct Checksum {
     /// The CRC-64/XZ of each key followed by its value, all combined by XOR.
     pub crc64_xor: u64,

@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+#[doc(alias = "PDOracleOptions")]
+pub use tikv_core::config::OracleConfig;
+#[doc(alias("DefaultPDClient", "PDClient"))]
+pub use tikv_core::config::PdConfig;
 pub use tikv_core::config::{
-    CircuitBreaker, OracleConfig, PageSizing, PdConfig, RegionConfig, RequestConfig, StoreConfig,
-    TxnConfig, duration_warning,
+    CircuitBreaker, PageSizing, RegionConfig, RequestConfig, StoreConfig, TxnConfig,
+    duration_warning,
 };
 #[cfg(feature = "serde")]
 pub use tikv_core::config::{deserialize_duration, deserialize_size};

@@ -143,10 +143,31 @@ pub use net::connector::Connector;
 pub use net::tls::Tls;
 pub use telemetry::stats;
 
+// The aliases of a re-exported item stand at its `pub use`: stable rustdoc drops those of its
+// definition. It keeps those of methods and fields, and of items in a re-exported module.
+#[doc(alias = "TxnInfo")]
+pub use tikv_core::Committed;
+#[doc(alias("ParsePath", "Path"))]
+pub use tikv_core::Endpoints;
+#[doc(alias("CmpKey", "KeyBytes"))]
+pub use tikv_core::Key;
+#[doc(alias = "Client")]
+pub use tikv_core::RawClient;
+#[doc(alias("Close", "Scanner"))]
+pub use tikv_core::Scan;
+#[doc(alias = "KVSnapshot")]
+pub use tikv_core::Snapshot;
+#[doc(alias("GetUnionStore", "KVTxn"))]
+pub use tikv_core::Transaction;
+#[doc(alias("Client", "KVStore", "Storage"))]
+pub use tikv_core::TransactionClient;
+#[doc(alias("TxnOption", "TxnOptions"))]
+pub use tikv_core::TransactionOptions;
+#[doc(alias("NeedRedact", "RedactKeyErrIfNecessary"))]
+pub use tikv_core::redact_keys;
 pub use tikv_core::{
-    Closed, Committed, Endpoints, Error, ErrorKind, Key, KeyRange, KvPair, RawClient, Result, Scan,
-    Snapshot, Timestamp, Transaction, TransactionClient, TransactionOptions, Update, Updated,
-    Value, redact_keys, transact_fn,
+    Closed, Error, ErrorKind, KeyRange, KvPair, Result, Timestamp, Update, Updated, Value,
+    transact_fn,
 };
 
 // Released paths of names that the documentation shows in the modules below.
@@ -168,26 +189,43 @@ pub use tikv_core::txn::buffer;
 
 /// The options of a [`Transaction`], and the types of its locks and savepoints.
 pub mod transaction {
+    #[doc(alias("CancelAggressiveLocking", "IsInAggressiveLockingMode"))]
+    pub use tikv_core::FairLocking;
+    #[doc(alias = "LockCtx")]
+    pub use tikv_core::LockKeys;
+    #[doc(alias = "ReturnedValue")]
+    pub use tikv_core::LockedKey;
+    #[doc(alias = "Values")]
+    pub use tikv_core::LockedKeys;
     pub use tikv_core::{
-        AssertionLevel, CommitMode, DiskFullPolicy, FairLocking, LockKeys, LockedKey, LockedKeys,
-        Mode, Savepoint, ScanForUpdate,
+        AssertionLevel, CommitMode, DiskFullPolicy, Mode, Savepoint, ScanForUpdate,
     };
 }
 
 /// The options of reads, and the pages of a [`Scan`].
 pub mod read {
-    pub use tikv_core::{Isolation, Page, PageIter, ReplicaRead};
+    #[doc(alias = "IsoLevel")]
+    pub use tikv_core::Isolation;
+    #[doc(alias("IsFollowerRead", "ReplicaReadType"))]
+    pub use tikv_core::ReplicaRead;
+    pub use tikv_core::{Page, PageIter};
 }
 
 /// The options and results of a [`RawClient`].
 pub mod raw {
-    pub use tikv_core::{Checksum, ColumnFamily, Swap, Ttl};
+    #[doc(alias = "RawChecksum")]
+    pub use tikv_core::Checksum;
+    pub use tikv_core::{ColumnFamily, Swap, Ttl};
 }
 
 /// Keyspaces, which separate applications in one cluster. Start with `keyspace` of
 /// [`Config`].
 pub mod keyspace {
-    pub use tikv_core::{KeyMode, Keyspace, KeyspaceCodec};
+    #[doc(alias = "Mode")]
+    pub use tikv_core::KeyMode;
+    pub use tikv_core::Keyspace;
+    #[doc(alias = "Codec")]
+    pub use tikv_core::KeyspaceCodec;
 }
 
 /// The placement driver: timestamps, keyspaces, resource groups, watches and its HTTP API. Start
@@ -202,29 +240,50 @@ pub mod pd {
 /// The locks of other transactions, for operators and builders of databases. Start with `locks()`
 /// of a client.
 pub mod locks {
-    pub use tikv_core::{
-        Lock, LockScan, Locks, ResolveLocks, ResolvedLocks, ResolvingLock, TxnStatus,
-    };
+    #[doc(alias("ExtractLockFromKeyErr", "NewLock"))]
+    pub use tikv_core::Lock;
+    #[doc(alias("BaseRegionLockResolver", "LockResolver"))]
+    #[doc(alias = "RegionLockResolver")]
+    pub use tikv_core::Locks;
+    #[doc(alias = "ResolveLockResult")]
+    pub use tikv_core::ResolvedLocks;
+    #[doc(alias("HasSameDeterminedStatus", "IsStatusDetermined"))]
+    #[doc(alias = "StatusCacheable")]
+    pub use tikv_core::TxnStatus;
+    pub use tikv_core::{LockScan, ResolveLocks, ResolvingLock};
 }
 
 /// The regions and stores of a cluster, for builders of databases. Start with `regions()` of a
 /// client.
 pub mod regions {
-    pub use tikv_core::{
-        Engine, Liveness, Peer, Progress, RangeTask, Region, RegionEpoch, Regions, Split, Store,
-        StoreState,
-    };
+    #[doc(alias("EndpointType", "IsTiFlashRelatedType", "Name"))]
+    pub use tikv_core::Engine;
+    #[doc(alias = "TaskStat")]
+    pub use tikv_core::Progress;
+    #[doc(alias = "Runner")]
+    pub use tikv_core::RangeTask;
+    #[doc(alias("GetMeta", "KeyLocation", "Meta"))]
+    pub use tikv_core::Region;
+    #[doc(alias("Equals", "RegionVerID"))]
+    pub use tikv_core::RegionEpoch;
+    #[doc(alias("CodecPDClient", "RegionCache"))]
+    pub use tikv_core::Regions;
+    pub use tikv_core::{Liveness, Peer, Split, Store, StoreState};
 }
 
 /// Backoff for the retry loops of applications. Start with `backoff` of a client.
 pub mod backoff {
+    #[doc(alias = "Backoffer")]
+    #[doc(alias("Clone", "Fork", "UpdateUsingForked"))]
     pub use tikv_core::Backoff;
     pub use tikv_core::error::BackoffKind;
 }
 
 /// Garbage collection. Start with `gc()` of a client.
 pub mod gc {
-    pub use tikv_core::{Barrier, BarrierInfo, Gc, GcReport, GcRun, GcStatus, GcWorker};
+    #[doc(alias = "GCOpt")]
+    pub use tikv_core::GcRun;
+    pub use tikv_core::{Barrier, BarrierInfo, Gc, GcReport, GcStatus, GcWorker};
 }
 
 /// The change feed: every committed change of a range, in order. Start with `watch` of a client.
@@ -239,8 +298,20 @@ pub mod feed {
 /// The messages in `proto` are those of TiKV. They change with it, whatever the version of this
 /// crate.
 pub mod request {
-    pub use tikv_core::wire::{Command, PdRequest, Response, TikvRequest, proto};
-    pub use tikv_core::{
-        Priority, Replies, Reply, Request, RequestSource, TraceContext, TraceFlags,
-    };
+    #[doc(alias("BatchCopStreamResponse", "Close", "MPPStreamResponse"))]
+    pub use tikv_core::Replies;
+    #[doc(alias("RPCContext", "ResponseExt"))]
+    pub use tikv_core::Reply;
+    #[doc(alias = "RegionRequestSender")]
+    pub use tikv_core::Request;
+    #[doc(alias("BuildRequestSource", "GetRequestSource", "SourceUnknown"))]
+    pub use tikv_core::RequestSource;
+    #[doc(alias = "TraceControlFlags")]
+    pub use tikv_core::TraceFlags;
+    #[doc(alias("BatchCop", "CmdType", "Cop", "DebugGetRegionProperties"))]
+    #[doc(alias("EstablishMPPConn", "IsDebugReq", "IsMPPAlive"))]
+    #[doc(alias("LockWaitInfo", "Req", "StoreSafeTS", "Type"))]
+    pub use tikv_core::wire::Command;
+    pub use tikv_core::wire::{PdRequest, Response, TikvRequest, proto};
+    pub use tikv_core::{Priority, TraceContext};
 }

@@ -19,6 +19,9 @@ const TESTS: &str = include_str!("data/client-go-tests.tsv");
 /// A path starts with one of these, or else it is in `tikv`.
 const CRATES: [&str; 3] = ["tikv", "tikv_core", "tikv_mock"];
 
+/// The modules of the core that `tikv` re-exports as a whole.
+const WHOLE_MODULES: [&str; 4] = ["buffer::", "codec::", "error::", "interceptor::"];
+
 /// The errors of an item that exists and is public, but whose type parameters are unknown.
 const INFERENCE_ERRORS: [&str; 4] = ["E0282", "E0283", "E0284", "E0790"];
 
@@ -67,9 +70,9 @@ fn the_book_gives_the_reason_for_each_name_that_is_not_built() {
 #[test]
 fn a_search_of_the_documentation_finds_each_name() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let source = ["core/src", "io-tokio/src", "io-mock/src"].map(|it| read_all(&root.join(it)));
-    let source = source.concat();
-    let aliases = aliases(&source);
+    let core = read_all(&root.join("core/src"));
+    let drivers = read_all(&root.join("io-tokio/src")) + &read_all(&root.join("io-mock/src"));
+    let (of_core, of_drivers) = (aliases(&core), aliases(&drivers));
     // As in rustdoc's search.
     let plain = |name: &str| name.replace('_', "").to_lowercase();
     let mut missing = BTreeSet::new();
@@ -83,12 +86,26 @@ fn a_search_of_the_documentation_finds_each_name() {
         if target == "n/a" || target.starts_with("request::proto") || is_display {
             continue;
         }
-        let is_found = |item| plain(item) == plain(name) || aliases.contains(&(name, item));
+        let is_in_module = WHOLE_MODULES.iter().any(|it| target.starts_with(it));
+        let is_found = |item: &str| {
+            // Stable rustdoc drops the core's aliases of a type that is re-exported by name.
+            let is_member = target.ends_with(&format!("::{item}")) && is_member(target);
+            let is_kept = is_in_module || is_member || item.starts_with(char::is_lowercase);
+            plain(item) == plain(name)
+                || of_drivers.contains(&(name, item))
+                || is_kept && of_core.contains(&(name, item))
+        };
         if !words(target).any(is_found) {
             missing.insert(format!("add #[doc(alias = {name:?})] to {target}"));
         }
     }
     assert!(missing.is_empty(), "{missing:#?}");
+}
+
+/// Whether a path ends in a method, field or variant of a type.
+fn is_member(path: &str) -> bool {
+    let parent = path.rsplit("::").nth(1);
+    parent.is_some_and(|it| it.starts_with(char::is_uppercase))
 }
 
 /// Each alias in a source, with each word of the line that declares its item.

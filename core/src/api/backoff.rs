@@ -45,8 +45,6 @@ const PAIRS_MAX: usize = 16;
 /// }
 /// ```
 #[derive(Clone)]
-#[doc(alias = "Backoffer")]
-#[doc(alias("Clone", "Fork", "UpdateUsingForked"))]
 pub struct Backoff {
     handle: ClientHandle,
     budget: Duration,

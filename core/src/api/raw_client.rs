@@ -55,7 +55,6 @@ use crate::wire::TikvRequest;
 /// # }
 /// ```
 #[derive(Clone)]
-#[doc(alias = "Client")]
 pub struct RawClient {
     pub(super) handle: ClientHandle,
     options: RawOptions,

@@ -88,7 +88,6 @@ use crate::wire::{Command, Response, TikvRequest};
 ///
 /// The request may or may not be executed.
 #[must_use = "nothing is sent until this is awaited or streamed"]
-#[doc(alias = "RegionRequestSender")]
 pub struct Request<M> {
     sender: Sender,
     message: PhantomData<fn() -> M>,
@@ -112,7 +111,6 @@ pub struct Request<M> {
 /// # }
 /// ```
 #[must_use = "nothing is sent until this is polled"]
-#[doc(alias("BatchCopStreamResponse", "Close", "MPPStreamResponse"))]
 pub struct Replies<T> {
     replies: BoxStream<'static, Result<Reply<Response>>>,
     message: fn(Response) -> Option<T>,

@@ -52,7 +52,6 @@ use crate::wire::TikvRequest;
 /// # }
 /// ```
 #[derive(Clone)]
-#[doc(alias("Client", "KVStore", "Storage"))]
 pub struct TransactionClient {
     pub(super) handle: ClientHandle,
     pub(super) shared: Arc<Shared>,

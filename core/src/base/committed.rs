@@ -19,7 +19,6 @@ pub enum CommitMode {
 /// The result of a commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "TxnInfo")]
 pub struct Committed {
     /// The commit timestamp; `None` if there was nothing to write.
     #[doc(alias("GetCommitTS", "GetOnePCCommitTS"))]

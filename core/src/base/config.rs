@@ -104,7 +104,6 @@ impl Priority {
 #[non_exhaustive]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
-#[doc(alias("DefaultPDClient", "PDClient"))]
 pub struct PdConfig {
     /// The timeout of one request to PD. Default 3 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
@@ -158,7 +157,6 @@ pub struct CircuitBreaker {
 #[non_exhaustive]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
-#[doc(alias = "PDOracleOptions")]
 pub struct OracleConfig {
     /// The maximum age of the cached timestamp that is used to check lock expiry. Default 2 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]

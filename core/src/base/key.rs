@@ -156,7 +156,6 @@ macro_rules! bytes_newtype {
 /// assert_eq!(format!("{:?}", tikv_core::KvPair::new("card", "4111")), "(?, ?)");
 /// assert_eq!(Key::from("name/Miller").to_string(), "?");
 /// ```
-#[doc(alias("NeedRedact", "RedactKeyErrIfNecessary"))]
 pub fn redact_keys(on: bool) {
     IS_REDACTED.store(on, Ordering::Relaxed);
 }
@@ -172,7 +171,6 @@ pub(crate) fn are_redacted() -> bool {
 ///
 /// Cheap to clone: clones share one buffer.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[doc(alias("CmpKey", "KeyBytes"))]
 pub struct Key(Bytes);
 
 bytes_newtype!(Key, copy_key);

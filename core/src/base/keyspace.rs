@@ -60,7 +60,6 @@ impl From<KeyspaceSetting> for Keyspace {
 
 /// The TiKV API that a key belongs to: transactional or raw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[doc(alias = "Mode")]
 pub enum KeyMode {
     /// Transactions.
     #[doc(alias = "ModeTxn")]

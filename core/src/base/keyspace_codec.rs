@@ -28,7 +28,6 @@ use super::keyspace::{ID_MAX, KeyCodec, KeyMode, PREFIX_LEN};
 /// # Ok::<(), tikv_core::Error>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(alias = "Codec")]
 pub struct KeyspaceCodec(pub(crate) KeyCodec);
 
 impl KeyspaceCodec {

@@ -19,7 +19,6 @@ const ANALYZE: i64 = 104;
 /// assert!(analyze.is_internal() && !RequestSource::from("ddl").is_internal());
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[doc(alias("BuildRequestSource", "GetRequestSource", "SourceUnknown"))]
 pub struct RequestSource {
     is_internal: bool,
     kind: String,

@@ -61,7 +61,6 @@ impl TraceContext {
 /// assert!(trace.control_flags().contains(TraceFlags::READ_DETAILS));
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[doc(alias = "TraceControlFlags")]
 pub struct TraceFlags(u64);
 
 impl TraceFlags {

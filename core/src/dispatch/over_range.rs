@@ -35,7 +35,6 @@ pub(crate) type OnProgress<'t> = Box<dyn FnMut(&Progress) + Send + Sync + 't>;
 /// The progress of a range task (client-go: `rangetask.TaskStat`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "TaskStat")]
 pub struct Progress {
     /// The number of finished regions.
     #[doc(alias = "CompletedRegions")]

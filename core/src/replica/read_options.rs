@@ -16,7 +16,6 @@ use crate::routing::Label;
 /// replicas do not respond, others are tried. Writes always go to the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-#[doc(alias("IsFollowerRead", "ReplicaReadType"))]
 pub enum ReplicaRead {
     /// The leader.
     #[default]
@@ -40,7 +39,6 @@ pub enum ReplicaRead {
 /// The isolation level of a read (client-go: `txnsnapshot.IsoLevel`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-#[doc(alias = "IsoLevel")]
 pub enum Isolation {
     /// Reads exactly what was committed at the version, and waits for transactions that may still
     /// commit below it.

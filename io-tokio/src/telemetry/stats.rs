@@ -2,6 +2,38 @@
 
 pub use tikv_core::stats::*;
 
+// Named only for their aliases; see `lib.rs`.
+#[doc(alias = "CommitDetails")]
+pub use tikv_core::stats::CommitStats;
+#[doc(alias = "LockKeysDetails")]
+pub use tikv_core::stats::LockStats;
+#[doc(alias("MergeFromPB", "PoolTaskDetails"))]
+pub use tikv_core::stats::ReadPoolStats;
+#[doc(alias("NewRUDetailsWith", "RUDetails"))]
+pub use tikv_core::stats::RequestUnits;
+#[doc(alias("MergeFromScanDetailV2", "ScanDetail"))]
+pub use tikv_core::stats::ScanStats;
+#[doc(alias("NewTiKVExecDetails", "TiKVExecDetails"))]
+pub use tikv_core::stats::ServerStats;
+#[doc(alias("MergeFromTimeDetail", "TimeDetail"))]
+pub use tikv_core::stats::ServerTime;
+#[doc(alias = "ReqDetailInfo")]
+pub use tikv_core::stats::SlowestRequest;
+#[doc(alias = "Mu")]
+pub use tikv_core::stats::StageStats;
+#[doc(alias = "SnapshotRuntimeStats")]
+pub use tikv_core::stats::Stats;
+#[doc(alias("ExecDetails", "RegionRequestRuntimeStats"))]
+pub use tikv_core::stats::StatsReport;
+#[doc(alias = "RPCRuntimeStats")]
+pub use tikv_core::stats::Tally;
+#[doc(alias = "TrafficDetails")]
+pub use tikv_core::stats::Traffic;
+#[doc(alias("DefaultRUV2TiKVConfig", "RUV2", "RUV2TiKVConfig"))]
+pub use tikv_core::stats::UnitWeights;
+#[doc(alias("MergeFromWriteDetailPb", "WriteDetail"))]
+pub use tikv_core::stats::WriteStats;
+
 /// The current queue sizes and task counts of a [`TokioDriver`](crate::driver::TokioDriver), and
 /// its totals.
 ///

@@ -42,8 +42,6 @@ use crate::txn::snapshot::ReadServices;
 /// # }
 /// ```
 #[derive(Clone)]
-#[doc(alias("BaseRegionLockResolver", "LockResolver"))]
-#[doc(alias = "RegionLockResolver")]
 pub struct Locks {
     pub(crate) handle: ClientHandle,
     pub(crate) services: Arc<ReadServices>,
@@ -51,14 +49,11 @@ pub struct Locks {
 
 /// A lock of a transaction on a key, as it was when it was read (client-go: `txnlock.Lock`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(alias("ExtractLockFromKeyErr", "NewLock"))]
 pub struct Lock(TxnLock);
 
 /// The status of the transaction that holds a lock (client-go: `txnlock.TxnStatus`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-#[doc(alias("HasSameDeterminedStatus", "IsStatusDetermined"))]
-#[doc(alias = "StatusCacheable")]
 pub enum TxnStatus {
     /// Committed at this timestamp.
     #[doc(alias("CommitTS", "IsCommitted"))]
@@ -86,7 +81,6 @@ pub struct ResolvingLock {
 /// The result of resolving the locks that blocked a read (client-go: `ResolveLockResult`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "ResolveLockResult")]
 pub struct ResolvedLocks {
     /// The maximum time to wait before retrying the request; `None` if it can be retried at once.
     #[doc(alias = "TTL")]

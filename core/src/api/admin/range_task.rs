@@ -45,7 +45,6 @@ use crate::dispatch::{
 ///
 /// Drops the running tasks.
 #[must_use = "no task runs until this is awaited"]
-#[doc(alias = "Runner")]
 pub struct RangeTask<'t> {
     handle: ClientHandle,
     range: KeyRange,

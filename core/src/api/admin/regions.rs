@@ -35,7 +35,6 @@ const BUCKET_LOOKUPS: usize = 64;
 /// # }
 /// ```
 #[derive(Clone)]
-#[doc(alias("CodecPDClient", "RegionCache"))]
 pub struct Regions {
     pub(crate) handle: ClientHandle,
     /// Whether range lookups load buckets.
@@ -47,7 +46,6 @@ pub struct Regions {
 /// It describes the region at the time of the lookup. Regions split, merge and move at any time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias("GetMeta", "KeyLocation", "Meta"))]
 pub struct Region {
     /// The region id. It stays the same when another region is split off.
     #[doc(alias = "GetID")]
@@ -87,7 +85,6 @@ pub struct Region {
 /// The version of a region (client-go: `RegionVerID`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
-#[doc(alias("Equals", "RegionVerID"))]
 pub struct RegionEpoch {
     /// Increases with each split or merge.
     #[doc(alias = "GetVer")]

@@ -39,7 +39,6 @@ use crate::base::{Error, Keyspace, Result};
 /// assert_eq!(several, Endpoints::from(["pd0:2379", "pd1:2379"]));
 /// ```
 #[derive(Clone, Default, PartialEq, Eq)]
-#[doc(alias("ParsePath", "Path"))]
 pub struct Endpoints {
     pub(super) urls: Vec<String>,
     pub(super) tls: bool,

@@ -113,7 +113,6 @@ impl Gc {
 ///
 /// Has the same effect as an error.
 #[must_use = "nothing is collected until this is awaited"]
-#[doc(alias = "GCOpt")]
 pub struct GcRun {
     gc: Gc,
     target: Target,

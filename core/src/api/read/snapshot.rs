@@ -35,7 +35,6 @@ use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 /// # }
 /// ```
 #[derive(Clone)]
-#[doc(alias = "KVSnapshot")]
 pub struct Snapshot {
     pub(crate) driver: Arc<dyn Driver>,
     pub(crate) reads: Arc<SnapshotReader>,

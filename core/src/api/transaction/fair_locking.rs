@@ -55,7 +55,6 @@ use crate::txn::pessimistic::TxnLocks;
 /// keys for conflicts. If a lock call of the statement is still waiting at TiKV, the next lock call
 /// and the commit wait for it to end, which takes up to about a second.
 #[must_use = "dropped, it releases its locks"]
-#[doc(alias("CancelAggressiveLocking", "IsInAggressiveLockingMode"))]
 pub struct FairLocking {
     txn: Transaction,
     locks: Arc<TxnLocks>,

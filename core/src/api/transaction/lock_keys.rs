@@ -74,7 +74,6 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 ///
 /// The keys may be locked. They are released when the transaction ends.
 #[must_use = "nothing is locked until this is awaited"]
-#[doc(alias = "LockCtx")]
 pub struct LockKeys {
     txn: Transaction,
     keys: Vec<Key>,
@@ -96,7 +95,6 @@ pub struct LockKeys {
 /// # }
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(alias = "Values")]
 pub struct LockedKeys(BTreeMap<Key, LockedKey>);
 
 impl LockKeys {

@@ -151,7 +151,6 @@ use crate::txn::removals::Removals;
 /// none of its keys. A scan for update locks in steps, and keeps the locks of earlier steps.
 #[must_use = "a transaction that is not committed writes nothing"]
 #[derive(Clone)]
-#[doc(alias("GetUnionStore", "KVTxn"))]
 pub struct Transaction {
     inner: Arc<TransactionInner>,
     /// Whether `transact` ends it.

@@ -28,7 +28,6 @@ use crate::txn::buffer::KeyFlags;
 /// ```
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
-#[doc(alias("TxnOption", "TxnOptions"))]
 pub struct TransactionOptions {
     pub(crate) mode: Mode,
     pub(crate) start_ts: Option<Timestamp>,

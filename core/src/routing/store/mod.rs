@@ -111,7 +111,6 @@ pub(crate) struct Label {
 /// The storage engine of a store, from its label `engine`. (client-go: `tikvrpc.EndpointType`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-#[doc(alias("EndpointType", "IsTiFlashRelatedType", "Name"))]
 pub enum Engine {
     /// TiKV: rows, for reads and writes.
     #[default]

@@ -41,7 +41,6 @@ use crate::base::{BackoffKind, Mutex, Timestamp};
 ///
 /// Work that several calls share, such as a region lookup, is not included.
 #[derive(Clone, Debug, Default)]
-#[doc(alias = "SnapshotRuntimeStats")]
 pub struct Stats(pub(super) Arc<Mutex<StatsReport>>);
 
 impl Stats {
@@ -81,7 +80,6 @@ impl Stats {
 /// The statistics of calls. `Display` prints the nonzero values on one line, by client-go's names.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
-#[doc(alias("ExecDetails", "RegionRequestRuntimeStats"))]
 pub struct StatsReport {
     /// The count and summed duration of requests to TiKV and PD by name, retries included.
     /// Timestamp requests are named `Tso`.
@@ -172,7 +170,6 @@ fn merge_tallies<K: Copy + Ord>(sums: &mut BTreeMap<K, Tally>, more: &BTreeMap<K
 /// The slowest request to TiKV (client-go: `util.ReqDetailInfo`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "ReqDetailInfo")]
 pub struct SlowestRequest {
     /// The name of the request.
     pub command: &'static str,
@@ -190,7 +187,6 @@ pub struct SlowestRequest {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(alias = "CountAndDuration")]
-#[doc(alias = "RPCRuntimeStats")]
 pub struct Tally {
     /// The count.
     #[doc(alias = "GetCmdRPCCount")]
@@ -226,7 +222,6 @@ pub struct ReadStats {
 /// The statistics of commits (client-go: `util.CommitDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "CommitDetails")]
 pub struct CommitStats {
     /// The time spent in prewrites.
     #[doc(alias = "PrewriteTime")]
@@ -294,7 +289,6 @@ impl CommitStats {
 /// Network traffic (client-go: `util.TrafficDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "TrafficDetails")]
 pub struct Traffic {
     /// Bytes of requests.
     pub sent: u64,
@@ -348,7 +342,6 @@ impl ZoneTraffic {
 /// The execution details reported by TiKV (client-go: `util.TiKVExecDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias("NewTiKVExecDetails", "TiKVExecDetails"))]
 pub struct ServerStats {
     /// Processing and waiting times.
     #[doc(alias("GetTimeDetail", "TimeDetail"))]
@@ -426,7 +419,6 @@ macro_rules! server_stats {
 
 server_stats! {
     /// The time that requests spent in TiKV (client-go: `util.TimeDetail`).
-    #[doc(alias("MergeFromTimeDetail", "TimeDetail"))]
     ServerTime of TimeDetailV2 {
         /// Processing time.
         #[doc(alias = "ProcessTime")]
@@ -452,7 +444,6 @@ server_stats! {
     }
 
     /// The keys and blocks that TiKV read (client-go: `util.ScanDetail`).
-    #[doc(alias("MergeFromScanDetailV2", "ScanDetail"))]
     ScanStats of ScanDetailV2 {
         /// Versions that belong to the result.
         processed_keys: u64 = processed_versions, "total_process_keys";
@@ -497,7 +488,6 @@ server_stats! {
     }
 
     /// The duration of each step of writes, in order (client-go: `util.WriteDetail`).
-    #[doc(alias("MergeFromWriteDetailPb", "WriteDetail"))]
     WriteStats of WriteDetail {
         /// Waiting for other writes of the same keys.
         #[doc(alias = "SchedulerLatchWaitDuration")]

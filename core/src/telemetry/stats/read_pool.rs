@@ -56,7 +56,6 @@ impl<T: Copy + Default + Ord> Spread<T> {
 /// for long (client-go: `util.PoolTaskDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias("MergeFromPB", "PoolTaskDetails"))]
 pub struct ReadPoolStats {
     /// Polls per task. A poll lasts until the task ends or yields.
     #[doc(alias("Empty", "MaxPollCount", "MinPollCount", "PollCount"))]

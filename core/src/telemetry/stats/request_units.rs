@@ -9,7 +9,6 @@ use super::{FromWire, ReportValue, UnitCounters};
 /// The request units that requests have consumed, retries included (client-go: `util.RUDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
-#[doc(alias("NewRUDetailsWith", "RUDetails"))]
 pub struct RequestUnits {
     /// Request units for reading.
     #[doc(alias = "RRU")]
@@ -41,7 +40,6 @@ pub struct RequestUnits {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[non_exhaustive]
-#[doc(alias("DefaultRUV2TiKVConfig", "RUV2", "RUV2TiKVConfig"))]
 pub struct UnitWeights {
     /// The factor of the weighted sum.
     #[doc(alias = "RUScale")]

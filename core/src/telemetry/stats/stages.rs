@@ -9,7 +9,6 @@ use crate::base::BackoffKind;
 /// primary key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "Mu")]
 pub struct StageStats {
     /// The requests of the stage, retries included. Those that resolve locks are not included.
     pub requests: Tally,
@@ -67,7 +66,6 @@ impl StageStats {
 /// `util.LockKeysDetails`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "LockKeysDetails")]
 pub struct LockStats {
     /// The calls that had keys to lock, also those that failed.
     #[doc(alias("RetryCount", "TotalTime"))]

@@ -54,7 +54,6 @@ impl LockOptions {
 /// The result of a lock call for one key.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "ReturnedValue")]
 pub struct LockedKey {
     /// The newest value, if values were requested. A key with a conflict may have it anyway.
     pub value: Option<Bytes>,

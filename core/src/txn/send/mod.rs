@@ -56,7 +56,6 @@ use crate::wire::{Command, Response};
 /// `RPCContext`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias("RPCContext", "ResponseExt"))]
 pub struct Reply<T> {
     /// The response.
     #[doc(alias = "Resp")]

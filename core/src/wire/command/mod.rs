@@ -99,9 +99,6 @@ macro_rules! catalogue {
         #[derive(Clone, Debug, PartialEq)]
         #[non_exhaustive]
         #[allow(clippy::large_enum_variant, missing_docs)]
-        #[doc(alias("BatchCop", "CmdType", "Cop", "DebugGetRegionProperties"))]
-        #[doc(alias("EstablishMPPConn", "IsDebugReq", "IsMPPAlive"))]
-        #[doc(alias("LockWaitInfo", "Req", "StoreSafeTS", "Type"))]
         pub enum Command {
             $( $variant($request), )*
             $( $pd_variant($pd_request), )*

@@ -69,7 +69,6 @@ use crate::txn::buffer::UndoMark;
 ///
 /// Ends the scan; its requests in flight are cancelled.
 #[must_use = "a scan reads nothing before rows are taken from it"]
-#[doc(alias("Close", "Scanner"))]
 pub struct Scan {
     /// The position after the fetched rows.
     cursor: ScanCursor,

@@ -18,8 +18,8 @@ const MESSAGES: &[(&[ServerText], &str)] = &[
     (&[Starting], "cluster is not bootstrapped"),
     (&[Starting], "[PD:cluster:ErrNotBootstrapped]TiKV cluster not bootstrapped, please start TiKV first"),
     (&[Starting], "[PD:tso:ErrGenerateTimestamp]generate timestamp failed, timestamp in memory isn't initialized"),
-    // The words of a `master` after a186e0cc61, which loads groups in the background.
-    (&[Starting], "resource groups are still being loaded"),
+    // From pull request 10873 of PD, which loads groups in the background.
+    (&[Starting], "[PD:resourcemanager:ErrResourceGroupsLoading]resource groups are still being loaded, please try again later"),
     (&[RateLimit], "[PD:server:ErrRateLimitExceeded]rate limit exceeded"),
     (&[HttpUnavailable], "/pd/api/v1/config: status 429: Too Many Requests"),
     (&[HttpUnavailable], "/pd/api/v1/config: status 502: Bad Gateway"),
