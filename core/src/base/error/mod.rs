@@ -5,7 +5,7 @@
 //! [`Unavailable`] has the attempts and the last cause. An error contains no type of a transport, a
 //! runtime or the wire. It is cheap to clone and fits one cache line: rare details are boxed.
 //!
-//! A message is one [`Escaped`] line. The fields have the exact texts.
+//! A message is one [`Escaped`] line. The fields are not escaped.
 
 mod advertised;
 mod conflict;
