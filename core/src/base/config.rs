@@ -105,7 +105,7 @@ impl Priority {
 #[cfg_attr(feature = "serde", derive(serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct PdConfig {
-    /// The timeout of one request to PD. Default 3 s.
+    /// The timeout of one attempt of most requests to PD. Default 3 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "PDServerTimeout")]
     pub timeout: Duration,
@@ -240,17 +240,19 @@ impl Default for StoreConfig {
 #[cfg_attr(feature = "serde", derive(serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct RequestConfig {
-    /// The timeout of one attempt of a point request. Default 30 s (client-go: `ReadTimeoutShort`).
+    /// The timeout of one attempt of a point read or a write. Default 30 s (client-go:
+    /// `ReadTimeoutShort`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "ReadTimeoutShort")]
     pub timeout: Duration,
-    /// The timeout of one attempt of a request for many rows. Default 60 s (client-go:
+    /// The timeout of one attempt of a read of many rows. Default 60 s (client-go:
     /// `ReadTimeoutMedium`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias("CoprReqTimeout", "ReadTimeoutMedium", "Timeout"))]
     pub range_timeout: Duration,
-    /// The time after which TiKV drops a write. It must be below `timeout`: a write that TiKV
-    /// executes after the client's timeout makes an outcome undetermined. Default 20 s.
+    /// The time after which TiKV may drop a write that is still waiting. It must be below
+    /// `timeout`: a write that TiKV executes after the client's timeout makes an outcome
+    /// undetermined. Default 20 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "MaxWriteExecutionTime")]
     pub write_execution_limit: Duration,
@@ -298,7 +300,7 @@ pub struct TxnConfig {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "ManagedLockTTL")]
     pub lock_ttl: Duration,
-    /// The total lock wait timeout of each call of a pessimistic transaction, unless its options
+    /// The total lock wait timeout of each pessimistic lock call, unless the transaction's options
     /// set another; zero does not wait. Default 50 s (client-go: no limit).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub lock_timeout: Duration,
@@ -314,7 +316,8 @@ pub struct TxnConfig {
     #[doc(alias = "TxnCommitBatchSize")]
     pub commit_batch_bytes: usize,
     /// The maximum number of requests in flight for one commit, and of keys in the lock calls of
-    /// one transaction that run together. Default 128.
+    /// one transaction that run together. Pipelined transactions flush and resolve their locks with
+    /// options of their own. Default 128.
     #[doc(alias = "CommitterConcurrency")]
     pub commit_concurrency: usize,
     /// Whether small transactions use async commit, which saves one round trip. Default on
@@ -339,7 +342,7 @@ pub struct TxnConfig {
     /// `AsyncCommit.SafeWindow`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub safe_window: Duration,
-    /// The age at which heartbeats end, and the locks of a transaction expire. Pipelined
+    /// The age at which heartbeats end; the locks expire up to `lock_ttl` later. Pipelined
     /// transactions have 24 h. Default 1 h (client-go: `MaxTxnTTL`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "MaxTxnTTL")]
@@ -357,7 +360,8 @@ pub struct TxnConfig {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_bytes: usize,
     /// A region that is about to get this many keys of one transaction is split before they are
-    /// written, so that the load is spread over several stores. Default 100,000.
+    /// written, if one commit, lock call or flush has them, with more than `presplit_bytes`. That
+    /// spreads the load over several stores. Default 100,000.
     #[doc(alias = "LoadPreSplitDetectThreshold")]
     #[doc(alias = "StorePreSplitDetectThreshold")]
     pub presplit_keys: usize,
@@ -394,7 +398,8 @@ pub struct TxnConfig {
     pub max_stalled_tasks: usize,
     /// The number of keys in one region from which all locks of an ended transaction there are
     /// removed at once. Of a smaller transaction, only the locks that a request meets are removed,
-    /// which saves TiKV a scan. Default 512 (client-go: `ResolveLockLiteThreshold`).
+    /// which saves TiKV a scan. A `get` always removes only its own key's lock. Default 512
+    /// (client-go: `ResolveLockLiteThreshold`).
     #[doc(alias = "Lite")]
     pub resolve_lock_lite_threshold: u64,
 }
@@ -476,7 +481,7 @@ pub enum PageSizing {
     /// `page_size` rows at first, and twice as many after each full page, up to 16 times as many
     /// and at most 65,536. `into_vec` reads a limit of up to four times `page_size` at once.
     Doubling,
-    /// Always `page_size` rows.
+    /// Pages of `page_size` rows, at most 65,536.
     Fixed,
 }
 
