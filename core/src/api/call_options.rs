@@ -73,8 +73,9 @@ macro_rules! call_options {
             /// a new leader or a split, and tries other replicas, if that needs no backoff. After a
             /// failure, the next call reloads the region from PD in the background.
             ///
-            /// Background work and pessimistic lock waits are not affected. `transact` still starts
-            /// again after a conflict, but returns these errors, also for a live lock.
+            /// Background work, pessimistic lock waits and the wait for `set_commit_after` are not
+            /// affected. `transact` still starts again after a conflict, but returns these errors,
+            /// also for a live lock.
             #[doc(alias = "NewNoopBackoff")]
             with_retries set_retries retries
             (on: bool) call_options => call_options.retries = on;
