@@ -1,5 +1,5 @@
 //! Locates regions: from the cache, or from PD with one load for all concurrent callers that miss
-//! the same region. (client-go: `RegionCache`)
+//! the same key or the same outdated region. (client-go: `RegionCache`)
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
