@@ -42,8 +42,8 @@ struct Args {
     /// A keyspace to create, with regions of its own; may be given several times.
     #[arg(long, value_name = "NAME")]
     keyspace: Vec<String>,
-    /// Encrypt all connections with DIR/cert.pem and DIR/key.pem. Both are created if neither
-    /// exists, for localhost and 127.0.0.1.
+    /// Encrypt connections to PD and the stores with DIR/cert.pem and DIR/key.pem. Both are created
+    /// if neither exists, for localhost and 127.0.0.1.
     #[arg(long, value_name = "DIR")]
     tls: Option<PathBuf>,
     /// Serve the admin commands over HTTP at this address, by default at a free port. The second

@@ -264,7 +264,7 @@ pub enum AdminResponse {
     Status(Box<ClusterStatus>),
 }
 
-/// The error of an admin command, which then has no effect.
+/// The error of an admin command. Except after [`Failed`](Self::Failed), it has had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {

@@ -19,7 +19,7 @@ impl GrpcCluster {
     /// # Errors
     ///
     /// The command names something that does not exist, or the state of the cluster does not allow
-    /// it. It has had no effect then.
+    /// it. It has had no effect then. After [`AdminError::Failed`], a server may stay stopped.
     pub async fn execute(&self, command: AdminCommand) -> Result<AdminResponse, AdminError> {
         self.check_names(&command)?;
         match command {
