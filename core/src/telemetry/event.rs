@@ -48,8 +48,8 @@ pub enum Event {
         /// The name of its region error or transport error.
         failure: Option<&'static str>,
     },
-    /// The locks of an ended transaction could not be removed. Its outcome stands; other
-    /// transactions resolve the locks. Level: warning.
+    /// Locks that a transaction no longer needs could not be removed. Its outcome is not affected;
+    /// other transactions resolve the locks. Level: warning.
     LocksLeft {
         /// The start timestamp of the transaction.
         start_ts: Timestamp,
@@ -110,7 +110,7 @@ pub enum Event {
         after: Duration,
     },
     /// A [`GcWorker`](crate::GcWorker) has read the safe points, before it decides whether to run a
-    /// round. Each worker reports this every ten minutes. Level: information.
+    /// round. A worker normally reports this every ten minutes. Level: information.
     GcSafePoint {
         /// The safe point for transactions.
         safe_point: Timestamp,
@@ -140,7 +140,7 @@ pub enum Event {
         /// PD's description of what holds it back, usually a barrier.
         blocker: String,
     },
-    /// A [`GcWorker`](crate::GcWorker) could not finish a round. It retries after a minute. Level:
+    /// A [`GcWorker`](crate::GcWorker) could not finish a round. It retries within a minute. Level:
     /// warning.
     GcFailed {
         /// The error.

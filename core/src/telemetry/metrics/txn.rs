@@ -71,9 +71,9 @@ pub enum TxnMeasure {
     },
     /// The heartbeats of a transaction have ended after this time.
     HeartbeatsEnded(Duration),
-    /// The heartbeats of a transaction have stopped because it is too old.
+    /// A heartbeat was not sent because its transaction is too old.
     LifetimeReached,
-    /// A statement with fair locking has locked keys.
+    /// A statement with fair locking requests (`new`), reuses or has locked keys.
     FairLocks {
         /// `new`, `derived`, `locked_with_conflict` or `non_force_lock`.
         kind: &'static str,

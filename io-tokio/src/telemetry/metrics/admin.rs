@@ -11,23 +11,23 @@ use crate::runtime::sync::lock;
 
 metrics! {
     SAFE_POINT: Gauge "gc_safe_point_timestamp_seconds" [] Seconds
-        "Unix time of the safe point of the last complete round of any process, while a worker runs.";
+        "Unix time of the safe point of the last complete round of any process, as a running worker last saw it.";
     LAST_ROUND: Gauge "gc_last_round_timestamp_seconds" [] Seconds
         "Unix time at which this process last finished a GC round.";
     ROUNDS: Counter "gc_rounds_total" ["result"] Count
-        "GC rounds of this process: ok, blocked or error.";
+        "Finished GC rounds of this process (ok), and its workers' blocked or failed (error) attempts.";
     DESTROY_FAILURES: Counter "gc_unsafe_destroy_range_failures" ["type"] Count
         "Failed steps of destroying a range.";
     SAFE_POINT_LOADS: Counter "load_safepoint_total" ["type"] Count
-        "Loads of the safe point for transactions from PD.";
+        "Attempts to refresh the cached safe point for transactions.";
     SAFE_TS_UPDATES: Counter "safets_update_counter" ["result", "store"] Count
-        "Requests for the safe timestamp of a store.";
+        "Attempts to update the safe timestamp of a store or the cluster.";
     SAFE_TS_GAP: Gauge "min_safets_gap_seconds" ["store"] Seconds
         "Age of the safe timestamp of a store when it was last requested.";
     READ_TS_CHECKS: Counter "validate_read_ts_from_pd_count" [] Count
-        "Timestamps of the application that were validated with PD.";
+        "Checks of an application's timestamp against a new one from PD.";
     RANGE_TASKS: Gauge "range_task_stats" ["type", "result"] Count
-        "Completed regions of the running range task, and failed regions of all.";
+        "Completed regions of the range task that last reported (0 once it ends), and failed regions of all.";
     RANGE_WAIT: Histogram "range_task_push_duration" ["type"] Seconds
         "Seconds that a range task waited before it could start another part.";
 }

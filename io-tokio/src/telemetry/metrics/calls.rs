@@ -10,21 +10,21 @@ use crate::runtime::sync::{read, write};
 
 metrics! {
     CALLS: Counter "calls_total" ["type", "result"] Count
-        "Calls of the application, by their result.";
+        "Calls that may send a request, by result.";
     REFUSED: Counter "calls_refused_total" ["type", "limit"] Count
-        "Calls that a limit of the client has refused.";
+        "Calls refused by a load limit or resource group.";
     TXN_CALLS: Histogram "txn_cmd_duration_seconds" ["type", "scope"] Seconds
         "Duration of calls, except raw reads and writes.";
     RAW_CALLS: Histogram "rawkv_cmd_seconds" ["type"] Seconds
         "Duration of raw reads and writes.";
     RAW_SIZES: Histogram "rawkv_kv_size_bytes" ["type"] Bytes
-        "Size of the key and of the value of a raw put.";
+        "Key and value size of a single raw put.";
     TIMESTAMPS: Histogram "ts_future_wait_seconds" [] Seconds
-        "Time spent waiting for a timestamp from PD.";
+        "Duration of an attempt to get a timestamp from PD.";
     BACKOFFS: Histogram "backoff_seconds" ["type"] Seconds
-        "Duration of each backoff before a retry.";
+        "Duration of a backoff before a retry.";
     UNITS: Histogram "resource_group_request_units" ["type"] Count
-        "Read and write request units of a request.";
+        "Request units, recorded separately for a request and its response.";
     UNITS_WAIT: Histogram "resource_group_wait_seconds" [] Seconds
         "Time that a request waited for request units.";
 }

@@ -11,9 +11,9 @@ use crate::runtime::sync::lock;
 
 metrics! {
     LIVENESS: Gauge "store_liveness_state" ["store"] Count
-        "0 if the store is reachable, 1 if its last health check has failed.";
+        "1 if the last health check of the store has failed, else 0.";
     PD_LIVENESS: Gauge "pd_liveness_state" [] Count
-        "0 if PD is reachable and has a leader, 1 if not.";
+        "1 while the client finds PD unreachable or without a leader, else 0.";
     INFO: Gauge "store_info" ["store", "address"] Count
         "1 for the current address of each store.";
     SLOWNESS: Gauge "store_slow_score" ["store"] Count
@@ -23,7 +23,7 @@ metrics! {
     FEEDBACK_OPS: Counter "health_feedback_ops_counter" ["scope", "type"] Count
         "Periodic health evaluations and feedback requests; the scope is the store.";
     FLOWS: Gauge "prefer_leader_flows_gauge" ["type", "store"] Count
-        "Reads that prefer the leader, in the last refresh interval of the stores.";
+        "Read attempts that prefer the leader, between the last two store refreshes.";
     QUEUED_BYTES: Gauge "queued_write_bytes" [] Bytes
         "Size of the writes that are queued or in flight.";
     TSO_INTERVAL: Gauge "low_resolution_tso_update_interval_seconds" [] Seconds

@@ -18,19 +18,19 @@ metrics! {
     ESTABLISH: Histogram "batch_client_wait_connection_establish" [] Seconds
         "Duration of an attempt to connect, in seconds.";
     UNAVAILABLE: Histogram "batch_client_unavailable_seconds" [] Seconds
-        "Time taken to reopen a broken stream.";
+        "Time from the first attempt to reopen a broken stream until it connects.";
     RESET: Histogram "batch_client_reset" [] Seconds
         "Seconds taken to close idle or misdirected connections.";
     NO_CONNECTION: Counter "batch_client_no_available_connection_total" [] Count
-        "Requests refused because all connections to the store were down.";
+        "Requests refused because all connections of their group were down.";
     PANICS: Counter "panic_total" ["type"] Count
         "Panics in the task of a connection.";
     QUEUED: Gauge "batch_pending_requests" [] Count
         "Requests that wait to be sent.";
     IN_FLIGHT: Gauge "requests_in_flight" [] Count
-        "Requests without a response, including those cancelled in the last 20 s.";
+        "Batched requests without a response; cancelled ones count up to 20 s (90 s with `grpc.max_in_flight`).";
     BACKGROUND: Gauge "background_tasks" [] Count
-        "Background tasks of the client.";
+        "Background tasks of the driver.";
     FRAMES: Counter "batch_frames_total" [] Count
         "Batches sent to stores.";
     BATCH_SIZE: Histogram "batch_requests" ["target"] Count
@@ -42,7 +42,7 @@ metrics! {
     SEND_TAIL: Histogram "batch_send_tail_latency_seconds" ["target"] Seconds
         "Time that a batch waited to be sent, if over 20 ms.";
     STAGES: Histogram "batch_request_stage_duration_seconds" ["store", "stage", "result"] Seconds
-        "Time of a request in the queue (batch_wait), in flight (recv_wait) and in total (done).";
+        "Time of a request in the queue (batch_wait), in flight (recv_wait) and, if it got a response, in total (done).";
     RECV_LOOP: Histogram "batch_stream_recv_loop_duration_seconds" ["target", "conn", "forward", "step"] Seconds
         "Time spent waiting for a batch of responses (recv), and delivering it (process).";
     RECV_TAIL: Histogram "batch_stream_recv_tail_latency_seconds" ["target", "conn", "forward"] Seconds
@@ -50,7 +50,7 @@ metrics! {
     TIKV_TAIL: Histogram "batch_stream_tikv_send_tail_latency_seconds" ["target", "conn", "forward"] Seconds
         "Time from TiKV to the client by their wall clocks, if over 10 ms.";
     CANCELLED_TAIL: Histogram "batch_stream_canceled_entry_tail_latency_seconds" ["target", "conn", "forward"] Seconds
-        "Latency of responses to cancelled requests.";
+        "Latency of responses to cancelled or timed-out requests.";
     TRACKED: Counter "batch_stream_tracked_request_count" ["target", "conn", "forward"] Count
         "Requests sent on a stream.";
     RETIRED: Counter "batch_stream_retired_request_count" ["target", "conn", "forward"] Count

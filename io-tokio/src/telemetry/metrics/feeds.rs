@@ -13,7 +13,7 @@ metrics! {
     LAG: Gauge "feed_lag_seconds" [] Seconds
         "Age of the last checkpoint that the application has taken, of the running feed that is furthest behind.";
     HELD: Gauge "feed_held_bytes" [] Bytes
-        "Memory of all change feeds that counts against their `max_bytes`.";
+        "Memory of running change feeds that counts against their `max_bytes`.";
     REGISTRATIONS: Counter "feed_registrations_total" ["cause"] Count
         "Subscriptions to regions, each with a scan: start, pass, or the end of the one before.";
     ERRORS: Counter "feed_errors_total" ["type"] Count

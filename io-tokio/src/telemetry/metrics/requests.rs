@@ -7,15 +7,15 @@ use super::series::{Series, decimal};
 
 metrics! {
     REQUESTS: Histogram "request_seconds" ["type", "store", "stale_read", "scope"] Seconds
-        "Duration of each attempt of a request to a store or to PD.";
+        "Duration of a request attempt to a store or PD, except for timestamps.";
     BY_SOURCE: Histogram "source_request_seconds" ["type", "store", "stale_read", "scope", "source"] Seconds
-        "Duration of each attempt of a request to a store, by its source.";
+        "Duration of a request attempt to a store, by source.";
     NETWORK: Histogram "rpc_net_latency_seconds" ["store", "scope"] Seconds
-        "Duration of a request minus its time in TiKV.";
+        "Duration of a request minus its time in TiKV, if reported.";
     REGION_ERRORS: Counter "region_err_total" ["type", "store"] Count
         "Responses with a region error.";
     RPC_ERRORS: Counter "rpc_err_total" ["type", "store"] Count
-        "Requests without a response.";
+        "Requests with a transport error.";
     SENDS: Counter "async_send_req_total" ["result"] Count
         "Attempts of requests to regions.";
     CONNECT_FAILURES: Counter "connection_transient_failure_count" ["address", "store"] Count
@@ -29,9 +29,9 @@ metrics! {
     READ_BYTES: Histogram "read_request_bytes" ["type", "result"] Bytes
         "Size of a read request plus its response, if the zones are known.";
     SMALL_READS: Histogram "sli_tikv_small_read_duration" [] Seconds
-        "Time that TiKV spent reading for a get of up to 20 keys and under 1 MiB.";
+        "TiKV's read time for a Get or BatchGet that found 1 to 20 keys, under 1 MiB.";
     THROUGHPUT: Histogram "sli_tikv_read_throughput" [] Count
-        "Bytes per second that TiKV read for a larger get.";
+        "Bytes per second that TiKV read for a Get or BatchGet that found more.";
 }
 
 pub(super) fn record(series: &Series, ended: &EndedRequest<'_>) {

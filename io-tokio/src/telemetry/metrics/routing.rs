@@ -8,11 +8,11 @@ use super::series::{Series, decimal, ok_or_err};
 
 metrics! {
     LOADS: Counter "load_region_total" ["type", "reason"] Count
-        "Lookups of a region at PD.";
+        "Cache misses and reloads of single regions; several may share a request.";
     LOAD_TIME: Histogram "load_region_cache_seconds" ["type"] Seconds
         "Duration of lookups of regions and stores at PD.";
     OPERATIONS: Counter "region_cache_operations_total" ["type", "result"] Count
-        "Lookups and invalidations of the region cache.";
+        "Lookups at PD, invalidations and failed sends; no cache hits.";
     STALE_REGIONS: Counter "stale_region_from_pd" [] Count
         "Regions from PD that were older than the cached ones, or had a gap.";
     STALE_BUCKETS: Counter "stale_bucket_from_pd" [] Count
@@ -22,9 +22,9 @@ metrics! {
     NO_REPLICA: Counter "replica_selector_failure_counter" ["type"] Count
         "Attempts for which no replica could be selected.";
     RETRIES: Histogram "request_retry_times" [] Count
-        "Retries of a request within one region, if there were any.";
+        "Retries of a request until it ended or was routed again, if any.";
     STALE_READS: Counter "stale_read_counter" ["result"] Count
-        "Stale reads that ended with their first attempt (hit), and others (miss).";
+        "Stale read requests that ended with one attempt, even a failed one (hit), and others (miss).";
     STORE_LIMIT: Counter "get_store_limit_token_error" ["address", "store"] Count
         "Requests refused because too many were in flight to the store.";
     CHECK_TIME: Histogram "kv_status_api_duration" ["store"] Seconds

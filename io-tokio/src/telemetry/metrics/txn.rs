@@ -7,23 +7,23 @@ use super::series::{Series, ok_or_err, scope};
 
 metrics! {
     TWO_PHASE: Counter "commit_txn_counter" ["type"] Count
-        "Two-phase commits.";
+        "Two-phase commits by result; err includes other commits that failed early.";
     ASYNC: Counter "async_commit_txn_counter" ["type"] Count
-        "Async commits.";
+        "Async commits by result.";
     ONE_PHASE: Counter "one_pc_txn_counter" ["type"] Count
-        "One-phase commits, and fallbacks to another protocol.";
+        "One-phase commits by result, and those that TiKV declined (fallback).";
     STEPS: Histogram "txn_commit_step_seconds" ["type"] Seconds
         "Duration of the steps of a commit.";
     KEYS: Histogram "txn_write_kv_num" ["scope"] Count
-        "Keys of a commit.";
+        "Keys of a commit attempt, unless the transaction has flushed.";
     BYTES: Histogram "txn_write_size_bytes" ["scope"] Bytes
-        "Size of the keys and values of a commit.";
+        "Size of the keys and values that `txn_write_kv_num` counts.";
     REGIONS: Histogram "txn_regions_num" ["type", "scope"] Count
-        "Regions of a step of a transaction.";
+        "Regions of a transaction step, batch get or coprocessor request.";
     ASSERTIONS: Counter "prewrite_assertion_count" ["type"] Count
-        "Keys of commits, by their assertion.";
+        "Keys of commit attempts by assertion, unless the transaction has flushed.";
     BATCH_WAIT: Histogram "batch_executor_token_wait_duration" [] Nanoseconds
-        "Nanoseconds until the last batch of a step was within the concurrency limit.";
+        "Nanoseconds until the last of a step's several batches was within the concurrency limit.";
     BACKOFF_TIME: Histogram "txn_commit_backoff_seconds" [] Seconds
         "Total backoff time of a commit.";
     BACKOFF_COUNT: Histogram "txn_commit_backoff_count" [] Count
@@ -33,33 +33,33 @@ metrics! {
     LAG_ATTEMPTS: Histogram "txn_lag_commit_ts_attempt_count" ["result"] Count
         "Timestamps that such a commit fetched.";
     CONFLICTS: Counter "txn_write_conflict_counter" [] Count
-        "Write conflicts, including retried ones.";
+        "Commits, lock requests and flush requests with a write conflict, except at local latches.";
     LATCHES: Histogram "local_latch_wait_seconds" [] Seconds
         "Time that a commit waited for local latches.";
     CLEANUP_FAILURES: Counter "lock_cleanup_task_total" ["type"] Count
-        "Failed background commits and rollbacks of locks.";
+        "Failed background commits and rollbacks after a call of commit.";
     HEARTBEATS: Histogram "txn_heart_beat" ["type"] Seconds
         "Duration of a heartbeat, in seconds.";
     KEPT_ALIVE: Histogram "txn_ttl_manager" [] Seconds
-        "Seconds for which heartbeats kept a primary lock alive.";
+        "Seconds for which heartbeats were scheduled for a primary lock.";
     TOO_OLD: Counter "ttl_lifetime_reach_total" [] Count
-        "Transactions whose heartbeats stopped at the maximum lifetime.";
+        "Heartbeats not sent because the maximum lifetime had passed.";
     FAIR_LOCKS: Counter "aggressive_locking_count" ["type"] Count
-        "Keys locked with fair locking.";
+        "Keys of fair locking: requested (new) or reused (derived). Other types are subsets of new.";
     BATCH_GETS: Counter "async_batch_get_total" ["result"] Count
-        "Requests of batch gets.";
+        "BatchGet requests, without those that `request_retry_times` counts as retries.";
     FLUSHED_KEYS: Histogram "pipelined_flush_len" [] Count
-        "Keys of a flush of a pipelined transaction.";
+        "Keys of a successful flush of a pipelined transaction.";
     FLUSHED_BYTES: Histogram "pipelined_flush_size" [] Bytes
-        "Size of a flush, in bytes.";
+        "Size of a successful flush, in bytes.";
     FLUSHES: Histogram "pipelined_flush_duration" [] Seconds
-        "Duration of a flush, in seconds.";
+        "Duration of a successful flush, in seconds.";
     THROTTLED: Histogram "pipelined_flush_throttle_seconds" [] Seconds
         "Time for which a flush was throttled.";
     LOCKS: Counter "lock_resolver_locks_total" [] Count
-        "Locks of other transactions that blocked a request.";
+        "Locks passed to the lock resolver, again at each retry.";
     LOCK_TIME: Histogram "lock_resolver_seconds" [] Seconds
-        "Time spent resolving the locks that blocked a request.";
+        "Duration of one attempt to resolve locks.";
     ACTIONS: Counter "lock_resolver_actions_total" ["type"] Count
         "Actions of the lock resolver.";
     TASKS: Gauge "lock_resolver_async_running_tasks" ["type"] Count
