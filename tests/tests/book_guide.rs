@@ -1,9 +1,6 @@
 //! The programs of the guide, each run against the simulated cluster.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
-
-use tikv::{Key, Value};
+use tikv::Key;
 use tikv_mock::server::GrpcCluster;
 use tikv_mock::{Cluster, Failure};
 
@@ -192,8 +189,21 @@ async fn a_snapshot_is_read_from_leaders_and_other_replicas() -> Result<()> {
 }
 
 // ANCHOR: feed
+type Cache = std::sync::Mutex<std::collections::BTreeMap<tikv::Key, tikv::Value>>;
+
 /// Keeps a cache current until the client is closed.
-async fn follow(client: &TransactionClient, cache: &Mutex<BTreeMap<Key, Value>>) -> Result<()> {
+async fn keep_current(client: &TransactionClient, cache: &Cache) -> Result<()> {
+    loop {
+        match follow(client, cache).await {
+            Err(error) if error.is_temporary() => {} // It could not start.
+            Err(tikv::Error::SnapshotTooOld { .. }) => {} // It needs a new snapshot.
+            ended => return ended,
+        }
+        client.runtime().sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn follow(client: &TransactionClient, cache: &Cache) -> Result<()> {
     let range = KeyRange::prefix("stock/");
     let mut feed = client.watch(range.clone()).await?;
     // The feed has exactly the changes after this snapshot.
@@ -220,20 +230,24 @@ async fn follow(client: &TransactionClient, cache: &Mutex<BTreeMap<Key, Value>>)
 // ANCHOR_END: feed
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_follows_the_feed() -> Result<()> {
-    let client = Cluster::start().client().await?;
+async fn a_cache_follows_the_feed_after_an_outage_at_its_start() -> Result<()> {
+    let cluster = Cluster::start();
+    let client = cluster.client().await?;
     client
         .batch_put([("stock/6", "1"), ("stock/7", "41")])
         .await?;
-    let cache = Mutex::default();
+    let (cache, outage) = (Cache::default(), cluster.stop_pd());
+    let hasty = client.with_timeout(Duration::from_secs(1));
     let application = async {
         tokio::time::sleep(Duration::from_secs(5)).await;
+        drop(outage);
+        tokio::time::sleep(Duration::from_secs(10)).await;
         client.put("stock/8", "3").await?;
         client.delete("stock/7").await?;
         tokio::time::sleep(Duration::from_secs(5)).await;
         Ok(client.clone().close(Duration::ZERO).await)
     };
-    tokio::try_join!(follow(&client, &cache), application)?;
+    tokio::try_join!(keep_current(&hasty, &cache), application)?;
     let expected = [("stock/6", "1"), ("stock/8", "3")];
     let expected = expected.map(|(key, value)| (key.into(), value.into()));
     assert_eq!(cache.into_inner().unwrap(), expected.into());

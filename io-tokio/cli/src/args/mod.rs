@@ -163,7 +163,7 @@ pub(crate) enum Command {
     /// garbage collection.
     #[command(after_long_help = ESCAPES)]
     Mirror(Box<MirrorArgs>),
-    /// Print the stores of the cluster, and check whether they respond.
+    /// Print the stores of the cluster, and mark those that do not respond. Only --check makes that a failure.
     ///
     /// A store is Up if PD's last heartbeat from it is at most 20 s old, Disconnected if that is
     /// older, and Down after 30 min (the default of PD's max-store-down-time). It is Offline while
