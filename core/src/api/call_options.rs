@@ -6,7 +6,7 @@
 macro_rules! call_options {
     ($form:ident $change:ident) => {
         setters! { $form $change
-            /// a priority for its requests, which decides their order in the queues in this process
+            /// a priority for its requests, which affects their order in the queues in this process
             /// and in TiKV (client-go: `SetPriority`).
             #[doc(alias = "SetPriority")]
             with_priority set_priority priority

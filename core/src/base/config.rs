@@ -68,14 +68,14 @@ pub struct ProtocolConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Priority {
-    /// After all others.
+    /// For work that can wait.
     #[doc(alias = "PriorityLow")]
     Low,
     /// The default.
     #[default]
     #[doc(alias = "PriorityNormal")]
     Normal,
-    /// Before all others.
+    /// For urgent work.
     #[doc(alias = "PriorityHigh")]
     High,
 }
