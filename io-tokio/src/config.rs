@@ -64,7 +64,7 @@ pub struct Config {
     #[doc(alias = "TsoMaxBackoff")]
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another
-    /// member of PD. Default off (client-go: `enable-forwarding`).
+    /// member of PD. Default off (client-go: `EnableForwarding`).
     ///
     /// Of the requests to PD, those for timestamps, regions, stores, splits and the check of the
     /// safe point are forwarded. Those for keyspaces, resource groups and PD's metadata storage

@@ -38,7 +38,7 @@ pub struct ProtocolConfig {
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another
-    /// member of PD. Default off (client-go: `enable-forwarding`).
+    /// member of PD. Default off (client-go: `EnableForwarding`).
     pub forwarding: bool,
     /// Whether requests with a resource group wait for its request units. Default on. If it is off,
     /// only TiKV enforces their group's limits (client-go: `EnableResourceControl`).
@@ -116,7 +116,7 @@ pub struct PdConfig {
     /// Stops region lookups while PD is overloaded. Default never.
     #[doc(alias = "ChangePDRegionMetaCircuitBreakerSettings")]
     pub circuit_breaker: Option<CircuitBreaker>,
-    /// The name under which PD's metrics and logs list this client's requests, in printable ASCII.
+    /// The caller's name in requests to PD, in printable ASCII. PD 8.5 reads it only for HTTP.
     /// Default none, for `txnkv-client-rs` or `rawkv-client-rs` (client-go: `WithCallerComponent`).
     #[doc(alias = "WithCallerComponent")]
     pub caller_component: Option<String>,
@@ -265,7 +265,8 @@ pub struct RequestConfig {
     /// The maximum number of requests in flight for one raw call. Default 0, which chooses by call:
     /// 128, and 16 for `batch_scan`. Range deletions and checksums then send at most 24 for each
     /// store that leads regions when the call begins; a store that takes leaders over gets their
-    /// share, too. With `stores.max_in_flight`, 0 means 16 for all calls.
+    /// share, too. With `stores.max_in_flight`, 0 means 16 for all calls. The limit does not apply
+    /// to the requests that one scan sends to several regions at once.
     pub raw_concurrency: usize,
     /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding
     /// of transactional keys adds one byte to every eight, so with the default of 8 KiB they can
@@ -347,7 +348,7 @@ pub struct TxnConfig {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "MaxTxnTTL")]
     pub max_lock_ttl: Duration,
-    /// The age at which a transaction may no longer commit. Default 24 h.
+    /// The age at which a transaction may no longer commit writes. Default 24 h.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "MaxTxnTimeUse")]
     pub max_age: Duration,
@@ -397,7 +398,7 @@ pub struct TxnConfig {
     /// and other transactions resolve their locks. No call fails because of this limit. Default 64.
     pub max_stalled_tasks: usize,
     /// The number of keys in one region from which all locks of an ended transaction there are
-    /// removed at once. Of a smaller transaction, only the locks that a request meets are removed,
+    /// removed at once. Of a smaller transaction, the locks are removed key by key,
     /// which saves TiKV a scan. A `get` always removes only its own key's lock. Default 512
     /// (client-go: `ResolveLockLiteThreshold`).
     #[doc(alias = "Lite")]

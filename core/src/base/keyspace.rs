@@ -15,7 +15,7 @@ use super::key::{Key, KeyRange};
 
 /// A keyspace: an isolated set of keys in a cluster that several applications share.
 ///
-/// TiKV has keyspaces with API version 2 (`storage.api-version = 2`).
+/// TiKV has keyspaces with API version 2 (`storage.api-version = 2`, with `storage.enable-ttl`).
 ///
 /// ```
 /// use tikv_core::{KeyMode, Keyspace};
