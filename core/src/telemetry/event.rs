@@ -70,7 +70,7 @@ pub enum Event {
         /// [`redact_keys`](crate::redact_keys) applies.
         mvcc: String,
     },
-    /// An attempt failed and is retried after a backoff. Level: debug.
+    /// A backoff begins, or a transaction is retried after a conflict. Level: debug.
     Retry {
         /// The name of the call.
         call: &'static str,

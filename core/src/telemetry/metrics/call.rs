@@ -37,15 +37,15 @@ pub enum CallResult {
     Ok,
     /// Contention with another transaction, including a timeout while waiting for its lock.
     Conflict,
-    /// A mistake of the caller, or an error of its own from the closure of `transact`.
+    /// For example a mistake of the caller, or an error of its own from the closure of `transact`.
     Invalid,
     /// The deadline has passed, or the caller has dropped a slow call that waited for a server.
     Timeout,
-    /// The retries are used up, or a limit has refused the call.
+    /// A temporary failure, such as exhausted retries or a load limit.
     Unavailable,
     /// A write may or may not have taken effect.
     Undetermined,
-    /// TiKV or PD has rejected the call, or sent an invalid response.
+    /// For example a rejection by TiKV or PD, an invalid response, or a missing server feature.
     Error,
 }
 

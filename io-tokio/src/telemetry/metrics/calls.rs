@@ -10,7 +10,7 @@ use crate::runtime::sync::{read, write};
 
 metrics! {
     CALLS: Counter "calls_total" ["type", "result"] Count
-        "Calls that may send a request, by result.";
+        "Calls that may send a request, and pages of scans, by result.";
     REFUSED: Counter "calls_refused_total" ["type", "limit"] Count
         "Calls refused by a load limit or resource group.";
     TXN_CALLS: Histogram "txn_cmd_duration_seconds" ["type", "scope"] Seconds
@@ -22,7 +22,7 @@ metrics! {
     TIMESTAMPS: Histogram "ts_future_wait_seconds" [] Seconds
         "Duration of an attempt to get a timestamp from PD.";
     BACKOFFS: Histogram "backoff_seconds" ["type"] Seconds
-        "Duration of a backoff before a retry.";
+        "Duration of a backoff before the retry of a request, not of a whole transaction.";
     UNITS: Histogram "resource_group_request_units" ["type"] Count
         "Request units, recorded separately for a request and its response.";
     UNITS_WAIT: Histogram "resource_group_wait_seconds" [] Seconds

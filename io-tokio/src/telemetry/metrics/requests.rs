@@ -23,7 +23,7 @@ metrics! {
     FORWARDED: Counter "forward_request_counter" ["from_store", "to_store", "type", "result"] Count
         "Requests that were forwarded through another store.";
     STALE_REQUESTS: Counter "stale_read_req_counter" ["type"] Count
-        "Requests of stale reads, local or cross-zone.";
+        "Requests of stale reads: cross-zone if known to be, else local.";
     STALE_BYTES: Counter "stale_read_bytes" ["result", "direction"] Bytes
         "Size of the requests and responses of stale reads.";
     READ_BYTES: Histogram "read_request_bytes" ["type", "result"] Bytes

@@ -7,7 +7,7 @@ use super::series::{Series, ok_or_err, scope};
 
 metrics! {
     TWO_PHASE: Counter "commit_txn_counter" ["type"] Count
-        "Two-phase commits by result; err includes other commits that failed early.";
+        "Two-phase commits by result; err includes some other commits that failed early.";
     ASYNC: Counter "async_commit_txn_counter" ["type"] Count
         "Async commits by result.";
     ONE_PHASE: Counter "one_pc_txn_counter" ["type"] Count
@@ -41,7 +41,7 @@ metrics! {
     HEARTBEATS: Histogram "txn_heart_beat" ["type"] Seconds
         "Duration of a heartbeat, in seconds.";
     KEPT_ALIVE: Histogram "txn_ttl_manager" [] Seconds
-        "Seconds for which heartbeats were scheduled for a primary lock.";
+        "Seconds for which heartbeats were scheduled for a primary lock; may omit short commits.";
     TOO_OLD: Counter "ttl_lifetime_reach_total" [] Count
         "Heartbeats not sent because the maximum lifetime had passed.";
     FAIR_LOCKS: Counter "aggressive_locking_count" ["type"] Count
