@@ -29,7 +29,7 @@
 //! | `drop_check(..)` | none needed |
 //! | `HeartbeatOption::NoHeartbeat`, `send_heart_beat` | `heartbeats(false)`, `send_heartbeat` |
 //! | `gc(safepoint)` | `gc().run_to(safepoint)`, `gc().run(keep)` or `gc().worker(keep)` |
-//! | `cleanup_locks(range, safepoint, options)` | `locks().resolve(range)` |
+//! | `cleanup_locks(..)` | `locks().resolve(range).started_before(ts).roll_back_open()` |
 //! | `scan_locks(..)`, `resolve_locks(..)` | `locks().scan(range)`, `locks().try_resolve(..)` |
 //! | `unsafe_destroy_range(range)` | `gc().unsafe_destroy_range(range)` |
 //! | `txn.batch_mutate(mutations)` | `batch_put(rows)`, `batch_delete(keys)` |
