@@ -35,9 +35,9 @@ const STORE_FEATURES: [Requirement; 7] = [
     Requirement {
         // Before, the store's cache of transaction states can deadlock.
         feature: Feature::PipelinedTransactions,
-        since: "8.5.2",
-        backported_to: None,
-        needed: "TiKV 8.5.2 or later on all stores",
+        since: "9.0.0-beta.2",
+        backported_to: Some("8.5.2"),
+        needed: "TiKV 8.5.2 or a later 8.5, or 9.0.0-beta.2 or later, on all stores",
     },
     Requirement {
         // Before, assertions on the locks of a watched region can crash the store.
@@ -307,9 +307,9 @@ mod tests {
             ("8.5.6", 5),
             ("v8.5.7", 5),
             ("8.5.10+build", 5),
-            ("8.6.0", 2),
-            ("9.0.0-alpha", 2),
-            ("9.0.0-beta.1", 2),
+            ("8.6.0", 1),
+            ("9.0.0-alpha", 1),
+            ("9.0.0-beta.1", 1),
             ("9.0.0-beta.2", 7),
             ("9.0.0-beta.10", 7),
             ("9.0.0", 7),
