@@ -27,7 +27,6 @@ pub trait Span: Send + Sync {
 ///
 /// All clients that share an `Arc` of a driver share its connections. The driver is dropped with
 /// the last of them, and all tasks that it has spawned must stop then.
-#[doc(alias = "Client")]
 pub trait Driver: Send + Sync + 'static {
     /// Starts an action and returns. Its result goes to `reply`, at once or later.
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket;

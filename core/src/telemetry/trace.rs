@@ -29,7 +29,6 @@ use crate::base::{Error, Timestamp};
 /// assert!(wanted.intersects(TraceCategories::COMMIT));
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[doc(alias = "Category")]
 pub struct TraceCategories(u8);
 
 impl TraceCategories {

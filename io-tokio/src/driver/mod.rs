@@ -27,6 +27,12 @@ use tokio::runtime::Handle;
 pub use tikv_core::ProtocolConfig;
 pub use tikv_core::driver::*;
 
+// Named only for their aliases; see `lib.rs`.
+#[doc(alias = "Client")]
+pub use tikv_core::driver::Driver;
+#[doc(alias = "Category")]
+pub use tikv_core::driver::TraceCategories;
+
 use self::inner::{DriverInner, random_seed};
 use self::ticket::Started;
 use crate::config::Config;
