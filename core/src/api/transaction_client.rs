@@ -249,7 +249,8 @@ impl TransactionClient {
     }
 
     /// Returns a snapshot of the data as it was `age` ago, for stale reads: any replica that has
-    /// the data serves it without contacting the leader.
+    /// the data serves it without contacting the leader. A read that meets a lock goes to the
+    /// leader.
     ///
     /// This call usually sends no request: the timestamp is derived from a recent one from PD
     /// (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`).

@@ -54,9 +54,10 @@ macro_rules! read_options {
             /// the stale-read option. Default off (client-go: `SetIsStalenessReadOnly`).
             ///
             /// Any replica that already has the data at the read's timestamp serves a stale read,
-            /// without contacting the leader. If the first replica does not have it yet, the read
-            /// goes to the leader. Replicas are usually a few seconds behind, so this is for reads
-            /// of the past, as with [`stale_snapshot`](crate::TransactionClient::stale_snapshot).
+            /// without contacting the leader. If the first replica does not have it yet, or returns
+            /// a lock, the read goes to the leader. Replicas are usually a few seconds behind, so
+            /// this is for reads of the past, as with
+            /// [`stale_snapshot`](crate::TransactionClient::stale_snapshot).
             /// In a transaction, stale reads [restrict writes](crate::Transaction#inexact-reads).
             #[doc(alias = "DisableStaleReadMeetLock")]
             #[doc(alias("EnableStaleWithMixedReplicaRead", "SetIsStalenessReadOnly"))]
