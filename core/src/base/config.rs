@@ -206,8 +206,10 @@ pub struct RegionConfig {
 pub struct StoreConfig {
     /// The maximum number of this client's requests in flight to the regions of one store. More
     /// fail with [`Error::TooManyRequests`]. The limit does not apply to pessimistic lock requests,
-    /// commits, rollbacks, lock resolution, status checks and heartbeats. A call that sends many
-    /// requests lowers its own concurrency to this limit. Default none (client-go: `store-limit`).
+    /// commit requests, rollbacks, lock resolution, status checks and heartbeats. It applies to
+    /// prewrites, retries and each part of a batch, so a refused raw write may be applied. A call
+    /// that sends many requests lowers its own concurrency to this limit. Default none (client-go:
+    /// `store-limit`).
     #[doc(alias = "StoreLimit")]
     pub max_in_flight: Option<NonZeroU32>,
     /// The timeout of a health check of a store that may be unreachable. Default 1 s
