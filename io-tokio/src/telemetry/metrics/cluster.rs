@@ -17,7 +17,7 @@ metrics! {
     INFO: Gauge "store_info" ["store", "address"] Count
         "1 for the current address of each known store.";
     SLOWNESS: Gauge "store_slow_score" ["store"] Count
-        "100 while the client finds the store slow or busy, else 1; ignores `feedback_slow_score`.";
+        "100 while the client finds the store slow, busy or failing, else 1; ignores `feedback_slow_score`.";
     FEEDBACK: Gauge "feedback_slow_score" ["store"] Count
         "The slow score that the store reports, from 1 to 100; 0 before the first.";
     FEEDBACK_OPS: Counter "health_feedback_ops_counter" ["scope", "type"] Count
@@ -25,7 +25,7 @@ metrics! {
     FLOWS: Gauge "prefer_leader_flows_gauge" ["type", "store"] Count
         "Read attempts that prefer the leader, between the last two store refreshes.";
     QUEUED_BYTES: Gauge "queued_write_bytes" [] Bytes
-        "Size of a client's queued or in-flight writes; the maximum if clients share a driver.";
+        "Size of a client's queued or in-flight writes.";
     TSO_INTERVAL: Gauge "low_resolution_tso_update_interval_seconds" [] Seconds
         "The option `oracle.low_resolution_interval`.";
 }

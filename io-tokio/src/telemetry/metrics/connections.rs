@@ -36,9 +36,9 @@ metrics! {
     BATCH_SIZE: Histogram "batch_requests" ["target"] Count
         "Requests in a batch.";
     ARRIVALS: Histogram "batch_head_arrival_interval_seconds" ["target"] Seconds
-        "Interval between the first requests of successive batches.";
+        "Interval between the first requests of a group's successive batches.";
     SEND_LOOP: Histogram "batch_send_loop_duration_seconds" ["target", "step"] Seconds
-        "Time from the previous batch until the next has a request (wait-head), and until it is sent (send).";
+        "Time from a group's previous batch until the next has a request (wait-head), and until it is sent (send).";
     SEND_TAIL: Histogram "batch_send_tail_latency_seconds" ["target"] Seconds
         "Time that a batch waited to be sent, if over 20 ms.";
     STAGES: Histogram "batch_request_stage_duration_seconds" ["store", "stage", "result"] Seconds
@@ -50,7 +50,7 @@ metrics! {
     TIKV_TAIL: Histogram "batch_stream_tikv_send_tail_latency_seconds" ["target", "conn", "forward"] Seconds
         "Time from TiKV to the client by their wall clocks, if over 10 ms.";
     CANCELLED_TAIL: Histogram "batch_stream_canceled_entry_tail_latency_seconds" ["target", "conn", "forward"] Seconds
-        "Latency of responses to cancelled or timed-out requests.";
+        "Latency of responses to cancelled or timed-out requests in `requests_in_flight`.";
     TRACKED: Counter "batch_stream_tracked_request_count" ["target", "conn", "forward"] Count
         "Requests sent on a stream.";
     RETIRED: Counter "batch_stream_retired_request_count" ["target", "conn", "forward"] Count

@@ -19,7 +19,7 @@ metrics! {
     SENDS: Counter "async_send_req_total" ["result"] Count
         "Attempts of requests to regions.";
     CONNECT_FAILURES: Counter "connection_transient_failure_count" ["address", "store"] Count
-        "Requests that failed because no connection to the store could be opened.";
+        "Requests that failed because no connection could be opened.";
     FORWARDED: Counter "forward_request_counter" ["from_store", "to_store", "type", "result"] Count
         "Requests that were forwarded through another store.";
     STALE_REQUESTS: Counter "stale_read_req_counter" ["type"] Count

@@ -10,9 +10,9 @@ metrics! {
     LOADS: Counter "load_region_total" ["type", "reason"] Count
         "Cache misses and reloads of single regions; several may share a request.";
     LOAD_TIME: Histogram "load_region_cache_seconds" ["type"] Seconds
-        "Duration of lookups of regions and stores at PD.";
+        "Duration of PD lookups for cache misses, ranges and single stores.";
     OPERATIONS: Counter "region_cache_operations_total" ["type", "result"] Count
-        "Lookups at PD, invalidations and failed sends; no cache hits.";
+        "Lookups of `load_region_cache_seconds`, invalidations, and sends that needed a health check.";
     STALE_REGIONS: Counter "stale_region_from_pd" [] Count
         "Regions from PD that were older than the cached ones, or had a gap.";
     STALE_BUCKETS: Counter "stale_bucket_from_pd" [] Count

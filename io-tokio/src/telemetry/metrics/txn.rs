@@ -19,7 +19,7 @@ metrics! {
     BYTES: Histogram "txn_write_size_bytes" ["scope"] Bytes
         "Size of the keys and values that `txn_write_kv_num` counts.";
     REGIONS: Histogram "txn_regions_num" ["type", "scope"] Count
-        "Regions of a transaction step, batch get or coprocessor request.";
+        "Regions of a transaction step, batch get or coprocessor request; omits flushed keys.";
     ASSERTIONS: Counter "prewrite_assertion_count" ["type"] Count
         "Keys of commit attempts by assertion, unless the transaction has flushed.";
     BATCH_WAIT: Histogram "batch_executor_token_wait_duration" [] Nanoseconds
