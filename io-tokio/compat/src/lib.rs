@@ -19,17 +19,18 @@
 //! |---|---|
 //! | `new_with_config` | `Config::default()`, change its fields, then `config.connect(pd)` |
 //! | `Config::with_security` | `Config::with_tls(Tls::ca_file(ca).identity_files(cert, key))` |
-//! | `Config::with_timeout` | `client.with_timeout` |
+//! | `Config::with_timeout` | `config.requests.timeout`; for a whole call, `client.with_timeout` |
+//! | `with_keyspace(name)`, `with_default_keyspace()` | `config.keyspace`: the name or `DEFAULT` |
 //! | `new_optimistic`, `new_pessimistic` | `TransactionOptions::optimistic()`, `pessimistic()` |
 //! | `read_only()` | `client.snapshot()` |
 //! | `no_resolve_locks()` | `fail_on_locks(true)`; for snapshots, `with_fail_on_locks(true)` |
 //! | `retry_options(..)`, `Backoff` | `with_retry_timeout`, `with_backoff_weight` |
 //! | a `Backoff` for locks | `lock_timeout`, `commit_lock_timeout` |
-//! | `no_backoff` | `with_retries(false)` |
+//! | `no_backoff`, `no_resolve_regions()` | `with_retries(false)` |
 //! | `drop_check(..)` | none needed |
 //! | `HeartbeatOption::NoHeartbeat`, `send_heart_beat` | `heartbeats(false)`, `send_heartbeat` |
 //! | `gc(safepoint)` | `gc().run_to(safepoint)`, `gc().run(keep)` or `gc().worker(keep)` |
-//! | `cleanup_locks(..)` | `locks().resolve(range).started_before(ts).roll_back_open()` |
+//! | `cleanup_locks(..)` | `locks().resolve(range).started_before(ts.next()).roll_back_open()` |
 //! | `scan_locks(..)`, `resolve_locks(..)` | `locks().scan(range)`, `locks().try_resolve(..)` |
 //! | `unsafe_destroy_range(range)` | `gc().unsafe_destroy_range(range)` |
 //! | `txn.batch_mutate(mutations)` | `batch_put(rows)`, `batch_delete(keys)` |
