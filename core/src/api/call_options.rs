@@ -80,8 +80,9 @@ macro_rules! call_options {
             with_retries set_retries retries
             (on: bool) call_options => call_options.retries = on;
             /// a limit on the time for which each request is retried, from its first failure on. It
-            /// also limits each wait for work that calls share, such as a region lookup, even if no
-            /// request has failed. So keep it above PD's latency.
+            /// also limits each wait for work that calls share, such as a region lookup, and for an
+            /// earlier lock call of the same transaction, even if no request has failed. So keep it
+            /// above PD's latency.
             ///
             /// Unlike a timeout, it does not limit the number of successful requests that a call
             /// makes. At the limit, a call fails as it does without
