@@ -389,8 +389,8 @@ impl TransactionClient {
         ready(&self.handle, timeout).await
     }
 
-    /// Closes this client and all its clones: later reads and commits fail with
-    /// [`Error::Closed`](crate::Error::Closed), also those of open transactions and snapshots.
+    /// Closes this client and all its clones: later reads and commits that need the cluster fail
+    /// with [`Error::Closed`](crate::Error::Closed), also those of open transactions and snapshots.
     /// Waits up to `grace` for the commits, lock calls and rollbacks that are still running, and
     /// returns how many had not finished. A running [`transact`](Self::transact) fails, so wait for
     /// those calls first.
