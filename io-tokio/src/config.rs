@@ -68,7 +68,8 @@ pub struct Config {
     ///
     /// Of the requests to PD, those for timestamps, regions, stores, splits and the check of the
     /// safe point are forwarded. Those for keyspaces, resource groups and PD's metadata storage
-    /// need its leader. The client returns to the leader once it can reach it again.
+    /// need its leader, and those to the timestamp microservice need its primary. The client
+    /// returns to the leader once it can reach it again.
     #[doc(alias = "EnableForwarding")]
     pub forwarding: bool,
     /// Whether requests with a resource group wait for request units of it. Default on. If it is

@@ -28,8 +28,8 @@ use super::connector::BoxStream;
 /// `install_default()` before you connect.
 ///
 /// Certificates must be of X.509 version 3, and a server's needs its host as a subject alternative
-/// name. The client's key is not encrypted. With ring, it is RSA (2048 to 4096 bits), ECDSA (P-256
-/// or P-384) or Ed25519.
+/// name. The client's key is not encrypted. With ring, it is RSA (2048, 3072 or 4096 bits), ECDSA
+/// (P-256 or P-384) or Ed25519.
 ///
 /// ```
 /// use tikv::{Config, Tls};
