@@ -22,9 +22,9 @@ const RETRY: Duration = Duration::from_secs(1);
 /// A transaction that has to stay open for longer than the GC retention time needs a barrier at its
 /// [start](crate::Transaction::start_timestamp): without one, it is rolled back.
 ///
-/// It is renewed in the background, and removed when it is dropped. If this process ends otherwise,
-/// PD keeps it for its time to live, and up to a third longer: each renewal also covers the time
-/// until the next one.
+/// It is renewed in the background, and removed there when it is dropped; closing the client waits
+/// for that. If this process ends first, PD keeps it for its time to live, and up to a third
+/// longer: each renewal also covers the time until the next one.
 ///
 /// To continue in another process, [`leave`](Self::leave) it, and set one with the same name there.
 /// If two processes hold the same name, dropping either barrier removes it for both until the next

@@ -15,7 +15,8 @@ pub struct GcStatus {
     pub safe_point: Timestamp,
     /// The [safe point of the last complete round](Gc::collected_safe_point). If it is below
     /// `safe_point`, a round is running or has failed. With a worker, it should be no older than
-    /// the retention time plus about fifteen minutes. PD does not record when a round ended.
+    /// the retention time plus about fifteen minutes, and ten more after the worker's restart. PD
+    /// does not record when a round ended.
     pub collected: Timestamp,
     /// The barriers of all processes, the lowest first. The open transactions of TiDB hold the safe
     /// point back, too, and are not listed.
