@@ -55,7 +55,8 @@ struct Args {
     #[arg(long, value_name = "MS", default_value_t = 20_000)]
     resolved_ts_interval_ms: u64,
     /// The version of TiKV and PD to simulate: a release such as 8.5.7, or master. Calls that it
-    /// lacks return UNIMPLEMENTED, and fields that it lacks are ignored.
+    /// lacks return UNIMPLEMENTED, and fields that it lacks are ignored. PD's HTTP API and its
+    /// SafePointV2 calls always behave as on master.
     #[arg(long, value_name = "VERSION", default_value_t)]
     server_version: ServerVersion,
 }
