@@ -238,7 +238,7 @@ impl RawClient {
     ///
     /// **The value can expire up to a second early.** The client rounds `ttl` up to whole seconds,
     /// but TiKV adds it to its clock rounded down. Add a second if the value must last for the
-    /// whole time.
+    /// whole time, and more if the clocks of the stores differ.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -384,7 +384,7 @@ impl RawClient {
     ///
     /// **The value can expire up to a second early**; see [`put_with_ttl`](Self::put_with_ttl). So
     /// the holder of a lease must stop relying on it a second before `ttl` has passed since the
-    /// call began.
+    /// call began, and earlier if the clocks of the stores differ.
     ///
     /// ```
     /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {

@@ -169,8 +169,9 @@ pub enum Event {
     FeedBlocked {
         /// The region.
         region: u64,
-        /// The locked key, and the start timestamp of its transaction. `None` if the store waits
-        /// for a lock that is gone; a transfer of the region's leader ends that.
+        /// The locked key, and the start timestamp of its transaction. `None` if the client finds
+        /// no such lock. The store may still track one; a transfer of the region's leader ends
+        /// that.
         lock: Option<(Key, Timestamp)>,
         /// The time since the feed's checkpoint has last risen.
         waited: Duration,

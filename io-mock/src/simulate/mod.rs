@@ -84,7 +84,8 @@ use crate::sim::{
 ///   real time, the run fails. A task that never yields can't be stopped, and is only reported on
 ///   stderr.
 /// - Idle virtual time is free, but each poll costs real time. A body that polls for something that
-///   never happens fails only after 24 virtual hours, so put a timeout around it.
+///   never happens fails only after 24 virtual hours, and may never fail if faults have not
+///   started. Put a timeout around it.
 /// - Only traffic to TiKV and PD is simulated: there are no sockets and no signals. Pass the
 ///   clients of [`Sim`] to your code. With its feature `sim`, `tikv-client-compat` connects to the
 ///   simulation by itself.
@@ -93,7 +94,8 @@ use crate::sim::{
 ///
 /// # Panics
 ///
-/// If a run fails. The message holds the smallest run that fails in the same way.
+/// If a run fails. The message holds the smallest run that fails in the same way. All panics count
+/// as the same failure.
 pub fn simulate<F>(name: &str, body: F)
 where
     F: AsyncFn(Sim) -> Result<()> + Sync,
