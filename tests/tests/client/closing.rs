@@ -127,3 +127,19 @@ fn a_panic_in_the_commit_check_is_named_and_releases_the_locks() {
         Ok(())
     });
 }
+
+#[test]
+fn flushed_writes_are_not_read_after_closing() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let options = TransactionOptions::pipelined();
+        let txn = client.begin_with(options).await?;
+        txn.put("k", "v").await?;
+        txn.flush().await?;
+        client.close(Duration::ZERO).await;
+        assert_eq!(txn.get("k").await, Err(Error::Closed));
+        assert_eq!(txn.key_exists("k").await, Err(Error::Closed));
+        assert_eq!(txn.batch_get(["k"]).await, Err(Error::Closed));
+        Ok(())
+    });
+}

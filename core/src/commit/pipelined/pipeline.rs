@@ -341,6 +341,9 @@ impl Pipeline {
             generation
         };
         if !unknown.is_empty() {
+            if self.cluster.background.is_closed() {
+                return Err(Error::Closed);
+            }
             let unknown = sorted_keys(unknown);
             let flushed = self.read_flushed(io, call_options, &unknown).await?;
             if flushed.len() < unknown.len() {
