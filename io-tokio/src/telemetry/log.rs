@@ -147,6 +147,7 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
             lock: Some((key, start_ts)),
             waited,
         } => {
+            let key = Escaped::new(key);
             warn!(target: "tikv", region, %key, %start_ts, ?waited, "change feed waits for a transaction");
         }
         Event::FeedBlocked { region, waited, .. } => warn!(

@@ -111,6 +111,14 @@ fn a_blocked_feed_is_logged_every_30_seconds() {
 }
 
 #[test]
+fn the_key_that_blocks_a_feed_is_escaped_in_the_log() {
+    let hour = Duration::from_secs(3600);
+    let log = log_of_feed(|scene| scene.cluster.leave_lock("s\u{202e}", hour), 40);
+    let events = fields_of(&log, "change feed waits for a transaction", 2);
+    assert_eq!(events[0][1], r"s\u{202e}");
+}
+
+#[test]
 fn a_wait_for_a_lock_that_is_gone_is_logged() {
     let scenario = async |_| {
         let scene = Scene::small().await;
