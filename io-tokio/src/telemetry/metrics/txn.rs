@@ -37,7 +37,7 @@ metrics! {
     LATCHES: Histogram "local_latch_wait_seconds" [] Seconds
         "Time that a commit waited for local latches.";
     CLEANUP_FAILURES: Counter "lock_cleanup_task_total" ["type"] Count
-        "Failed background commits and rollbacks after a call of commit.";
+        "Failed background commits and rollbacks after a commit, or after the lock check of `transact`.";
     HEARTBEATS: Histogram "txn_heart_beat" ["type"] Seconds
         "Duration of a heartbeat, in seconds.";
     KEPT_ALIVE: Histogram "txn_ttl_manager" [] Seconds
@@ -47,7 +47,7 @@ metrics! {
     FAIR_LOCKS: Counter "aggressive_locking_count" ["type"] Count
         "Keys of fair locking: requested (new) or reused (derived). Other types are subsets of new.";
     BATCH_GETS: Counter "async_batch_get_total" ["result"] Count
-        "BatchGet requests, without those that `request_retry_times` counts as retries.";
+        "BatchGet requests, without cancelled ones and those that `request_retry_times` counts as retries.";
     FLUSHED_KEYS: Histogram "pipelined_flush_len" [] Count
         "Keys of a successful flush of a pipelined transaction.";
     FLUSHED_BYTES: Histogram "pipelined_flush_size" [] Bytes
