@@ -31,7 +31,7 @@ metrics! {
     LAG_TIME: Histogram "txn_lag_commit_ts_wait_seconds" ["result"] Seconds
         "Time that a commit waited for PD to pass its minimum commit timestamp.";
     LAG_ATTEMPTS: Histogram "txn_lag_commit_ts_attempt_count" ["result"] Count
-        "Timestamps that such a commit fetched.";
+        "Timestamps fetched for one such wait, including the first.";
     CONFLICTS: Counter "txn_write_conflict_counter" [] Count
         "Commits, lock requests and flush requests with a write conflict, except at local latches.";
     LATCHES: Histogram "local_latch_wait_seconds" [] Seconds
