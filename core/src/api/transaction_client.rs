@@ -99,6 +99,9 @@ impl TransactionClient {
     /// The timeout includes retries and lock waits. It also applies to each call of the
     /// transactions and snapshots that the client creates. A pessimistic call that still waits for
     /// a lock fails with [`Error::Locked`](crate::Error::Locked) shortly before its deadline.
+    ///
+    /// In a round of garbage collection and in scans of locks, it covers each step. It does not
+    /// limit the wait for a change in a feed or in a watch of PD.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         self.with(|call_options| call_options.timeout = Some(timeout))
     }

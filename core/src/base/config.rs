@@ -304,7 +304,8 @@ pub struct TxnConfig {
     #[doc(alias = "ManagedLockTTL")]
     pub lock_ttl: Duration,
     /// The total lock wait timeout of each pessimistic lock call, unless the transaction's options
-    /// set another; zero does not wait. Default 50 s (client-go: no limit).
+    /// set another; zero does not wait. `scan_for_update` makes such a call for each group of rows.
+    /// Default 50 s (client-go: no limit).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub lock_timeout: Duration,
     /// The first backoff of a read or a commit that meets the lock of a live transaction. Later
