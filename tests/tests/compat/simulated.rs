@@ -135,3 +135,34 @@ fn a_simulated_client_is_in_its_keyspace() {
             Ok(())
         });
 }
+
+#[test]
+fn a_long_timeout_lengthens_the_retries_beyond_the_native_budget() {
+    Simulation::seed(1).run(async |sim| {
+        // Eleven attempts of 10 s, and 1.5 s of backoff. The native budget of a read is 40 s.
+        let config = Config::default().with_timeout(Duration::from_secs(10));
+        let client = connect(config.clone()).await.unwrap();
+        let raw = RawClient::new_with_config(Vec::<String>::new(), config);
+        let raw = raw.await.unwrap();
+        let mut txn = client.begin_optimistic().await.unwrap();
+        let at = client.current_timestamp().await.unwrap();
+        let mut snapshot = client.snapshot(at, TransactionOptions::new_optimistic());
+        sim.cluster().on_request(|request| {
+            let is_read = ["Get", "RawGet"].contains(&request.command);
+            is_read.then_some(tikv_mock::Failure::RegionNotFound)
+        });
+        for reader in ["transaction", "snapshot", "raw"] {
+            let began = tokio::time::Instant::now();
+            let read = match reader {
+                "transaction" => txn.get(key("k")).await,
+                "snapshot" => snapshot.get(key("k")).await,
+                _ => raw.get(key("k")).await,
+            };
+            let seconds = began.elapsed().as_secs();
+            assert!(read.is_err(), "{reader}");
+            assert!((110..=112).contains(&seconds), "{reader}: {seconds} s");
+        }
+        txn.rollback().await.unwrap();
+        Ok(())
+    });
+}
