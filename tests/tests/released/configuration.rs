@@ -3,7 +3,7 @@
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
-use tikv::config::Compression;
+use tikv::config::{Compression, PageSizing};
 use tikv::{Config, Keyspace, Tls};
 
 fn read(text: &str) -> Config {
@@ -89,6 +89,63 @@ fn every_option_is_read() {
     expected.metrics.labels = [("zone".into(), "a".into())].into();
 
     assert_eq!(read(include_str!("every_option.toml")), expected);
+}
+
+/// The options that `56714ef7` and `e8eed29c` have added.
+#[test]
+fn each_later_option_sets_its_own_field() {
+    let secs = Duration::from_secs;
+    let check = |text: &str, set: &dyn Fn(&mut Config)| {
+        let mut expected = Config::default();
+        set(&mut expected);
+        assert_ne!(expected, Config::default(), "{text}");
+        assert_eq!(read(text), expected, "{text}");
+    };
+    check("timeout = '9s'", &|it| it.timeout = Some(secs(9)));
+    check("zone = 'a'", &|it| it.zone = Some("a".into()));
+    check("grpc.address_map = { 'a:1' = 'b:2' }", &|it| {
+        it.grpc.address_map = [("a:1".into(), "b:2".into())].into()
+    });
+    check("pd.caller_component = 'shop'", &|it| {
+        it.pd.caller_component = Some("shop".into())
+    });
+    check("oracle.safe_timestamps_from_pd = true", &|it| {
+        it.oracle.safe_timestamps_from_pd = true
+    });
+    check("regions.preload = true", &|it| it.regions.preload = true);
+    check("regions.refresh_interval = '2m'", &|it| {
+        it.regions.refresh_interval = Some(secs(120))
+    });
+    check("requests.max_queued_bytes = '64MiB'", &|it| {
+        it.requests.max_queued_bytes = 64 << 20
+    });
+    check("requests.tidb_origin = true", &|it| {
+        it.requests.tidb_origin = true
+    });
+    check("txn.lock_backoff = '7ms'", &|it| {
+        it.txn.lock_backoff = Duration::from_millis(7)
+    });
+    check("txn.max_background_tasks = 700", &|it| {
+        it.txn.max_background_tasks = 700
+    });
+    check("txn.max_stalled_tasks = 900", &|it| {
+        it.txn.max_stalled_tasks = 900
+    });
+    check("txn.resolve_lock_lite_threshold = 33", &|it| {
+        it.txn.resolve_lock_lite_threshold = 33
+    });
+    check("metrics.pending_requests_histogram = true", &|it| {
+        it.metrics.pending_requests_histogram = true
+    });
+    for (name, sizing) in [
+        ("auto", PageSizing::Auto),
+        ("by_bytes", PageSizing::ByBytes),
+        ("doubling", PageSizing::Doubling),
+        ("fixed", PageSizing::Fixed),
+    ] {
+        let config = read(&format!("requests.page_sizing = '{name}'"));
+        assert_eq!(config.requests.page_sizing, sizing);
+    }
 }
 
 /// Two switches with the same value in the file could be exchanged without notice.

@@ -1,5 +1,4 @@
-//! The paths of all public items and re-exports of `764d7d0` and `56714ef7`, and the modules that
-//! `tikv` has gained since.
+//! The paths of all public items and re-exports of `764d7d0`, `56714ef7` and `e8eed29c`.
 //!
 //! `.ci/semver` checks an item only in the crate that defines it.
 //!
@@ -70,7 +69,7 @@ mod of_tikv {
     }
 
     mod blocking {
-        use tikv::blocking::{Wait, block_on, connect, connect_raw, rows};
+        use tikv::blocking::{Wait, batches, block_on, connect, connect_raw, rows};
     }
 
     mod buffer {
@@ -97,9 +96,9 @@ mod of_tikv {
 
     mod config {
         use tikv::config::{
-            CircuitBreaker, Compression, Config, GrpcConfig, MetricsConfig, OracleConfig, PdConfig,
-            RegionConfig, RequestConfig, StoreConfig, TxnConfig, deserialize_duration,
-            deserialize_size,
+            CircuitBreaker, Compression, Config, GrpcConfig, MetricsConfig, OracleConfig,
+            PageSizing, PdConfig, RegionConfig, RequestConfig, StoreConfig, TxnConfig,
+            deserialize_duration, deserialize_size, duration_warning,
         };
     }
 
@@ -110,19 +109,20 @@ mod of_tikv {
     mod driver {
         use tikv::driver::{
             Action, AdminMeasure, AttemptContext, BackoffKind, CallResult, ClusterState, Driver,
-            EndedCall, EndedRequest, Endpoint, Event, HttpCall, Instant, Io, Measure, Payload,
-            ProtocolConfig, ReadFrom, Received, Reply, RequestContext, Responder, ResponseStream,
-            RoutingMeasure, Rpc, SlowCallWatch, Span, StoreReading, Task, Ticket, TokioDriver,
-            TraceCategories, TraceEvent, TransportError, TsoGroup, TsoRequest, TxnMeasure,
-            WaitReason, Why,
+            EndedCall, EndedRequest, Endpoint, Event, FeedMeasure, HttpCall, Instant, Io, Measure,
+            Payload, ProtocolConfig, ReadFrom, Received, Reply, RequestContext, RequestSender,
+            RequestStream, Responder, ResponseStream, RoutingMeasure, Rpc, SlowCallWatch, Span,
+            StoreReading, Task, Ticket, TokioDriver, TraceCategories, TraceEvent, TransportError,
+            TsoGroup, TsoRequest, TxnMeasure, WaitReason, Why,
         };
     }
 
     mod error {
         use tikv::error::{
             AssertionFailed, BackoffKind, ConflictReason, DeadlineExceeded, Deadlock, Error,
-            ErrorKind, Feature, Locked, RegionRefusal, RequestFailure, Result, TransportError,
-            Unavailable, Undetermined, Unsupported, WaitFor, Why, WriteConflict,
+            ErrorKind, Escaped, Feature, LockType, Locked, RegionRefusal, RequestFailure, Result,
+            TransportError, Unavailable, Undetermined, Unsupported, WaitFor, Why, WriteConflict,
+            needs_escape,
         };
     }
 
@@ -150,8 +150,8 @@ mod of_tikv {
 
     mod request_proto {
         use tikv::request::proto::{
-            apipb, coprocessor, deadlock, debugpb, disaggregated, encryptionpb, eraftpb, errorpb,
-            keyspacepb, kvrpcpb, meta_storagepb, metapb, mpp, pdpb, raft_serverpb,
+            apipb, cdcpb, coprocessor, deadlock, debugpb, disaggregated, encryptionpb, eraftpb,
+            errorpb, keyspacepb, kvrpcpb, meta_storagepb, metapb, mpp, pdpb, raft_serverpb,
             replication_modepb, resource_manager, routerpb, tikvpb, tracepb, tsopb,
         };
     }
@@ -169,18 +169,19 @@ mod of_tikv {
 mod of_tikv_core {
     mod root {
         use tikv_core::{
-            AssertionLevel, Barrier, BarrierInfo, Burstable, Checksum, CircuitBreaker, Closed,
-            ColumnFamily, CommitMode, Committed, DiskFullPolicy, Endpoints, Engine, Error,
-            ErrorKind, FairLocking, Gc, GcReport, GcRun, GcStatus, GcWorker, HttpRequest,
-            HttpResponse, Isolation, JoinHandle, Key, KeyMode, KeyRange, Keyspace, KeyspaceCodec,
-            KeyspaceInfo, KvPair, Liveness, Lock, LockKeys, LockScan, LockedKey, LockedKeys, Locks,
-            MetadataChange, MinResolved, Mode, Oracle, Page, PageIter, Pd, Peer, Priority,
-            Progress, ProtocolConfig, RangeTask, RawClient, Region, RegionEpoch, Regions,
-            ReplicaRead, Replies, Reply, Request, RequestSource, ResolveLocks, ResolvedLocks,
-            ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
-            ScanForUpdate, Snapshot, Split, Store, StoreState, Swap, Timestamp, TraceContext,
-            TraceFlags, Transaction, TransactionClient, TransactionOptions, Ttl, TxnStatus, Value,
-            Watch, redact_keys, transact_fn,
+            AssertionLevel, Backoff, Barrier, BarrierInfo, Burstable, Change, ChangeBatch,
+            ChangeFeed, Checksum, CircuitBreaker, Closed, ColumnFamily, CommitMode, Committed,
+            DiskFullPolicy, Endpoints, Engine, Error, ErrorKind, FairLocking, Gc, GcReport, GcRun,
+            GcStatus, GcWorker, HttpRequest, HttpResponse, Isolation, JoinHandle, Key, KeyMode,
+            KeyRange, Keyspace, KeyspaceCodec, KeyspaceInfo, KvPair, Liveness, Lock, LockKeys,
+            LockScan, LockedKey, LockedKeys, Locks, MetadataChange, MinResolved, Mode, Oracle,
+            Page, PageIter, Pd, Peer, Priority, Progress, ProtocolConfig, RangeTask, RawClient,
+            Region, RegionEpoch, Regions, ReplicaRead, Replies, Reply, Request, RequestSource,
+            ResolveLocks, ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime,
+            SafePointChange, Savepoint, Scan, ScanForUpdate, Snapshot, Split, Store, StoreState,
+            Swap, Timestamp, TraceContext, TraceFlags, Transaction, TransactionClient,
+            TransactionOptions, Ttl, TxnStatus, Update, Updated, Value, Watch, WatchRange,
+            redact_keys, transact_fn,
         };
     }
 
@@ -210,26 +211,29 @@ mod of_tikv_core {
 
     mod config {
         use tikv_core::config::{
-            CircuitBreaker, OracleConfig, PdConfig, Priority, ProtocolConfig, RegionConfig,
-            RequestConfig, StoreConfig, TxnConfig, deserialize_duration, deserialize_size,
+            CircuitBreaker, OracleConfig, PageSizing, PdConfig, Priority, ProtocolConfig,
+            RegionConfig, RequestConfig, StoreConfig, TxnConfig, deserialize_duration,
+            deserialize_size, duration_warning,
         };
     }
 
     mod driver {
         use tikv_core::driver::{
             Action, AdminMeasure, AttemptContext, BackoffKind, CallResult, ClusterState, Driver,
-            EndedCall, EndedRequest, Endpoint, Event, HttpCall, Instant, Io, Measure, Payload,
-            ReadFrom, Received, Reply, RequestContext, Responder, ResponseStream, RoutingMeasure,
-            Rpc, SlowCallWatch, Span, StoreReading, Task, Ticket, TraceCategories, TraceEvent,
-            TransportError, TsoGroup, TsoRequest, TxnMeasure, WaitReason, Why,
+            EndedCall, EndedRequest, Endpoint, Event, FeedMeasure, HttpCall, Instant, Io, Measure,
+            Payload, ReadFrom, Received, Reply, RequestContext, RequestSender, RequestStream,
+            Responder, ResponseStream, RoutingMeasure, Rpc, SlowCallWatch, Span, StoreReading,
+            Task, Ticket, TraceCategories, TraceEvent, TransportError, TsoGroup, TsoRequest,
+            TxnMeasure, WaitReason, Why,
         };
     }
 
     mod error {
         use tikv_core::error::{
             AssertionFailed, BackoffKind, ConflictReason, DeadlineExceeded, Deadlock, Error,
-            ErrorKind, Feature, Locked, RegionRefusal, RequestFailure, Result, TransportError,
-            Unavailable, Undetermined, Unsupported, WaitFor, Why, WriteConflict,
+            ErrorKind, Escaped, Feature, LockType, Locked, RegionRefusal, RequestFailure, Result,
+            TransportError, Unavailable, Undetermined, Unsupported, WaitFor, Why, WriteConflict,
+            needs_escape,
         };
     }
 
@@ -273,8 +277,8 @@ mod of_tikv_core {
 
     mod wire_proto {
         use tikv_core::wire::proto::{
-            apipb, coprocessor, deadlock, debugpb, disaggregated, encryptionpb, eraftpb, errorpb,
-            keyspacepb, kvrpcpb, meta_storagepb, metapb, mpp, pdpb, raft_serverpb,
+            apipb, cdcpb, coprocessor, deadlock, debugpb, disaggregated, encryptionpb, eraftpb,
+            errorpb, keyspacepb, kvrpcpb, meta_storagepb, metapb, mpp, pdpb, raft_serverpb,
             replication_modepb, resource_manager, routerpb, tikvpb, tracepb, tsopb,
         };
     }
@@ -303,10 +307,11 @@ mod of_tikv_core {
 mod of_tikv_mock {
     mod root {
         use tikv_mock::{
-            Cluster, ClusterBuilder, Error, Failure, Fault, Faults, Key, KeyRange, Outage,
-            ParseVersionError, ProtocolConfig, RawClient, RequestInfo, Result, Runtime,
-            ServerVersion, Sim, Simulation, Timestamp, Transaction, TransactionClient, Value,
-            simulate, simulate_with_error,
+            ChangeDataControl, ChangeDataStats, Cluster, ClusterBuilder, Error, Failure, Fault,
+            Faults, Key, KeyRange, Outage, ParseVersionError, ProtocolConfig, RawClient,
+            RegistrationError, RegistrationInfo, RequestInfo, Result, Runtime, ServerVersion, Sim,
+            Simulation, Timestamp, Transaction, TransactionClient, Value, simulate,
+            simulate_with_error,
         };
     }
 
@@ -317,6 +322,12 @@ mod of_tikv_mock {
     mod cluster {
         use tikv_mock::cluster::{
             ClusterState, Config, InjectedError, InvalidMaxTsAction, PeerChange,
+        };
+    }
+
+    mod cluster_change_data {
+        use tikv_mock::cluster::change_data::{
+            CallEnd, ChangeDataStats, FeedCallId, RegistrationError, RegistrationInfo, ScanPace,
         };
     }
 

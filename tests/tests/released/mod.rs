@@ -1,8 +1,9 @@
 //! Format 1: the names, bytes and files that users of a release depend on.
 //!
-//! All expected values are literals, taken from commit `764d7d0`, and the names in `exports` from
-//! `56714ef7`. If a test here fails, repair the code and keep the value. A new option or format gets
-//! a new test. The command lines have such modules in their own packages.
+//! All expected values are literals, taken from the commits `764d7d0`, `56714ef7` and `e8eed29c`. If
+//! a test here fails, repair the code and keep the value. A new option or format gets a new test.
+//! The command lines have such modules in their own packages, and `io-tokio/cli/tests/copy/samples`
+//! has the export files and the checkpoint of a mirror.
 
 mod barriers;
 mod codec;
