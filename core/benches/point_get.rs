@@ -56,7 +56,7 @@ fn respond(command: &Command) -> Response {
             service_modes: vec![pdpb::ServiceMode::PdSvcMode.into()],
             ..Default::default()
         }),
-        Command::QueryRegion(_) => {
+        Command::BatchScanRegions(_) => {
             let peer = metapb::Peer {
                 id: 3,
                 store_id: 1,
@@ -71,16 +71,14 @@ fn respond(command: &Command) -> Response {
                 peers: vec![peer],
                 ..Default::default()
             };
-            let found = pdpb::RegionResponse {
+            let found = pdpb::Region {
                 region: Some(Box::new(region)),
                 leader: Some(peer),
                 ..Default::default()
             };
-            Response::QueryRegion(pdpb::QueryRegionResponse {
+            Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
                 header: header(),
-                key_id_map: vec![2],
-                regions_by_id: [(2, found)].into(),
-                ..Default::default()
+                regions: vec![found],
             })
         }
         Command::GetStore(_) => Response::GetStore(pdpb::GetStoreResponse {

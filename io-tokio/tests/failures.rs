@@ -74,7 +74,7 @@ async fn a_server_that_never_answers_costs_no_more_than_the_deadline() {
     let (store, pd, look_up, oracle) = tokio::join!(
         send(&driver, to_address(&mute, deadline)),
         send(&driver, to_pd(&mute, get_members(), deadline)),
-        send(&driver, to_pd(&mute, query_region("k"), deadline)),
+        send(&driver, to_pd(&mute, get_region("k"), deadline)),
         timestamp(&driver, &mute, deadline),
     );
     let oracle = oracle.map(|_| Response::GetMembers(Default::default()));
@@ -102,7 +102,7 @@ async fn nothing_is_sent_to_a_server_that_accepts_and_stays_silent() {
         let (store, pd, look_up, oracle) = tokio::join!(
             send(&driver, to_address(&silent, deadline)),
             send(&driver, to_pd(&silent, get_members(), deadline)),
-            send(&driver, to_pd(&silent, query_region("k"), deadline)),
+            send(&driver, to_pd(&silent, get_region("k"), deadline)),
             timestamp(&driver, &silent, deadline),
         );
         assert_eq!(began.elapsed(), timeout.min(connect_timeout));
@@ -260,41 +260,13 @@ async fn an_oracle_that_is_killed_and_comes_back_is_found_again() {
     assert!(second > first);
 }
 
-/// The stream of look-ups has ended by then. That is no error of the next look-up.
-#[tokio::test]
-async fn regions_are_looked_up_on_a_new_stream_after_pd_has_restarted() {
-    let cluster = serve().await;
-    let driver = driver();
-    let url = cluster.pd_address().to_string();
-    let look_up = || {
-        send(
-            &driver,
-            to_pd(&url, query_region("k"), within(&driver, 5_000)),
-        )
-    };
-    let found = |answer| matches!(answer, Ok(Response::QueryRegion(found)) if found.regions_by_id.len() == 1);
-    for _ in 0..3 {
-        assert!(found(look_up().await));
-        let (first, second) = tokio::join!(look_up(), look_up());
-        assert!(found(first) && found(second));
-        cluster.stop_pd().await;
-        cluster.start_pd().await.unwrap();
-    }
-    cluster.stop_pd().await;
-    let error = look_up().await.unwrap_err();
-    assert!(
-        !matches!(error, TransportError::Deadline { .. }),
-        "{error:?}"
-    );
-}
-
 #[tokio::test(start_paused = true)]
-async fn a_look_up_ends_at_its_deadline_if_its_stream_hangs() {
+async fn a_look_up_ends_at_its_deadline_if_pd_hangs() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let driver = driver_on(&network);
     let url = cluster.pd_address().to_string();
-    let look_up = |ms| send(&driver, to_pd(&url, query_region("k"), within(&driver, ms)));
+    let look_up = |ms| send(&driver, to_pd(&url, get_region("k"), within(&driver, ms)));
     look_up(5_000).await.unwrap();
     cluster.pause_pd(0, true);
     let began = Instant::now();
@@ -322,7 +294,7 @@ async fn idle_connections_close_and_open_again() {
         assert_eq!(driver.stats().stores, 1);
         assert_eq!(value(get.await), None);
         timestamp(&driver, &url, deadline).await.unwrap();
-        let look_up = to_pd(&url, query_region("k"), deadline);
+        let look_up = to_pd(&url, get_region("k"), deadline);
         send(&driver, look_up).await.unwrap();
         tokio::time::sleep(idle_timeout - 10 * ROUND_TRIP).await;
         assert_eq!(driver.stats().stores, 1);

@@ -56,12 +56,10 @@ async fn error_after(command: Command, frames: &'static [Frame]) -> TransportErr
 #[tokio::test]
 async fn a_response_without_a_grpc_status_is_a_broken_connection() {
     const CUT: Frame = (DATA, END_STREAM, b"\0\0\0\0\x09\x01");
-    let cases: [(_, &[Frame], _); 5] = [
+    let cases: [(_, &[Frame], _); 3] = [
         (get_members(), &[HTTP_200, END], "missing grpc-status"),
         (get_members(), &[HTTP_500, END], "HTTP status code 500"),
         (get_members(), &[HTTP_200, CUT], "Unexpected EOF"),
-        (query_region("k"), &[HTTP_200, END], "missing grpc-status"),
-        (query_region("k"), &[HTTP_200, GRPC_OK], "ended the stream"),
     ];
     for (command, frames, cause) in cases {
         let error = error_after(command, frames).await;

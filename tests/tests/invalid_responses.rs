@@ -258,18 +258,6 @@ fn region(start: &'static [u8], end: &'static [u8], peers: bool) -> Option<Box<m
 /// What PD says of regions, whatever it is asked.
 fn always(command: &Command, found: Option<Box<metapb::Region>>) -> Option<Response> {
     Some(match command {
-        Command::QueryRegion(request) => {
-            let found = pdpb::RegionResponse {
-                region: found,
-                ..Default::default()
-            };
-            Response::QueryRegion(pdpb::QueryRegionResponse {
-                key_id_map: vec![1; request.keys.len()],
-                prev_key_id_map: vec![1; request.prev_keys.len()],
-                regions_by_id: [(1, found)].into(),
-                ..Default::default()
-            })
-        }
         Command::BatchScanRegions(_) => {
             Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
                 regions: vec![pdpb::Region {
@@ -286,7 +274,7 @@ fn always(command: &Command, found: Option<Box<metapb::Region>>) -> Option<Respo
 const LIES_OF_PD: [(&str, Lie); 10] = [
     ("no region", |command| always(command, None)),
     ("nothing about some look-ups", |command| match command {
-        Command::QueryRegion(_) => Some(Response::QueryRegion(Default::default())),
+        Command::BatchScanRegions(_) => Some(Response::BatchScanRegions(Default::default())),
         _ => always(command, None),
     }),
     ("another region", |command| {
@@ -327,7 +315,7 @@ const LIES_OF_PD: [(&str, Lie); 10] = [
         _ => None,
     }),
     ("the answer to another question", |command| match command {
-        Command::QueryRegion(_) | Command::GetStore(_) | Command::BatchScanRegions(_) => {
+        Command::GetStore(_) | Command::BatchScanRegions(_) => {
             Some(Response::GetMinTs(Default::default()))
         }
         _ => None,

@@ -138,17 +138,15 @@ fn answer(rpc: Rpc<'_>) -> Result<Response, TransportError> {
             service_modes: vec![pdpb::ServiceMode::PdSvcMode.into()],
             ..Default::default()
         }),
-        Command::QueryRegion(_) => {
-            let found = pdpb::RegionResponse {
+        Command::BatchScanRegions(_) => {
+            let found = pdpb::Region {
                 region: Some(Box::new(region())),
                 leader: Some(peer()),
                 ..Default::default()
             };
-            Response::QueryRegion(pdpb::QueryRegionResponse {
+            Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
                 header: header(),
-                key_id_map: vec![3],
-                regions_by_id: [(3, found)].into(),
-                ..Default::default()
+                regions: vec![found],
             })
         }
         Command::GetStore(_) => Response::GetStore(pdpb::GetStoreResponse {

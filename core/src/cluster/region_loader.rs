@@ -195,8 +195,7 @@ impl RegionLoader {
                     loaded?
                 }
             };
-            // After a split, a shared load may return a neighbour of the wanted region. And the end
-            // of a range takes two requests to PD, with perhaps a split or a merge in between.
+            // After a split, a shared load may return a neighbour of the wanted region.
             let is_there = match at {
                 LookupKey::At(key) => region.contains(key),
                 LookupKey::Before(end) => region.contains_by_end(end.map(|end| &**end)),
@@ -209,7 +208,7 @@ impl RegionLoader {
             }
             let unusable = || {
                 let why = format!("{} is outdated or does not hold the key", region.ver_id());
-                Error::pd("QueryRegion", why)
+                Error::pd("BatchScanRegions", why)
             };
             // It may have been invalidated since, because its store is lost.
             let cause = region.loss().unwrap_or_else(unusable);
@@ -333,7 +332,7 @@ impl RegionLoader {
                 RegionQuery::Ending(end) => self.pd.region_by_end(call, end.as_ref()).await?,
             };
             let Some(found) = self.decode(found) else {
-                let cause = Error::pd("QueryRegion", "the region is not in the keyspace");
+                let cause = Error::pd("BatchScanRegions", "the region is not in the keyspace");
                 call.back_off(BackoffKind::PdRpc, cause).await?;
                 continue;
             };
@@ -372,7 +371,7 @@ impl RegionLoader {
         let version = found.buckets.as_ref().map(|buckets| buckets.version());
         let inserted = self.cache.load(found, &self.stores.table, mode, call.now());
         let inserted =
-            inserted.map_err(|unusable| Error::pd("QueryRegion", unusable.to_string()))?;
+            inserted.map_err(|unusable| Error::pd("BatchScanRegions", unusable.to_string()))?;
         note_inserted(call, &inserted, version);
         self.sweep(GC_REGIONS, call.now());
         Ok(inserted)

@@ -92,7 +92,6 @@ fn regions_that_are_due_for_a_reload_are_used_while_pd_is_away() {
     for (region, _) in groups.unwrap() {
         region.set_flag(Flag::DelayedReady);
     }
-    driver.leave_unanswered("QueryRegion");
     driver.leave_unanswered("BatchScanRegions");
     let again = cluster.regions.group(&mut call, &keys).now_or_never();
     assert_eq!(again.expect("nothing to wait for").unwrap().len(), 3);
@@ -107,11 +106,11 @@ fn a_look_up_by_id_reloads_a_due_region_in_the_background() {
     let (region, regions) = (locate(&driver, &cluster, "a"), &cluster.regions);
     region.set_flag(Flag::DelayedReady);
     let found = regions.locate_id(&mut call, region.id()).now_or_never();
-    assert_eq!(count(&log, "QueryRegion"), 1);
+    assert_eq!(count(&log, "BatchScanRegions"), 1);
     let found = found.expect("nothing to wait for").unwrap();
     assert!(found.is_some_and(|found| Arc::ptr_eq(&found, &region)));
     driver.block_on(settle());
-    assert_eq!(count(&log, "QueryRegion"), 2);
+    assert_eq!(count(&log, "BatchScanRegions"), 2);
 }
 
 #[test]
@@ -155,7 +154,7 @@ fn update_buckets_concurrently() {
         }
         driver.block_on(settle());
         // PD may not know them yet: the next caller that notices queries it again.
-        assert_eq!(count(&log, "QueryRegion"), loads, "{latest}");
+        assert_eq!(count(&log, "BatchScanRegions"), loads, "{latest}");
     }
 }
 
@@ -240,7 +239,7 @@ fn splitting_cluster() -> (Arc<TestDriver>, Cluster, Arc<AtomicBool>) {
     let is_split = Arc::new(AtomicBool::new(false));
     let split = is_split.clone();
     let (driver, cluster) = cluster_on(TestDriver::new(move |command| {
-        let Command::QueryRegion(request) = command else {
+        let Command::BatchScanRegions(request) = command else {
             return region_per_letter(command);
         };
         regions_found(request, |key| {
@@ -324,14 +323,14 @@ fn follower_get_stale_region() {
             });
             Response::GetMembers(response)
         }
-        Response::QueryRegion(mut response) if !response.regions_by_id.is_empty() => {
+        Response::BatchScanRegions(mut response) => {
             let (start, end, version) = responses.next().unwrap();
-            let found = response.regions_by_id.values_mut().next().unwrap();
+            let found = &mut response.regions[0];
             let region = found.region.as_mut().unwrap();
             (region.id, region.start_key, region.end_key) =
                 (start.as_bytes()[0].into(), start.into(), end.into());
             region.region_epoch.get_or_insert_default().version = version;
-            Response::QueryRegion(response)
+            Response::BatchScanRegions(response)
         }
         other => other,
     });

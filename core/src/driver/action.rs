@@ -101,8 +101,7 @@ pub struct Rpc<'a> {
     /// The server that executes it.
     pub to: &'a Arc<Endpoint>,
     /// The server that forwards it, if this process can't reach `to`: another store, or another
-    /// member of PD. PD does not forward `QueryRegion`: `via` serves it itself. (client-go:
-    /// `forwardedHost`)
+    /// member of PD. (client-go: `forwardedHost`)
     #[doc(alias("ForwardedHost", "ProxyAddr", "ProxyStore"))]
     pub via: Option<&'a Arc<Endpoint>>,
     /// The context of this attempt; requests to PD have none.

@@ -234,7 +234,7 @@ pub(crate) fn one_region(command: &Command) -> Response {
                 ..Default::default()
             })
         }
-        Command::QueryRegion(request) => regions_found(request, |_| {
+        Command::BatchScanRegions(request) => regions_found(request, |_| {
             let region = metapb::Region {
                 id: 2,
                 region_epoch: Some(metapb::RegionEpoch {
@@ -264,22 +264,20 @@ pub(crate) fn one_region(command: &Command) -> Response {
 
 /// PD's response to lookups by key. A function gives the region and leader of each key.
 pub(crate) fn regions_found(
-    request: &pdpb::QueryRegionRequest,
+    request: &pdpb::BatchScanRegionsRequest,
     region: impl Fn(&[u8]) -> (metapb::Region, metapb::Peer),
 ) -> Response {
-    let mut response = pdpb::QueryRegionResponse::default();
-    for key in &request.keys {
-        let (region, leader) = region(key);
-        let id = region.id;
-        response.key_id_map.push(id);
-        let found = pdpb::RegionResponse {
+    let mut response = pdpb::BatchScanRegionsResponse::default();
+    for range in &request.ranges {
+        let (region, leader) = region(&range.start_key);
+        response.regions.push(pdpb::Region {
             region: Some(Box::new(region)),
             leader: Some(leader),
             ..Default::default()
-        };
-        response.regions_by_id.insert(id, found);
+        });
     }
-    Response::QueryRegion(response)
+    response.regions.dedup();
+    Response::BatchScanRegions(response)
 }
 
 /// The responses of a cluster with a region for each letter, each on a store of its own.
@@ -302,7 +300,6 @@ pub(crate) fn region_per_letter(command: &Command) -> Response {
         (region, peer)
     };
     match command {
-        Command::QueryRegion(request) => regions_found(request, region),
         Command::BatchScanRegions(request) => {
             let letters = request.ranges.iter().flat_map(|range| {
                 let first = range.start_key.first().copied().unwrap_or(b'a');

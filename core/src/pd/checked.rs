@@ -7,7 +7,7 @@ use tikv_proto::resource_manager::{KeyspaceIdValue, ListResourceGroupsRequest};
 
 use super::PdClient;
 use super::path_names::{check_names, refusal_for_8_5};
-use crate::base::{Feature, Result};
+use crate::base::{Feature, Result, boxed};
 use crate::call::Call;
 use crate::wire::support::unsupported_by_pd;
 use crate::wire::{Command, Response};
@@ -26,6 +26,11 @@ impl PdClient {
         command: Command,
     ) -> Result<Response> {
         check_names(&command)?;
+        if let Command::QueryRegion(query) = command {
+            return boxed(self.query_region(call, query))
+                .await
+                .map(Response::QueryRegion);
+        }
         retry_on_leader!(self, call, |leader| self.send_checked_at(
             call,
             &leader,

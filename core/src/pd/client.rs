@@ -25,7 +25,7 @@ use crate::base::{
 };
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Rpc};
-use crate::task::{Flight, Flights};
+use crate::task::Flights;
 use crate::wire::support::{PdSupport, is_missing_in_8_5, unsupported_by_pd};
 use crate::wire::{Command, PdRequest, Response};
 
@@ -73,8 +73,6 @@ pub(crate) struct PdClient {
     pub(super) follower_queries: Queries,
     pub(super) lanes: Lanes,
     pub(super) support: PdSupport,
-    /// The request by which a new client finds out whether PD has `QueryRegion`.
-    pub(super) probe: Arc<Flight<()>>,
     /// The highest safe point in PD's metadata that this client has overwritten, and may have to
     /// restore.
     pub(super) overwritten_safe_point: AtomicU64,
@@ -118,7 +116,6 @@ impl PdClient {
             follower_queries: Queries::default(),
             lanes: Lanes::default(),
             support: PdSupport::default(),
-            probe: Arc::default(),
             overwritten_safe_point: AtomicU64::new(0),
             timestamps: Timestamps::default(),
             breaker: Mutex::default(),
@@ -250,12 +247,7 @@ impl PdClient {
                     Ok(response)
                 }
                 Some(error) => {
-                    // Every member serves region lookups. A follower fails with this error while it
-                    // lacks regions; the leader returns an empty result. For `GetOperator`, the
-                    // leader returns this error too.
-                    let is_follower = error.r#type == pdpb::ErrorType::RegionNotFound as i32
-                        && !matches!(response, Response::GetOperator(_));
-                    if is_follower || ServerText::NotLeader.is_in(&error.message) {
+                    if ServerText::NotLeader.is_in(&error.message) {
                         self.refresh_for(call).await?;
                     } else {
                         self.on_response(call, leader, via.is_some());
@@ -291,8 +283,7 @@ impl PdClient {
     fn admit(&self, call: &Call<'_>, command: &Command) -> Result<Option<u64>> {
         let is_about_regions = matches!(
             command,
-            Command::QueryRegion(_)
-                | Command::BatchScanRegions(_)
+            Command::BatchScanRegions(_)
                 | Command::GetRegion(_)
                 | Command::GetPrevRegion(_)
                 | Command::GetRegionById(_)

@@ -50,8 +50,7 @@ pub(super) fn is_unreachable(error: &Error) -> bool {
 /// Whether a request that can't reach the leader may go to another member, with
 /// `pd-forwarded-host`.
 ///
-/// PD ignores the header in `QueryRegion`, and in the services for keyspaces, metadata and the
-/// reads of resource groups.
+/// PD ignores the header in the services for keyspaces, metadata and the reads of resource groups.
 pub(super) fn is_forwarded(command: &Command) -> bool {
     matches!(
         command,

@@ -2,15 +2,18 @@
 //! once, and those that arrive meanwhile are sent together after it.
 //!
 //! This file assigns lookups to requests, and parts of a response to lookups. Nothing here sends or
-//! waits. (PD Go client: `clients/router`)
+//! waits.
+//!
+//! A batch is a `BatchScanRegions` with a range for each key. PD's own request for batches,
+//! `QueryRegion`, crashes a member that is starting.
 
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use tikv_proto::metapb;
-use tikv_proto::pdpb::{self, QueryRegionRequest, QueryRegionResponse};
+use tikv_proto::pdpb::{self, BatchScanRegionsRequest};
 
-use crate::base::{Error, Mutex, Result};
+use crate::base::{Mutex, Result};
 use crate::task::Flight;
 
 /// A region from PD, with its bounds in PD's encoding.
@@ -19,44 +22,36 @@ pub(crate) struct PdRegion {
     pub(crate) region: metapb::Region,
     pub(crate) leader: Option<metapb::Peer>,
     pub(crate) down: Vec<metapb::Peer>,
-    /// Only scans fill it.
     pub(crate) pending: Vec<metapb::Peer>,
     pub(crate) buckets: Option<metapb::Buckets>,
 }
 
 impl PdRegion {
-    /// Builds it from the fields of a response; `None` if there is no region.
-    pub(super) fn new(
-        region: Option<Box<metapb::Region>>,
-        leader: Option<metapb::Peer>,
-        down: Vec<pdpb::PeerStats>,
-        buckets: Option<Box<metapb::Buckets>>,
-    ) -> Option<Self> {
+    /// `None` if the message has no region.
+    pub(super) fn new(found: pdpb::Region) -> Option<Self> {
+        let down = found.down_peers.into_iter();
         Some(PdRegion {
-            region: *region?,
-            leader: leader.filter(|leader| leader.id != 0),
-            down: down.into_iter().filter_map(|stats| stats.peer).collect(),
-            pending: Vec::new(),
-            buckets: buckets.map(|buckets| *buckets),
+            region: *found.region?,
+            leader: found.leader.filter(|leader| leader.id != 0),
+            down: down.filter_map(|stats| stats.peer).collect(),
+            pending: found.pending_peers,
+            buckets: found.buckets.map(|buckets| *buckets),
         })
     }
 }
 
-/// A region lookup, with keys in PD's encoding.
+/// A lookup of the region that holds a key.
 #[derive(Clone, Debug)]
-pub(super) enum Query {
-    /// The one that holds the key.
-    Holding { key: Bytes, with_buckets: bool },
-    /// The one before that.
-    Before(Bytes),
-    /// The one with this id.
-    Id(u64),
+pub(super) struct Query {
+    /// In PD's encoding.
+    pub(super) key: Bytes,
+    pub(super) with_buckets: bool,
 }
 
 impl Query {
     /// The region that holds `key`, without its buckets.
     pub(super) fn holding(key: impl Into<Bytes>) -> Self {
-        Query::Holding {
+        Query {
             key: key.into(),
             with_buckets: false,
         }
@@ -74,90 +69,86 @@ pub(super) struct LookupBatch {
     /// The response to the previous request, which this one waits for.
     pub(super) before: Option<BatchResponse>,
     /// `None` once it is sent.
-    request: Mutex<Option<QueryRegionRequest>>,
+    queries: Mutex<Option<Vec<Query>>>,
     pub(super) response: BatchResponse,
 }
 
-type BatchResponse = Arc<Flight<Result<Arc<QueryRegionResponse>>>>;
-
-/// The position of a lookup's result in a response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ResponseIndex {
-    Key(usize),
-    PrevKey(usize),
-    Id(u64),
-}
+type BatchResponse = Arc<Flight<Result<Arc<[pdpb::Region]>>>>;
 
 impl Queries {
     /// Adds a lookup to the request that is not sent yet, or to a new one. The caller has to send a
     /// new one, for which the last value is `true`.
-    pub(super) fn add(&self, query: Query) -> (Arc<LookupBatch>, ResponseIndex, bool) {
+    pub(super) fn add(&self, query: Query) -> (Arc<LookupBatch>, bool) {
         let mut last = self.last.lock();
         let before = last.upgrade();
         if let Some(batch) = &before
-            && let Some(request) = &mut *batch.request.lock()
-            && request.keys.len() + request.prev_keys.len() + request.ids.len() < BATCH_MAX
+            && let Some(queries) = &mut *batch.queries.lock()
+            && queries.len() < BATCH_MAX
         {
-            return (batch.clone(), put(request, query), false);
+            queries.push(query);
+            return (batch.clone(), false);
         }
-        let mut request = QueryRegionRequest::default();
-        let index = put(&mut request, query);
         let batch = Arc::new(LookupBatch {
             before: before.map(|before| before.response.clone()),
-            request: Mutex::new(Some(request)),
+            queries: Mutex::new(Some(vec![query])),
             response: Arc::default(),
         });
         *last = Arc::downgrade(&batch);
-        (batch, index, true)
+        (batch, true)
     }
 }
 
 impl LookupBatch {
     /// The request, which takes no more lookups.
-    pub(super) fn take(&self) -> QueryRegionRequest {
-        self.request.lock().take().unwrap_or_default()
+    pub(super) fn take(&self) -> BatchScanRegionsRequest {
+        let queries = self.queries.lock().take().unwrap_or_default();
+        let need_buckets = queries.iter().any(|query| query.with_buckets);
+        scan_of_keys(
+            queries.into_iter().map(|query| query.key).collect(),
+            need_buckets,
+        )
     }
 }
 
-fn put(request: &mut QueryRegionRequest, query: Query) -> ResponseIndex {
-    match query {
-        Query::Holding { key, with_buckets } => {
-            request.need_buckets |= with_buckets;
-            request.keys.push(key);
-            ResponseIndex::Key(request.keys.len() - 1)
-        }
-        Query::Before(key) => {
-            request.prev_keys.push(key);
-            ResponseIndex::PrevKey(request.prev_keys.len() - 1)
-        }
-        Query::Id(id) => {
-            request.ids.push(id);
-            ResponseIndex::Id(id)
-        }
+/// The request for the regions of these keys. It needs no limit: a key has one region at most.
+pub(super) fn scan_of_keys(mut keys: Vec<Bytes>, need_buckets: bool) -> BatchScanRegionsRequest {
+    // PD refuses ranges that overlap or are out of order.
+    keys.sort_unstable();
+    keys.dedup();
+    let range = |start_key: Bytes| pdpb::KeyRange {
+        end_key: [&start_key[..], &[0]].concat().into(),
+        start_key,
+    };
+    BatchScanRegionsRequest {
+        ranges: keys.into_iter().map(range).collect(),
+        need_buckets,
+        ..Default::default()
     }
 }
 
-impl ResponseIndex {
-    /// The region that was found, if there was one.
-    ///
-    /// # Errors
-    ///
-    /// The response leaves the lookup out.
-    pub(super) fn region(self, response: &QueryRegionResponse) -> Result<Option<PdRegion>> {
-        let id = match self {
-            ResponseIndex::Key(index) => response.key_id_map.get(index),
-            ResponseIndex::PrevKey(index) => response.prev_key_id_map.get(index),
-            ResponseIndex::Id(id) => return Ok(region_in(response, id)),
-        };
-        let id = id.ok_or_else(|| Error::protocol("PD left out a region that was asked for"))?;
-        Ok(region_in(response, *id))
-    }
+/// The region of `key` in a response, which is sorted and lacks the regions that PD does not know.
+pub(super) fn region_holding<'a>(
+    regions: &'a [pdpb::Region],
+    key: &Bytes,
+) -> Option<&'a pdpb::Region> {
+    let after =
+        regions.partition_point(|it| it.region.as_ref().is_none_or(|it| it.start_key <= key));
+    let found = regions[..after].last()?;
+    let metapb::Region {
+        start_key, end_key, ..
+    } = &**found.region.as_ref()?;
+    (start_key <= key && (end_key.is_empty() || key < end_key)).then_some(found)
 }
 
-/// The region with this id in a response.
-fn region_in(response: &QueryRegionResponse, id: u64) -> Option<PdRegion> {
-    let found = response.regions_by_id.get(&id)?.clone();
-    PdRegion::new(found.region, found.leader, found.down_peers, found.buckets)
+/// A key so little below `bound` that a region rarely begins between them. An empty bound is the
+/// end of all keys.
+pub(super) fn key_below(bound: &[u8]) -> Bytes {
+    const HIGH: &[u8] = &[0xFF; 64];
+    match bound {
+        [] => Bytes::from_static(HIGH),
+        [head @ .., 0] => Bytes::copy_from_slice(head),
+        [head @ .., last] => [head, &[last - 1], HIGH].concat().into(),
+    }
 }
 
 /// The most lookups in one request (PD Go client: `defaultMaxRouterRequestBatchSize`).
@@ -170,29 +161,19 @@ mod tests {
     #[test]
     fn look_ups_share_the_request_that_is_not_sent_yet() {
         let queries = Queries::default();
-        let (first, index, is_new) = queries.add(Query::holding("a"));
-        assert!(is_new && first.before.is_none() && index == ResponseIndex::Key(0));
-        assert_eq!(first.take().keys, ["a"]);
+        let (first, is_new) = queries.add(Query::holding("a"));
+        assert!(is_new && first.before.is_none());
+        assert_eq!(first.take().ranges.len(), 1);
         // The first one is in flight.
-        let (second, index, is_new) = queries.add(Query::holding("b"));
-        assert!(is_new && index == ResponseIndex::Key(0));
-        assert!(Arc::ptr_eq(
-            second.before.as_ref().unwrap(),
-            &first.response
-        ));
-        for (query, expected) in [
-            (Query::Before("c".into()), ResponseIndex::PrevKey(0)),
-            (Query::holding("d"), ResponseIndex::Key(1)),
-            (Query::Before("e".into()), ResponseIndex::PrevKey(1)),
-        ] {
-            let (batch, index, is_new) = queries.add(query);
-            assert!(Arc::ptr_eq(&batch, &second) && !is_new && index == expected);
+        let (second, is_new) = queries.add(Query::holding("d"));
+        assert!(is_new && Arc::ptr_eq(second.before.as_ref().unwrap(), &first.response));
+        for key in ["d\0", "", "d"] {
+            let (batch, is_new) = queries.add(Query::holding(key));
+            assert!(Arc::ptr_eq(&batch, &second) && !is_new);
         }
-        let request = second.take();
-        assert_eq!(
-            (request.keys, request.prev_keys),
-            (vec!["b".into(), "d".into()], vec!["c".into(), "e".into()])
-        );
+        let ranges = second.take().ranges.into_iter();
+        let bounds = Vec::from_iter(ranges.flat_map(|it| [it.start_key, it.end_key]));
+        assert_eq!(bounds, ["", "\0", "d", "d\0", "d\0", "d\0\0"]);
         // Nobody waits for these any more.
         drop((first, second));
         assert!(queries.add(Query::holding("f")).0.before.is_none());
@@ -205,7 +186,7 @@ mod tests {
             let mut batches = needs.iter().map(|with_buckets| {
                 let key = "a".into();
                 let with_buckets = *with_buckets;
-                queries.add(Query::Holding { key, with_buckets }).0
+                queries.add(Query { key, with_buckets }).0
             });
             let batch = batches.next().unwrap();
             assert!(batches.all(|other| Arc::ptr_eq(&batch, &other)));
@@ -216,41 +197,40 @@ mod tests {
     #[test]
     fn a_request_has_so_many_look_ups_at_most() {
         let queries = Queries::default();
-        let (full, ..) = queries.add(Query::holding("a"));
-        (1..BATCH_MAX).for_each(|_| assert!(!queries.add(Query::holding("a")).2));
-        let (next, _, is_new) = queries.add(Query::holding("a"));
+        let (full, _) = queries.add(Query::holding("a"));
+        (1..BATCH_MAX).for_each(|_| assert!(!queries.add(Query::holding("a")).1));
+        let (next, is_new) = queries.add(Query::holding("a"));
         assert!(is_new && Arc::ptr_eq(next.before.as_ref().unwrap(), &full.response));
     }
 
     #[test]
     fn each_look_up_finds_its_own_region() {
-        let found = |id| {
-            let region = metapb::Region {
-                id,
+        let regions = [("b", "d"), ("d", "e"), ("g", "")].map(|(start, end)| pdpb::Region {
+            region: Some(Box::new(metapb::Region {
+                start_key: start.into(),
+                end_key: end.into(),
                 ..Default::default()
-            };
-            let found = pdpb::RegionResponse {
-                region: Some(Box::new(region)),
-                ..Default::default()
-            };
-            (id, found)
-        };
-        let response = QueryRegionResponse {
-            key_id_map: vec![7, 0, 7, 9],
-            prev_key_id_map: vec![8],
-            regions_by_id: [found(7), found(8), (9, Default::default())].into(),
+            })),
             ..Default::default()
-        };
-        for (index, id) in [
-            (ResponseIndex::Key(0), Some(7)),
-            (ResponseIndex::Key(1), None),
-            (ResponseIndex::Key(2), Some(7)),
-            (ResponseIndex::Key(3), None),
-            (ResponseIndex::PrevKey(0), Some(8)),
+        });
+        for (key, index) in [
+            ("a", None),
+            ("b", Some(0)),
+            ("c", Some(0)),
+            ("d", Some(1)),
+            ("e", None),
+            ("z", Some(2)),
         ] {
-            let found = index.region(&response).unwrap();
-            assert_eq!(found.map(|found| found.region.id), id, "{index:?}");
+            let expected = index.map(|index: usize| &regions[index]);
+            assert_eq!(region_holding(&regions, &key.into()), expected, "{key}");
         }
-        assert!(ResponseIndex::PrevKey(1).region(&response).is_err());
+    }
+
+    #[test]
+    fn the_key_below_a_bound_is_close_to_it() {
+        assert_eq!(key_below(b"\0"), "");
+        assert_eq!(key_below(b"a\0"), "a");
+        assert!(key_below(b"ab").starts_with(b"aa\xFF\xFF"));
+        assert!(key_below(b"").starts_with(b"\xFF\xFF"));
     }
 }

@@ -7,7 +7,6 @@
 //! | `discovery`, `member_queries`, `members` | finding the leader; its requests; the members |
 //! | `access`, `access_checks` | a disabled keyspace, and endpoints of another cluster |
 //! | `confirmation`, `confirmation_checks` | a server's cluster, for requests without its id |
-//! | `warm_up` | the requests that spare a new client's first call a round trip |
 //! | `forwarding` | when requests go through another member |
 //! | `errors` | which errors are final, and which are retried |
 //! | `breaker` | the circuit breaker for region lookups |
@@ -15,14 +14,16 @@
 //! | `timestamps`, `allocator` | new timestamps; the server that allocates them |
 //! | `external` | the external and the minimum timestamp |
 //! | `region_lookup`, `lookup_batch` | region lookups; their batches |
-//! | `single_lookups`, `lookup_lanes` | lookups without `QueryRegion`; their queues |
+//! | `single_lookups`, `lookup_lanes` | lookups by id; their queues |
+//! | `query_region` | the application's own `QueryRegion`, which is never sent |
 //! | `stores`, `keyspaces`, `resource_groups`, `scatter` | the requests for each of these |
 //! | `http`, `resolved` | the HTTP API; its minimum resolved timestamps |
 //! | `watch`, `watcher` | the positions of watches; their streams |
 //! | `gc` | safe points and barriers |
 //!
 //! A new request also needs a variant in `wire/command`, and an entry in `forwarding` if PD
-//! forwards it.
+//! forwards it. Its handler in PD must check that the server has started: PD accepts requests
+//! before that, and a panic in a gRPC handler ends the process.
 
 mod access;
 mod access_checks;
@@ -45,6 +46,7 @@ mod lookup_lanes;
 mod member_queries;
 mod members;
 mod path_names;
+mod query_region;
 mod region_lookup;
 mod resolved;
 mod resource_groups;
@@ -54,7 +56,6 @@ mod stores;
 #[cfg(test)]
 mod tests;
 mod timestamps;
-mod warm_up;
 mod watch;
 mod watcher;
 

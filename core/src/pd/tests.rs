@@ -38,35 +38,25 @@ fn pd() -> Arc<PdClient> {
     Arc::new(pd)
 }
 
-/// Looks for the region before `b`, with these responses. Returns the kinds of the lookups, and the
+/// Looks for the region before `b`, with these responses. Returns the number of lookups, and the
 /// start of the region that was found.
-fn before_b(responses: &[Option<(&'static str, &'static str)>]) -> (Vec<&'static str>, String) {
-    let requested = Arc::new(Mutex::new(Vec::new()));
-    let (mut responses, log) = (Vec::from(responses).into_iter(), requested.clone());
-    let driver = TestDriver::new(move |command| {
-        let region = responses
-            .next()
-            .unwrap()
-            .map(|(start, end)| metapb::Region {
-                id: 1,
-                start_key: start.into(),
-                end_key: end.into(),
-                ..Default::default()
-            });
-        let found = pdpb::RegionResponse {
-            region: region.map(Box::new),
+fn before_b(responses: &[Option<(&[u8], &[u8])>]) -> (usize, Vec<u8>) {
+    let region = |(start, end): (&[u8], &[u8])| pdpb::Region {
+        region: Some(Box::new(metapb::Region {
+            start_key: start.to_vec().into(),
+            end_key: end.to_vec().into(),
             ..Default::default()
-        };
-        let Command::QueryRegion(request) = command else {
-            panic!("{command:?}");
-        };
-        let is_key = !request.keys.is_empty();
-        log.lock().push(if is_key { "key" } else { "before" });
-        Response::QueryRegion(pdpb::QueryRegionResponse {
-            key_id_map: vec![1; request.keys.len()],
-            prev_key_id_map: vec![1; request.prev_keys.len()],
-            regions_by_id: [(1, found)].into(),
-            ..Default::default()
+        })),
+        ..Default::default()
+    };
+    let mut responses = Vec::from_iter(responses.iter().map(|it| it.map(region))).into_iter();
+    let requested = Arc::new(Mutex::new(0));
+    let count = requested.clone();
+    let driver = TestDriver::new(move |_| {
+        *count.lock() += 1;
+        Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
+            header: None,
+            regions: Vec::from_iter(responses.next().unwrap()),
         })
     });
     let on: Arc<dyn Driver> = driver.clone();
@@ -74,8 +64,7 @@ fn before_b(responses: &[Option<(&'static str, &'static str)>]) -> (Vec<&'static
     let mut call = Call::new(&io, &pd.call_options, 40_000);
     let found = driver.block_on(pd.region_by_end(&mut call, Some(&"b".into())));
     let start = found.unwrap().region.start_key;
-    let requested = requested.lock().clone();
-    (requested, String::from_utf8_lossy(&start).into_owned())
+    (*requested.lock(), start.into())
 }
 
 /// Enters the keyspace `wanted`, while PD lists only the one with the id `listed`.
@@ -141,18 +130,16 @@ fn units_are_those_of_the_keyspace() {
 }
 
 #[test]
-fn the_region_before_a_key_is_looked_for_again_if_regions_merge_meanwhile() {
-    let (key, before) = ("key", "before");
-    let at_once = before_b(&[Some(("b", "c")), Some(("a", "b"))]);
-    assert_eq!(at_once, (vec![key, before], "a".into()));
-    let inside = before_b(&[Some(("a", "c"))]);
-    assert_eq!(inside, (vec![key], "a".into()));
-    // All regions are one now: none is before it.
-    let gone = before_b(&[Some(("b", "c")), None, Some(("", ""))]);
-    assert_eq!(gone, (vec![key, before, key], "".into()));
-    // The key's region has grown downwards: what is before it ends too early.
-    let grown = before_b(&[Some(("b", "c")), Some(("0", "a")), Some(("a", "c"))]);
-    assert_eq!(grown, (vec![key, before, key], "a".into()));
+fn the_region_before_a_key_is_looked_for_until_one_reaches_the_key() {
+    assert_eq!(before_b(&[Some((b"a", b"b"))]), (1, "a".into()));
+    assert_eq!(before_b(&[Some((b"a", b"c"))]), (1, "a".into()));
+    assert_eq!(before_b(&[None, Some((b"", b""))]), (2, "".into()));
+    // A region begins between the first key that is tried and the bound.
+    let close = [b"a".as_slice(), &[0xFF; 70]].concat();
+    assert_eq!(
+        before_b(&[Some((b"a", &close)), Some((&close, b"b"))]),
+        (2, close)
+    );
 }
 
 #[test]

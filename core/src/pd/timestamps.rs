@@ -20,7 +20,7 @@ use super::gc::NULL_KEYSPACE;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::budget;
 use crate::base::{
-    Advertiser, BackoffKind, Error, Instant, Result, Timestamp, TransportError, Why, boxed,
+    Advertiser, BackoffKind, Error, Instant, KeyMode, Result, Timestamp, TransportError, Why, boxed,
 };
 use crate::call::Call;
 use crate::driver::{Io, TsoGroup, TsoRequest};
@@ -33,6 +33,14 @@ const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);
 const DEFAULT_GROUP: u32 = 0;
 
 impl PdClient {
+    /// Looks up the allocator in the background, which saves the first call a round trip. The
+    /// client must have entered its keyspace.
+    pub(crate) fn warm_up(self: &Arc<Self>, io: &Io<'_>) {
+        if self.codec().mode() == KeyMode::Txn {
+            drop(self.look_up_allocator(io));
+        }
+    }
+
     /// A new timestamp.
     pub(crate) async fn timestamp(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
         loop {

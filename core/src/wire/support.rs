@@ -201,29 +201,21 @@ pub(crate) fn has_shared_lock(mutations: &[Mutation]) -> bool {
 /// members still serve the older methods, so an outdated entry is harmless.
 #[derive(Debug, Default)]
 pub(crate) struct PdSupport {
-    lacks_query_region: AtomicBool,
     lacks_gc_state: AtomicBool,
 }
 
 impl PdSupport {
     /// Records that the leader has rejected a request as unimplemented.
     pub(crate) fn on_unimplemented(&self, method: &str) {
-        match method {
-            "QueryRegion" => self.lacks_query_region.store(true, Ordering::Relaxed),
-            "GetGCState" => self.lacks_gc_state.store(true, Ordering::Relaxed),
-            _ => {}
+        if method == "GetGCState" {
+            self.lacks_gc_state.store(true, Ordering::Relaxed);
         }
     }
 
     /// Assumes all methods again: the leader may have changed, or been upgraded.
     pub(crate) fn reset(&self) {
         crate::plant!(KeepOldPdMethods => return);
-        self.lacks_query_region.store(false, Ordering::Relaxed);
         self.lacks_gc_state.store(false, Ordering::Relaxed);
-    }
-
-    pub(crate) fn lacks_query_region(&self) -> bool {
-        self.lacks_query_region.load(Ordering::Relaxed)
     }
 
     pub(crate) fn lacks_gc_state(&self) -> bool {
@@ -235,8 +227,7 @@ impl PdSupport {
 pub(crate) fn is_missing_in_8_5(command: &Command) -> bool {
     matches!(
         command,
-        Command::QueryRegion(_)
-            | Command::GetGcState(_)
+        Command::GetGcState(_)
             | Command::AdvanceTxnSafePoint(_)
             | Command::AdvanceGcSafePoint(_)
             | Command::SetGcBarrier(_)
@@ -256,7 +247,6 @@ pub(crate) fn unsupported(feature: Feature, server: String, version: Option<Arc<
         (None, Feature::PdRequest("WatchGCSafePointV2")) => {
             "PD 8.5; later versions have removed it"
         }
-        (None, Feature::PdRequest("QueryRegion")) => "PD 8.5.7 or later",
         (None, _) => "a PD newer than 8.5 (master)",
     };
     Error::Unsupported(Box::new(Unsupported {

@@ -497,7 +497,19 @@ pub fn handle_pd_request(
     if matches!(command, Command::GetMetadata(_)) {
         cluster.pd_mut().publish_safe_points();
     }
-    call_pd(cluster, now_ms, member, command)
+    let allows_follower = command
+        .metadata()
+        .iter()
+        .any(|(name, _)| *name == "pd-allow-follower-handle");
+    match command {
+        Command::BatchScanRegions(scan) => {
+            let found = cluster
+                .pd()
+                .batch_scan_regions(member, allows_follower, scan);
+            found.map(Response::BatchScanRegions)
+        }
+        command => call_pd(cluster, now_ms, member, command),
+    }
 }
 
 macro_rules! pd_calls {
@@ -519,7 +531,7 @@ macro_rules! pd_calls {
     };
 }
 
-// Followers serve no region lookups here: the clients do not ask for that.
+// Followers serve no single lookups here: the clients do not ask for that.
 pd_calls! {
     |cluster, now_ms, member, request|
     GetMembers => cluster.pd().get_members(member, request);
@@ -530,7 +542,6 @@ pd_calls! {
     GetRegion => cluster.pd().get_region(member, false, request);
     GetPrevRegion => cluster.pd().get_prev_region(member, false, request);
     GetRegionById => cluster.pd().get_region_by_id(member, false, request);
-    BatchScanRegions => cluster.pd().batch_scan_regions(member, false, request);
     GetStore => cluster.pd_get_store(now_ms, member, request);
     GetAllStores => cluster.pd_get_all_stores(now_ms, member, request);
     ScatterRegion => cluster.pd_scatter_region(now_ms, member, request);

@@ -199,9 +199,6 @@ impl DriverInner {
             let unqueued = |body| (body, Duration::ZERO);
             let called = match route {
                 Either::Left((pool, claim)) => pool.call(request, priority, deadline, &claim).await,
-                Either::Right(channel) if command.keeps_stream() => {
-                    channel.exchange(request, deadline).await.map(unqueued)
-                }
                 Either::Right(channel) => channel.call(request, deadline).await.map(unqueued),
             };
             reply.complete(Reply::Response(called.and_then(|(body, queued)| {
@@ -233,11 +230,10 @@ impl DriverInner {
         more: &RequestStream,
         reply: Responder,
     ) -> Ticket {
-        let metadata = rpc.command.metadata();
         let more = more.clone().map(|command| encode_request(None, &command));
         let channel = self.duplex_channel(rpc.via.unwrap_or(rpc.to).address());
         self.stream(rpc, channel, reply, move |channel, first, deadline| {
-            duplex::open(channel, first, metadata, more, deadline)
+            duplex::open(channel, first, more, deadline)
         })
     }
 
@@ -629,6 +625,7 @@ fn request(rpc: Rpc<'_>) -> UnaryRequest {
     UnaryRequest {
         path: rpc.command.path(),
         body: encode_request(rpc.context, rpc.command),
+        metadata: rpc.command.metadata(),
         to_store: rpc.to.store_id().is_some(),
         forward_to: rpc.via.map(|_| rpc.to.clone()),
     }

@@ -31,7 +31,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 pub(crate) async fn open(
     channel: Arc<UnaryChannel>,
     first: UnaryRequest,
-    metadata: &'static [(&'static str, &'static str)],
     more: impl Stream<Item = Bytes> + Send + 'static,
     deadline: Instant,
 ) -> Result<impl Stream<Item = Result<Bytes, TransportError>>, TransportError> {
@@ -43,7 +42,7 @@ pub(crate) async fn open(
     let connection = timeout_at(deadline, channel.connection()).await;
     let connection = connection.map_err(unsent)??;
     let mut headers = channel.dialer().metadata(&connection, first.path, None)?;
-    for (name, value) in metadata {
+    for (name, value) in first.metadata {
         headers.insert(*name, MetadataValue::from_static(value));
     }
     // hyper resets a stream only when both of its halves are gone.

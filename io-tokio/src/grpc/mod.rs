@@ -4,7 +4,6 @@ pub(crate) mod connect;
 mod connect_error;
 pub(crate) mod connection;
 pub(crate) mod duplex;
-mod exchange;
 pub(crate) mod pd_http;
 pub(crate) mod raw_codec;
 pub(crate) mod tso;

@@ -14,11 +14,11 @@ use tikv_core::driver::{Endpoint, TransportError};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tonic::client::Grpc;
+use tonic::metadata::MetadataValue;
 use tonic::{Response, Status, Streaming};
 
 use super::connect::{Dialer, RECONNECT_INTERVAL};
 use super::connection::Connection;
-use super::exchange::Exchange;
 use super::raw_codec::RawCodec;
 use crate::net::status;
 use crate::runtime::sync::lock;
@@ -50,8 +50,6 @@ struct UnaryState {
     connection: Option<Connection>,
     /// The attempt to connect.
     connecting: Option<Shared<Connecting>>,
-    /// A stream of the connection that waits for its next request.
-    exchange: Option<Exchange>,
     /// The time of the last use of the connection.
     used_at: Option<Instant>,
     /// Whether a task closes the connection when it is idle.
@@ -64,17 +62,14 @@ impl UnaryState {
     fn uses(&self, connection: &Connection) -> bool {
         self.connection.as_ref().is_some_and(|it| it.is(connection))
     }
-
-    fn discard(&mut self) {
-        (self.connection, self.exchange) = (None, None);
-    }
 }
 
 /// One encoded request.
-#[derive(Clone)]
 pub(crate) struct UnaryRequest {
     pub(crate) path: &'static str,
     pub(crate) body: Bytes,
+    /// The names and values of its own gRPC metadata.
+    pub(crate) metadata: &'static [(&'static str, &'static str)],
     /// Whether it goes to a store. PD does not accept compressed messages.
     pub(crate) to_store: bool,
     /// The server for which the one at the other end forwards it.
@@ -112,7 +107,7 @@ impl UnaryChannel {
         let (now, mut state) = (Instant::now(), lock(&self.state));
         if state.reconnect_from.is_none_or(|from| now >= from) {
             state.reconnect_from = Some(now + RECONNECT_INTERVAL);
-            state.discard();
+            state.connection = None;
         }
     }
 
@@ -125,40 +120,7 @@ impl UnaryChannel {
         let send = async |mut grpc: Grpc<Connection>, request, path| {
             grpc.unary(request, path, RawCodec::<Bytes>::new()).await
         };
-        Ok(self.send(request, deadline, send).await?.0)
-    }
-
-    /// As [`call`](Self::call), on a stream that is kept for the next request.
-    pub(crate) async fn exchange(
-        self: &Arc<Self>,
-        request: UnaryRequest,
-        deadline: Instant,
-    ) -> Result<Bytes, TransportError> {
-        let mut used_kept = false;
-        let send = async |grpc, request: tonic::Request<Bytes>, path| {
-            let kept = lock(&self.state).exchange.take();
-            used_kept = kept.is_some();
-            Exchange::send_on(kept, grpc, path, request).await
-        };
-        let mut ended = self.send(request.clone(), deadline, send).await;
-        // The server may have ended the stream that was kept, or its connection. These requests
-        // only read.
-        if used_kept
-            && matches!(
-                ended,
-                Err(TransportError::Broken { .. } | TransportError::Status { .. })
-            )
-        {
-            let open =
-                async |grpc, request, path| Exchange::send_on(None, grpc, path, request).await;
-            ended = self.send(request, deadline, open).await;
-        }
-        let ((exchange, response), connection) = ended?;
-        let mut state = lock(&self.state);
-        if state.uses(&connection) {
-            state.exchange = Some(exchange);
-        }
-        Ok(response)
+        self.send(request, deadline, send).await
     }
 
     /// Sends a request whose response is a stream, which must begin before the deadline.
@@ -171,10 +133,9 @@ impl UnaryChannel {
             let codec = RawCodec::<Bytes>::new();
             grpc.server_streaming(request, path, codec).await
         };
-        Ok(self.send(request, deadline, send).await?.0)
+        self.send(request, deadline, send).await
     }
 
-    /// Returns the response, and the connection that has carried it.
     async fn send<T>(
         self: &Arc<Self>,
         request: UnaryRequest,
@@ -184,7 +145,7 @@ impl UnaryChannel {
             tonic::Request<Bytes>,
             PathAndQuery,
         ) -> Result<Response<T>, Status>,
-    ) -> Result<(T, Connection), TransportError> {
+    ) -> Result<T, TransportError> {
         let late = |sent| TransportError::Deadline {
             address: self.address.clone(),
             sent,
@@ -199,16 +160,19 @@ impl UnaryChannel {
                 false => connection.client(),
             };
             let forward_to = request.forward_to.as_deref();
-            let metadata = self
+            let mut metadata = self
                 .dialer
                 .metadata(&connection, request.path, forward_to)?;
+            for (name, value) in request.metadata {
+                metadata.insert(*name, MetadataValue::from_static(value));
+            }
             let path = PathAndQuery::from_static(request.path);
             let request = tonic::Request::from_parts(metadata, Default::default(), request.body);
             let response = send(grpc, request, path).await;
             response.map_err(|status| status::call_failed(&self.address, &status))
         };
         let error = match timeout_at(deadline, catch_panic(call)).await {
-            Ok(Ok(Ok(response))) => return Ok((response.into_inner(), connection)),
+            Ok(Ok(Ok(response))) => return Ok(response.into_inner()),
             Ok(Ok(Err(error))) => error,
             Ok(Err(panic)) => status::broken(&self.address, panic),
             Err(_) => late(true),
@@ -228,7 +192,7 @@ impl UnaryChannel {
             state.used_at = Some(Instant::now());
             match &state.connection {
                 Some(connection) if !connection.is_closed() => return Ok(connection.clone()),
-                _ => state.discard(),
+                _ => state.connection = None,
             }
             let failed_at = state.failed_at;
             let connect = || self.connect(failed_at).shared();
@@ -277,7 +241,7 @@ impl UnaryChannel {
                 match idle_at.filter(|at| *at > Instant::now()) {
                     Some(idle_at) => idle_at,
                     None => {
-                        state.discard();
+                        state.connection = None;
                         state.is_watched = false;
                         return;
                     }
@@ -309,55 +273,7 @@ impl UnaryChannel {
     pub(crate) fn discard(&self, connection: &Connection) {
         let mut state = lock(&self.state);
         if state.uses(connection) {
-            state.discard();
+            state.connection = None;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use prost::Message;
-    use tikv_mock::server::GrpcCluster;
-    use tikv_proto::pdpb;
-
-    use super::*;
-    use crate::Config;
-
-    fn look_up() -> UnaryRequest {
-        let query = pdpb::QueryRegionRequest {
-            header: Some(pdpb::RequestHeader {
-                cluster_id: 1,
-                ..Default::default()
-            }),
-            keys: vec!["k".into()],
-            ..Default::default()
-        };
-        UnaryRequest {
-            path: "/pdpb.PD/QueryRegion",
-            body: query.encode_to_vec().into(),
-            to_store: false,
-            forward_to: None,
-        }
-    }
-
-    #[tokio::test]
-    async fn the_stream_of_a_discarded_connection_is_not_kept() {
-        let cluster = GrpcCluster::builder().start().await.unwrap();
-        let channel = Arc::new(UnaryChannel::new(
-            cluster.pd_address().to_string().into(),
-            Arc::new(Dialer::new(&Config::default()).unwrap()),
-            Tasks::new(tokio::runtime::Handle::current()),
-        ));
-        let deadline = Instant::now() + Duration::from_secs(60);
-        channel.exchange(look_up(), deadline).await.unwrap();
-        assert!(lock(&channel.state).exchange.is_some());
-
-        // The server runs on this thread, so it can't respond during the first poll.
-        let mut pending = Box::pin(channel.exchange(look_up(), deadline));
-        assert!(pending.as_mut().now_or_never().is_none());
-        channel.reconnect();
-        channel.connection().await.unwrap();
-        pending.await.unwrap();
-        assert!(lock(&channel.state).exchange.is_none());
     }
 }

@@ -127,13 +127,13 @@ pub(crate) fn to_pd(url: &str, command: impl Into<Command>, deadline: Instant) -
 }
 
 /// Looks up the region of a key.
-pub(crate) fn query_region(key: &'static str) -> Command {
-    Command::QueryRegion(pdpb::QueryRegionRequest {
+pub(crate) fn get_region(key: &'static str) -> Command {
+    Command::GetRegion(pdpb::GetRegionRequest {
         header: Some(pdpb::RequestHeader {
             cluster_id: 1,
             ..Default::default()
         }),
-        keys: vec![key.into()],
+        region_key: key.into(),
         ..Default::default()
     })
 }

@@ -90,7 +90,7 @@ async fn each_kind_of_call_has_the_headers() {
     let deadline = within(&driver, 10_000);
     for request in [
         to_pd(&address, get_members(), deadline),
-        to_pd(&address, query_region("k"), deadline),
+        to_pd(&address, get_region("k"), deadline),
         to_address(&address, deadline),
     ] {
         send(&driver, request).await.unwrap_err();
@@ -105,7 +105,7 @@ async fn each_kind_of_call_has_the_headers() {
     calls.dedup();
     let methods = [
         "pdpb.PD/GetMembers",
-        "pdpb.PD/QueryRegion",
+        "pdpb.PD/GetRegion",
         "pdpb.PD/Tso",
         "tikvpb.Tikv/BatchCommands",
     ];

@@ -224,6 +224,9 @@ impl Pd {
     /// Data keys in a message are in PD's format: with the keyspace prefix, and, except for raw
     /// keys without a keyspace, [encoded](crate::codec::encode).
     ///
+    /// `QueryRegion` can crash PD, so the client builds its response from other requests: one for
+    /// all `keys`, and then one for each of `prev_keys` and `ids`.
+    ///
     /// # Errors
     ///
     /// [`Error::Pd`]: PD refused the request. [`Error::InvalidArgument`]: PD would read a name as

@@ -230,7 +230,8 @@ impl FeedMachine {
         let left = self.pieces.overlapping(&job.range);
         let left = left.filter(|piece| piece.state.job() == Some(job.serial));
         for start in Vec::from_iter(left.map(|piece| piece.range().start().clone())) {
-            let outdated = || Error::pd("QueryRegion", "a region has changed during its lookup");
+            let outdated =
+                || Error::pd("BatchScanRegions", "a region has changed during its lookup");
             let interruption = Interruption {
                 cause: FeedCause::LookupFailed,
                 error: error.clone().unwrap_or_else(outdated),

@@ -410,7 +410,6 @@ catalogue! {
         GetAllKeyspacesGcStates [header]: "/pdpb.PD/GetAllKeyspacesGCStates", pdpb::GetAllKeyspacesGcStatesRequest, pdpb::GetAllKeyspacesGcStatesResponse;
         SetGlobalGcBarrier [header]: "/pdpb.PD/SetGlobalGCBarrier", pdpb::SetGlobalGcBarrierRequest, pdpb::SetGlobalGcBarrierResponse;
         DeleteGlobalGcBarrier [header]: "/pdpb.PD/DeleteGlobalGCBarrier", pdpb::DeleteGlobalGcBarrierRequest, pdpb::DeleteGlobalGcBarrierResponse;
-        // For a PD without `QueryRegion`.
         GetRegion [header]: "/pdpb.PD/GetRegion", pdpb::GetRegionRequest, pdpb::GetRegionResponse;
         GetPrevRegion [header]: "/pdpb.PD/GetPrevRegion", pdpb::GetRegionRequest, pdpb::GetRegionResponse, untyped;
         // For a PD without `GetGCState`.
@@ -481,6 +480,10 @@ impl TikvRequest for Command {
 }
 
 impl Command {
+    /// The `limit` that marks a `BatchScanRegions` for a follower; PD reads it as no limit. The
+    /// mark is in the message, so that it passes drivers that copy only that.
+    pub(crate) const FOLLOWER_SCAN_LIMIT: i32 = i32::MIN;
+
     /// Whether the request has a stream of responses.
     pub const fn is_streamed(&self) -> bool {
         matches!(
@@ -495,16 +498,19 @@ impl Command {
         )
     }
 
-    /// The gRPC metadata that a call of this method needs, as names and values.
+    /// The gRPC metadata that this request needs, as names and values.
     pub const fn metadata(&self) -> &'static [(&'static str, &'static str)] {
         match self {
             Command::ChangeData(_) => &[("features", "stream-multiplexing")],
+            Command::BatchScanRegions(scan) if scan.limit == Self::FOLLOWER_SCAN_LIMIT => {
+                &[("pd-allow-follower-handle", "true")]
+            }
             _ => &[],
         }
     }
 
-    /// Whether drivers keep the gRPC stream of this method open for the next request. Its responses
-    /// come in the order of the requests.
+    /// Whether a driver may keep the gRPC stream of this method open for the next request. The
+    /// client sends no such request.
     pub const fn keeps_stream(&self) -> bool {
         matches!(self, Command::QueryRegion(_))
     }

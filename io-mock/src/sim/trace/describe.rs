@@ -187,7 +187,10 @@ fn response_coverage(coverage: &mut Coverage, command: &Command, response: &Resp
         }
         (_, Response::CheckSecondaryLocks(_)) => coverage.hit(CoveragePoint::SecondariesAsked),
         (_, Response::TxnHeartBeat(_)) => coverage.hit(CoveragePoint::Heartbeat),
-        (_, Response::QueryRegion(found)) if found.key_id_map.contains(&0) => {
+        (_, Response::BatchScanRegions(found))
+            if found.regions.is_empty()
+                && found.header.as_ref().is_some_and(|it| it.error.is_none()) =>
+        {
             coverage.hit(CoveragePoint::PdUnknownRegion);
         }
         _ => {}

@@ -72,14 +72,11 @@ pub(super) fn record(series: &Series, measure: RoutingMeasure<'_>) {
     }
 }
 
-/// Records the lookups that are one request to PD each.
+/// Records the lookup of a store, which is one request to PD.
 pub(super) fn on_request(series: &Series, ended: &EndedRequest<'_>) {
-    let operation = match ended.request.command {
-        "BatchScanRegions" => "batch_scan_regions",
-        "GetStore" => "get_store",
-        _ => return,
-    };
-    record_lookup(series, operation, ended.time, ended.response.is_some());
+    if ended.request.command == "GetStore" {
+        record_lookup(series, "get_store", ended.time, ended.response.is_some());
+    }
 }
 
 fn record_lookup(series: &Series, operation: &str, time: Duration, is_ok: bool) {

@@ -9,7 +9,6 @@ use tikv_mock::sim::Sim;
 use super::{Routed, SECOND, with_members};
 
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// One without `QueryRegion`, and one with it.
 const VERSIONS: [&str; 2] = ["8.5.6", "master"];
 
 /// Runs callers for a time, each call with another number. Returns the most tasks that the client had, and when the
@@ -66,7 +65,6 @@ fn raw_calls_survive_a_pause(callers: usize) {
         run.run(async |sim| {
             let (driver, config) = (Routed::new(&sim), ProtocolConfig::default());
             let raw = RawClient::connect_on(driver.clone(), sim.pd_endpoints(), config).await?;
-            // The client learns whether PD has `QueryRegion`.
             raw.get("z").await?;
             let raw = raw.with_timeout(TIMEOUT);
             let get = async |number| raw.get(format!("k{number}")).await.map(drop);

@@ -201,11 +201,11 @@ fn a_busy_replica_is_passed_over_and_the_leader_answers_if_all_are_busy() {
             ReplicaRead::Mixed,
             ReplicaRead::PreferLeader,
         ] {
-            let asked = seen.count(&["QueryRegion"]);
+            let asked = seen.count(&["BatchScanRegions"]);
             let latest = latest.with_replica_read(replicas);
             let stores = seen.during(read(&latest, "1")).await?;
             assert!(stores.contains(&leader), "{replicas:?}: {stores:?}");
-            assert_eq!(seen.count(&["QueryRegion"]), asked, "{replicas:?}");
+            assert_eq!(seen.count(&["BatchScanRegions"]), asked, "{replicas:?}");
         }
         Ok(())
     });
@@ -323,13 +323,13 @@ fn a_call_that_is_dropped_leaves_its_region_in_use() {
     zones(&seen.clone()).run(async move |sim| {
         let client = sim.client().await?;
         put(&client, "1").await?;
-        let loaded = seen.count(&[" QueryRegion "]);
+        let loaded = seen.count(&[" BatchScanRegions "]);
         let latest = client.snapshot_at(Timestamp::MAX);
         for _ in 0..5 {
             assert!(sim.within(WAY / 2, latest.get("a")).await.is_none());
             read(&latest, "1").await?;
         }
-        assert_eq!(seen.count(&[" QueryRegion "]), loaded);
+        assert_eq!(seen.count(&[" BatchScanRegions "]), loaded);
         Ok(())
     });
 }

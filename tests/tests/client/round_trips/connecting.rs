@@ -14,7 +14,6 @@ use tikv_proto::pdpb;
 use super::round_trips;
 use crate::{Requests, WAY, calm, fail_once};
 
-/// The last release without `QueryRegion`, and the first with it.
 const VERSIONS: [&str; 2] = ["8.5.6", "8.5.7"];
 
 /// A driver whose streams are open, so that only the requests of a new client count.
@@ -106,19 +105,16 @@ fn the_first_read_joins_the_lookup_of_the_microservice() {
 #[test]
 fn a_failed_request_in_advance_costs_only_its_gain() {
     let no_mode = Response::GetClusterInfo(pdpb::GetClusterInfoResponse::default());
-    for (command, failure, reading) in [
-        ("GetClusterInfo", Failure::Reply(Box::new(no_mode)), 4),
-        ("QueryRegion", Failure::LoseReply, 3),
-        ("QueryRegion", Failure::Delay(Duration::from_secs(60)), 3),
-    ] {
-        calm(&[]).run(async |sim| {
-            let driver = open_driver(&sim).await?;
-            fail_once(&sim, command, failure.clone());
-            let taken = connect_and_read(&sim, &driver).await?;
-            assert_eq!(taken, (2, reading), "{command}: {failure:?}");
-            Ok(())
-        });
-    }
+    calm(&[]).run(async |sim| {
+        let driver = open_driver(&sim).await?;
+        fail_once(
+            &sim,
+            "GetClusterInfo",
+            Failure::Reply(Box::new(no_mode.clone())),
+        );
+        assert_eq!(connect_and_read(&sim, &driver).await?, (2, 4));
+        Ok(())
+    });
 }
 
 #[test]

@@ -19,8 +19,8 @@ fn watch(sim: &Sim) -> Arc<Mutex<Vec<usize>>> {
     let sizes = Arc::<Mutex<Vec<usize>>>::default();
     let seen = sizes.clone();
     sim.cluster().on_request(move |request| {
-        if let Command::QueryRegion(query) = request.message {
-            seen.lock().unwrap().push(query.keys.len());
+        if let Command::BatchScanRegions(query) = request.message {
+            seen.lock().unwrap().push(query.ranges.len());
         }
         None
     });
@@ -101,10 +101,12 @@ fn look_ups_survive_what_happens_to_their_request() {
             cluster_id: 1,
             error: Some(error),
         };
-        Failure::Reply(Box::new(Response::QueryRegion(pdpb::QueryRegionResponse {
-            header: Some(header),
-            ..Default::default()
-        })))
+        Failure::Reply(Box::new(Response::BatchScanRegions(
+            pdpb::BatchScanRegionsResponse {
+                header: Some(header),
+                ..Default::default()
+            },
+        )))
     };
     for failure in [
         // The connection breaks.
@@ -119,7 +121,7 @@ fn look_ups_survive_what_happens_to_their_request() {
             let failing = failure.clone();
             sim.cluster().on_request(move |request| {
                 let mut left = left.lock().unwrap();
-                let fails = matches!(request.message, Command::QueryRegion(_)) && *left > 0;
+                let fails = matches!(request.message, Command::BatchScanRegions(_)) && *left > 0;
                 *left -= i32::from(fails);
                 fails.then(|| failing.clone())
             });
@@ -137,8 +139,7 @@ fn look_ups_survive_what_happens_to_their_request() {
     }
 }
 
-/// The member that led before answers look-ups as a follower: with an error while it has no regions, else with
-/// regions that may be old.
+/// The member that led before refuses look-ups, whether it has regions or not.
 #[test]
 fn look_ups_follow_the_leader_of_pd() {
     for followers_answer in [false, true] {
@@ -168,7 +169,6 @@ fn look_ups_follow_the_leader_of_pd() {
     }
 }
 
-/// A member that has stopped leading goes on answering look-ups, with regions that may be old.
 #[test]
 fn the_leader_of_pd_is_found_by_a_client_that_only_looks_up_regions() {
     calm(&["m"]).run(async |sim| {
@@ -180,11 +180,6 @@ fn the_leader_of_pd_is_found_by_a_client_that_only_looks_up_regions() {
         });
         let new = split_at(&sim, &["c"]);
         report(&sim, &new);
-        sim.sleep(Duration::from_secs(60)).await;
-        // This answer still comes from the old leader.
-        regions.invalidate(&regions.locate("z").await?);
-        regions.locate("z").await?;
-        sim.sleep(WAY * 4).await;
         regions.invalidate(&regions.locate("d").await?);
         let expected = sim.with_cluster(|cluster, _| region_of(cluster, "d"));
         assert_eq!(regions.locate("d").await?.id, expected);
@@ -231,7 +226,7 @@ fn look_ups_are_held_back_while_pd_is_overloaded() {
         let asked = Arc::new(AtomicUsize::new(0));
         let (counted, count) = (asked.clone(), || asked.load(Ordering::Relaxed));
         sim.cluster().on_request(move |request| {
-            let is_look_up = matches!(request.message, Command::QueryRegion(_));
+            let is_look_up = matches!(request.message, Command::BatchScanRegions(_));
             is_look_up.then(|| {
                 counted.fetch_add(1, Ordering::Relaxed);
                 Failure::LoseReply
@@ -255,12 +250,11 @@ fn a_deadline_during_the_second_look_up_names_the_failure_of_the_first() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         sim.cluster().on_request(|request| {
-            let nothing = Response::QueryRegion(pdpb::QueryRegionResponse {
+            let nothing = Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
                 header: Some(Default::default()),
-                key_id_map: vec![0],
                 ..Default::default()
             });
-            (request.command == "QueryRegion").then(|| Failure::Reply(Box::new(nothing)))
+            (request.command == "BatchScanRegions").then(|| Failure::Reply(Box::new(nothing)))
         });
         let regions = client.regions();
         let first = sim.spawn(async move { regions.locate("a").await });
@@ -295,31 +289,45 @@ fn a_call_that_joins_a_look_up_late_has_its_own_budget() {
     });
 }
 
-/// PD 8.5.7 crashes if `QueryRegion` arrives while it starts.
+/// `QueryRegion` crashes a member of PD that is starting.
 #[test]
-fn a_member_that_was_lost_gets_no_batch_before_it_has_responded() {
-    calm(&["m"]).run(async |sim| {
-        let regions = sim.client().await?.regions();
-        regions.locate("a").await?;
-        let outage = sim.cluster().stop_pd();
-        let arrived = Arc::new(Mutex::new(Vec::new()));
-        let seen = arrived.clone();
-        let restart = async {
-            sim.sleep(Duration::from_secs(2)).await;
-            sim.cluster().on_request(move |request| {
-                let is_lookup = request.command.ends_with("Region");
-                seen.lock()
-                    .unwrap()
-                    .extend(is_lookup.then_some(request.command));
-                None
-            });
-            drop(outage);
+fn not_even_the_applications_own_query_region_is_sent() {
+    calm(&["g", "p"]).run(async |sim| {
+        sim.cluster().on_request(|request| {
+            assert_ne!(request.command, "QueryRegion");
+            None
+        });
+        let client = sim.client().await?;
+        let id = client.regions().locate("h").await?.id;
+        let encoded = |key: &str| tikv_core::codec::encode(key.as_bytes());
+        let cluster_id = sim.with_cluster(|cluster, _| cluster.config().cluster_id);
+        let query = pdpb::QueryRegionRequest {
+            header: Some(pdpb::RequestHeader {
+                cluster_id,
+                ..Default::default()
+            }),
+            keys: ["z", "a", "z"].map(encoded).into(),
+            prev_keys: ["a", "h"].map(encoded).into(),
+            ids: vec![id, 9_999],
+            need_buckets: true,
         };
-        let region = futures_util::join!(regions.locate("z"), restart).0?;
-        regions.invalidate(&region);
-        regions.locate("z").await?;
-        let expected = ["GetRegion", "QueryRegion", "QueryRegion"];
-        assert_eq!(*arrived.lock().unwrap(), expected);
+        let expected = sim.with_cluster(|cluster, _| cluster.pd().query_region(0, query.clone()));
+        assert_eq!(client.pd().send(query).await?, expected.unwrap());
         Ok(())
     });
+}
+
+#[test]
+fn a_follower_serves_look_ups_on_every_version() {
+    for version in ["8.5.0", "master"] {
+        let run = calm(&[]).configure(|config| config.pd_members = 3);
+        run.server_version(version).run(async |sim| {
+            let client = crate::client_with(&sim, |config| config.pd.follower_reads = true).await?;
+            sim.with_cluster(|cluster, _| cluster.pd_mut().freeze_followers(true));
+            report(&sim, &split_at(&sim, &["c"]));
+            // Only the followers still have the whole region.
+            assert!(client.regions().locate("a").await?.range.contains(b"z"));
+            Ok(())
+        });
+    }
 }

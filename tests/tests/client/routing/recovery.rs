@@ -54,7 +54,7 @@ fn a_region_that_expires_during_a_pause_is_loaded_again() {
             let lookups = Arc::new(AtomicUsize::new(0));
             let count = lookups.clone();
             sim.cluster().on_request(move |request| {
-                count.fetch_add(usize::from(request.command == "QueryRegion"), Relaxed);
+                count.fetch_add(usize::from(request.command == "BatchScanRegions"), Relaxed);
                 None
             });
             keep_busy(&sim, "k", "Get", 1);

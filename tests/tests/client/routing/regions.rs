@@ -165,16 +165,16 @@ fn reconnect() {
         let regions = sim.client().await?.regions();
         let found = regions.locate("a").await?;
         assert_eq!(regions.locate("b").await?, found);
-        let asked = seen.count(&[" QueryRegion"]);
+        let asked = seen.count(&[" BatchScanRegions"]);
         regions.invalidate(&found);
         assert_eq!(regions.locate("a").await?, found);
-        assert_eq!(seen.count(&[" QueryRegion"]), asked + 1);
+        assert_eq!(seen.count(&[" BatchScanRegions"]), asked + 1);
         // Another version is cached by now: that one stays.
         let mut old = found;
         old.epoch.version -= 1;
         regions.invalidate(&old);
         regions.locate("a").await?;
-        assert_eq!(seen.count(&[" QueryRegion"]), asked + 1);
+        assert_eq!(seen.count(&[" BatchScanRegions"]), asked + 1);
         Ok(())
     });
 }
@@ -260,12 +260,12 @@ fn stale_epoch() {
         let client = sim.client().await?;
         writing(&client, &["a", "c"]).await?.commit().await?;
         split_at(&sim, &["b"]);
-        let asked = seen.count(&[" QueryRegion"]);
+        let asked = seen.count(&[" BatchScanRegions"]);
         let snapshot = client.snapshot().await?;
         for key in ["a", "c"] {
             assert!(snapshot.get(key).await?.is_some());
         }
-        assert_eq!(seen.count(&[" QueryRegion"]), asked);
+        assert_eq!(seen.count(&[" BatchScanRegions"]), asked);
         assert_eq!(
             client.regions().locate("c").await?.range,
             KeyRange::from("b"..)

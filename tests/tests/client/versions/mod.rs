@@ -23,7 +23,7 @@ use crate::put;
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The first release, the first with `QueryRegion`, and the development branch.
+/// The first release, the latest, and the development branch.
 const VERSIONS: [&str; 3] = ["8.5.0", "8.5.7", "master"];
 
 #[track_caller]

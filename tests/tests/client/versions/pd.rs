@@ -28,7 +28,7 @@ fn the_conformance_suite_passes_on_every_version() {
 }
 
 #[test]
-fn regions_are_found_without_query_region() {
+fn regions_are_found_on_the_first_release() {
     let run = calm(&["g", "p"]).configure(|config| config.pd_members = 3);
     run.server_version("8.5.0").run(async |sim| {
         for key in ["a", "h", "z"] {
@@ -39,7 +39,7 @@ fn regions_are_found_without_query_region() {
         let snapshot = client.snapshot().await?;
         assert_eq!(snapshot.scan("a".."p").reverse().count().await?, 2);
         assert_eq!(snapshot.scan(KeyRange::all()).reverse().count().await?, 3);
-        assert!(arrivals.of("GetRegion") > 0 && arrivals.of("GetPrevRegion") > 0);
+        assert!(arrivals.of("BatchScanRegions") > 0);
 
         let id = client.regions().locate("h").await?.id;
         let cold = sim.client().await?.regions();
@@ -54,13 +54,11 @@ fn single_look_ups_wait_for_one_of_32_lanes() {
     // With the short timeout, most give up their place in the queue and try again.
     for (timeout, round_trips) in [(3 * SECOND, 10..13), (3 * WAY, 10..1_000)] {
         calm(&[]).server_version("8.5.0").run(async |sim| {
-            let keys = || (0..320).map(|number| format!("{number:03}"));
-            keys().for_each(|key| sim.cluster().split_at(key));
             let client = client_with(&sim, |config| config.pd.timeout = timeout).await?;
             let regions = client.regions();
             regions.locate("").await?;
             let began = sim.now();
-            try_join_all(keys().map(|key| regions.locate(key))).await?;
+            try_join_all((1_000..1_320).map(|id| regions.locate_id(id))).await?;
             let taken = sim.now().since(began).as_millis() / (2 * WAY).as_millis();
             assert!(round_trips.contains(&taken), "{taken}");
             Ok(())
@@ -98,11 +96,8 @@ fn waiting_look_ups_share_the_response_for_their_region() {
                 .zip(found)
                 .all(|(key, region)| region.range.contains(key.as_bytes()))
         );
-        assert!(
-            arrivals.of("GetRegion") <= 4 * 32,
-            "{}",
-            arrivals.of("GetRegion")
-        );
+        let requests = arrivals.of("BatchScanRegions");
+        assert!((1..=2).contains(&requests), "{requests}");
         Ok(())
     });
 }
@@ -129,9 +124,9 @@ fn failed_single_look_ups_open_the_circuit_breaker() {
         (breaker.window, breaker.cool_down) = (5 * SECOND, 10 * MINUTE);
         let client = client_with(&sim, |config| config.pd.circuit_breaker = Some(breaker)).await?;
         sim.cluster().on_request(|request| {
-            (request.command == "GetRegion").then_some(Failure::ServerIsBusy)
+            (request.command == "GetRegionById").then_some(Failure::ServerIsBusy)
         });
-        let error = client.regions().locate("k").await.unwrap_err();
+        let error = client.regions().locate_id(9).await.unwrap_err();
         assert!(error.to_string().contains("circuit breaker"), "{error}");
         Ok(())
     });
@@ -164,10 +159,9 @@ fn newer_methods_are_used_again_after_an_upgrade() {
         sim.cluster().upgrade("master");
         sim.sleep(2 * MINUTE).await;
         let arrivals = Arrivals::count(&sim);
-        client.regions().locate("h").await?;
         client.gc().safe_point().await?;
-        let counts = ["QueryRegion", "GetGcState", "GetRegion", "GetGcSafePoint"];
-        assert_eq!(counts.map(|name| arrivals.of(name)), [1, 1, 0, 0]);
+        let counts = ["GetGcState", "GetGcSafePoint"];
+        assert_eq!(counts.map(|name| arrivals.of(name)), [1, 0]);
         Ok(())
     });
 }

@@ -161,7 +161,6 @@ fn batch_scan_regions_fallback() {
     let found = world.driver.block_on(regions.locate_range("a".."g"));
     assert!(matches!(found, Err(Error::Unsupported(_))), "{found:?}");
     assert_eq!((world.lookups(), world.backoffs()), (1, 0));
-    assert_eq!(world.locate("a").id(), 2);
 }
 
 /// A follower that refuses a lookup does not fail it. (client-go: `TestLoadRegionsWithLeader`)

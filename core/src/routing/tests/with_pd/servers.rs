@@ -171,16 +171,9 @@ impl Servers {
         if let Some(store) = to.store_id() {
             return self.respond_as_store(store, to, command);
         }
-        // A new client's request for no region is not a lookup.
-        if let Command::QueryRegion(request) = command
-            && request.keys.len() + request.prev_keys.len() + request.ids.len() == 0
-            && !self.unimplemented.contains(&command.label())
-        {
-            return Ok(Response::QueryRegion(Default::default()));
-        }
         if matches!(
             command,
-            Command::QueryRegion(_) | Command::BatchScanRegions(_)
+            Command::GetRegionById(_) | Command::BatchScanRegions(_)
         ) {
             self.lookups.push(to.address().to_string());
             if self.follower_refuses && to.address().ends_with(FOLLOWER) {
@@ -191,7 +184,9 @@ impl Servers {
             return Err(status(to, grpc_code::UNIMPLEMENTED));
         }
         Ok(match command {
-            Command::QueryRegion(request) => Response::QueryRegion(self.query(request)),
+            Command::GetRegionById(request) => {
+                Response::GetRegionById(self.by_id(request.region_id))
+            }
             Command::BatchScanRegions(request) => Response::BatchScanRegions(self.scan(request)),
             Command::GetStore(request) => Response::GetStore(pdpb::GetStoreResponse {
                 store: self.stores.get(&request.store_id).cloned().map(Box::new),
@@ -260,34 +255,15 @@ impl Servers {
         regions.partition_point(|region| region.meta.start_key <= bound) - 1
     }
 
-    fn query(&self, request: &pdpb::QueryRegionRequest) -> pdpb::QueryRegionResponse {
-        let id = |index: usize| self.regions[index].meta.id;
-        let holding = |key| id(self.index_of(key));
-        let before = |key| self.index_of(key).checked_sub(1).map_or(0, id);
-        let mut response = pdpb::QueryRegionResponse {
-            key_id_map: request.keys.iter().map(holding).collect(),
-            prev_key_id_map: request.prev_keys.iter().map(before).collect(),
+    fn by_id(&self, id: u64) -> pdpb::GetRegionResponse {
+        let found = self.regions.iter().find(|region| region.meta.id == id);
+        let found = found.map(PdEntry::to_message).unwrap_or_default();
+        pdpb::GetRegionResponse {
+            region: found.region,
+            leader: found.leader,
+            down_peers: found.down_peers,
             ..Default::default()
-        };
-        for region in &self.regions {
-            let asked = [
-                &response.key_id_map,
-                &response.prev_key_id_map,
-                &request.ids,
-            ];
-            if asked.iter().any(|ids| ids.contains(&region.meta.id)) {
-                let (found, buckets) = (region.to_message(), region.buckets.clone());
-                let found = pdpb::RegionResponse {
-                    region: found.region,
-                    leader: found.leader,
-                    down_peers: found.down_peers,
-                    buckets: buckets.filter(|_| request.need_buckets).map(Box::new),
-                    ..Default::default()
-                };
-                response.regions_by_id.insert(region.meta.id, found);
-            }
         }
-        response
     }
 
     fn scan(&self, request: &pdpb::BatchScanRegionsRequest) -> pdpb::BatchScanRegionsResponse {
@@ -299,9 +275,19 @@ impl Servers {
             })
         };
         let found = self.regions.iter().filter(is_asked);
-        let found = found.take(request.limit as usize);
+        let limit = usize::try_from(request.limit).ok().filter(|it| *it > 0);
+        let found = found
+            .take(limit.unwrap_or(usize::MAX))
+            .map(|region| pdpb::Region {
+                buckets: region
+                    .buckets
+                    .clone()
+                    .filter(|_| request.need_buckets)
+                    .map(Box::new),
+                ..region.to_message()
+            });
         pdpb::BatchScanRegionsResponse {
-            regions: found.map(PdEntry::to_message).collect(),
+            regions: found.collect(),
             ..Default::default()
         }
     }
