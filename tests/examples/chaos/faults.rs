@@ -25,9 +25,6 @@ const TRANSFERS: &str = "leader transfers";
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
-/// PD 8.5.7 panics here if a lookup arrives in the first milliseconds of its start. A client that
-/// has not noticed the outage can't avoid that. No other crash of a server is accepted.
-const QUERY_REGION_PANIC: &str = "(*RaftCluster).GetRegionSyncer(...)";
 
 /// A kind of fault that has not happened, if there is one.
 pub(crate) fn missing_kind(tally: &Tally) -> Option<&'static str> {
@@ -96,10 +93,7 @@ impl Faults<'_> {
             }
             // A leader that was paused may step down only now.
             sleep(3 * SECOND).await;
-            if member.has_crashed_in(QUERY_REGION_PANIC)? {
-                self.note("PD crashes while starting", &member.name)?;
-                member.restart()?;
-            }
+            member.check_running()?;
             until_ok(async || Ok(self.admin.current_timestamp().await)).await?;
         }
         Ok(())

@@ -195,16 +195,6 @@ impl Server {
         }
     }
 
-    /// Whether the process has ended by itself, with this function in the backtrace.
-    pub(crate) fn has_crashed_in(&mut self, function: &str) -> Result<bool> {
-        if self.check_running().is_ok() {
-            return Ok(false);
-        }
-        let log = fs::read(&self.log)?;
-        let end = String::from_utf8_lossy(&log[log.len().saturating_sub(4096)..]);
-        Ok(end.contains(function))
-    }
-
     /// Whether it accepts connections. Fails if it has ended by itself.
     pub(crate) fn is_listening(&mut self) -> Result<bool> {
         self.check_running()?;
