@@ -21,7 +21,7 @@ macro_rules! version_setters {
     ($if_absent:literal) => {
         /// Sets the version of all stores and PD members: a
         /// [`ServerVersion`](crate::ServerVersion), or a text such as `"8.5.7"`. Default: `master`.
-        /// With any version, `watch_gc_safe_points` is refused, as on `master`.
+        /// No version stores the safe points that `watch_gc_safe_points` reports.
         ///
         /// # Panics
         ///

@@ -68,6 +68,6 @@ pub(crate) use keyspaces::keyspace_id;
 pub(crate) use lookup_batch::PdRegion;
 pub use resolved::MinResolved;
 pub(crate) use resource_groups::DEFAULT_GROUP;
-pub(crate) use watch::{KeyspacesPosition, SafePointsPosition, WatchPosition};
+pub(crate) use watch::{KeyspacesPosition, WatchPosition};
 pub use watch::{MetadataChange, SafePointChange};
 pub(crate) use watcher::Watcher;

@@ -31,6 +31,12 @@ pub(super) fn check_names(command: &Command) -> Result<()> {
     }
     let item = match command {
         Command::LoadKeyspace(request) => return check_keyspace_name(&request.name),
+        // PD would crash when it reads the name.
+        Command::AddResourceGroup(request) | Command::ModifyResourceGroup(request)
+            if request.group.is_none() =>
+        {
+            return Err(Error::invalid_argument("the request has no resource group"));
+        }
         Command::LoadGlobalConfig(request) => request.names.iter().find(leaves_path),
         Command::StoreGlobalConfig(request) => {
             request.changes.iter().map(name_of).find(leaves_path)
@@ -69,6 +75,13 @@ fn read_as_path(kind: &str, name: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_without_its_resource_group_is_refused() {
+        for command in [Command::AddResourceGroup, Command::ModifyResourceGroup] {
+            assert!(check_names(&command(Default::default())).is_err());
+        }
+    }
 
     #[test]
     fn a_name_is_clean_if_pd_stores_it_unchanged() {

@@ -8,19 +8,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tikv_proto::keyspacepb::{KeyspaceMeta, WatchKeyspacesRequest};
 use tikv_proto::meta_storagepb::{self, event};
-use tikv_proto::pdpb;
 
 use super::{PdClient, is_final, keyspace_id};
 use crate::base::error::server_text::ServerText;
-use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
+use crate::base::{Error, Feature, KeyRange, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::wire::{Command, EtcdRangeRequest, Response};
 
 /// The most entries that are read to find out whether a range has changed.
 const COMPARED_ENTRIES_MAX: i64 = 10_000;
-/// The most revisions in one response. If it has that many, its own revision may be that of changes
-/// that are still to come. (etcd: `watchBatchMaxRevs`)
-const BATCH_REVISIONS_MAX: usize = 1000;
 
 /// A change of an entry in PD's metadata storage or global configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +45,9 @@ pub struct SafePointChange {
 /// The position of a watch.
 pub(crate) trait WatchPosition: Send + 'static {
     type Change: Send + 'static;
+
+    /// The feature that later versions lack, if only PD 8.5 has this watch.
+    const ONLY_IN_8_5: Option<Feature> = None;
 
     /// The request for all changes after this position.
     fn request(&self) -> Command;
@@ -130,7 +129,7 @@ impl WatchPosition for MetadataPosition {
             });
         }
         self.count = self.count.map(|count| count.saturating_add(added));
-        // The header's revision may be ahead of the events: see `BATCH_REVISIONS_MAX`.
+        // The header's revision may be ahead of the events (etcd: `watchBatchMaxRevs`).
         if let Some(last) = changes.last() {
             self.next = last.revision.saturating_add(1);
         }
@@ -195,62 +194,37 @@ impl WatchPosition for KeyspacesPosition {
     }
 }
 
-pub(crate) struct SafePointsPosition {
-    /// All changes before this revision have been returned, and maybe some later ones.
-    next: i64,
-    /// The last safe point of each keyspace. They only advance, which reveals repeated changes.
-    known: BTreeMap<u32, u64>,
-}
-
-impl SafePointsPosition {
-    pub(crate) fn new(next: i64) -> Self {
-        let known = BTreeMap::new();
-        SafePointsPosition { next, known }
-    }
-}
+/// A watch of the entries in which PD 8.5 keeps the safe points of keyspaces. PD's own
+/// `WatchGCSafePointV2` reads the same entries, but crashes a member that is starting.
+pub(crate) struct SafePointsPosition(MetadataPosition);
 
 impl WatchPosition for SafePointsPosition {
     type Change = SafePointChange;
 
+    const ONLY_IN_8_5: Option<Feature> = Some(Feature::PdRequest("WatchGCSafePointV2"));
+
     fn request(&self) -> Command {
-        Command::WatchGcSafePointV2(pdpb::WatchGcSafePointV2Request {
-            header: None,
-            revision: self.next,
-        })
+        self.0.request()
     }
 
     fn advance(&mut self, response: Response) -> Result<Vec<SafePointChange>> {
-        let error = response.header_error();
-        if error.is_some_and(|error| error.r#type() == pdpb::ErrorType::DataCompacted) {
-            return Err(Error::Compacted {
-                revision: self.next,
-            });
-        }
-        let response = match without_error(response)? {
-            Response::WatchGcSafePointV2(response) => response,
-            other => return Err(unexpected(&other)),
-        };
-        if response.events.len() < BATCH_REVISIONS_MAX {
-            self.next = self.next.max(response.revision.saturating_add(1));
-        }
-        let changes = response.events.into_iter().filter_map(|event| {
-            let keyspace = match event.keyspace {
-                Some(pdpb::safe_point_event::Keyspace::KeyspaceId(id)) => id,
-                // PD 8.5 omits the id 0.
-                None => 0,
-                Some(_) => return None,
-            };
-            let known = self.known.entry(keyspace).or_default();
-            (event.safe_point > *known).then(|| {
-                *known = event.safe_point;
-                SafePointChange {
-                    keyspace,
-                    safe_point: event.safe_point.into(),
-                }
-            })
-        });
-        Ok(changes.collect())
+        let changes = self.0.advance(response)?.into_iter();
+        let values = changes
+            .filter(|it| it.value != it.previous)
+            .filter_map(|it| it.value);
+        let invalid = || Error::protocol("a keyspace's safe point is not in the expected JSON");
+        values
+            .map(|value| parse_safe_point(&value).ok_or_else(invalid))
+            .collect()
     }
+}
+
+fn parse_safe_point(value: &[u8]) -> Option<SafePointChange> {
+    let json: serde_json::Value = serde_json::from_slice(value).ok()?;
+    Some(SafePointChange {
+        keyspace: json.get("keyspace_id")?.as_u64()?.try_into().ok()?,
+        safe_point: json.get("safe_point")?.as_u64()?.into(),
+    })
 }
 
 fn without_error(response: Response) -> Result<Response> {
@@ -265,15 +239,15 @@ fn unexpected(response: &Response) -> Error {
 }
 
 impl PdClient {
-    /// The revision of PD's next change.
-    pub(crate) async fn next_revision(self: &Arc<Self>, call: &mut Call<'_>) -> Result<i64> {
-        // Each response has the revision, whether the key exists or not.
-        let request = meta_storagepb::GetRequest {
-            key: Bytes::from_static(&[0]),
-            ..Default::default()
-        };
-        let header = self.request(call, request).await?.header;
-        Ok(header.unwrap_or_default().revision.saturating_add(1))
+    /// As [`metadata_position`](Self::metadata_position), for the safe points of keyspaces.
+    pub(crate) async fn safe_points_position(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        from: Option<i64>,
+    ) -> Result<SafePointsPosition> {
+        let prefix = format!("/pd/{}/keyspaces/gc_safe_point/", self.cluster_id());
+        let position = self.metadata_position(call, KeyRange::prefix(prefix), from);
+        position.await.map(SafePointsPosition)
     }
 
     /// The position of a watch that begins at revision `from`, or with PD's next change.
@@ -352,39 +326,5 @@ mod tests {
         };
         assert_eq!(request.start_revision, 8);
         assert_eq!((&*request.key, &*request.range_end), (&[0][..], &[0][..]));
-    }
-
-    #[test]
-    fn a_safe_point_watch_repeats_a_full_batch_and_drops_the_duplicates() {
-        let event = |safe_point| pdpb::SafePointEvent {
-            keyspace: Some(pdpb::safe_point_event::Keyspace::KeyspaceId(3)),
-            safe_point,
-            ..Default::default()
-        };
-        let response = |safe_points: std::ops::RangeInclusive<u64>| {
-            Response::WatchGcSafePointV2(pdpb::WatchGcSafePointV2Response {
-                header: None,
-                events: safe_points.map(event).collect(),
-                revision: 5_000,
-            })
-        };
-        let mut position = SafePointsPosition::new(5);
-        assert_eq!(position.advance(response(1..=1000)).unwrap().len(), 1000);
-        assert_eq!(position.next, 5);
-        assert_eq!(position.advance(response(1..=1000)), Ok(Vec::new()));
-        let last = SafePointChange {
-            keyspace: 3,
-            safe_point: 1001.into(),
-        };
-        assert_eq!(position.advance(response(1001..=1001)), Ok(vec![last]));
-        assert_eq!(position.next, 5_001);
-
-        let mut compacted = pdpb::WatchGcSafePointV2Response::default();
-        compacted.header.get_or_insert_default().error = Some(pdpb::Error {
-            r#type: pdpb::ErrorType::DataCompacted.into(),
-            message: String::new(),
-        });
-        let result = position.advance(Response::WatchGcSafePointV2(compacted));
-        assert_eq!(result, Err(Error::Compacted { revision: 5_001 }));
     }
 }

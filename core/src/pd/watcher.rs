@@ -138,6 +138,14 @@ impl<P: WatchPosition> Watcher<P> {
         let member = leader.clone();
         let open = async move {
             let io = Io::unmeasured(&driver, LABEL);
+            if let Some(feature) = P::ONLY_IN_8_5 {
+                let mut call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
+                // PD does not report its version, but 8.5 lacks this method.
+                let state = pd.gc_state_if_supported(&mut call, &leader).await?;
+                if state.is_some() {
+                    return Err(unsupported_by_pd(feature, &leader));
+                }
+            }
             pd.open_watch(&io, leader, request).await
         };
         Ok((member, stream::once(open).try_flatten().boxed()))

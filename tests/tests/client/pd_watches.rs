@@ -348,3 +348,28 @@ async fn the_cluster_in_process_serves_a_watch_of_the_global_configuration() -> 
     assert_eq!(change.value.unwrap(), "fast");
     Ok(())
 }
+
+/// `WatchGCSafePointV2` crashes a member of PD that is starting.
+#[test]
+fn safe_points_are_watched_in_the_metadata_of_pd() {
+    crate::calm(&[]).server_version("8.5.7").run(async |sim| {
+        let pd = sim.client().await?.pd();
+        let mut watch = pd.watch_gc_safe_points(None).await?;
+        let cluster = sim.with_cluster(|cluster, _| cluster.config().cluster_id);
+        for at in [7, 7, 9] {
+            let put = tikv_proto::meta_storagepb::PutRequest {
+                key: format!("/pd/{cluster}/keyspaces/gc_safe_point/00000003").into(),
+                value: format!(r#"{{"keyspace_id":3,"safe_point":{at}}}"#).into(),
+                ..Default::default()
+            };
+            pd.send(put).await?;
+        }
+        let mut changes = Vec::new();
+        while changes.len() < 2 {
+            let batch = watch.try_next().await?.unwrap();
+            changes.extend(batch.iter().map(|it| (it.keyspace, it.safe_point.as_u64())));
+        }
+        assert_eq!(changes, [(3, 7), (3, 9)]);
+        Ok(())
+    });
+}

@@ -12,9 +12,7 @@ use tikv_proto::pdpb::LoadGlobalConfigRequest;
 use super::pd::{KeyspaceInfo, Pd};
 use crate::base::{Error, KeyRange, Result, boxed};
 use crate::call::counted;
-use crate::pd::{
-    KeyspacesPosition, MetadataChange, SafePointChange, SafePointsPosition, WatchPosition, Watcher,
-};
+use crate::pd::{KeyspacesPosition, MetadataChange, SafePointChange, WatchPosition, Watcher};
 
 /// The path that PD uses for an empty one.
 const GLOBAL_CONFIG_PATH: &str = "/global/config/";
@@ -150,8 +148,6 @@ impl Pd {
     /// `WatchGCSafePointV2`). `from` is as for [`watch_metadata`](Self::watch_metadata).
     ///
     /// Only PD 8.5 has this watch. On later versions, it ends with [`Error::Unsupported`].
-    /// **Keep one such watch**: as for [`watch_keyspaces`](Self::watch_keyspaces), PD keeps a
-    /// dropped one until the next change.
     ///
     /// # Errors
     ///
@@ -162,12 +158,8 @@ impl Pd {
     /// Harmless.
     pub async fn watch_gc_safe_points(&self, from: Option<i64>) -> Result<Watch<SafePointChange>> {
         let watch = counted!(self.handle, LABEL, LOCATE_MS, |call| {
-            let next = match check_revision(from)? {
-                Some(from) => from,
-                // PD's own default would move with each new stream.
-                None => self.handle.cluster.pd.next_revision(call).await?,
-            };
-            Ok(self.watch(SafePointsPosition::new(next), Some))
+            let (pd, from) = (&self.handle.cluster.pd, check_revision(from)?);
+            Ok(self.watch(pd.safe_points_position(call, from).await?, Some))
         });
         boxed(watch).await
     }
