@@ -14,11 +14,11 @@ use super::confirmation::Confirmation;
 use super::errors::{
     is_final, is_not_pd, is_unimplemented, not_pd, of_header, refusal, with_rate_limit_as_status,
 };
-use super::forwarding::is_forwarded;
+use super::forwarding::{is_forwarded, is_served_by_any_member};
 use super::lookup_batch::Queries;
 use super::lookup_lanes::Lanes;
 use super::members::Members;
-use crate::base::error::server_text::ServerText;
+use crate::base::error::server_text::{ServerText, is_transient};
 use crate::base::{
     Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Mutex, Result, RwLock,
     boxed,
@@ -64,6 +64,8 @@ pub(crate) struct PdClient {
     pub(super) lost_since: AtomicU64,
     /// The cause of that.
     pub(super) loss: Mutex<Option<Error>>,
+    /// Whether the leader has served a request since the cause of the last refresh.
+    pub(super) has_served: AtomicBool,
     pub(super) refreshes: Arc<Flights<(), Result<()>>>,
     /// The time of the last query of the members, in nanoseconds on the driver's clock.
     pub(super) queried_at: AtomicU64,
@@ -108,6 +110,7 @@ impl PdClient {
             cluster_id: AtomicU64::new(0),
             lost_since: AtomicU64::new(NOT_LOST),
             loss: Mutex::default(),
+            has_served: AtomicBool::new(false),
             refreshes: Arc::default(),
             queried_at: AtomicU64::new(0),
             confirmation: Confirmation::default(),
@@ -225,6 +228,7 @@ impl PdClient {
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
         let admitted = self.admit(call, &command)?;
         let via = self.forwarder().filter(|_| is_forwarded(&command));
+        let needs_leader = !is_served_by_any_member(&command);
         let is_optional = is_missing_in_8_5(&command);
         let mut sent = self
             .send(call, leader, via.as_ref(), command, deadline)
@@ -241,20 +245,18 @@ impl PdClient {
             self.breaker.lock().on_result(number, is_overloaded);
         }
         match sent {
-            Ok(response) => match response.header_error() {
-                None => {
+            Ok(response) => {
+                let error = response.header_error();
+                let message = error.as_ref().map_or("", |error| error.message.as_str());
+                if ServerText::NotLeader.is_in(message) {
+                    self.refresh_for(call).await?;
+                } else if needs_leader && !is_transient(message) {
                     self.on_response(call, leader, via.is_some());
-                    Ok(response)
+                } else {
+                    self.refresh_if_old(call, via.is_some());
                 }
-                Some(error) => {
-                    if ServerText::NotLeader.is_in(&error.message) {
-                        self.refresh_for(call).await?;
-                    } else {
-                        self.on_response(call, leader, via.is_some());
-                    }
-                    Err(of_header(name, &error))
-                }
-            },
+                error.map_or(Ok(response), |error| Err(of_header(name, &error)))
+            }
             Err(error) if is_unimplemented(&error) => {
                 let method = path.rsplit('/').next().unwrap_or(path);
                 self.support.on_unimplemented(method);

@@ -19,19 +19,25 @@ use crate::plant;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Measure;
 
-/// The age at which the member list is refreshed although nothing failed (PD Go client:
-/// `MemberUpdateInterval`).
-const MEMBERS_MAX_AGE: Duration = Duration::from_secs(60);
+/// The age at which a response of PD causes a refresh of the members. A client in use lists the
+/// stores every 10 s by default, so it learns of a new member within 30 s.
+const MEMBERS_MAX_AGE: Duration = Duration::from_secs(15);
 /// The same while requests are forwarded: the leader may be reachable again.
 const FORWARDING_MAX_AGE: Duration = Duration::from_secs(2);
 
 impl PdClient {
     /// Queries the members for the leader. Concurrent callers share one refresh.
     pub(crate) async fn refresh(self: &Arc<Self>, io: &Io<'_>) -> Result<()> {
+        self.refresh_after(io, false).await
+    }
+
+    /// `has_served`: a response has caused the refresh, so its failure shows no outage.
+    async fn refresh_after(self: &Arc<Self>, io: &Io<'_>, has_served: bool) -> Result<()> {
         let pd = self.clone();
         self.refreshes
             .join(io, "pd_member_refresh", (), move |io| async move {
                 let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
+                pd.has_served.store(has_served, Ordering::Relaxed);
                 let found = pd.query_members(&call).await;
                 if let Err(cause) = &found {
                     if matches!(cause, Error::ClusterIdMismatch { .. }) {
@@ -71,6 +77,10 @@ impl PdClient {
 
     /// Reports that PD is lost, the first time.
     pub(super) fn on_lost(&self, io: &Io<'_>, cause: &Error) {
+        // The list of members needs etcd. Timestamps and regions are served while that is slow.
+        if self.has_served.load(Ordering::Relaxed) {
+            return;
+        }
         *self.loss.lock() = Some(cause.clone());
         let now = io.now().as_nanos().max(1);
         let is_first =
@@ -83,7 +93,7 @@ impl PdClient {
         }
     }
 
-    /// Reports that PD is back, if it was lost. Called after each response.
+    /// Reports that PD is back, if it was lost. Called after each response that needs a leader.
     pub(super) fn on_response(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -91,7 +101,11 @@ impl PdClient {
         was_forwarded: bool,
     ) {
         let io = call.io();
-        self.refresh_if_old(io, call.ended_at(), was_forwarded);
+        self.refresh_if_old(call, was_forwarded);
+        // A write by each request would move the cache line between the cores.
+        if !self.has_served.load(Ordering::Relaxed) {
+            self.has_served.store(true, Ordering::Relaxed);
+        }
         if self.lost_since.load(Ordering::Relaxed) == NOT_LOST {
             return;
         }
@@ -120,10 +134,10 @@ impl PdClient {
         });
     }
 
-    /// Refreshes the members periodically. A former leader keeps serving region lookups, and new
-    /// members can replace the known ones.
-    fn refresh_if_old(self: &Arc<Self>, io: &Io<'_>, now: Instant, is_forwarding: bool) {
+    /// Refreshes the members periodically: new ones can replace the known ones.
+    pub(super) fn refresh_if_old(self: &Arc<Self>, call: &Call<'_>, is_forwarding: bool) {
         plant!(KeepForwarding => return);
+        let (io, now) = (call.io(), call.ended_at());
         let queried_at = Instant::from_nanos(self.queried_at.load(Ordering::Relaxed));
         let max_age = match is_forwarding {
             true => FORWARDING_MAX_AGE,
@@ -133,12 +147,15 @@ impl PdClient {
             return;
         }
         self.queried_at.store(now.as_nanos(), Ordering::Relaxed);
-        // The leader may have been upgraded in place.
-        self.support.reset();
+        // The leader may have been upgraded in place. Finding out costs a request, so once a minute.
+        let minute = |at: Instant| at.as_millis() / 60_000;
+        if minute(now) != minute(queried_at) {
+            self.support.reset();
+        }
         let pd = self.clone();
         io.spawn("pd_member_refresh", async move |io| {
             // If it fails, the next request to PD finds out, too.
-            let _ = pd.refresh(&io).await;
+            let _ = pd.refresh_after(&io, true).await;
         });
     }
 

@@ -75,7 +75,8 @@ impl PdClient {
         loop {
             if let Some((index, url)) = next.next() {
                 // PD may be slower than the short timeout, and no other member is left to try.
-                let timeout = match self.is_lost() && index + 1 == members {
+                let may_be_slow = self.is_lost() || self.has_served.load(Ordering::Relaxed);
+                let timeout = match may_be_slow && index + 1 == members {
                     true => call.config().pd.timeout,
                     false => MEMBER_TIMEOUT,
                 };

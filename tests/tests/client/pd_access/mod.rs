@@ -1,6 +1,7 @@
 //! A PD that is slow, paused, has moved, or can be reached only in part.
 
 mod addresses;
+mod events;
 mod forwarding;
 mod loads;
 
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tikv_core::driver::{
-    Action, Driver, Endpoint, Instant, Reply, Responder, Rpc, Task, Ticket, TransportError,
+    Action, Driver, Endpoint, Event, Instant, Reply, Responder, Rpc, Task, Ticket, TransportError,
 };
 use tikv_mock::sim::{SeededRun, Sim, SimDriver};
 
@@ -47,6 +48,9 @@ struct Routes {
     lacks_forwarding: bool,
     /// How many timestamps were requested through another member.
     forwarded: usize,
+    /// The results of the next requests for timestamps, the last one first.
+    grants: Vec<Result<tikv_core::Timestamp, TransportError>>,
+    events: Vec<Event>,
 }
 
 impl Routed {
@@ -111,6 +115,10 @@ impl Driver for Routed {
                 }
                 None => return self.inner.start(action, reply),
             },
+            Action::Timestamp(_) if !self.routes().grants.is_empty() => {
+                let granted = self.routes().grants.pop().expect("there is one");
+                reply.complete(Reply::Timestamp(granted));
+            }
             Action::Timestamp(request) => match self.refusal(&request.url) {
                 Some(error) => reply.complete(Reply::Timestamp(Err(error))),
                 None => return self.inner.start(action, reply),
@@ -141,6 +149,10 @@ impl Driver for Routed {
 
     fn now(&self) -> Instant {
         self.inner.now()
+    }
+
+    fn report(&self, event: &Event) {
+        self.routes().events.push(event.clone());
     }
 
     fn seed(&self) -> u64 {
