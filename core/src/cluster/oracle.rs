@@ -54,7 +54,7 @@ impl TimestampSource {
             match self.pd.timestamp(call).await? {
                 ts if ts > before => break ts,
                 // Drivers compare only the timestamps of one server.
-                ts => boxed(back_off_from(call, ts, before, &mut far_retries)).await?,
+                ts => boxed(back_off_from(&self.pd, call, ts, before, &mut far_retries)).await?,
             }
         };
         // Another caller of the same batch may have recorded a newer one, and then the lock is not
@@ -141,6 +141,7 @@ impl TimestampSource {
 /// Backs off after PD has granted `ts` although it had granted `before`. Fails soon if it stays too
 /// far behind to wait for it.
 async fn back_off_from(
+    pd: &PdClient,
     call: &mut Call<'_>,
     ts: Timestamp,
     before: Timestamp,
@@ -155,6 +156,9 @@ async fn back_off_from(
     if *far_retries > FAR_RETRIES_MAX {
         return Err(Error::protocol(message));
     }
-    let (cap, cause) = (is_far.then_some(FAR_BACKOFF_MAX), Error::pd("Tso", message));
+    let (cap, cause) = (
+        is_far.then_some(FAR_BACKOFF_MAX),
+        pd.reject_timestamp(call, message),
+    );
     call.back_off_at_most(cap, BackoffKind::PdRpc, cause).await
 }

@@ -21,6 +21,8 @@ pub(super) struct Timestamps {
     pub(super) revision: AtomicU64,
     /// The newest timestamp of the default group, if the client is in another one.
     pub(super) of_default_group: AtomicU64,
+    /// The earliest time for the next report of a rejected timestamp, as `queried_at`.
+    pub(super) next_report: AtomicU64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

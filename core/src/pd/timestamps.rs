@@ -23,11 +23,13 @@ use crate::base::{
     Advertiser, BackoffKind, Error, Instant, KeyMode, Result, Timestamp, TransportError, Why, boxed,
 };
 use crate::call::Call;
-use crate::driver::{Io, TsoGroup, TsoRequest};
+use crate::driver::{Event, Io, TsoGroup, TsoRequest};
 use crate::wire::{Command, Response};
 
 /// The age at which the allocator is looked up again (PD Go client: `serviceModeUpdateInterval`).
 const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);
+/// The least time between two reports of rejected timestamps.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The keyspace group of all clients without a keyspace, and of the stores.
 const DEFAULT_GROUP: u32 = 0;
@@ -62,6 +64,20 @@ impl PdClient {
             drop(self.look_up_allocator(call.io()));
             call.back_off(BackoffKind::PdRpc, error).await?;
         }
+    }
+
+    /// Reports an unusable timestamp, and returns the error for it.
+    pub(crate) fn reject_timestamp(&self, call: &Call<'_>, message: String) -> Error {
+        let (error, now) = (Error::pd("Tso", message), call.now());
+        let (due, next) = (&self.timestamps.next_report, now + REPORT_INTERVAL);
+        let is_due = |at| at <= now.as_nanos();
+        if is_due(due.load(Ordering::Relaxed))
+            && is_due(due.swap(next.as_nanos(), Ordering::Relaxed))
+        {
+            let cause = error.clone();
+            call.io().report(&Event::TimestampRejected { cause });
+        }
+        error
     }
 
     /// Whether a timestamp may be above those that the stores get. They use the default keyspace
@@ -143,10 +159,9 @@ impl PdClient {
         let route = (&request.url, via.as_ref());
         let granted = granted.map_err(|error| match error {
             // Also for a readable response with timestamps that went backwards.
-            TransportError::Decode { address, message } => Error::pd(
-                "Tso",
-                format!("unusable response from {address}: {message}"),
-            ),
+            TransportError::Decode { address, message } => {
+                self.reject_timestamp(call, format!("unusable response from {address}: {message}"))
+            }
             error => self.failure(error, route, advertiser),
         })?;
         if group.is_none() {

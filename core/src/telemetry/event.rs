@@ -182,6 +182,12 @@ pub enum Event {
         /// The region.
         region: u64,
     },
+    /// PD has granted a timestamp that is invalid, or not above an earlier one. The client does not
+    /// use it. Reported at most every 10 s. Level: warning.
+    TimestampRejected {
+        /// The error, which names the timestamps.
+        cause: Error,
+    },
 }
 
 /// The duration from which a call is reported as slow.

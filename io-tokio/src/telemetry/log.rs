@@ -106,6 +106,9 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
             let leader = Escaped::new(leader);
             info!(target: "tikv", %leader, ?after, "PD is available again");
         }
+        Event::TimestampRejected { cause } => {
+            warn!(target: "tikv", %cause, "timestamp from PD is rejected");
+        }
         Event::KeyspaceUnavailable { cause } => {
             warn!(target: "tikv", %cause, "keyspace is unavailable");
         }

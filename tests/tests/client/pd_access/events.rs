@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tikv_core::driver::Event;
+use tikv_core::driver::{Event, TransportError};
 use tikv_core::wire::Response;
 use tikv_core::{Result, TransactionClient};
 use tikv_mock::Failure;
@@ -94,5 +94,26 @@ fn a_new_member_is_known_before_the_old_one_leaves() {
                 Ok(())
             });
         }
+    }
+}
+
+#[test]
+fn timestamps_that_go_backwards_are_reported_once() {
+    for is_found_by_driver in [false, true] {
+        with_members(1).run(async |sim| {
+            let (client, driver) = connect(&sim).await?;
+            let before = client.current_timestamp().await?;
+            let (address, message) = ("pd".into(), "it is 5 ms behind".into());
+            let granted = match is_found_by_driver {
+                true => Err(TransportError::Decode { address, message }),
+                false => Ok(before),
+            };
+            driver.routes().grants = vec![granted; 3];
+            assert!(client.current_timestamp().await? > before);
+            let mut events = driver.routes().events.clone();
+            events.retain(|it| matches!(it, Event::TimestampRejected { .. }));
+            assert_eq!(events.len(), 1);
+            Ok(())
+        });
     }
 }
