@@ -44,6 +44,35 @@ async fn redacted_values_are_not_in_debug_output() {
     assert_eq!(shown(), 0);
 }
 
+#[tokio::test]
+async fn redaction_covers_the_http_api_and_keeps_the_kind_of_its_errors() {
+    use tikv::pd::{HttpRequest, HttpResponse};
+
+    if !is_own_process() {
+        return;
+    }
+    let cluster = serve().await;
+    let client = tikv::connect(cluster.pd_endpoints()).await.unwrap();
+    let request = HttpRequest::new("DELETE", "/pd/api/v1/region/key/secret?end=secret");
+    let of =
+        |status, body| HttpResponse::new(status, vec![("location".into(), "/secret".into())], body);
+    for (response, is_temporary) in [
+        (client.pd().http(request.clone()).await.unwrap(), false),
+        (of(400, "bad key secret"), false),
+        (of(429, "secret"), true),
+        (of(500, "secret: etcdserver: leader changed"), true),
+        (of(503, "secret: etcdserver: request is too large"), false),
+    ] {
+        for is_redacted in [false, true] {
+            tikv::redact_keys(is_redacted);
+            let error = response.clone().error_for_status().unwrap_err();
+            assert_eq!(error.is_temporary(), is_temporary, "{error}");
+            let shown = format!("{request:?} {response:?} {error} {error:?}");
+            assert_eq!(shown.contains("secret"), !is_redacted, "{shown}");
+        }
+    }
+}
+
 #[cfg(feature = "blocking")]
 #[test]
 fn a_blocking_client_can_connect_after_a_shortage_of_file_descriptors() {

@@ -143,8 +143,8 @@ macro_rules! bytes_newtype {
 
 /// Redacts keys and values: errors, logs and debug output of this process print them as `?`.
 /// Default off. It is the one setting that all clients share, since an error does not know its
-/// client (client-go: `redact.NeedRedact`). Values that calls return as plain `Bytes`, wire
-/// messages, and the paths and responses of PD's HTTP API are not redacted.
+/// client (client-go: `redact.NeedRedact`). Values that calls return as plain `Bytes` and wire
+/// messages are not redacted. The paths and responses of PD's HTTP API are.
 ///
 /// TiKV's own texts contain keys as they are stored. The client leaves those out of the refusals
 /// that it knows. With redaction, it also hides the text of any other.

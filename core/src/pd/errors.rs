@@ -7,6 +7,7 @@ use tikv_proto::pdpb;
 
 use crate::base::error::server_text::{NO_STORE, RATE_LIMIT, ServerText, is_transient};
 use crate::base::grpc_code::{INVALID_ARGUMENT, RESOURCE_EXHAUSTED, UNKNOWN};
+use crate::base::key::are_redacted;
 use crate::base::{Error, TransportError};
 use crate::wire::Response;
 
@@ -29,6 +30,10 @@ pub(super) fn of_header(call: &'static str, error: &pdpb::Error) -> Error {
             call,
             format!("{NO_STORE} ({message}); start one, or check its --pd-endpoints"),
         ),
+        // PD's text has the bounds.
+        pdpb::ErrorType::RegionsNotContainAllKeyRange if are_redacted() => {
+            Error::pd(call, "a gap between the regions")
+        }
         _ => Error::pd(call, message.as_str()),
     }
 }

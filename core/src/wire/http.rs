@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::base::error::server_text::redacted;
+use crate::base::key::are_redacted;
 use crate::base::{Error, Result};
 
 const PATH_BYTES_MAX: usize = 32 << 10;
@@ -54,7 +56,7 @@ pub struct HttpRequest {
 }
 
 /// A response of PD's HTTP API, of any status.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HttpResponse {
     /// The status code, such as 200.
@@ -145,7 +147,7 @@ impl fmt::Debug for HttpRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HttpRequest")
             .field("method", &self.method)
-            .field("path", &self.path)
+            .field("path", &shown_path(&self.path))
             .finish_non_exhaustive()
     }
 }
@@ -178,7 +180,7 @@ impl HttpResponse {
     ///
     /// [`Error::Pd`] with the path, the status and the start of the body. It is
     /// [temporary](Error::is_temporary) for a rate limit (429), an unavailable server (502 to 504),
-    /// and a brief failure of PD's etcd.
+    /// and a brief failure of PD's etcd. [`redact_keys`](crate::redact_keys) applies.
     pub fn error_for_status(self) -> Result<Self> {
         match self.status {
             200..=299 => Ok(self),
@@ -187,15 +189,49 @@ impl HttpResponse {
     }
 
     pub(crate) fn to_error(&self) -> Error {
-        let start = String::from_utf8_lossy(&self.body[..self.body.len().min(512)]);
+        let mut start = String::from_utf8_lossy(&self.body[..self.body.len().min(512)]);
+        if are_redacted() {
+            start = redacted(&start).into();
+        }
+        let path = shown_path(&self.path);
         let status = format!("status {}", self.status);
-        let mut parts = vec![self.path.as_str(), status.as_str(), start.trim()];
+        let mut parts = vec![path.as_str(), status.as_str(), start.trim()];
         parts.retain(|part| !part.is_empty());
         Error::Pd {
             call: "HTTP",
             message: parts.join(": ").into(),
         }
     }
+}
+
+impl fmt::Debug for HttpResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("HttpResponse");
+        fields.field("status", &self.status);
+        // The header `location` repeats the path.
+        if !are_redacted() {
+            fields
+                .field("headers", &self.headers)
+                .field("body", &self.body);
+        }
+        fields.field("path", &shown_path(&self.path)).finish()
+    }
+}
+
+/// A path for messages. With redaction it ends after its subject, as in `/pd/api/v1/region/?`.
+fn shown_path(path: &str) -> String {
+    if !are_redacted() {
+        return path.into();
+    }
+    let segments = path
+        .split('?')
+        .next()
+        .unwrap_or_default()
+        .split_inclusive('/');
+    let count = if path.starts_with("/pd/api/") { 5 } else { 0 };
+    let mut shown: String = segments.take(count).collect();
+    shown.extend((shown != path).then_some('?'));
+    shown
 }
 
 fn find<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {

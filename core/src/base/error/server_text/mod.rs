@@ -182,15 +182,26 @@ impl ServerText {
 
 /// Whether PD may accept the same request later. A write may have taken effect.
 pub(crate) fn is_transient(message: &str) -> bool {
-    let transient = [
-        ServerText::NotLeader,
-        ServerText::Starting,
-        ServerText::HttpUnavailable,
-        ServerText::EtcdTransient,
-        ServerText::EtcdNotReached,
-    ];
-    transient.iter().any(|text| text.is_in(message))
+    TRANSIENT.iter().any(|text| text.is_in(message))
 }
+
+/// Reduces a message of PD, which may quote keys, to the words that decide [`is_transient`].
+pub(crate) fn redacted(message: &str) -> String {
+    let meanings = TRANSIENT.iter().filter(|text| text.is_in(message));
+    let known = meanings
+        .flat_map(|text| text.rule().1)
+        .find(|text| message.contains(**text));
+    let source = if message.contains(ETCD) { ETCD } else { "" };
+    format!("{source}{}", known.unwrap_or(&"?"))
+}
+
+const TRANSIENT: [ServerText; 5] = [
+    ServerText::NotLeader,
+    ServerText::Starting,
+    ServerText::HttpUnavailable,
+    ServerText::EtcdTransient,
+    ServerText::EtcdNotReached,
+];
 
 /// This client's words for PD's error "cluster is not bootstrapped".
 pub(crate) const NO_STORE: &str = "no TiKV store has joined the cluster yet";
