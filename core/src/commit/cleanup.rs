@@ -18,7 +18,6 @@ use crate::dispatch::{
 };
 use crate::driver::Io;
 use crate::task::QueuePermit;
-use crate::telemetry::metrics::TxnMeasure;
 use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::verdict::TxnOutcome;
@@ -64,11 +63,8 @@ impl RemainingLocks {
                     committed.and_then(|committed| committed)
                 }
             };
-            if removed.is_err() {
-                let is_committed = locks.outcome != TxnOutcome::RolledBack;
-                io.note(TxnMeasure::CleanupFailed { is_committed });
-            }
-            io.report_cleanup(locks.start_ts, removed);
+            let is_committed = locks.outcome != TxnOutcome::RolledBack;
+            io.report_locks_left(locks.start_ts, is_committed, removed);
         });
     }
 

@@ -76,6 +76,11 @@ impl FlushedLocks {
         let mut step = call.step(budget::LOCATE_MS);
         let ranges = std::slice::from_ref(&self.range);
         let regions = cluster.regions.locate_ranges(&mut step, ranges).await?;
+        let command = match ending {
+            TxnOutcome::Committed(_) => "Commit",
+            TxnOutcome::RolledBack => "BatchRollback",
+        };
+        call.note_regions(command, || regions.len());
         let parts = stream::iter(RegionPart::cut(ranges.to_vec(), &regions)).map(Ok);
         let work = |part| self.end_part(call, cluster, ending, part);
         let ended = run_parts(call.config(), self.concurrency, parts, work);

@@ -356,9 +356,20 @@ impl<'d> Io<'d> {
         });
     }
 
-    /// Reports the error if the locks of an ended transaction could not be removed.
+    /// Reports and counts the error if locks could not be rolled back.
     pub(crate) fn report_cleanup(&self, start_ts: Timestamp, result: Result<(), impl Into<Error>>) {
-        if let Err(cause) = result.map_err(Into::into) {
+        self.report_locks_left(start_ts, false, result.map_err(Into::into));
+    }
+
+    /// The same for locks that were to be committed, if `is_committed`.
+    pub(crate) fn report_locks_left(
+        &self,
+        start_ts: Timestamp,
+        is_committed: bool,
+        result: Result<(), Error>,
+    ) {
+        if let Err(cause) = result {
+            self.note(super::TxnMeasure::CleanupFailed { is_committed });
             self.report(&Event::LocksLeft { start_ts, cause });
         }
     }

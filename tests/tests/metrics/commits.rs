@@ -18,6 +18,8 @@ scenarios!(
     a_commit_records_its_assertions_and_waits,
     waits_for_the_clock_of_pd_are_recorded,
     flushes_are_recorded,
+    a_conflict_at_a_local_latch_is_counted,
+    failed_rollbacks_without_a_commit_are_counted,
 );
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -274,11 +276,55 @@ async fn flushes_are_recorded(exporter: Exporter) {
     txn.flush().await.unwrap();
     txn.put("c", "1").await.unwrap();
     txn.commit().await.unwrap();
+    sleep_ms(100).await;
     exporter.expect(&[
         ("pipelined_flush_len_count", 2),
         ("pipelined_flush_len_sum", 3),
+        (r#"txn_regions_num_sum{type="2pc_prewrite"}"#, 3),
+        (r#"txn_regions_num_sum{type="2pc_commit"}"#, 3),
+        (r#"txn_regions_num_count{type="2pc_commit"}"#, 1),
     ]);
     // Its commit has only the primary key, which is not the size of the transaction.
     let commits = exporter.scrape().sum("txn_write_kv_num_count");
     assert_eq!(commits.unwrap_or_default(), 0.0);
+}
+
+async fn a_conflict_at_a_local_latch_is_counted(exporter: Exporter) {
+    let mut scene = Scene::small().await;
+    scene.config.txn.local_latches = NonZeroUsize::new(100);
+    let client = scene.client().await;
+    let late = writing(&client, two_phases(), &["a"]).await;
+    let first = writing(&client, two_phases(), &["a"]).await;
+    first.commit().await.unwrap();
+    assert!(late.commit().await.unwrap_err().is_conflict());
+    exporter.expect(&[
+        ("txn_write_conflict_counter", 1),
+        (r#"txn_regions_num_count{type="2pc_prewrite"}"#, 1),
+    ]);
+}
+
+async fn failed_rollbacks_without_a_commit_are_counted(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let client = scene.client().await;
+    let txn = writing(&client, TransactionOptions::pessimistic(), &["a"]).await;
+    let refusal = kvrpcpb::PessimisticRollbackResponse {
+        errors: vec![*abort().unwrap()],
+        ..Default::default()
+    };
+    scene.fail_all(
+        "PessimisticRollback",
+        reply(Response::PessimisticRollback(refusal)),
+    );
+    txn.rollback().await.unwrap();
+
+    let txn = writing(&client, TransactionOptions::pipelined(), &["b"]).await;
+    txn.flush().await.unwrap();
+    let refusal = kvrpcpb::ResolveLockResponse {
+        error: abort(),
+        ..Default::default()
+    };
+    scene.fail_all("ResolveLock", reply(Response::ResolveLock(refusal)));
+    txn.rollback().await.unwrap();
+    sleep_ms(100).await;
+    exporter.expect(&[(r#"lock_cleanup_task_total{type="rollback"}"#, 2)]);
 }

@@ -151,6 +151,9 @@ impl Transaction {
         let acquired = latches.acquire(self.start_timestamp(), keys);
         let latched = call.wait(Why::Turn, acquired).await;
         timer.stop(&call, Measure::LocalLatch);
+        if matches!(latched, Ok(Err(Error::WriteConflict(_)))) {
+            call.note(crate::driver::TxnMeasure::WriteConflict);
+        }
         latched?.map(Some)
     }
 

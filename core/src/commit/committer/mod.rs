@@ -233,7 +233,7 @@ impl Committer {
             }
             // It may be committed, so its locks stay.
             Err(commit_ts) => {
-                io.report_cleanup(self.start_ts, Err(stopped.clone()));
+                io.report_locks_left(self.start_ts, true, Err(stopped.clone()));
                 Err(undetermined(self.start_ts, commit_ts, stopped))
             }
         })
@@ -460,7 +460,10 @@ impl Committer {
         // If a lock remains, others learn from the primary that it is committed.
         if mode != CommitMode::OnePhase {
             let (regions, mutations) = (&self.input.cluster.regions, &self.input.mutations);
-            call.note_regions("Commit", || measure::regions(regions, mutations));
+            // The regions of flushed locks are counted when they are located.
+            if self.input.flushed.is_none() {
+                call.note_regions("Commit", || measure::regions(regions, mutations));
+            }
             let others = items.iter().copied();
             let others = others.filter(|item| committed.binary_search(item).is_err());
             self.end_later(call.io(), others, TxnOutcome::Committed(commit_ts));

@@ -19,7 +19,7 @@ metrics! {
     BYTES: Histogram "txn_write_size_bytes" ["scope"] Bytes
         "Size of the keys and values that `txn_write_kv_num` counts.";
     REGIONS: Histogram "txn_regions_num" ["type", "scope"] Count
-        "Regions of a transaction step, batch get or coprocessor request; omits flushed keys.";
+        "Regions of a transaction step, batch get or coprocessor request.";
     ASSERTIONS: Counter "prewrite_assertion_count" ["type"] Count
         "Keys of commit attempts by assertion, unless the transaction has flushed.";
     BATCH_WAIT: Histogram "batch_executor_token_wait_duration" [] Nanoseconds
@@ -33,11 +33,11 @@ metrics! {
     LAG_ATTEMPTS: Histogram "txn_lag_commit_ts_attempt_count" ["result"] Count
         "Timestamps fetched for one such wait, including the first.";
     CONFLICTS: Counter "txn_write_conflict_counter" [] Count
-        "Commits, lock requests and flush requests with a write conflict, except at local latches.";
+        "Commits, lock requests and flush requests with a write conflict.";
     LATCHES: Histogram "local_latch_wait_seconds" [] Seconds
         "Time that a commit waited for local latches.";
     CLEANUP_FAILURES: Counter "lock_cleanup_task_total" ["type"] Count
-        "Failed background commits and rollbacks after a commit, or after the lock check of `transact`.";
+        "Background commits and rollbacks that have failed, and left locks.";
     HEARTBEATS: Histogram "txn_heart_beat" ["type"] Seconds
         "Duration of a heartbeat, in seconds.";
     KEPT_ALIVE: Histogram "txn_ttl_manager" [] Seconds
@@ -157,7 +157,7 @@ fn count_commit(series: &Series, mode: CommitMode, result: &str) {
 fn step_label(command: &str) -> Option<&'static str> {
     Some(match command {
         "BatchGet" => "snapshot",
-        "Prewrite" => "2pc_prewrite",
+        "Prewrite" | "Flush" => "2pc_prewrite",
         "Commit" => "2pc_commit",
         "BatchRollback" => "2pc_cleanup",
         "PessimisticLock" => "2pc_pessimistic_lock",
