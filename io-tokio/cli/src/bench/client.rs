@@ -1,8 +1,9 @@
 //! The calls that `bench` makes, on raw or transactional data.
 
+use tikv::stats::Stats;
 use tikv::{KeyRange, RawClient, Transaction, TransactionClient, Update, Value};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, of_raw_write};
 use crate::ycsb::{self, Generator, Operation};
 
 #[derive(Clone)]
@@ -21,12 +22,14 @@ impl Client {
     }
 
     /// Writes in a transaction with the default options.
-    pub(super) async fn write(&self, key: String, value: Vec<u8>) -> tikv::Result<()> {
+    pub(super) async fn write(&self, key: String, value: Vec<u8>) -> Result<(), Failure> {
         match self {
-            Client::Raw(client) => client.put(key, value).await,
+            Client::Raw(client) => {
+                write_raw(client, |it| async move { it.put(key, value).await }).await
+            }
             Client::Transactions(client) => {
                 let write = async |txn: Transaction| txn.put(&key, value.clone()).await;
-                client.transact(write).await
+                Ok(client.transact(write).await?)
             }
         }
     }
@@ -80,17 +83,21 @@ impl Client {
         Ok(value.is_some())
     }
 
-    async fn put(&self, key: String, value: Value) -> tikv::Result<()> {
+    async fn put(&self, key: String, value: Value) -> Result<(), Failure> {
         match self {
-            Client::Raw(client) => client.put(key, value).await,
-            Client::Transactions(client) => client.put(key, value).await.map(drop),
+            Client::Raw(client) => {
+                write_raw(client, |it| async move { it.put(key, value).await }).await
+            }
+            Client::Transactions(client) => Ok(client.put(key, value).await.map(drop)?),
         }
     }
 
-    async fn insert(&self, key: String, value: Value) -> tikv::Result<()> {
+    async fn insert(&self, key: String, value: Value) -> Result<(), Failure> {
         match self {
-            Client::Raw(client) => client.put(key, value).await,
-            Client::Transactions(client) => client.insert(key, value).await.map(drop),
+            Client::Raw(client) => {
+                write_raw(client, |it| async move { it.put(key, value).await }).await
+            }
+            Client::Transactions(client) => Ok(client.insert(key, value).await.map(drop)?),
         }
     }
 
@@ -104,11 +111,13 @@ impl Client {
     }
 
     /// Returns whether the record existed. On raw data this is not atomic, as in YCSB.
-    async fn replace(&self, key: String, value: Value) -> tikv::Result<bool> {
+    async fn replace(&self, key: String, value: Value) -> Result<bool, Failure> {
         match self {
             Client::Raw(client) => {
                 let old = client.get(&key).await?;
-                client.put(key, value).await.map(|()| old.is_some())
+                write_raw(client, |it| async move { it.put(key, value).await })
+                    .await
+                    .map(|()| old.is_some())
             }
             Client::Transactions(client) => {
                 let updated = client.update(key, |_| Update::Put(value.clone())).await?;
@@ -117,21 +126,24 @@ impl Client {
         }
     }
 
-    pub(super) async fn put_all(&self, rows: Vec<(String, Value)>) -> tikv::Result<()> {
+    pub(super) async fn put_all(&self, rows: Vec<(String, Value)>) -> Result<(), Failure> {
         match self {
-            Client::Raw(client) => client.batch_put(rows).await,
+            Client::Raw(client) => {
+                write_raw(client, |it| async move { it.batch_put(rows).await }).await
+            }
             Client::Transactions(client) => {
-                client
-                    .transact(async |txn| txn.batch_put(rows.clone()).await)
-                    .await
+                let write = async |txn: Transaction| txn.batch_put(rows.clone()).await;
+                Ok(client.transact(write).await?)
             }
         }
     }
 
-    pub(super) async fn delete_all(&self, prefix: &str) -> tikv::Result<()> {
+    pub(super) async fn delete_all(&self, prefix: &str) -> Result<(), Failure> {
         let mut left = KeyRange::prefix(prefix);
         match self {
-            Client::Raw(client) => client.delete_range(left).await,
+            Client::Raw(client) => {
+                write_raw(client, |it| async move { it.delete_range(left).await }).await
+            }
             Client::Transactions(client) => loop {
                 let rows = client.snapshot().await?.scan(left.clone());
                 let rows = rows.keys_only().limit(1000).into_vec().await?;
@@ -147,4 +159,14 @@ impl Client {
             },
         }
     }
+}
+
+/// Makes a raw write, whose failure says whether it may have been applied.
+async fn write_raw<F: Future<Output = tikv::Result<()>>>(
+    client: &RawClient,
+    write: impl FnOnce(RawClient) -> F,
+) -> Result<(), Failure> {
+    let stats = Stats::default();
+    let written = write(client.with_stats(&stats)).await;
+    written.map_err(|error| of_raw_write(error, &stats))
 }

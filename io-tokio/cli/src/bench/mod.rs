@@ -17,7 +17,9 @@ use tikv::Value;
 
 use self::client::Client;
 use crate::args::{Args, BenchArgs};
-use crate::failure::{Failure, INTERRUPTED, Interrupted, ignore_closed_pipe, note};
+use crate::failure::{
+    Failure, INTERRUPTED, Interrupted, ignore_closed_pipe, is_undetermined, note,
+};
 use crate::output::Output;
 use crate::ycsb::{self, Generator, Workload};
 
@@ -99,7 +101,7 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
         if let Client::Transactions(client) = client {
             client.close(args.timeout).await;
         }
-        ignore_closed_pipe(measured).and(deleted.map_err(Into::into))
+        all_or_worst([ignore_closed_pipe(measured), deleted]).map(drop)
     };
     tokio::select! {
         // The signal is handled before the first write.
@@ -116,6 +118,13 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
     }
 }
 
+/// All values, or the first failure. An undetermined write comes first: it decides the exit status.
+fn all_or_worst<T>(results: impl Into<Vec<Result<T, Failure>>>) -> Result<Vec<T>, Failure> {
+    let mut results = results.into();
+    results.sort_by_key(|result| !result.as_ref().is_err_and(is_undetermined));
+    results.into_iter().collect()
+}
+
 /// Stops the callers at the first Ctrl-C, and returns at the second.
 async fn stop_at_ctrl_c(load: &Load) -> std::io::Result<()> {
     tokio::signal::ctrl_c().await?;
@@ -125,7 +134,7 @@ async fn stop_at_ctrl_c(load: &Load) -> std::io::Result<()> {
 }
 
 /// Writes all keys, so that reads find values.
-async fn fill(client: &Client, load: &Load) -> tikv::Result<()> {
+async fn fill(client: &Client, load: &Load) -> Result<(), Failure> {
     let keys = u64::from(load.bench.keys);
     let step = ((1 << 20) / load.bench.value_bytes.max(1)).clamp(1, 1000);
     for first in (0..keys).step_by(step).take_while(|_| !load.is_stopped()) {
@@ -161,8 +170,7 @@ async fn measure(client: &Client, out: Output, load: &Arc<Load>) -> Result<(), F
     progress.finish_and_clear();
     let elapsed = began.elapsed();
     let [mut reads, mut writes] = [times(), times()];
-    for caller in measured {
-        let [its_reads, its_writes] = caller?;
+    for [its_reads, its_writes] in all_or_worst(measured)? {
         reads.add(its_reads)?;
         writes.add(its_writes)?;
     }
@@ -227,7 +235,7 @@ async fn call(
 }
 
 /// Makes the call that a random number selects. Returns whether it was a read.
-async fn read_or_write(client: &Client, bench: &BenchArgs, number: u64) -> tikv::Result<bool> {
+async fn read_or_write(client: &Client, bench: &BenchArgs, number: u64) -> Result<bool, Failure> {
     let key = key((number >> 32) % u64::from(bench.keys));
     let is_read = (number >> 8 & 0xFF_FFFF) % 100 < u64::from(bench.reads);
     match is_read {

@@ -189,6 +189,8 @@ async fn an_undetermined_write_has_status_3() {
         write("delete b"),
         write("put c 1 --raw"),
         write("delete d --raw"),
+        write("bench --raw --keys 5"),
+        write("bench --raw --keys 5 --workload a"),
     );
     let refused = tikv(&cluster, &format!("put {} 1 --raw", "k".repeat(9000))).await;
     refused.reports(1, "the limit is");
