@@ -124,4 +124,4 @@ playground-clean:
 
 # The suite for a real cluster; PD_ADDRS says where, as host:port separated by commas
 integration $PD_ADDRS=env("PD_ADDRS", "127.0.0.1:2379") *args:
-    cargo test -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture {{ args }}
+    TEST_PD_ADDRS="${PD_ADDRS:?}" cargo test -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture {{ args }}

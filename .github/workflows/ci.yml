@@ -185,6 +185,6 @@ jobs:
           grep -q 'PD answers' playground.log
           cargo test --locked -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture ${{ matrix.disposable && '--include-ignored' || '' }} ${{ matrix.tests }}
         env:
-          PD_ADDRS: 127.0.0.1:2379
+          TEST_PD_ADDRS: 127.0.0.1:2379
           KEYSPACE: ${{ matrix.keyspace }}
           DISPOSABLE_CLUSTER: ${{ matrix.disposable }}

@@ -115,9 +115,8 @@ async fn the_same_function_runs_on_every_cluster() -> Result<()> {
         });
     }
 
-    match std::env::var("PD_ADDRS") {
-        Ok(pd) => assert_eq!(sell_out(&tikv::connect(pd).await?).await?, 3),
-        Err(_) => println!("PD_ADDRS is not set: no real cluster"),
-    }
+    let served = GrpcCluster::builder().start().await.unwrap();
+    let pd = std::env::var("TEST_PD_ADDRS").unwrap_or(served.pd_address().to_string());
+    assert_eq!(sell_out(&tikv::connect(pd).await?).await?, 3);
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Compares `tikv export` with a bare scan, and `tikv import` with concurrent `batch_put`.
 //!
 //! `cargo bench -p tikv-cli --bench copy -- [ROWS]...` uses a simulated cluster in this process, or the cluster at
-//! `PD_ADDRS`, in which it destroys the keys that begin with `tikv-bench/copy/`. Memory is measured only on Linux.
+//! `TEST_PD_ADDRS`, in which it destroys the keys that begin with `tikv-bench/copy/`.
+//! Memory is measured only on Linux.
 
 use std::error::Error;
 use std::process::{Command, Stdio};
@@ -54,7 +55,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 /// The time of the library, and the time and memory of the command: for reading, then for writing.
 async fn round(rows: usize, is_binary: bool) -> Result<[f64; 6], Box<dyn Error>> {
     let served = GrpcCluster::builder().start().await?;
-    let pd = std::env::var("PD_ADDRS").unwrap_or_else(|_| served.pd_address().to_string());
+    let pd = std::env::var("TEST_PD_ADDRS").unwrap_or_else(|_| served.pd_address().to_string());
     let (client, folder) = (tikv::connect(&*pd).await?, tempfile::tempdir()?);
     let file = folder.path().join("export.jsonl").display().to_string();
     let destroy = async || {

@@ -369,11 +369,11 @@ async fn a_range_is_destroyed() {
     assert_eq!(get(&client, "k15").await.as_deref(), Some("v"));
 }
 
-/// Runs on the cluster of `PD_ADDRS` if that is set.
+/// Runs on the cluster of `TEST_PD_ADDRS` if that is set.
 #[tokio::test(flavor = "multi_thread")]
 async fn both_clients_read_each_others_empty_values() {
     let mock = cluster(&[]).await;
-    let pd = match std::env::var("PD_ADDRS") {
+    let pd = match std::env::var("TEST_PD_ADDRS") {
         Ok(addresses) => addresses.split(',').map(str::to_owned).collect(),
         Err(_) => mock.pd_endpoints(),
     };

@@ -2,12 +2,14 @@
 //!
 //! | variable | meaning |
 //! |---|---|
-//! | `PD_ADDRS` | `host:port`, several separated by commas. Without it, each test serves a `tikv-mock` cluster |
+//! | `TEST_PD_ADDRS` | `host:port`, several separated by commas. Without it, each test serves a `tikv-mock` cluster |
 //! | `SERVER_VERSION` | the version of that `tikv-mock` cluster, such as `8.5.0`; default `master` |
 //! | `KEYSPACE` | the keyspace, in a cluster with API v2 |
 //! | `DISPOSABLE_CLUSTER` | `1` lets tests advance the GC safe point and the external timestamp of that cluster. Otherwise they serve their own. `--include-ignored` adds GC rounds, of 100 s each |
 //! | `TRANSFERS` | how many transfers each caller of `transfers` attempts |
 //! | `FEED_SECONDS` | how long the writers of `feed` run. It needs `DISPOSABLE_CLUSTER` |
+//!
+//! No test reads `PD_ADDRS`: it is the command line's variable, and may name a production cluster.
 //!
 //! The tests leave keys and regions behind, mostly under `real/`.
 //!
@@ -57,7 +59,7 @@ struct Target {
 impl Target {
     async fn new() -> Self {
         let mut config = Config::default();
-        if let Some(pd) = variable("PD_ADDRS") {
+        if let Some(pd) = variable("TEST_PD_ADDRS") {
             config.keyspace = variable("KEYSPACE").as_deref().map(Into::into);
             let pd = pd
                 .split(',')
@@ -70,6 +72,7 @@ impl Target {
                 _mock: None,
             };
         }
+        println!("running on tikv-mock: TEST_PD_ADDRS is not set");
         Self::mock().await
     }
 
@@ -204,4 +207,23 @@ async fn has_no_locks(client: &TransactionClient, prefix: &Prefix) -> Result<boo
         .try_next()
         .await?
         .is_none())
+}
+
+#[test]
+fn the_cluster_of_the_command_line_is_not_used() {
+    let pd = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    pd.set_nonblocking(true).unwrap();
+    let mut suite = std::process::Command::new(std::env::current_exe().unwrap());
+    suite.env("PD_ADDRS", pd.local_addr().unwrap().to_string());
+    let ended = suite
+        .env_remove("TEST_PD_ADDRS")
+        .arg("one_call::")
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&ended.stdout);
+    assert!(pd.accept().is_err(), "a test has connected");
+    assert!(
+        ended.status.success() && !printed.contains(" 0 passed"),
+        "{printed}"
+    );
 }
