@@ -323,10 +323,12 @@ fn a_follower_serves_look_ups_on_every_version() {
         let run = calm(&[]).configure(|config| config.pd_members = 3);
         run.server_version(version).run(async |sim| {
             let client = crate::client_with(&sim, |config| config.pd.follower_reads = true).await?;
-            sim.with_cluster(|cluster, _| cluster.pd_mut().freeze_followers(true));
-            report(&sim, &split_at(&sim, &["c"]));
-            // Only the followers still have the whole region.
-            assert!(client.regions().locate("a").await?.range.contains(b"z"));
+            sim.cluster().on_request(|request| {
+                let is_for_leader = request.message.metadata().is_empty();
+                assert!(!(request.command == "BatchScanRegions" && is_for_leader));
+                None
+            });
+            client.get("a").await?;
             Ok(())
         });
     }

@@ -22,7 +22,8 @@ fn count_scans(sim: &Sim, delay: Option<Duration>) -> impl Fn() -> u32 + use<> {
     let count = Arc::new(AtomicU32::new(0));
     let seen = count.clone();
     sim.cluster().on_request(move |request| {
-        let is_scan = request.command.contains("ScanRegions");
+        // A lookup of single keys has no limit.
+        let is_scan = matches!(request.message, tikv_core::wire::Command::BatchScanRegions(it) if it.limit > 0);
         seen.fetch_add(is_scan.into(), Ordering::Relaxed);
         delay.filter(|_| is_scan).map(Failure::Delay)
     });
