@@ -260,7 +260,12 @@ impl PdClient {
             Err(error) if is_unimplemented(&error) => {
                 let method = path.rsplit('/').next().unwrap_or(path);
                 self.support.on_unimplemented(method);
-                Err(unsupported_by_pd(Feature::PdRequest(method), leader))
+                let feature = match method {
+                    // Every supported PD has it, and no key can be located without it.
+                    "BatchScanRegions" => Feature::MinimumVersion,
+                    _ => Feature::PdRequest(method),
+                };
+                Err(unsupported_by_pd(feature, leader))
             }
             Err(error) => {
                 if let Some(message) = refusal(&error) {
