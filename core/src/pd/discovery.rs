@@ -147,7 +147,7 @@ impl PdClient {
             return;
         }
         self.queried_at.store(now.as_nanos(), Ordering::Relaxed);
-        // The leader may have been upgraded in place. Finding out costs a request, so once a minute.
+        // The leader may have been upgraded in place. The check costs a request, so it is rare.
         let minute = |at: Instant| at.as_millis() / 60_000;
         if minute(now) != minute(queried_at) {
             self.support.reset();
