@@ -146,17 +146,23 @@ impl Mistake {
             .find(|row| row.name == self.name())
     }
 
-    /// A run of this workload and seed with the mistake made, if it fails.
+    /// A run of this workload and seed with the mistake made, if it fails. As in all runs of the
+    /// table, servers take no time.
     pub fn try_run(self, workload: Workload, seed: u64) -> Option<Found> {
+        self.try_run_with(false, workload, seed)
+    }
+
+    fn try_run_with(self, server_timing: bool, workload: Workload, seed: u64) -> Option<Found> {
         let limits = RunLimits::faults(self.faults());
-        let run = workload.simulation_on(self.server_version(), seed, &limits);
+        let run =
+            workload.simulation_with(Some(server_timing), self.server_version(), seed, &limits);
         let result = Mistake::with(Some(self), || workload.try_run(run));
         result.err().map(|failure| Found { workload, failure })
     }
 
     /// The run of the table if that still finds the mistake, else the first of these seeds that
     /// does: of the same workload, or else of any.
-    pub fn search(self, seeds: Range<u64>) -> Option<Found> {
+    pub fn search(self, seeds: Range<u64>, server_timing: bool) -> Option<Found> {
         let known = self.row().into_iter();
         let like_known = known.flat_map(|Row { workload, seed, .. }| {
             let seeds = std::iter::once(seed).chain(seeds.clone());
@@ -166,8 +172,9 @@ impl Mistake {
             .clone()
             .flat_map(|seed| Workload::ALL.iter().map(move |&workload| (workload, seed)));
         like_known
-            .chain(any)
-            .find_map(|(workload, seed)| self.try_run(workload, seed))
+            // No mistake needs it, and it is costly on servers that take no time.
+            .chain(any.filter(|(workload, _)| *workload != Workload::Progress))
+            .find_map(|(workload, seed)| self.try_run_with(server_timing, workload, seed))
     }
 }
 

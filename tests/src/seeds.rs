@@ -15,6 +15,8 @@ pub struct KnownSeed {
     pub faults: Faults,
     /// The version of all servers; `None` if the seed draws versions.
     pub version: Option<ServerVersion>,
+    /// `Some(false)` if it failed on servers that take no time.
+    pub server_timing: Option<bool>,
     /// What went wrong.
     pub why: String,
 }
@@ -32,10 +34,15 @@ pub fn known() -> Result<Vec<KnownSeed>, String> {
 /// without them, all. Without a version, the seed draws versions. Empty lines and comments are skipped.
 ///
 /// A line `+ faults` takes these faults from the seeds above it, whose runs they would change.
+/// `+ server-timing` does the same for the timing of real servers.
 fn parse(text: &str) -> Result<Vec<KnownSeed>, String> {
     let mut known: Vec<KnownSeed> = Vec::new();
     for line in text.lines() {
-        if let Some(added) = line.strip_prefix('+') {
+        if line == "+ server-timing" {
+            for seed in &mut known {
+                seed.server_timing = Some(false);
+            }
+        } else if let Some(added) = line.strip_prefix('+') {
             let added: Faults = added.trim().parse()?;
             for seed in &mut known {
                 seed.faults = added.iter().fold(seed.faults, Faults::without);
@@ -68,6 +75,7 @@ fn parse_seed(line: &str) -> Result<KnownSeed, String> {
         workload: workload.parse()?,
         faults: faults.map_or(Ok(Faults::all()), str::parse)?,
         version: version.transpose().map_err(|error| error.to_string())?,
+        server_timing: None,
         why: why.trim().to_owned(),
     })
 }
@@ -86,6 +94,9 @@ mod tests {
         let known = parse("7 bank split,merge # a\n+ merge\n8 bank # b\n").unwrap();
         assert_eq!(known[0].faults.to_string(), "split");
         assert_eq!(known[1].faults, Faults::all());
+        let known = parse("7 bank # a\n+ server-timing\n8 bank # b\n").unwrap();
+        assert_eq!(known[0].server_timing, Some(false));
+        assert_eq!(known[1].server_timing, None);
     }
 
     #[test]

@@ -19,6 +19,7 @@
 //! - `constant_total::constant_total`: every snapshot of a range has the same total.
 //! - `feed::exact_batches`: each batch of a change feed has exactly the commits up to its
 //!   checkpoint.
+//! - `progress`: no call starves, or waits for a server that it does not need.
 //! - `raw::reads_are_current`: a raw read returns a value that was current while it ran.
 //! - `raw::no_lost_write`: an acknowledged raw write was applied while its call ran.
 //! - `raw::linearizable`: raw calls on one key are linearizable.
@@ -62,6 +63,8 @@ pub mod isolation;
 pub mod leftover_locks;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod linearizable;
+#[cfg(any(test, feature = "workloads"))]
+pub(crate) mod progress;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod queue;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -251,6 +251,12 @@ impl ClusterState {
         id
     }
 
+    /// Allocates an id for a request that the host keeps waiting.
+    #[cfg(feature = "sim")]
+    pub(crate) fn next_waiter_id(&mut self) -> WaiterId {
+        self.lock_waits.next_waiter_id()
+    }
+
     /// When the next delayed request is executed.
     pub(super) fn next_delayed_ms(&self) -> Option<u64> {
         let delayed = self.request_hooks.delayed.iter();

@@ -96,9 +96,9 @@ impl Round {
         let _entered = runtime.enter();
         let of_clients = Faults::none().with(Fault::ClientCrash);
         let limits = RunLimits::faults(of_clients.with(Fault::DropFuture));
-        let run = self
-            .workload
-            .simulation_on(Some(self.version), self.seed, &limits);
+        let run =
+            self.workload
+                .simulation_with(Some(false), Some(self.version), self.seed, &limits);
         let run = run.event_log(event_log).configure(|config| {
             (config.fault_duration, config.time_limit) = (self.fault_duration, TIME_LIMIT);
         });

@@ -27,6 +27,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `fault_plan`, `config` | the faults, the cluster and the network that a seed draws |
+//! | `timing` | the timing and the limits of real servers, for the built-in workloads |
 //! | `digest`, `trace` | digest, coverage, event log, HTML timeline |
 //! | `protocol_checks` | checks of the requests that clients send |
 //! | `lock_expiry` | the check that no lock expires in a run without faults |
@@ -66,6 +67,7 @@ pub(crate) mod state;
 pub(crate) mod survivors;
 #[cfg(test)]
 mod tests;
+pub(crate) mod timing;
 pub(crate) mod trace;
 #[cfg(any(test, feature = "workloads"))]
 mod workload_support;

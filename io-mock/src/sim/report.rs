@@ -13,6 +13,7 @@ use crate::sim::fault_plan::events::FaultEvent;
 use crate::sim::runtime::executor::HaltReason;
 use crate::sim::runtime::panics;
 use crate::sim::state::SimState;
+use crate::sim::timing::Timing;
 use crate::sim::trace::coverage::Coverage;
 use crate::sim::trace::recorder::Stats;
 
@@ -84,6 +85,7 @@ pub struct Failure {
     pub fault_events: Vec<(Instant, FaultEvent)>,
     /// The versions that the seed drew.
     versions: Option<String>,
+    timing: Timing,
     replay: Option<String>,
 }
 
@@ -185,6 +187,7 @@ impl Failure {
             pending,
             fault_events: state.fault_events.happened().to_vec(),
             versions,
+            timing: state.service.timing,
             replay,
         }
     }
@@ -197,6 +200,9 @@ impl fmt::Display for Failure {
         writeln!(f, "  at {} ms", self.at.as_millis())?;
         for line in config.to_string().lines().chain(self.versions.as_deref()) {
             writeln!(f, "  {line}")?;
+        }
+        if self.timing != Timing::default() {
+            writeln!(f, "  {}", self.timing)?;
         }
         if let Some(hint) = self.kind.hint() {
             writeln!(f, "  hint: {hint}")?;

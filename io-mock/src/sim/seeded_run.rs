@@ -16,6 +16,7 @@ use super::runtime::runner::Runner;
 use super::shrink::RunLimits;
 use super::state::faults::upgrade::DrawnVersions;
 use super::state::{EPOCH_MS, Shared, SimState};
+use super::timing::Timing;
 use super::trace::html_timeline::{Form, HtmlTimeline};
 use super::trace::recorder::TraceRecorder;
 use crate::check::Violation;
@@ -34,6 +35,7 @@ pub struct SeededRun {
     versions: StartVersions,
     draws_versions: bool,
     upgrades: bool,
+    timing: Timing,
     calm: bool,
     allows_tokio: bool,
     event_log: Option<Box<dyn Write + Send>>,
@@ -53,6 +55,7 @@ impl SeededRun {
             versions: StartVersions::default(),
             draws_versions: false,
             upgrades: true,
+            timing: Timing::default(),
             calm: false,
             allows_tokio: true,
             event_log: None,
@@ -138,6 +141,13 @@ impl SeededRun {
     pub(crate) fn fault_free(mut self) -> Self {
         self.upgrades = false;
         self.allow(Faults::none())
+    }
+
+    /// Gives the servers a timing and limits.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn timing(mut self, timing: Timing) -> Self {
+        self.timing = timing;
+        self
     }
 
     /// Starts no tokio runtime, which only costs time if the application does not use it.
@@ -261,6 +271,7 @@ impl SeededRun {
         recorder.timeline = self.timeline.is_some().then(HtmlTimeline::default);
         let shared = Shared::new(SimState::new(config, cluster, recorder));
         shared.lock().faults.upgrade = upgrade;
+        shared.lock().set_timing(self.timing);
         let mut runner = Runner::new(&shared, self.allows_tokio);
         if !self.calm {
             shared.lock().start_faults();
@@ -272,7 +283,7 @@ impl SeededRun {
         let result = match ended {
             Ok(Ok(Ok(()))) => {
                 let state = shared.lock();
-                match mistake(&state.cluster) {
+                match mistake(&state.cluster).or_else(|| state.faults.pd_crash.clone()) {
                     None => Ok(Report::of(&state)),
                     Some(violation) => Err(FailureKind::Violation(violation)),
                 }

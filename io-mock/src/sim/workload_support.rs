@@ -14,6 +14,7 @@ use crate::sim::lock_expiry::LockExpiry;
 use crate::sim::runtime::driver::SimDriver;
 use crate::sim::state::Phase;
 use crate::sim::survivors::{AnyClient, Connected};
+use crate::sim::timing::Timing;
 
 /// A lock is resolved within so many messages.
 const MESSAGES_TO_RESOLVE: u32 = 8;
@@ -30,6 +31,16 @@ impl Sim {
             && upgrade.is_none_or(|upgrade| upgrade.targets.is_empty())
     }
 
+    /// The timing and the limits of the servers.
+    pub(crate) fn timing(&self) -> Timing {
+        self.shared.lock().service.timing
+    }
+
+    /// The longest time of a message and the write that it causes, without faults and queues.
+    pub(crate) fn message_time_max(&self) -> Duration {
+        self.config().latency.max + self.timing().write_max()
+    }
+
     /// Whether the seed has drawn the versions of the servers.
     pub(crate) fn has_drawn_versions(&self) -> bool {
         self.shared.lock().faults.upgrade.is_some()
@@ -39,9 +50,8 @@ impl Sim {
     /// clients then stay open until the run ends.
     pub(crate) fn watch_lock_expiry(&self) {
         if self.is_fault_free() {
-            let mut state = self.shared.lock();
-            let margin = state.config.latency.max * MESSAGES_TO_RESOLVE;
-            state.lock_expiry = Some(LockExpiry::new(margin));
+            let margin = self.message_time_max() * MESSAGES_TO_RESOLVE;
+            self.shared.lock().lock_expiry = Some(LockExpiry::new(margin));
         }
     }
 

@@ -15,6 +15,8 @@
 //! - `mixed`: all kinds of reads and writes on few keys. Checks: all rules for transactions.
 //! - `pipelined_load`: large pipelined transactions beside small ones. Checks: all rules for
 //!   transactions.
+//! - `progress`: callers that compete for a key, beside a server in trouble. Checks: none starves
+//!   or waits for a server that it does not need; timeouts hold; overload gives definite errors.
 //! - `queues`: put items in and take them out under pessimistic locks. Checks: each item is taken
 //!   once, in its order; all rules for transactions.
 //! - `raw_register`: raw reads, writes and deletions. Checks: all rules for raw calls.
@@ -29,7 +31,8 @@
 //! and clients crash.
 //!
 //! The seed also draws the versions of the servers, and rolling upgrades. A client may refuse
-//! only a call that uses a feature, and only while a server lacks that.
+//! only a call that uses a feature, and only while a server lacks that. Except in `feed`, it
+//! draws the timing and the limits of real servers, too (`sim::timing`).
 //!
 //! # Runs without faults
 //!
@@ -63,6 +66,7 @@ pub mod healing;
 pub mod mixed;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod pipelined_load;
+mod progress;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod queues;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -90,6 +94,7 @@ pub use self::recorded_client::{BoxedWork, RecordedClient, RecordedTransaction};
 
 use crate::check::{CheckResult, Violation};
 use crate::cluster::version::ServerVersion;
+use crate::sim::timing::Timing;
 use crate::sim::{
     Failure, Fault, Faults, Report, RunLimits, SeededRun, Sim, SimConfig, SimRng, Simulation,
 };
@@ -102,7 +107,7 @@ macro_rules! workloads {
         #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
         pub enum Workload {
             $(
-                #[doc = concat!("See [`", stringify!($module), "`].")]
+                #[doc = concat!("The workload `", $name, "`.")]
                 $workload,
             )*
         }
@@ -149,6 +154,7 @@ workloads! {
     TxnRegister = txn_register, "txn-register";
     Healing = healing, "healing";
     Feed = feed, "feed";
+    Progress = progress, "progress";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the
@@ -207,7 +213,7 @@ where
 /// Waits until the clients have removed the locks of their transactions, all of which have ended.
 async fn owners_remove_all_locks(sim: &Sim) -> CheckResult {
     // A request that was given up may still take a lock.
-    sim.sleep(sim.config().latency.max * 4).await;
+    sim.sleep(sim.message_time_max() * 4).await;
     for _ in 0..CLEANUP_SECS_MAX {
         if sim.held_locks().is_empty() {
             break;
@@ -235,6 +241,19 @@ impl Workload {
         seed: u64,
         limits: &RunLimits,
     ) -> SeededRun {
+        self.simulation_with(None, version, seed, limits)
+    }
+
+    /// As [`simulation_on`](Workload::simulation_on). `server_timing` says whether the seed draws
+    /// the timing and the limits of real servers; `None` leaves that to the workload.
+    pub fn simulation_with(
+        self,
+        server_timing: Option<bool>,
+        version: Option<ServerVersion>,
+        seed: u64,
+        limits: &RunLimits,
+    ) -> SeededRun {
+        let timed = server_timing.map_or(String::new(), |it| format!(" --server-timing {it}"));
         let (run, pinned) = match version {
             Some(version) => (
                 Simulation::seed(seed).server_version(version),
@@ -243,7 +262,7 @@ impl Workload {
             None => (Simulation::seed(seed).draw_versions(), String::new()),
         };
         let replay = format!(
-            "cargo run --release -p tikv-tests --bin sim -- --seed {seed} --workload {self}{pinned}{limits}"
+            "cargo run --release -p tikv-tests --bin sim -- --seed {seed} --workload {self}{pinned}{timed}{limits}"
         );
         let limits = RunLimits {
             faults: self.survives(limits.faults),
@@ -256,14 +275,21 @@ impl Workload {
         let run = match self {
             Workload::Admin => admin::configure(run),
             Workload::Feed => feed::draw_cluster(run),
+            Workload::Progress => run.fault_free().configure(progress::configure),
             _ => run,
         };
+        let timing = match (self, server_timing) {
+            (_, Some(false)) | (Workload::Feed, None) => Timing::default(),
+            (Workload::Progress, _) => Timing::full(run.config()),
+            _ => Timing::draw(run.config()),
+        };
         let run = run
+            .timing(timing)
             .limits(&limits)
             .without_tokio()
             .start_without_faults()
             .split_keys(self.split_keys())
-            .configure(|config| self.configure(config))
+            .configure(|config| self.configure(config, timing))
             .replay_command(replay);
         match self {
             Workload::Healing => healing::configure(run),
@@ -287,7 +313,10 @@ impl Workload {
     }
 
     /// Changes what the seed drew, where a workload needs it.
-    fn configure(self, config: &mut SimConfig) {
+    fn configure(self, config: &mut SimConfig, timing: Timing) {
+        // No client can keep a lock alive that expires before a heartbeat is written.
+        let heartbeat = config.latency.max + timing.write_max();
+        config.managed_lock_ttl = config.managed_lock_ttl.max(heartbeat * 8);
         let rng = &mut SimRng::stream(config.seed, "client options");
         (config.indirect_routes, config.latches) = (rng.below(4) == 0, rng.below(8) == 0);
         if config.faults.faults() == Faults::none() {
@@ -313,7 +342,10 @@ impl Workload {
 
     /// Runs the workload and all checks.
     pub(crate) async fn check(self, sim: Sim) -> CheckResult {
-        sim.watch_lock_expiry();
+        // That workload has outages of its own, in which locks expire.
+        if self != Workload::Progress {
+            sim.watch_lock_expiry();
+        }
         healing::keep_survivors(&sim);
         self.work(sim.clone()).await?;
         sim.check_lock_expiry()?;

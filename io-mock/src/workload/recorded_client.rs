@@ -371,6 +371,7 @@ pub(super) async fn read_latest(
     let may_be_stale = !sim
         .oldest_store_version()
         .has(Feature::LatestReadWaitsForOnePhase)
+        && sim.config().faults.faults().contains(Fault::AsyncApply)
         && sim.with_cluster(|cluster, _| {
             let region = cluster.regions().find(&encode(key));
             region.is_some_and(|region| !region.unapplied_writes.is_empty())

@@ -52,7 +52,7 @@ struct Options {
     /// Many seeds, `A..B` without B.
     #[arg(long, value_parser = range)]
     seeds: Option<Range<u64>>,
-    /// admin, append, bank, combined, feed, gc, healing, mixed, pipelined-load, queues, raw-register, replica-reads, scans, txn-register or write-skew.
+    /// admin, append, bank, combined, feed, gc, healing, mixed, pipelined-load, progress, queues, raw-register, replica-reads, scans, txn-register or write-skew.
     #[arg(long, default_value_t = Workload::Bank)]
     workload: Workload,
     /// Allow only these faults, by name, separated by commas.
@@ -62,6 +62,10 @@ struct Options {
     /// upgrades; with --mutate, the default is the version that shows the mistake.
     #[arg(long, value_name = "VERSION")]
     server_version: Option<ServerVersion>,
+    /// Whether the seed draws the timing and the limits of real servers. By default it does, except for feed
+    /// and with --mutate.
+    #[arg(long, value_name = "BOOL")]
+    server_timing: Option<bool>,
     /// Build in a mistake; `list` names them, `all` finds each.
     #[arg(long)]
     mutate: Option<String>,
@@ -127,6 +131,7 @@ fn main() -> ExitCode {
                 seed,
                 workload: options.workload,
                 version: options.version(mistake),
+                server_timing: options.server_timing(mistake),
                 limits: options.limits(mistake),
             };
             many(&options, mistake, seeds.clone().map(run).collect())
@@ -137,6 +142,7 @@ fn main() -> ExitCode {
                     seed: known.seed,
                     workload: known.workload,
                     version: options.server_version.or(known.version),
+                    server_timing: options.server_timing.or(known.server_timing),
                     limits: RunLimits::faults(options.faults.unwrap_or(known.faults)),
                 });
                 many(&options, mistake, runs.collect())
@@ -199,12 +205,16 @@ fn search(name: &str) -> ExitCode {
 fn all_mistakes(options: &Options) -> ExitCode {
     let seeds = options.seeds.clone().unwrap_or(SEEDS);
     let mistakes: Vec<Mistake> = Mistake::all().collect();
+    let server_timing = options.server_timing.unwrap_or(false);
     let mut missed = 0;
     for some in mistakes.chunks(options.jobs()) {
         thread::scope(|scope| {
             let search = |&mistake: &Mistake| {
                 let seeds = seeds.clone();
-                (mistake, scope.spawn(move || mistake.search(seeds)))
+                (
+                    mistake,
+                    scope.spawn(move || mistake.search(seeds, server_timing)),
+                )
             };
             let searches: Vec<_> = some.iter().map(search).collect();
             for (mistake, search) in searches {
@@ -242,6 +252,10 @@ impl Options {
             .or(mistake.and_then(Mistake::server_version))
     }
 
+    fn server_timing(&self, mistake: Option<Mistake>) -> Option<bool> {
+        self.server_timing.or(mistake.map(|_| false))
+    }
+
     fn limits(&self, mistake: Option<Mistake>) -> RunLimits {
         let faults = self.faults.or(mistake.map(Mistake::faults));
         RunLimits {
@@ -262,13 +276,16 @@ struct Run {
     seed: u64,
     workload: Workload,
     version: Option<ServerVersion>,
+    server_timing: Option<bool>,
     limits: RunLimits,
 }
 
 impl Run {
     /// Makes it in these bounds, on this thread.
     fn within(&self, mistake: Option<Mistake>, limits: &RunLimits) -> Result<Report, Box<Failure>> {
-        let run = self.workload.simulation_on(self.version, self.seed, limits);
+        let run =
+            self.workload
+                .simulation_with(self.server_timing, self.version, self.seed, limits);
         Mistake::with(mistake, || self.workload.try_run(run))
     }
 }
@@ -276,7 +293,8 @@ impl Run {
 fn one(options: &Options, mistake: Option<Mistake>, seed: u64) -> ExitCode {
     let (workload, limits) = (options.workload, options.limits(mistake));
     let version = options.version(mistake);
-    let mut simulation = workload.simulation_on(version, seed, &limits);
+    let server_timing = options.server_timing(mistake);
+    let mut simulation = workload.simulation_with(server_timing, version, seed, &limits);
     println!("seed {seed} {workload}\n{}", simulation.config());
     if let Some(versions) = simulation.drawn_versions() {
         println!("{versions}");
@@ -303,6 +321,7 @@ fn one(options: &Options, mistake: Option<Mistake>, seed: u64) -> ExitCode {
                 seed,
                 workload,
                 version,
+                server_timing,
                 limits,
             };
             make_smaller(options, mistake, &run, failure);

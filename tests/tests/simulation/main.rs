@@ -102,7 +102,7 @@ fn a_failing_run_is_made_smaller() {
     let mistake: Mistake = "repeat-swaps".parse().unwrap();
     let Row { workload, seed, .. } = mistake.row().expect("the mistake is in the table");
     let try_run = |limits: &RunLimits| {
-        let run = workload.simulation_on(mistake.server_version(), seed, limits);
+        let run = workload.simulation_with(Some(false), mistake.server_version(), seed, limits);
         Mistake::with(Some(mistake), || workload.try_run(run)).err()
     };
     let limits = RunLimits::faults(mistake.faults());

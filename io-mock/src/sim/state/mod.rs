@@ -13,6 +13,7 @@ mod event_queue;
 pub(crate) mod faults;
 mod planted;
 mod recovery;
+mod service_times;
 mod stale_reads;
 pub(crate) mod transport;
 
@@ -45,6 +46,7 @@ use crate::sim::rng::SimRng;
 use crate::sim::state::event_queue::EventQueue;
 use crate::sim::state::faults::effect::FaultEffect;
 use crate::sim::state::faults::state::FaultState;
+use crate::sim::state::service_times::ServiceTimes;
 use crate::sim::state::transport::batch_stream::{StreamEvent, Streams};
 use crate::sim::state::transport::feed_calls::{FeedCalls, FeedEvent};
 use crate::sim::state::transport::http_calls::HttpCalls;
@@ -100,6 +102,7 @@ pub(crate) struct SimState {
     pub(crate) streams: Streams,
     pub(crate) tso_streams: TsoStreams,
     pub(crate) lock_waits: LockWaits,
+    pub(crate) service: ServiceTimes,
     pub(crate) nodes: AddressBook,
     /// When to check deadlines again.
     next_look: Instant,
@@ -140,6 +143,8 @@ pub(crate) enum Event {
     Feed(FeedEvent),
     /// A timer of the cluster may be due, such as the timeout of a lock wait.
     EndWaits,
+    /// A server continues with a request that takes time.
+    Service(WaiterId),
     /// A sleep ends.
     Wake(Waiter),
     /// A recurring fault happens.
@@ -161,7 +166,7 @@ struct Clients {
 pub(crate) enum ServeResult {
     /// A response or an error.
     Reply(Result<Response, TransportError>),
-    /// The request waits for a lock.
+    /// The request waits for a lock, or takes time.
     Waiting(WaiterId),
     /// There will be no response.
     Dropped,
@@ -203,6 +208,7 @@ impl SimState {
             streams: Streams::new(&config),
             tso_streams: TsoStreams::new(&config),
             lock_waits: LockWaits::default(),
+            service: ServiceTimes::new(config.seed),
             nodes,
             next_look: Instant::ZERO,
             clients: Clients {
@@ -507,6 +513,7 @@ impl SimState {
             Event::Stream(event) => self.stream_event(event),
             Event::Tso(event) => self.tso_event(event),
             Event::Feed(event) => self.feed_event(event),
+            Event::Service(ticket) => self.continue_service(ticket),
             Event::EndWaits => self.end_waits(),
             Event::Wake(waiter) => {
                 self.recorder.woke(self.now, waiter.call);
@@ -533,8 +540,8 @@ impl SimState {
         }
     }
 
-    /// Executes a request that has arrived at its node.
-    pub(crate) fn serve(
+    /// Executes a request at once.
+    fn execute(
         &mut self,
         client: ClientId,
         node: Node,
@@ -565,7 +572,12 @@ impl SimState {
         let region = asked.context.map(|context| context.region_id);
         let region = region.filter(|_| by_locks && stepping.is_none());
         let early = region.filter(|&region| self.begin_async_apply(region));
+        let is_usual = early.is_none() && stepping.is_none() && death.is_none();
+        let slow = is_usual.then(|| self.begin_slow_write(asked)).flatten();
         let mut answer = self.handle(now_ms, node, whole, address);
+        if let Some(region) = slow {
+            self.cluster.resume_apply(region);
+        }
         if let Some(region) = early {
             let response = match &answer {
                 Ok(CommandReply::Ready(response)) => Some(response),
@@ -673,6 +685,7 @@ impl SimState {
     /// Makes a node unreachable.
     pub(crate) fn take_down(&mut self, node: Node, down: Outage) {
         self.network.take_down(node, down);
+        self.abort_service(node);
         match down {
             Outage::ConnectionRefused => self.reset_node(node),
             Outage::Blackhole => {

@@ -35,6 +35,7 @@ impl SimState {
             Event::Arrive(_)
             | Event::Answer(_)
             | Event::Http(_)
+            | Event::Service(_)
             | Event::Stream(_)
             | Event::Tso(_)
             | Event::FaultEffect(_) => true,

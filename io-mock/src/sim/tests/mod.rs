@@ -1,6 +1,7 @@
 //! Tests of the simulator itself.
 
 mod raw_client;
+mod timing;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

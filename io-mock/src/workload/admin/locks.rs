@@ -166,7 +166,7 @@ async fn meet(
         _ => false,
     };
     let took = sim.now() - began;
-    let is_late = sim.is_fault_free() && took > wait + sim.config().latency.max * MESSAGES_MAX;
+    let is_late = sim.is_fault_free() && took > wait + sim.message_time_max() * MESSAGES_MAX;
     admin.require(is_right && !is_late, || {
         format!("a write with `{name}` may wait for {wait:?}, and gave {ended:?} after {took:?}")
     });
@@ -199,7 +199,7 @@ async fn release(admin: &mut Admin, client: &TransactionClient, held: &Key) -> R
 pub(super) async fn remove_all(admin: &mut Admin) -> Result<()> {
     let (locks, caller) = (admin.transactions().await?.locks(), admin.caller_of_steps());
     // A prewrite that was given up may still be in flight.
-    admin.sim.sleep(admin.sim.config().latency.max * 4).await;
+    admin.sim.sleep(admin.sim.message_time_max() * 4).await;
     call!(caller, locks.resolve(table(admin).range()).roll_back_open()).await?;
     Ok(())
 }

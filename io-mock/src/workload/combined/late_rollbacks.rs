@@ -68,7 +68,7 @@ pub(super) async fn run(sim: &Sim) -> CheckResult {
         }
     }
     // The rollbacks of the last step may not have left yet.
-    sim.sleep(sim.config().latency.max * 8).await;
+    sim.sleep(sim.message_time_max() * 8).await;
     sim.cluster().on_request(|_| None);
     let longest = *lock(&arrived);
     sim.sleep(longest + Duration::from_secs(1)).await;

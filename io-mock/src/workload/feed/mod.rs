@@ -39,6 +39,7 @@ use super::{owners_remove_all_locks, resolve_twice, write_first};
 use crate::ServerVersion;
 use crate::check::{self, CheckResult, GroundTruth, Violation};
 use crate::sim::state::faults::keyspace::ENABLING_NOTICED;
+use crate::sim::timing::Timing;
 use crate::sim::{Fault, Faults, SeededRun, Sim, SimConfig, SimRng};
 
 const KEYSPACE: &str = "tenant";
@@ -50,7 +51,7 @@ const GC_RUN: Duration = Duration::from_secs(300);
 const BARRIER_TTL: Duration = Duration::from_secs(240);
 /// The same beside [`Fault::Gc`], which moves the cluster's clock by ten minutes each time.
 const LONG_BARRIER_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// The interval between the removals of missing locks that no feed can remove.
+/// The interval between the removals of missing locks that feeds do not remove.
 const MISSING_LOCKS_INTERVAL: Duration = Duration::from_secs(15);
 /// The most attempts to resolve the last locks, and the pause between them.
 const RESOLVE_ATTEMPTS: (u32, Duration) = (30, Duration::from_secs(5));
@@ -253,7 +254,11 @@ async fn collect(sim: &Sim, keep: Duration) -> Infallible {
     }
 }
 
+/// Repairs the stores for the feeds, except with the timing of real servers.
 async fn clear_missing_locks(sim: &Sim) -> Infallible {
+    if sim.timing() != Timing::default() {
+        return std::future::pending().await;
+    }
     loop {
         sim.sleep(MISSING_LOCKS_INTERVAL).await;
         service_faults::clear_shared_missing_locks(sim);

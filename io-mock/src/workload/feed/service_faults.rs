@@ -124,8 +124,8 @@ fn end(fault: ServiceFault, service: &ChangeDataControl) {
     }
 }
 
-/// Removes the missing locks of the stores on which a region has several subscribers. No feed can
-/// do that: a store remembers such a lock until the last of them has left.
+/// Removes the missing locks of the stores on which a region has several subscribers. A store
+/// remembers such a lock until the last of them has left, and feeds stop until then.
 pub(super) fn clear_shared_missing_locks(sim: &Sim) {
     let (service, mut seen) = (sim.cluster().change_data(), BTreeSet::new());
     for registration in service.registrations() {

@@ -26,11 +26,14 @@ pub struct Tso {
     pub(super) logical: u64,
     /// All allocated timestamps are below this one.
     pub(super) saved: u64,
+    /// The interval at which the physical part follows the clock; 0 for always.
+    tick_ms: u64,
 }
 
 impl Tso {
     /// Allocates `count` timestamps with the same physical part, and returns the last one.
     fn next(&mut self, now_ms: u64, count: u64) -> (u64, u64) {
+        let now_ms = now_ms - now_ms % self.tick_ms.max(1);
         if now_ms > self.physical {
             self.physical = now_ms;
             self.logical = 0;
@@ -48,6 +51,12 @@ impl Tso {
 }
 
 impl Pd {
+    /// Sets the interval at which the physical part advances.
+    #[cfg(feature = "sim")]
+    pub(crate) fn set_tso_tick(&mut self, tick_ms: u64) {
+        self.tso.tick_ms = tick_ms;
+    }
+
     /// Allocates one timestamp.
     pub fn next_tso(&mut self, now_ms: u64) -> u64 {
         let (physical, logical) = self.tso.next(now_ms, 1);

@@ -14,6 +14,8 @@ pub(crate) enum FaultEffect {
     CloseStore(StoreId),
     /// A store is not overloaded any more.
     ClearBusy(StoreId),
+    /// A stalled store works again.
+    EndStall(StoreId),
     /// A store's disk has space again.
     ClearDiskFull(StoreId),
     /// A region without a leader elects one.
@@ -60,7 +62,7 @@ pub(crate) enum FaultEffect {
     SyncMaxTs(RegionId),
     /// The next step of a competing transaction.
     StepCompetingTxn(usize),
-    /// A region applies the writes that it has acknowledged.
+    /// A region applies the writes that it has proposed.
     Apply(RegionId),
     /// The next step of a rolling upgrade.
     UpgradeNext,

@@ -1,7 +1,7 @@
 //! Brief failures of the etcd in which PD keeps its data. Each handler of PD reports them in its
 //! own way, and a write that has failed may have been applied.
 //!
-//! Deliberately absent: the seconds that PD waits for etcd, and failures of watches.
+//! Deliberately absent: failures of watches. A slow etcd is in `service_times`.
 
 use std::sync::Arc;
 
@@ -116,6 +116,11 @@ fn failure_of(command: &Command) -> Option<(Place, Operation, Effect)> {
         Command::EtcdRange(_) => (Place::Status(GrpcCode::Unavailable), Direct, Never),
         _ => return None,
     })
+}
+
+/// Whether the handler of a request waits for etcd.
+pub(crate) fn needs_etcd(command: &Command) -> bool {
+    failure_of(command).is_some()
 }
 
 /// Whether a member executes a request although it is not the leader.

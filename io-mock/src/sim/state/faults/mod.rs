@@ -9,6 +9,7 @@
 //! | [`replica`] | leaders without a majority or in transfer, lagging peers, learners, witnesses |
 //! | [`leader_step_down`] | leaders that step down in the middle of a request |
 //! | [`pd`] | PD's leader, members, timestamps, and what PD knows |
+//! | [`pd_start`] | members of PD that accept requests before they have started |
 //! | [`etcd`] | brief failures of PD's storage |
 //! | [`timestamps`] | timestamps that go backwards, refused streams |
 //! | [`keyspace`] | a keyspace that is disabled |
@@ -28,6 +29,7 @@ pub(crate) mod gc;
 pub(crate) mod keyspace;
 pub(crate) mod leader_step_down;
 mod pd;
+mod pd_start;
 mod region;
 mod replica;
 mod scheduler;

@@ -20,7 +20,7 @@ use crate::sim::fault_plan::list::Fault;
 use crate::sim::state::faults::effect::FaultEffect;
 use crate::sim::state::faults::region::HEARTBEAT;
 use crate::sim::state::faults::state::PdFaults;
-use crate::sim::state::{Event, SimState};
+use crate::sim::state::{Event, Phase, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 
 const DOWN: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(5);
@@ -39,6 +39,9 @@ const RESOURCE_EXHAUSTED: u32 = 8;
 
 impl SimState {
     pub(crate) fn inject_pd_fault(&mut self, fault: Fault) {
+        if fault == Fault::EtcdFailure && self.maybe_slow_etcd() {
+            return;
+        }
         let now = self.now;
         let (state, rng) = (&mut self.faults.pd, self.fault_events.rng(fault));
         match fault {
@@ -155,6 +158,10 @@ impl SimState {
             if !self.network.is_up(Node::Pd(member)) {
                 self.log(|| format!("pd{member} is back"));
                 self.bring_up(Node::Pd(member));
+                // The end of the faults leaves a healthy cluster.
+                if !matches!(self.phase, Phase::Recovery(_)) {
+                    self.begin_pd_start(member);
+                }
             }
         }
     }
@@ -229,9 +236,15 @@ impl SimState {
         let Node::Pd(member) = node else {
             return None;
         };
-        let pd = self.cluster.pd();
         // gRPC rejects an unknown method before PD sees the request.
-        pd.check_method(member, command.path()).ok()?;
+        self.cluster
+            .pd()
+            .check_method(member, command.path())
+            .ok()?;
+        if let Some(refusal) = self.refusal_while_starting(node, command, address) {
+            return Some(refusal);
+        }
+        let pd = self.cluster.pd();
         if self.now < self.faults.pd.busy_until && self.fault_events.rng(Fault::PdRateLimit).bool()
         {
             self.recorder.hit(CoveragePoint::PdRateLimited);

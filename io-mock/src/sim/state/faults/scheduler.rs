@@ -136,6 +136,7 @@ impl SimState {
                 }
             }
             FaultEffect::CloseStore(store) => self.finish_shutdown(store),
+            FaultEffect::EndStall(store) => self.end_stall(store),
             FaultEffect::ClearBusy(store) => self.clear_busy(store),
             FaultEffect::ClearDiskFull(store) => self.clear_disk_full(store),
             FaultEffect::Elect(region) => self.elect(region),

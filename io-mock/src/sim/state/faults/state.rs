@@ -10,6 +10,7 @@ use tikv_core::Timestamp;
 use tikv_core::driver::{Instant, Reply};
 use tikv_proto::metapb;
 
+use crate::check::Violation;
 use crate::cluster::region::{RegionId, StoreId};
 use crate::cluster::version::ServerVersion;
 use crate::sim::client_id::ClientId;
@@ -36,6 +37,8 @@ pub(crate) struct FaultState {
     /// When each client has last resumed.
     pub(crate) resumed: BTreeMap<ClientId, Instant>,
     pub(crate) pd: PdFaults,
+    /// The first request that would have crashed a real PD.
+    pub(crate) pd_crash: Option<Violation>,
     /// The first and the last timestamp that a workload has got from each client.
     pub(crate) seen_timestamps: BTreeMap<ClientId, RangeInclusive<Timestamp>>,
     /// The id of the keyspace that a fault may disable.
@@ -86,6 +89,10 @@ pub(crate) struct PdFaults {
     pub(crate) busy_until: Instant,
     /// Until when most requests to etcd fail.
     pub(crate) etcd_failing_until: Instant,
+    /// Until when etcd is slow, and the time of each request to it.
+    pub(crate) slow_etcd: Option<(Instant, Duration)>,
+    /// Until when each member is starting.
+    pub(crate) not_started_until: BTreeMap<usize, Instant>,
     /// Until when PD's leader has not loaded the cluster.
     pub(crate) starting_until: Instant,
     /// Until when PD may not know who leads `leaderless`.

@@ -49,6 +49,9 @@ impl SimState {
     }
 
     fn slow_down(&mut self, store: StoreId) {
+        if self.maybe_stall(store) {
+            return;
+        }
         let rng = self.fault_events.rng(Fault::SlowStore);
         let (until, more) = (self.now + rng.duration(SLOW), rng.log_uniform(SLOWER_MS));
         self.log(|| {
@@ -190,6 +193,7 @@ impl SimState {
         self.faults.disk_full_until.clear();
         let stores: Vec<StoreId> = self.cluster.store_ids().collect();
         for store in stores {
+            self.end_stall(store);
             if let Some(store) = self.cluster.store_mut(store) {
                 store.load = StoreLoad::default();
                 store.disk = DiskUsage::Normal;

@@ -138,6 +138,7 @@ impl SimState {
                     .pd_mut()
                     .upgrade_member(now_ms, member, version);
                 self.reset_node(node);
+                self.begin_pd_start(member);
             }
             Node::Store(store) if self.keeps_quorum_without(store) => {
                 self.log(|| format!("s{store} is upgraded to {version}"));

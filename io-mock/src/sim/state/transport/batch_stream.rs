@@ -127,6 +127,12 @@ impl Streams {
         }
     }
 
+    /// Gives new streams no limit on requests in flight, as clients have by default.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn remove_in_flight_limit(&mut self) {
+        self.config.in_flight_max = usize::MAX;
+    }
+
     fn open(&mut self, client: ClientId, node: Node, address: &Arc<str>) -> usize {
         *self.by_link.entry((client, node)).or_insert_with(|| {
             self.streams.push(Some(Stream {

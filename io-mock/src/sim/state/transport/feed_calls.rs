@@ -3,6 +3,9 @@
 //! As on TCP, the messages of each direction arrive in order and without gaps. While a link loses
 //! messages the call is silent. It continues when the link does, or breaks if that takes too long.
 //! Each call draws that time, and the pace of its scans, from a random stream of these calls.
+//!
+//! A client's calls to a store share one connection. Those above its limit of streams send nothing
+//! until an earlier one has ended, and get no error.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -41,6 +44,8 @@ pub(crate) struct FeedCalls {
     calls: BTreeMap<FeedCallId, FeedCall>,
     /// The errors of calls that could not be opened, until the client learns of them.
     refused: BTreeMap<Waiter, TransportError>,
+    /// The calls of each connection in the order of their start, if streams are limited.
+    connections: BTreeMap<(ClientId, Node), Vec<FeedCallId>>,
     rng: Option<SimRng>,
     /// Readers for the executor to wake.
     pub(crate) woken: Vec<Waker>,
@@ -90,7 +95,7 @@ struct Pipe<T> {
     in_flight: VecDeque<Vec<T>>,
     last_arrival: Instant,
     stalled_since: Option<Instant>,
-    /// It waits for a retransmission or for a break.
+    /// It waits for a stream, for a retransmission or for a break.
     is_blocked: bool,
 }
 
@@ -158,7 +163,7 @@ impl SimState {
         };
         let pace = self.draw_scan_pace();
         let id = (self.cluster).open_feed_call(first.store, first.features, pace);
-        let call = FeedCall {
+        let mut call = FeedCall {
             client,
             node,
             address: address.clone(),
@@ -172,11 +177,39 @@ impl SimState {
             is_broken: false,
             is_dropped: false,
         };
+        if let Some(streams_max) = self.service.timing.streams_max {
+            let calls = self
+                .feed_calls
+                .connections
+                .entry((client, node))
+                .or_default();
+            call.requests.is_blocked = calls.len() >= streams_max;
+            calls.push(id);
+        }
         self.feed_calls.calls.insert(id, call);
         self.log(|| format!("{client} opens {id} to {node}"));
         self.send_on_feed_call(id, vec![FromClient::Request(first.request)]);
         self.send_feed_messages(id);
         Ok(id)
+    }
+
+    /// Passes the stream of a call that ends to the first call that waits for one.
+    fn release_stream(&mut self, id: FeedCallId) {
+        let FeedCalls {
+            calls, connections, ..
+        } = &mut self.feed_calls;
+        if let Some(streams_max) = self.service.timing.streams_max
+            && let Some(call) = calls.get(&id)
+            && let Some(ids) = connections.get_mut(&(call.client, call.node))
+            && let Ok(index) = ids.binary_search(&id)
+        {
+            let next = ids.get(streams_max).copied();
+            ids.remove(index);
+            if let Some(next) = next.filter(|_| index < streams_max) {
+                let send = FeedEvent::Retransmit(next, Direction::ToServer);
+                self.queue.push(self.now, Event::Feed(send));
+            }
+        }
     }
 
     /// Schedules the reply to a call that could not be opened. Returns the number of the action.
@@ -233,6 +266,7 @@ impl SimState {
         let was_full = call.unread >= WINDOW;
         call.unread = call.unread.saturating_sub(1);
         if matches!(next, Some(Err(_))) {
+            self.release_stream(id);
             self.feed_calls.calls.remove(&id);
         } else if was_full {
             self.send_feed_messages(id);
@@ -353,6 +387,7 @@ impl SimState {
                 FromClient::CloseRequests => self.cluster.end_feed_call(id, CallEnd::Cancelled),
                 FromClient::Cancel => {
                     self.log(|| format!("{node} learns that {id} is cancelled"));
+                    self.release_stream(id);
                     self.cluster.close_feed_call(id);
                     self.feed_calls.calls.remove(&id);
                 }
@@ -388,6 +423,7 @@ impl SimState {
         };
         let is_open = self.is_open(client);
         self.log(|| format!("{id} of {client} breaks"));
+        self.release_stream(id);
         self.cluster.close_feed_call(id);
         let Some(call) = self.feed_calls.calls.get_mut(&id) else {
             return;

@@ -73,7 +73,8 @@ impl SimState {
         let (client, node) = (call.client, call.node);
         let mut arrives = None;
         if self.network.is_up(node) {
-            let response = self.serve_http(&call.request);
+            let refusal = self.http_refusal_while_starting(node);
+            let response = refusal.unwrap_or_else(|| self.serve_http(&call.request));
             self.recorder.log(self.now, || {
                 let HttpRequest { method, path, .. } = &call.request;
                 format!(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_core::driver::Instant;
+use tikv_core::driver::{Instant, TransportError};
 use tikv_core::wire::{Command, Response};
 use tikv_proto::kvrpcpb::Context;
 
@@ -69,6 +69,26 @@ impl SimState {
     pub(crate) fn set_reply_route(&mut self, ticket: WaiterId, way: ReplyRoute) {
         if let Some(parked) = self.lock_waits.parked.get_mut(&ticket) {
             parked.way = Some(way);
+        } else {
+            self.service.set_route(ticket, way);
+        }
+    }
+
+    /// Sends the result of a request that has waited.
+    pub(crate) fn reply_on(
+        &mut self,
+        way: Option<ReplyRoute>,
+        result: Result<Response, TransportError>,
+    ) {
+        match way {
+            Some(ReplyRoute::UnaryCall(key)) => self.reply_after_wait(key, result),
+            Some(ReplyRoute::Stream(place)) => {
+                if let Ok(response) = &result {
+                    self.send_delayed_response(place, Response::encode(response));
+                }
+            }
+            Some(ReplyRoute::Server(respond)) => respond(result),
+            None => {}
         }
     }
 
@@ -88,16 +108,7 @@ impl SimState {
             let result =
                 answer.map_err(|error| request::to_transport_error(&parked.address, error));
             self.recorder.served(self.now, client, node, asked, &result);
-            match parked.way {
-                Some(ReplyRoute::UnaryCall(key)) => self.reply_after_wait(key, result),
-                Some(ReplyRoute::Stream(place)) => {
-                    if let Ok(response) = &result {
-                        self.send_delayed_response(place, Response::encode(response));
-                    }
-                }
-                Some(ReplyRoute::Server(respond)) => respond(result),
-                None => {}
-            }
+            self.reply_on(parked.way, result);
         }
         self.deliver_feed_messages();
         let Some(next_ms) = self.cluster.next_timer_ms() else {

@@ -345,6 +345,11 @@ impl SimState {
         let Some(target) = target.filter(|target| self.network.is_up(*target)) else {
             return self.end_tso_stream(stream, &broken(&request.url));
         };
+        if request.group.is_none()
+            && let Some(refusal) = self.tso_refusal_while_starting(target, &request.url)
+        {
+            return self.end_tso_stream(stream, &refusal);
+        }
         if is_new && let Some(refusal) = self.tso_stream_refusal(node, &request.url) {
             self.log(|| format!("{node} refuses a stream of {client}: {refusal}"));
             return self.end_tso_stream(stream, &refusal);
