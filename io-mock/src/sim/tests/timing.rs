@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use futures_util::future::{join, join_all};
 use tikv_core::wire::{Command, Response};
 
@@ -105,7 +106,7 @@ fn a_scan_takes_time_for_each_row() {
     with(|it| it.scan_row = MS).run(async |sim| {
         (0..200).for_each(|n| sim.cluster().put(format!("k{n}"), "v"));
         let snapshot = sim.client().await?.snapshot().await?;
-        let took = millis_of(&sim, snapshot.scan("k".."l").limit(200)).await;
+        let took = millis_of(&sim, snapshot.scan("k".."l").try_collect::<Vec<_>>()).await;
         assert!((200..230).contains(&took), "{took}");
         Ok(())
     });
