@@ -58,7 +58,8 @@ pub struct Config {
     /// none.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub timeout: Option<Duration>,
-    /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
+    /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`). With any
+    /// other value, the budgets also apply to calls with a timeout.
     #[doc(alias("CommitMaxBackoff", "CommitSecondaryMaxBackoff"))]
     #[doc(alias("DefBackOffWeight", "DefaultVars", "PrewriteMaxBackoff"))]
     #[doc(alias = "TsoMaxBackoff")]

@@ -25,9 +25,9 @@ macro_rules! call_options {
             /// (client-go: `SetResourceGroupName`).
             ///
             /// Requests wait while the group has no request units left, and fail with
-            /// [`Error::Throttled`](crate::Error::Throttled) if that would exceed 30 s or the
-            /// call's timeout. If PD does not know the group, the first call fails. An empty name
-            /// turns this off.
+            /// [`Error::Throttled`](crate::Error::Throttled) if that would exceed the call's
+            /// timeout, or 30 s without one. If PD does not know the group, the first call fails.
+            /// An empty name turns this off.
             ///
             /// Pessimistic lock requests, commits after the prewrite, rollbacks, lock resolution,
             /// status checks and heartbeats do not wait for units, because other transactions would
@@ -57,12 +57,13 @@ macro_rules! call_options {
 
             /// a multiplier of the backoff budget of its calls, which overrides the client's
             /// [`backoff_weight`](crate::ProtocolConfig::backoff_weight)
-            /// (client-go: `Variables.BackOffWeight`).
+            /// (client-go: `Variables.BackOffWeight`). The budget then applies even with a timeout.
             #[doc(alias("BackOffWeight", "NewBackofferWithVars", "NewVariables"))]
             #[doc(alias("SetVars", "Variables"))]
             with_backoff_weight set_backoff_weight backoff_weight
             (weight: std::num::NonZeroU32) call_options => {
                 std::sync::Arc::make_mut(&mut call_options.config).backoff_weight = weight;
+                call_options.has_own_weight = true;
             };
 
             /// retries after a backoff turned on or off. Default on (client-go: `NewNoopBackoff`).
@@ -80,15 +81,14 @@ macro_rules! call_options {
             with_retries set_retries retries
             (on: bool) call_options => call_options.retries = on;
             /// a limit on the time for which each request is retried, from its first failure on. It
-            /// also limits each wait for work that calls share, such as a region lookup, and for an
-            /// earlier lock call of the same transaction, even if no request has failed. So keep it
-            /// above PD's latency.
+            /// also limits each wait for work that calls share, such as a region lookup, even if
+            /// no request has failed. So keep it above PD's latency.
             ///
             /// Unlike a timeout, it does not limit the number of successful requests that a call
             /// makes. At the limit, a call fails as it does without
             /// [retries](crate::TransactionClient::with_retries), or with
-            /// [`Error::DeadlineExceeded`](crate::Error::DeadlineExceeded) if it was waiting. The
-            /// backoff budget still applies, and background work is not affected.
+            /// [`Error::DeadlineExceeded`](crate::Error::DeadlineExceeded) if it was waiting. It
+            /// replaces the default backoff budget, and background work is not affected.
             with_retry_timeout set_retry_timeout retry_timeout
             (limit: std::time::Duration) call_options => call_options.retry_timeout = Some(limit);
 

@@ -96,6 +96,9 @@ impl TransactionClient {
     /// a commit that may have taken effect, the call fails as
     /// [undetermined](crate::Error::is_undetermined) and the commit continues in the background.
     ///
+    /// A call keeps trying until then, unless `lock_timeout` or a limit that the program has set
+    /// ends it sooner. Its error names what it waited for.
+    ///
     /// The timeout includes retries and lock waits. It also applies to each call of the
     /// transactions and snapshots that the client creates. A pessimistic call that still waits for
     /// a lock fails with [`Error::Locked`](crate::Error::Locked) shortly before its deadline.

@@ -19,6 +19,8 @@ use crate::plant;
 pub(crate) struct Backoffer {
     /// [`UNLIMITED`] for no limit.
     budget_ms: u32,
+    /// Whether the budget applies to the next backoff, as `call::limits` decides.
+    pub(crate) has_budget: bool,
     pub(super) excluded_ms_max: u32,
     pub(super) deadline: Option<Instant>,
     /// The number of completed backoffs of each kind.
@@ -38,6 +40,7 @@ impl Backoffer {
     pub(crate) fn new(budget_ms: u32, weight: NonZeroU32) -> Self {
         Backoffer {
             budget_ms: budget_ms.saturating_mul(weight.get()),
+            has_budget: true,
             excluded_ms_max: EXCLUDED_MS_MAX,
             deadline: None,
             completed: [0; BackoffKind::COUNT],
@@ -245,13 +248,21 @@ impl Backoffer {
     /// Whether the budget is used up. Checked before a backoff, so the last one may exceed it.
     pub(crate) fn is_exhausted(&self, kind: BackoffKind) -> bool {
         let history = match &self.history {
-            Some(history) if self.budget_ms != UNLIMITED => history,
+            Some(history) if self.has_budget && self.budget_ms != UNLIMITED => history,
             _ => return false,
         };
         let budget = Duration::from_millis(self.budget_ms.into());
         let excluded_max = Duration::from_millis(self.excluded_ms_max.into()).max(budget);
         history.total - history.excluded >= budget
             || is_excluded(kind) && history.excluded >= excluded_max
+    }
+
+    /// The rest of the budget; `None` if there is no limit.
+    pub(crate) fn budget_left(&self) -> Option<Duration> {
+        let used = self.history.as_ref().map(|h| h.total - h.excluded);
+        let budget = Duration::from_millis(self.budget_ms.into());
+        (self.has_budget && self.budget_ms != UNLIMITED)
+            .then(|| budget.saturating_sub(used.unwrap_or_default()))
     }
 
     fn exhausted(&self, kind: BackoffKind, last: Error) -> Error {

@@ -1,5 +1,6 @@
 //! The backoff budget of each operation: the most time that it may spend in backoff, in
-//! milliseconds, before it is multiplied by `Config::backoff_weight`.
+//! milliseconds, before it is multiplied by `Config::backoff_weight`. `call::limits` decides
+//! whether it applies.
 
 /// No limit: only the deadline of the call ends its retries.
 pub(crate) const UNLIMITED: u32 = 0;

@@ -35,7 +35,8 @@ pub struct ProtocolConfig {
     /// The timeout of each call, with its retries, unless `with_timeout` sets another. Default
     /// none.
     pub timeout: Option<Duration>,
-    /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`).
+    /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`). With any
+    /// other value, the budgets also apply to calls with a timeout.
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another
     /// member of PD. Default off (client-go: `EnableForwarding`).
@@ -279,7 +280,8 @@ pub struct RequestConfig {
     /// raw writes have queued or in flight. At the limit, new ones fail with
     /// [`Error::TooManyRequests`] before anything is sent. Clean-up and transactions that have
     /// locks are not refused, and one write may be larger. The requests of reads, except scans,
-    /// have a separate limit of this size, at which they wait for up to `timeout`. Default 1 GiB.
+    /// have a separate limit of this size, at which they wait until the call's deadline, or else
+    /// for `timeout`. Default 1 GiB.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_queued_bytes: usize,
     /// Whether requests name TiDB as their origin. TiKV then tolerates timestamps that are slightly
@@ -408,13 +410,15 @@ pub struct TxnConfig {
     pub resolve_lock_lite_threshold: u64,
 }
 
+pub(crate) const DEFAULT_BACKOFF_WEIGHT: NonZeroU32 = NonZeroU32::MIN.saturating_add(1);
+
 impl Default for ProtocolConfig {
     fn default() -> Self {
         ProtocolConfig {
             keyspace: None,
             connect_timeout: Duration::from_secs(10),
             timeout: None,
-            backoff_weight: NonZeroU32::new(2).unwrap_or(NonZeroU32::MIN),
+            backoff_weight: DEFAULT_BACKOFF_WEIGHT,
             forwarding: false,
             resource_control: true,
             next_gen: false,

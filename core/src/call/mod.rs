@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `mod` | [`Call`], which sends every request and performs every backoff |
 //! | `options` | [`CallOptions`]: a new option of calls goes here |
+//! | `limits` | the limits that end a call, and its waits for shared work |
 //! | `counted` | the count of calls by their result |
 //! | `observe` | interceptors, statistics, metrics and trace events of requests |
 //! | `measure` | metric events that statistics do not include |
@@ -12,6 +13,7 @@
 
 mod counted;
 mod late;
+mod limits;
 mod measure;
 mod observe;
 mod options;
@@ -25,12 +27,11 @@ use futures_util::future::{BoxFuture, Either};
 
 use crate::backoff::{Backoffer, is_requested_wait};
 use crate::base::{
-    BackoffKind, Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError,
-    Unavailable, Why, boxed, earliest,
+    BackoffKind, Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError, Why,
+    boxed, earliest,
 };
 use crate::driver::io::{Perform, stream_reply, timestamp_reply};
 use crate::driver::{Action, Io, Reply, ResponseStream, Rpc, TsoRequest};
-use crate::task::until;
 use crate::telemetry::metrics::{Measure, is_lock_wait};
 use crate::telemetry::trace::TraceCategories;
 use crate::wire::batch_commands::mux::PRIORITY_HIGH;
@@ -55,6 +56,8 @@ pub(crate) struct Call<'a> {
     attempt_timeout_disabled: bool,
     /// Whether it runs without a caller.
     is_background: bool,
+    /// Whether its budget applies even with a timeout.
+    keeps_budget: bool,
     /// Whether a request that takes locks may have left the process.
     has_sent_locks: bool,
     /// The part of a transaction to which the statistics attribute its requests and backoffs.
@@ -71,8 +74,8 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Begins a call that may back off for `budget_ms` in total (see `backoff::budget`) and has the
-    /// timeout of its call options.
+    /// Begins a call with the timeout of its call options. Without one, it may back off for
+    /// `budget_ms` in total (see `backoff::budget`).
     pub(crate) fn new(io: &'a Io<'a>, call_options: &'a CallOptions, budget_ms: u32) -> Self {
         call_options.mark_internal(io);
         let backoff = Backoffer::new(budget_ms, call_options.config.backoff_weight)
@@ -83,6 +86,7 @@ impl<'a> Call<'a> {
             backoff: backoff.with_deadline(call_options.deadline(io.began())),
             attempt_timeout_disabled: false,
             is_background: false,
+            keeps_budget: false,
             has_sent_locks: false,
             stage: None,
             decoding: Decoding {
@@ -136,6 +140,7 @@ impl<'a> Call<'a> {
         let step = Call::new(self.io, call_options, budget_ms).with_deadline(self.deadline());
         Call {
             is_background: self.is_background,
+            keeps_budget: self.keeps_budget,
             stage: self.stage,
             ..step
         }
@@ -421,6 +426,7 @@ impl<'a> Call<'a> {
             io.expect_wait(is_lock_wait(kind));
             let target = cause.region_and_store();
             let random = self.call_options.random();
+            self.backoff.has_budget = self.uses_default_limits(kind);
             let delay = self.backoff.next(kind, cause, cap, now, random)?;
             if let Some(cause) = self.backoff.last_cause() {
                 io.report_retry(kind, delay, cause);
@@ -478,32 +484,6 @@ impl<'a> Call<'a> {
     /// The time that the call has spent in backoffs of this kind.
     pub(crate) fn backed_off(&self, kind: BackoffKind) -> Duration {
         self.backoff.waited_for(kind)
-    }
-
-    /// Counts the time since `began` as backoff, after a shared load ran out of retries. Returns
-    /// whether some of the budget is left. The next load is then awaited whole, so it may overshoot
-    /// the budget.
-    pub(crate) fn charge(&mut self, gave_up: &Unavailable, began: Instant) -> bool {
-        let now = self.now();
-        self.backoff.remember(gave_up.last.clone(), now);
-        self.backoff.slept(gave_up.reason, now.since(began));
-        !self.backoff.is_exhausted(gave_up.reason)
-    }
-
-    /// Waits for a future, such as shared work, until the call's deadline or for its retry timeout.
-    /// Fails if that has passed, or the driver was closed.
-    pub(crate) async fn wait<F: Future>(&self, waiting_for: Why, future: F) -> Result<F::Output> {
-        let limit = self
-            .call_options
-            .retry_timeout
-            .filter(|_| !self.is_background);
-        let limit = limit.map(|limit| self.now() + limit);
-        let deadline = earliest(self.deadline(), limit);
-        let ended = until(self.io, deadline, waiting_for, future).await;
-        ended.map_err(|error| match error {
-            Error::DeadlineExceeded(_) => self.deadline_exceeded(waiting_for, None),
-            error => error,
-        })
     }
 }
 

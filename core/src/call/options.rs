@@ -30,6 +30,8 @@ pub(crate) struct CallOptions {
     pub(crate) retries: bool,
     /// The time for which a request is retried, and a call waits for other work.
     pub(crate) retry_timeout: Option<Duration>,
+    /// Whether `backoff_weight` was set for this handle.
+    pub(crate) has_own_weight: bool,
     /// Whether calls fail at the lock of another transaction, instead of resolving it.
     pub(crate) fails_on_locks: bool,
     /// The limit of a writer's backoffs for the locks of live transactions.
@@ -94,6 +96,7 @@ impl CallOptions {
             until: None,
             retries: true,
             retry_timeout: None,
+            has_own_weight: false,
             fails_on_locks: false,
             commit_lock_timeout: None,
             heartbeats: true,

@@ -19,6 +19,7 @@
 //! Concurrent callers that need the same data share one load. (client-go: `KVStore`)
 
 mod background;
+mod causes;
 mod features;
 mod oracle;
 mod periodic;
@@ -43,6 +44,7 @@ use crate::call::CallOptions;
 use crate::pd::PdClient;
 
 pub(crate) use background::{Background, BackgroundTask};
+pub(crate) use causes::OVERDUE;
 pub(crate) use oracle::TimestampSource;
 pub(crate) use region_listing::RegionListing;
 pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};

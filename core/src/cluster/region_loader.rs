@@ -243,8 +243,7 @@ impl RegionLoader {
         });
     }
 
-    /// Waits for loads until one ends, or the budget of the call is used up: the first one may have
-    /// begun long before the call.
+    /// Waits for a shared load of the region.
     async fn load(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -255,32 +254,17 @@ impl RegionLoader {
             // A shared load would retry.
             return boxed(self.load_now(call, &wanted, true)).await;
         }
-        loop {
-            let began = call.now();
-            match self.join_load(call, of.clone(), wanted.clone()).await {
-                Err(Error::Unavailable(gave_up)) if call.charge(&gave_up, began) => {}
-                loaded => return loaded,
-            }
-        }
-    }
-
-    async fn join_load(
-        self: &Arc<Self>,
-        call: &mut Call<'_>,
-        of: LoadOf,
-        wanted: RegionQuery,
-    ) -> Result<Arc<CachedRegion>> {
-        let load = self.start_load(call.io(), of.clone(), wanted);
-        let last_cause = self.loads.last_cause(&of);
-        let why = Why::Backoff(BackoffKind::RegionMiss);
-        let loaded = call.wait(why, load).await;
-        call.report_if_slow();
-        let cause = || {
-            last_cause
-                .get()
-                .unwrap_or_else(|| self.stores.load_failure())
+        let io = call.io();
+        let join = || {
+            let load = self.start_load(io, of.clone(), wanted.clone());
+            let last = self.loads.last_cause(&of);
+            let cause = move || last.get().unwrap_or_else(|| self.stores.load_failure());
+            (async { load.await? }, cause)
         };
-        loaded.map_err(|error| error.or_last(cause))??
+        let why = Why::Backoff(BackoffKind::RegionMiss);
+        let loaded = call.wait_for_shared(why, join).await;
+        call.report_if_slow();
+        loaded
     }
 
     /// Starts a load unless it is in flight. The future waits for it.

@@ -31,7 +31,7 @@ impl Cluster {
     pub(crate) async fn preload_regions(&self, io: &Io<'_>, deadline: Instant) {
         if self.call_options.config.regions.preload {
             let call = Call::new(io, &self.call_options, budget::LOCATE_MS);
-            let call = call.with_deadline(Some(deadline));
+            let call = call.with_deadline(Some(deadline)).keeping_budget();
             // The other regions are loaded when they are needed.
             let _ = self.reload_regions(&call, KeyRange::all()).await;
         }

@@ -13,7 +13,7 @@ use tikv_proto::{kvrpcpb, metapb};
 
 use super::StoreMonitor;
 use crate::backoff::budget;
-use crate::base::{Advertiser, Error, Instant, Mutex, Result, Timestamp, Why};
+use crate::base::{Advertiser, BackoffKind, Error, Instant, Mutex, OnDrop, Result, Timestamp, Why};
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Io};
 use crate::pd::{MinResolved, PdClient};
@@ -49,6 +49,8 @@ struct KnownSafeTimestamps {
     stores: BTreeMap<u64, StoreSafeTs>,
     /// The stores to query while PD is down.
     listed: Vec<metapb::Store>,
+    /// The stores that have a request in flight.
+    queried: Vec<Arc<StoreEntry>>,
     /// The time of the last request for PD's minimum of the cluster, and whether PD had one.
     cluster_at: Option<(Instant, bool)>,
     /// The highest minimum of the cluster that PD has returned, or that a caller has got.
@@ -85,6 +87,24 @@ impl SafeTimestamps {
     ///
     /// One of them has never responded, or there is none.
     pub(crate) async fn least(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        zone: Option<&str>,
+    ) -> Result<Timestamp> {
+        let mut call = call.step(budget::READ_MS);
+        loop {
+            match self.least_once(&call, zone).await {
+                Err(cause @ Error::Transport(_))
+                    if cause.is_temporary() && call.tries_until_deadline() =>
+                {
+                    call.back_off(BackoffKind::TikvRpc, cause).await?;
+                }
+                ended => return ended,
+            }
+        }
+    }
+
+    async fn least_once(
         self: &Arc<Self>,
         call: &Call<'_>,
         zone: Option<&str>,
@@ -144,13 +164,20 @@ impl SafeTimestamps {
     ) -> Result<Timestamp> {
         let queried_at = self.known.lock().at;
         if queried_at.is_none_or(|at| call.now().since(at) >= TTL) {
-            let this = self.clone();
-            let work = move |io: Arc<Io<'static>>| async move { this.refresh(&io).await };
-            let refresh = self.refreshes.join(call.io(), "safe_timestamps", (), work);
-            let refreshed = call.wait(Why::Response, async { refresh.await? }).await;
+            let cause = || {
+                let store = self.known.lock().queried.first().cloned();
+                store.map_or_else(|| self.pd.loss(), |store| store.timeout_error())
+            };
+            let join = || {
+                let this = self.clone();
+                let work = move |io: Arc<Io<'static>>| async move { this.refresh(&io).await };
+                let refresh = self.refreshes.join(call.io(), "safe_timestamps", (), work);
+                (async { refresh.await? }, cause)
+            };
+            let refreshed = call.wait_for_lookup(Why::Response, join).await;
             // A safe timestamp stays safe: if the refresh fails, the cached ones are used.
             if queried_at.is_none() {
-                refreshed??;
+                refreshed?;
             }
         }
         least(self.known.lock().stores.values(), zone)
@@ -217,6 +244,8 @@ impl SafeTimestamps {
         });
         let mut call = Call::new(io, &self.call_options, budget::UNLIMITED);
         let deadline = io.now() + TIMEOUT;
+        self.known.lock().queried.push(known.clone());
+        let _ended = OnDrop(|| self.known.lock().queried.retain(|it| it.id() != store.id));
         let response = self.stores.send(&mut call, &endpoint, command, deadline);
         match response.await {
             Ok(Response::GetStoreSafeTs(reply)) if reply.safe_ts == u64::MAX => Ok(Timestamp::ZERO),

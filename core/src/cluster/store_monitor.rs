@@ -81,10 +81,11 @@ impl StoreMonitor {
 
     /// Resolves a store, and waits for the result.
     pub(crate) async fn reload(self: &Arc<Self>, call: &Call<'_>, id: u64) -> Result<()> {
-        let (load, last_cause) = (self.resolve_one(call.io(), id), self.loads.last_cause(&id));
-        let cause = || last_cause.get().unwrap_or_else(|| self.pd.loss());
-        let resolved = call.wait(Why::Response, load).await;
-        resolved.map_err(|error| error.or_last(cause))?
+        let join = || {
+            let (load, last) = (self.resolve_one(call.io(), id), self.loads.last_cause(&id));
+            (load, move || last.get().unwrap_or_else(|| self.pd.loss()))
+        };
+        call.wait_for_lookup(Why::Response, join).await
     }
 
     /// The cause for a call whose deadline has passed while it waited for PD, perhaps for stores.

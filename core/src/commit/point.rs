@@ -13,11 +13,10 @@ use futures_util::future::BoxFuture;
 use smallvec::{SmallVec, smallvec};
 
 use super::safe_point_check::SafePointCheck;
-use crate::base::{Error, Instant, Mutex, Result, Timestamp};
+use crate::base::{Instant, Mutex, Result, Timestamp};
 use crate::call::Call;
 use crate::dispatch::{CommitGuard, CommitParts};
 use crate::plant;
-use crate::routing::StoreTable;
 
 /// The parts that must be executed to commit a transaction: the commit of its primary or, with
 /// async commit and one-phase commit, the prewrites of all its mutations.
@@ -43,8 +42,6 @@ struct PointState {
     forbidden: bool,
     /// The commit timestamp of the last attempt.
     commit_ts: Timestamp,
-    /// The store of the last attempt.
-    last_store: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +81,6 @@ impl CommitPoint {
             parts: smallvec![PartState::Missing],
             forbidden: false,
             commit_ts: Timestamp::ZERO,
-            last_store: None,
         });
         CommitPoint { state, check }
     }
@@ -130,15 +126,6 @@ impl CommitPoint {
         self.state.lock().change(parts, |_| PartState::Missing);
     }
 
-    /// Adds the store that has not responded to the error of a caller who stopped waiting.
-    pub(super) fn explain(&self, late: Error, stores: &StoreTable) -> Error {
-        let last_store = self.state.lock().last_store;
-        match last_store.and_then(|id| stores.get(id)) {
-            Some(store) => late.or_last(|| store.timeout_error()),
-            None => late,
-        }
-    }
-
     /// Forbids the commit.
     ///
     /// # Errors
@@ -164,13 +151,12 @@ impl CommitGuard for CommitPoint {
         is_due.then(|| check.before_prewrite(call))
     }
 
-    fn try_start(&self, parts: &CommitParts, store: u64) -> bool {
+    fn try_start(&self, parts: &CommitParts) -> bool {
         let mut state = self.state.lock();
         if state.forbidden {
             return false;
         }
         state.commit_ts = parts.commit_ts;
-        state.last_store = Some(store);
         state.change(parts, |part| match part {
             PartState::Missing => PartState::Sent,
             other => other,
@@ -204,35 +190,33 @@ impl PointState {
 mod tests {
     use super::*;
 
-    const STORE: u64 = 1;
-
     #[test]
     fn a_commit_is_forbidden_or_passed_and_never_both() {
         let point = CommitPoint::new(None);
         let (first, second) = (primary(7.into()), primary(8.into()));
-        assert!(point.try_start(&first, STORE) && point.try_start(&second, STORE));
+        assert!(point.try_start(&first) && point.try_start(&second));
         assert_eq!(point.forbid(), Err(8.into()));
         point.prove_missing(&second);
         assert_eq!(point.forbid(), Ok(()));
-        assert!(!point.try_start(&second, STORE), "forbidden for good");
+        assert!(!point.try_start(&second), "forbidden for good");
 
         let point = CommitPoint::new(None);
         assert_eq!((point.forbid(), point.forbid()), (Ok(()), Ok(())));
-        assert!(!point.try_start(&primary(7.into()), STORE));
+        assert!(!point.try_start(&primary(7.into())));
     }
 
     #[test]
     fn an_attempt_that_was_refused_does_not_settle_one_without_an_answer() {
         let point = CommitPoint::new(None);
         let commit = primary(7.into());
-        assert!(point.try_start(&commit, STORE));
+        assert!(point.try_start(&commit));
         point.on_failure(&commit, true);
-        assert!(point.may_be_applied(&commit) && point.try_start(&commit, STORE));
+        assert!(point.may_be_applied(&commit) && point.try_start(&commit));
         point.on_failure(&commit, false);
         assert_eq!(point.forbid(), Err(7.into()));
         // Proof that nothing was committed settles both.
         point.prove_missing(&commit);
-        assert!(point.try_start(&commit, STORE));
+        assert!(point.try_start(&commit));
         point.on_failure(&commit, false);
         assert_eq!(point.forbid(), Ok(()));
     }
@@ -243,34 +227,34 @@ mod tests {
             let point = CommitPoint::new(None);
             point.decide_by_prewrites(3);
             let (some, rest) = (prewrites(&[0, 2]), prewrites(&[1]));
-            assert!(point.try_start(&some, STORE));
+            assert!(point.try_start(&some));
             (point, some, rest)
         };
         let (point, _, rest) = begin();
         assert_eq!(point.forbid(), Ok(()), "one was not sent");
-        assert!(!point.try_start(&rest, STORE));
+        assert!(!point.try_start(&rest));
 
         let (point, some, rest) = begin();
-        assert!(point.try_start(&rest, STORE));
+        assert!(point.try_start(&rest));
         assert_eq!(point.forbid(), Err(Timestamp::ZERO));
         point.on_failure(&rest, false);
         assert_eq!(point.forbid(), Ok(()), "one was refused");
-        assert!(!point.try_start(&some, STORE));
+        assert!(!point.try_start(&some));
 
         let (point, some, rest) = begin();
-        assert!(point.try_start(&rest, STORE));
+        assert!(point.try_start(&rest));
         // A lost request stays so although its mutations are sent again in other requests.
         point.on_failure(&some, true);
         let again = prewrites(&[0]);
-        assert!(point.try_start(&again, STORE));
+        assert!(point.try_start(&again));
         point.on_failure(&again, false);
         assert_eq!(point.forbid(), Err(Timestamp::ZERO));
 
         let (point, _, rest) = begin();
-        assert!(point.try_start(&rest, STORE));
+        assert!(point.try_start(&rest));
         point.decide_by_primary();
         point.decide_by_primary();
-        assert!(point.try_start(&primary(9.into()), STORE));
+        assert!(point.try_start(&primary(9.into())));
         assert_eq!(point.forbid(), Err(9.into()));
     }
 
@@ -278,7 +262,7 @@ mod tests {
     fn after_a_fallback_the_prewrites_do_not_commit() {
         let point = CommitPoint::new(None);
         point.decide_by_prewrites(1);
-        assert!(point.try_start(&prewrites(&[0]), STORE));
+        assert!(point.try_start(&prewrites(&[0])));
         assert!(point.forbid().is_err());
         point.decide_by_primary();
         assert_eq!(point.forbid(), Ok(()));
@@ -288,7 +272,7 @@ mod tests {
     fn the_commit_of_the_primary_is_no_prewrite() {
         let point = CommitPoint::new(None);
         let commit = primary(7.into());
-        assert!(point.try_start(&commit, STORE));
+        assert!(point.try_start(&commit));
         point.repeat_prewrites();
         assert!(!point.may_be_applied(&commit));
         point.on_failure(&commit, true);

@@ -16,7 +16,7 @@ use super::concurrency::concurrency;
 use super::handle::ClientHandle;
 use super::measure::RangeTaskMeter;
 use crate::backoff::budget;
-use crate::base::{Error, Key, KeyRange, ProtocolConfig, Result, Why};
+use crate::base::{Error, Gauge, Instant, Key, KeyRange, ProtocolConfig, Result, Why};
 use crate::call::{Call, counted};
 use crate::cluster::RangePart;
 use crate::routing::{CachedRegion, remaining};
@@ -25,9 +25,9 @@ use crate::task::until;
 /// The default number of regions in a part of [`for_each_part`].
 pub(crate) const REGIONS_PER_PART: usize = 128;
 
-/// The work on one part of a range.
+/// The work on one part of a range, given the deadline of all parts.
 pub(crate) type PartTask<'t> =
-    Box<dyn Fn(KeyRange) -> BoxFuture<'t, Result<()>> + Send + Sync + 't>;
+    Box<dyn Fn(KeyRange, Option<Instant>) -> BoxFuture<'t, Result<()>> + Send + Sync + 't>;
 
 /// A callback for the progress of a range task.
 pub(crate) type OnProgress<'t> = Box<dyn FnMut(&Progress) + Send + Sync + 't>;
@@ -88,11 +88,22 @@ where
         .try_buffer_unordered(concurrency(config, wanted))
 }
 
+/// The meaning of a client's timeout for a range task.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RangeTimeout {
+    /// It covers all tasks together, which are dropped at the deadline.
+    DropsTasks,
+    /// It covers all tasks together. They keep to the deadline that they get, and name the cause.
+    EndsTasks,
+    /// It covers each step.
+    EachStep,
+}
+
 /// Runs `task` on each part of `range`, and returns the number of regions. The first error drops
-/// the running tasks. The timeout of `handle` covers all tasks together.
+/// the running tasks.
 pub(crate) async fn for_each_part(
     handle: &ClientHandle,
-    name: &'static str,
+    (name, timeout): (&'static str, RangeTimeout),
     range: KeyRange,
     concurrency: usize,
     regions_per_part: usize,
@@ -110,10 +121,22 @@ pub(crate) async fn for_each_part(
             remaining: range.clone(),
         };
         let meter = RangeTaskMeter::new(call.io(), name);
-        let next = |rest| meter.next_part(next_part(handle, rest, regions_per_part));
+        let deadline = call
+            .deadline()
+            .filter(|_| timeout != RangeTimeout::EachStep);
+        let lookups = Gauge::default();
+        let next = |rest| {
+            meter.next_part(next_part(
+                handle,
+                rest,
+                regions_per_part,
+                deadline,
+                &lookups,
+            ))
+        };
         let parts = stream::try_unfold((VecDeque::new(), range), next);
         let work = |part: RangePart| {
-            let ended = meter.part(part.regions, task(part.range.clone()));
+            let ended = meter.part(part.regions, task(part.range.clone(), deadline));
             ended.map_ok(move |()| part)
         };
         // Boxed, since the compiler can't prove `Send` for this stream inside an async function.
@@ -133,7 +156,14 @@ pub(crate) async fn for_each_part(
             }
             Ok(progress.regions)
         };
-        until(call.io(), call.deadline(), Why::RangeTask, count).await?
+        let end = deadline.filter(|_| timeout == RangeTimeout::DropsTasks);
+        match until(call.io(), end, Why::RangeTask, count).await {
+            Err(late) if lookups.count() > 0 => Err(late.or_last(|| handle.cluster.pd.loss())),
+            Ok(Err(Error::DeadlineExceeded(late))) if timeout == RangeTimeout::EndsTasks => {
+                Err(call.deadline_exceeded(Why::RangeTask, late.last))
+            }
+            ended => ended?,
+        }
     });
     run.await
 }
@@ -146,10 +176,14 @@ async fn next_part(
     handle: &ClientHandle,
     (mut parts, mut rest): Unstarted,
     limit: usize,
+    deadline: Option<Instant>,
+    lookups: &Gauge,
 ) -> Result<Option<(RangePart, Unstarted)>> {
     if let Some(range) = rest.take_if(|_| parts.is_empty()) {
         let io = handle.begin_step("for_each")?;
-        let mut call = Call::new(&io, &handle.call_options, budget::LOCATE_MS);
+        let call = Call::new(&io, &handle.call_options, budget::LOCATE_MS);
+        let (deadline, _counted) = (deadline.or(call.deadline()), lookups.add(1));
+        let mut call = call.with_deadline(deadline);
         // A request to PD for each small part would limit the concurrency.
         let regions = limit * (REGIONS_PER_PART / limit).max(1);
         let cache = &handle.cluster.regions;

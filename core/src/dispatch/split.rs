@@ -67,13 +67,22 @@ async fn scatter_all(
 ) -> Result<()> {
     let (mut spent_ms, mut failed) = (0, None);
     for region in regions {
-        let mut call = call.step(BUDGET_PER_KEY_MS);
-        let Err(error) = cluster.pd.scatter(&mut call, *region, group).await else {
+        let mut step = call.step(BUDGET_PER_KEY_MS).keeping_budget();
+        let mut scattered = cluster.pd.scatter(&mut step, *region, group).await;
+        // PD refuses a region that has been merged away. The others are still scattered.
+        let last = match &scattered {
+            Err(Error::Unavailable(gave_up)) => Some(&gave_up.last),
+            _ => None,
+        };
+        let is_refused = matches!(last, Some(Error::Pd { .. })) && !cluster.pd.is_lost();
+        let is_outage = last.is_some() && !is_refused;
+        if is_outage && call.tries_until_deadline() && !call.uses_default_limits(BackoffKind::PdRpc)
+        {
+            scattered = cluster.pd.scatter(&mut call.split(), *region, group).await;
+        }
+        let Err(error) = scattered else {
             continue;
         };
-        // PD refuses a region that has been merged away. The others are still scattered.
-        let is_refused =
-            matches!(&error, Error::Unavailable(it) if matches!(it.last, Error::Pd { .. }));
         failed.get_or_insert(error);
         spent_ms += BUDGET_PER_KEY_MS;
         if !is_refused || spent_ms >= BUDGET_MAX_MS {
@@ -136,7 +145,7 @@ pub(crate) async fn presplit<K: Sync>(
     // The writes themselves need the rest of the time.
     let now = call.now();
     let half = call.deadline().map(|end| now + end.since(now) / 2);
-    let mut call = call.step(PRESPLIT_MS).with_deadline(half);
+    let mut call = call.step(PRESPLIT_MS).with_deadline(half).keeping_budget();
     let _ = boxed(presplit_all(cluster, &mut call, items, key, weight)).await;
 }
 

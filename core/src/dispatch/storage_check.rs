@@ -74,7 +74,7 @@ pub(crate) async fn require(
             let response = sent.await.map_err(|error| {
                 // The store's address may have changed.
                 cluster.stores.resolve_later(call.io(), vec![id]);
-                to.failure(error)
+                call.or_timeout(to.failure(error))
             })?;
             response_to::<kvrpcpb::RawBatchPutRequest>(response)?
         }

@@ -80,8 +80,8 @@ pub(crate) trait CommitGuard: Debug + Send + Sync {
         now: Instant,
     ) -> Option<BoxFuture<'a, Result<()>>>;
 
-    /// Records an attempt to `store`. Returns `false` if it must not be sent.
-    fn try_start(&self, parts: &CommitParts, store: u64) -> bool;
+    /// Records an attempt. Returns `false` if it must not be sent.
+    fn try_start(&self, parts: &CommitParts) -> bool;
 
     /// Records that the last attempt failed or was rejected.
     fn on_failure(&self, parts: &CommitParts, may_be_applied: bool);
@@ -258,13 +258,15 @@ fn deadline_exceeded() -> errorpb::Error {
     }
 }
 
-/// Waits while other reads use `requests.max_queued_bytes`, for as long as a request may take.
+/// Waits while other reads use `requests.max_queued_bytes`: without a timeout, for as long as a
+/// request may take.
 ///
 /// Reads are admitted in order. As with a semaphore, a read keeps its share while its future is not
 /// polled.
 async fn wait_for_bytes(call: &Call<'_>, permit: &BytePermit<'_>, max: usize) -> Result<()> {
     let end = call.now() + call.config().requests.timeout;
-    let admitted = until(call.io(), Some(end), Why::QueuedReads, permit.wait());
+    let end = call.deadline().is_none().then_some(end);
+    let admitted = until(call.io(), end, Why::QueuedReads, permit.wait());
     let admitted = call.wait(Why::QueuedReads, admitted).await?;
     admitted.map_err(|_| limit::too_many_bytes(max))
 }
@@ -432,7 +434,7 @@ impl<'a> Attempts<'a> {
             call.note(RoutingMeasure::PreferLeader { store, is_leader });
         }
         if let Some((guard, parts)) = &self.options.commits
-            && !guard.try_start(parts, target.store.id())
+            && !guard.try_start(parts)
         {
             return Err(call.deadline_exceeded(Why::CallerDeadline, self.last_error.take()));
         }
@@ -622,6 +624,7 @@ impl<'a> Attempts<'a> {
         }
         let is_last = self.options.is_once() && self.may_be_applied;
         self.last_error = Some(error.clone());
+        call.io().progress().inspect(|it| it.on_failure(&error));
         match verdict.then {
             // The store is still probed, or the next request would go there too.
             then if is_last && then != RetryDecision::Probe => return Err(error),

@@ -74,9 +74,9 @@ enum DriverRef<'d> {
 }
 
 /// The driver of one background task.
-struct TaskDriver {
+pub(super) struct TaskDriver {
     weak: Weak<dyn Driver>,
-    progress: TaskProgress,
+    pub(super) progress: TaskProgress,
     /// The number and time of its backoffs, if metrics are collected.
     backoffs: Mutex<(u64, Duration)>,
 }
@@ -139,8 +139,12 @@ impl<'d> Io<'d> {
     /// The progress of this background task, also before it is recorded. `None` for a call of the
     /// application.
     pub(crate) fn task_progress(&self) -> Option<&TaskProgress> {
+        self.task().map(|task| &task.progress)
+    }
+
+    pub(super) fn task(&self) -> Option<&Arc<TaskDriver>> {
         match &self.driver {
-            DriverRef::Task(task) => Some(&task.progress),
+            DriverRef::Task(task) => Some(task),
             _ => None,
         }
     }
@@ -345,9 +349,7 @@ impl<'d> Io<'d> {
 
     /// Reports a retry after a backoff of length `pause`.
     pub(crate) fn report_retry(&self, kind: BackoffKind, pause: Duration, cause: &Error) {
-        if let Some(last) = self.task_progress().and_then(|it| it.last_cause.get()) {
-            last.set(cause.clone());
-        }
+        self.progress().inspect(|it| it.on_failure(cause));
         self.report(&Event::Retry {
             call: self.label,
             kind,

@@ -1,13 +1,15 @@
 //! The progress of one background task: its last completed batch, and the stores that it waits for.
 //!
-//! Requests record it, and `txn::unattended` reads it. No decision is made here.
+//! Requests record it, and `txn::unattended` reads it, as do the callers that wait for the task. No
+//! decision is made here.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use smallvec::SmallVec;
 
-use crate::base::{Instant, LastCause, Mutex};
+use super::io::{Io, TaskDriver};
+use crate::base::{Error, Instant, Mutex};
 
 /// The progress of a task. Nothing is recorded before [`start`](Self::start).
 #[derive(Default)]
@@ -16,8 +18,6 @@ pub(crate) struct TaskProgress {
     state: Mutex<ProgressState>,
     /// Shared with the call that waits for the task, if metrics are collected.
     pub(super) expects_wait: OnceLock<Arc<AtomicBool>>,
-    /// If set, it receives the cause of each backoff.
-    pub(crate) last_cause: OnceLock<LastCause>,
 }
 
 #[derive(Clone, Default)]
@@ -30,6 +30,47 @@ pub(crate) struct ProgressState {
     pub(crate) caller: Weak<()>,
     /// Whether one request may handle a whole region.
     pub(crate) has_slow_requests: bool,
+    /// The cause of the latest retry.
+    pub(crate) last_cause: Option<Box<Error>>,
+    /// The latest deadline of the callers that have waited for the task.
+    awaited_until: Option<Instant>,
+}
+
+/// Background tasks that callers may wait for. A task leaves the set when it ends.
+#[derive(Default)]
+pub(crate) struct AwaitedTasks(Mutex<TaskList>);
+
+#[derive(Default)]
+struct TaskList {
+    tasks: SmallVec<[Weak<TaskDriver>; 2]>,
+    awaited_until: Option<Instant>,
+}
+
+impl AwaitedTasks {
+    /// Adds the task of `io`.
+    pub(crate) fn add(&self, io: &Io<'_>) {
+        let Some(task) = io.task() else { return };
+        let mut list = self.0.lock();
+        if list.tasks.len() == list.tasks.capacity() {
+            list.tasks.retain(|task| task.strong_count() > 0);
+        }
+        list.tasks.push(Arc::downgrade(task));
+        task.progress.await_until(list.awaited_until);
+    }
+
+    /// Makes the tasks, and those added later, keep trying until a caller's deadline.
+    pub(crate) fn await_until(&self, deadline: Option<Instant>) {
+        let mut list = self.0.lock();
+        list.awaited_until = list.awaited_until.max(deadline);
+        let tasks = list.tasks.iter().filter_map(Weak::upgrade);
+        tasks.for_each(|task| task.progress.await_until(deadline));
+    }
+
+    /// The state of the oldest task that is running.
+    pub(crate) fn oldest(&self) -> Option<ProgressState> {
+        let oldest = self.0.lock().tasks.iter().find_map(Weak::upgrade)?;
+        Some(oldest.progress.state())
+    }
 }
 
 impl TaskProgress {
@@ -40,6 +81,22 @@ impl TaskProgress {
 
     pub(crate) fn set_caller(&self, caller: Weak<()>) {
         self.state.lock().caller = caller;
+    }
+
+    /// Makes the task keep trying until a caller's deadline.
+    pub(crate) fn await_until(&self, deadline: Option<Instant>) {
+        if deadline.is_some() {
+            let mut state = self.state.lock();
+            state.awaited_until = state.awaited_until.max(deadline);
+        }
+    }
+
+    pub(crate) fn is_awaited(&self, now: Instant) -> bool {
+        Some(now) < self.state.lock().awaited_until
+    }
+
+    pub(crate) fn on_failure(&self, cause: &Error) {
+        self.state.lock().last_cause = Some(Box::new(cause.clone()));
     }
 
     pub(crate) fn expect_slow_requests(&self) {

@@ -15,8 +15,8 @@ use crate::call::Call;
 use crate::driver::{Action, HttpCall, Reply};
 use crate::wire::{HttpRequest, HttpResponse};
 
-/// The number of attempts that may time out. The backoff budget does not count their time, and PD
-/// may still be working on each of them.
+/// The number of attempts that may time out in a call without a timeout. The backoff budget does
+/// not count their time, and PD may still be working on each of them.
 const TIMEOUTS_MAX: u32 = 3;
 /// Longer timeouts would overflow an instant.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -71,7 +71,7 @@ impl PdClient {
             if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = self.refresh_for(call).await {
                 return Err(mismatch);
             }
-            if timeouts == TIMEOUTS_MAX {
+            if timeouts == TIMEOUTS_MAX && !call.tries_until_deadline() {
                 call.check(&cause)?;
                 return Err(cause);
             }

@@ -12,9 +12,10 @@ use futures_util::future::BoxFuture;
 
 use super::unattended;
 use crate::backoff::budget;
-use crate::base::{Error, LastCause, Mutex, Result, Why};
+use crate::base::{BackoffKind, Error, Mutex, Result, Why};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
+use crate::driver::task_progress::AwaitedTasks;
 use crate::driver::{Driver, Io};
 use crate::task::until;
 
@@ -27,8 +28,8 @@ pub(crate) trait Unlock: Send + Sync {
 /// The removals of one transaction. All its tasks that take, commit or remove locks refer to it.
 pub(crate) struct Removals {
     state: Mutex<RemovalState>,
-    /// The cause of the last backoff of any removal.
-    last_cause: LastCause,
+    /// The tasks that take or remove locks, for the errors of the callers that wait for them.
+    pub(crate) tasks: AwaitedTasks,
     /// Keeps the driver, and so those tasks, running until the last of them has ended.
     _driver: Option<Arc<dyn Driver>>,
 }
@@ -63,7 +64,7 @@ impl Removals {
     pub(crate) fn new(kept_driver: Option<Arc<dyn Driver>>) -> Arc<Self> {
         Arc::new(Removals {
             state: Mutex::default(),
-            last_cause: LastCause::default(),
+            tasks: AwaitedTasks::default(),
             _driver: kept_driver,
         })
     }
@@ -77,22 +78,29 @@ impl Removals {
         }
     }
 
-    /// Waits for the pending removals, and repeats those that had failed before.
+    /// Waits for the pending removals, and repeats those that had failed before. A call with a
+    /// timeout also repeats those that stop meanwhile.
     ///
     /// # Errors
     ///
     /// A lock may have stayed.
-    pub(crate) async fn wait(&self, call: &Call<'_>) -> Result<()> {
+    pub(crate) async fn wait(&self, call: &Call<'_>, cluster: &Cluster) -> Result<()> {
         let earlier = self.state.lock().failures;
         let idle = until(call.io(), call.deadline(), Why::Response, self.idle()).await;
-        let failed = idle.map_err(|error| self.with_cause(error))??;
-        if let Some(new) = failed.iter().find(|it| it.number >= earlier) {
+        let failed = idle.map_err(|error| cluster.explain(error, &self.tasks, call.now()))??;
+        // With a retry timeout, a removal has failed at that limit.
+        let has_time = call.tries_until_deadline()
+            && call.options().retry_timeout.is_none()
+            && !call.uses_default_limits(BackoffKind::TikvRpc);
+        let is_final =
+            |it: &&FailedRemoval| it.number >= earlier && !(has_time && it.error.is_temporary());
+        if let Some(new) = failed.iter().find(is_final) {
             return Err(new.error.clone());
         }
-        for FailedRemoval { work, .. } in failed {
+        for FailedRemoval { work, error, .. } in failed {
             let removed = work.unlock(call.step(budget::CLEANUP_MS)).await;
             self.record(&work, &removed);
-            removed?;
+            removed.map_err(|late| late.or_last(|| error))?;
         }
         Ok(())
     }
@@ -130,14 +138,6 @@ impl Removals {
             }
         }
     }
-
-    /// Names the last failure in the error of a deadline.
-    fn with_cause(&self, error: Error) -> Error {
-        match self.last_cause.get() {
-            Some(cause) => error.or_last(|| cause),
-            None => error,
-        }
-    }
 }
 
 impl PendingRemoval {
@@ -156,9 +156,7 @@ impl PendingRemoval {
         work: Arc<dyn Unlock>,
     ) -> Result<()> {
         let (removals, mut pending) = (self.removals.clone(), Some(self));
-        if let Some(progress) = io.task_progress() {
-            let _ = progress.last_cause.set(removals.last_cause.clone());
-        }
+        removals.tasks.add(io);
         let mut report = |result: &Result<()>| {
             removals.record(&work, result);
             pending.take().into_iter().for_each(Self::end);
@@ -176,7 +174,7 @@ impl PendingRemoval {
             });
             unattended::limit(io, cluster, attempts).await
         };
-        let removed = removed.unwrap_or_else(|stopped| Err(removals.with_cause(stopped)));
+        let removed = removed.and_then(|removed| removed);
         report(&removed);
         removed
     }

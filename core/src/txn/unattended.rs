@@ -138,6 +138,7 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error
         if !may_continue {
             cluster.background.on_stopped();
             let last = quietest.map(|store| store.timeout_error());
+            let last = last.or(state.last_cause.map(|cause| *cause));
             let exceeded = DeadlineExceeded::new(Why::Response, 0, last);
             return Error::DeadlineExceeded(Box::new(exceeded));
         }

@@ -5,9 +5,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backoff::DEFAULT_REGION_BACKOFF;
-use crate::request::{backoff_weight, retry_timeout};
-
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options of a client.
@@ -68,9 +65,6 @@ macro_rules! apply {
         $native.requests.timeout = timeout;
         $native.requests.range_timeout = timeout;
         $native.requests.write_execution_limit = timeout - timeout / 10;
-        // The retry timeout of the default schedule grows with the timeout, and so must the budget.
-        let weight = backoff_weight(retry_timeout(&DEFAULT_REGION_BACKOFF, timeout));
-        $native.backoff_weight = weight.max($native.backoff_weight);
         // TiKV's own limit applies, which may have been raised.
         $native.requests.max_key_bytes = tikv::buffer::KEY_SIZE_MAX;
     };

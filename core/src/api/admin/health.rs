@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, TryFutureExt, try_join_all};
 
 use super::regions::{Peer, Region, RegionEpoch, Regions, Store};
 use crate::base::{KeyRange, Result, Why, boxed};
@@ -79,9 +79,11 @@ impl Regions {
             let listed = stores.list(call).await?;
             let known = listed.iter().filter_map(|store| stores.table.get(store.id));
             let known: Vec<_> = known.collect();
-            let checks = known.iter().map(|store| stores.probe(call.io(), store));
-            let checks = join_all(checks);
-            call.wait(Why::StoreProbe, checks).await?;
+            let checks = known.iter().map(|store| {
+                let probed = call.wait(Why::StoreProbe, stores.probe(call.io(), store));
+                probed.map_err(|error| error.or_last(|| store.timeout_error()))
+            });
+            try_join_all(checks).await?;
             Ok(Store::all_of(listed, &stores.table, call.now()))
         })
         .await

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::regions::Regions;
 use crate::base::{KeyRange, Result, boxed};
 use crate::dispatch::{
-    ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part,
+    ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, RangeTimeout, for_each_part,
 };
 
 /// Runs a task on each part of a range, from [`Regions::for_each`]. It begins when it is awaited,
@@ -54,6 +54,7 @@ pub struct RangeTask<'t> {
     regions_per_task: usize,
     /// The name in metrics.
     name: &'static str,
+    timeout: RangeTimeout,
 }
 
 impl Regions {
@@ -75,16 +76,9 @@ impl Regions {
         F: Fn(KeyRange) -> Fut + Send + Sync + 't,
         Fut: Future<Output = Result<()>> + Send + 't,
     {
-        let task = move |part| -> BoxFuture<'t, Result<()>> { boxed(task(part)) };
-        RangeTask {
-            handle: self.handle.clone(),
-            range: range.into(),
-            task: Box::new(task),
-            on_progress: Box::new(|_| ()),
-            concurrency: 8,
-            regions_per_task: REGIONS_PER_PART,
-            name: "for_each",
-        }
+        let task: PartTask<'t> = Box::new(move |part, _| boxed(task(part)));
+        let kind = ("for_each", RangeTimeout::DropsTasks);
+        RangeTask::new(self.handle.clone(), kind, range.into(), task)
     }
 }
 
@@ -135,8 +129,23 @@ impl<'t> RangeTask<'t> {
         self
     }
 
-    pub(crate) fn named(self, name: &'static str) -> Self {
-        RangeTask { name, ..self }
+    /// Creates a range task with the default options, and this name in metrics.
+    pub(crate) fn new(
+        handle: ClientHandle,
+        (name, timeout): (&'static str, RangeTimeout),
+        range: KeyRange,
+        task: PartTask<'t>,
+    ) -> Self {
+        RangeTask {
+            handle,
+            range,
+            task,
+            on_progress: Box::new(|_| ()),
+            concurrency: 8,
+            regions_per_task: REGIONS_PER_PART,
+            name,
+            timeout,
+        }
     }
 
     async fn run(self) -> Result<usize> {
@@ -144,7 +153,7 @@ impl<'t> RangeTask<'t> {
         let (concurrency, regions) = (self.concurrency, self.regions_per_task);
         for_each_part(
             handle,
-            self.name,
+            (self.name, self.timeout),
             range,
             concurrency,
             regions,

@@ -28,8 +28,10 @@ use super::admin::range_task::RangeTask;
 use super::admin::regions::Regions;
 use super::send::Request;
 use super::transaction_client::TransactionClient;
-use crate::base::{Error, Instant, KeyRange, Result, Timestamp, boxed};
-use crate::call::{RequestSource, counted};
+use crate::backoff::budget;
+use crate::base::{BackoffKind, Error, Instant, KeyRange, Result, Timestamp, boxed};
+use crate::call::{Call, RequestSource, counted};
+use crate::dispatch::{PartTask, RangeTimeout};
 use crate::routing::Engine;
 use crate::telemetry::metrics::AdminMeasure;
 use crate::txn::gc::Collector;
@@ -221,18 +223,25 @@ impl Gc {
     #[doc(alias("DeleteRangeTask", "Execute", "NewDeleteRangeTask"))]
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
         let (gc, handle) = (self.collector.for_steps(), self.collector.handle.clone());
-        let task = Regions::new(handle).for_each(range, move |part| {
+        let task: PartTask<'t> = Box::new(move |part, deadline| {
+            let mut handle = gc.handle.clone();
+            handle.options_mut().until = deadline;
             let message = kvrpcpb::DeleteRangeRequest::default();
-            let request = Request::new(gc.handle.clone(), gc.services.clone(), message);
+            let request = Request::new(handle, gc.services.clone(), message);
             let mut replies = request.over([part]).concurrency(1).stream();
-            async move {
+            boxed(async move {
                 while let Some(reply) = replies.try_next().await? {
                     reply.refusal.map_or(Ok(()), Err)?;
                 }
                 Ok(())
-            }
+            })
         });
-        task.named("delete-range")
+        RangeTask::new(
+            handle,
+            ("delete-range", RangeTimeout::EndsTasks),
+            range.into(),
+            task,
+        )
     }
 
     /// As [`delete_range`](Self::delete_range), but on all stores at once and bypassing Raft: it is
@@ -276,40 +285,57 @@ impl Gc {
     /// Has no type parameters, so it is compiled once.
     fn destroy(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         let handle = &self.collector.handle;
-        boxed(counted!(handle, "unsafe_destroy_range", UNLIMITED, |_| {
-            // TiKV crashes if one of the two bounds is empty. In a keyspace none is.
-            let range = match self.collector.handle.cluster.pd.codec().keyspace() {
-                Some(_) => range,
-                None => range.intersect(&("\0"..).into()),
-            };
-            if range.is_empty() {
-                return Ok(());
-            }
-            let mut gc = self.collector.for_steps().with_one_deadline();
-            let handle = gc.handle.clone();
-            let driver = handle.driver.clone();
-            let failed = |step| driver.measure(&AdminMeasure::DestroyRangeFailed(step).into());
-            let stores = Regions::new(handle).stores().await;
-            let stores = stores.inspect_err(|_| failed("get_stores"))?;
-            let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
-            let config = &mut gc.handle.options_mut().config;
-            Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
-            let destroyed = stores.map(|store| {
-                let (start_key, end_key) = range.wire_bounds_with_end();
-                let message = kvrpcpb::UnsafeDestroyRangeRequest {
-                    start_key,
-                    end_key,
-                    ..Default::default()
+        boxed(counted!(
+            handle,
+            "unsafe_destroy_range",
+            UNLIMITED,
+            |call| {
+                // TiKV crashes if one of the two bounds is empty. In a keyspace none is.
+                let range = match self.collector.handle.cluster.pd.codec().keyspace() {
+                    Some(_) => range,
+                    None => range.intersect(&("\0"..).into()),
                 };
-                let request = Request::new(gc.handle.clone(), gc.services.clone(), message);
-                let request = request.to_store(store.id);
-                async move { request.await?.refusal.map_or(Ok(()), Err) }
-            });
-            let ended = join_all(destroyed).await;
-            let errors = ended.iter().filter(|it| it.is_err());
-            errors.for_each(|_| failed("send"));
-            ended.into_iter().collect()
-        }))
+                if range.is_empty() {
+                    return Ok(());
+                }
+                let mut gc = self.collector.for_steps().with_one_deadline();
+                let handle = gc.handle.clone();
+                let driver = handle.driver.clone();
+                let failed = |step| driver.measure(&AdminMeasure::DestroyRangeFailed(step).into());
+                let stores = Regions::new(handle).stores().await;
+                let stores = stores.inspect_err(|_| failed("get_stores"))?;
+                let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
+                let config = &mut gc.handle.options_mut().config;
+                Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
+                let destroyed = stores.map(|store| destroy_on(&gc, call, store.id, &range));
+                let ended = join_all(destroyed).await;
+                let errors = ended.iter().filter(|it| it.is_err());
+                errors.for_each(|_| failed("send"));
+                ended.into_iter().collect()
+            }
+        ))
+    }
+}
+
+/// Destroys a range on one store. That is safe to repeat, which a call with a timeout does.
+async fn destroy_on(gc: &Collector, call: &Call<'_>, store: u64, range: &KeyRange) -> Result<()> {
+    let mut call = call.step(budget::READ_MS);
+    loop {
+        let (start_key, end_key) = range.wire_bounds_with_end();
+        let message = kvrpcpb::UnsafeDestroyRangeRequest {
+            start_key,
+            end_key,
+            ..Default::default()
+        };
+        let request = Request::new(gc.handle.clone(), gc.services.clone(), message);
+        match request.to_store(store).await {
+            Err(cause @ Error::Transport(_))
+                if cause.is_temporary() && call.tries_until_deadline() =>
+            {
+                call.back_off(BackoffKind::TikvRpc, cause).await?;
+            }
+            reply => return reply?.refusal.map_or(Ok(()), Err),
+        }
     }
 }
 

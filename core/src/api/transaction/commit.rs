@@ -323,8 +323,9 @@ impl Transaction {
     /// - [`Error::TransactionEnded`]: the transaction is committed, or may be;
     /// - [`Error::InvalidArgument`]: `transact` manages it;
     /// - any other: it is rolled back, but a lock may have stayed. The call has reached the
-    ///   transaction's timeout or the [limit of its retries](Self::set_retries), or the removal has
-    ///   made no progress for `txn.lock_ttl`. Until that time, it continues in the background.
+    ///   transaction's timeout or the [limit of its retries](Self::set_retries). Without a
+    ///   timeout, it ends once the removal has made no progress for `txn.lock_ttl`. Until that
+    ///   time, the removal continues in the background.
     ///
     /// # Dropping the future
     ///
@@ -338,7 +339,10 @@ impl Transaction {
                 Err(error) => return Err(error),
             }
             let call = Call::new(io, &call_options, budget::UNLIMITED);
-            self.inner.removals.wait(&call).await
+            self.inner
+                .removals
+                .wait(&call, &self.inner.shared.cluster)
+                .await
         });
         boxed(rollback).await
     }
@@ -373,7 +377,7 @@ impl Transaction {
             let deadline = earliest(call.deadline(), Some(io.began() + timeout));
             self.inner
                 .removals
-                .wait(&call.with_deadline(deadline))
+                .wait(&call.with_deadline(deadline), &self.inner.shared.cluster)
                 .await
         });
         boxed(wait).await

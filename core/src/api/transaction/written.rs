@@ -64,6 +64,7 @@ impl WrittenState {
                     has_deletions: AtomicBool::new(false),
                     progress: Mutex::default(),
                     key_queues: Arc::default(),
+                    flushes: Default::default(),
                     abandoned: Abandoned::default(),
                     is_committing,
                 }))

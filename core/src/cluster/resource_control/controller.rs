@@ -20,7 +20,7 @@ use crate::task::{Dropped, Flights, Loads, grace_period};
 use crate::telemetry::metrics::Measure;
 use crate::wire::Command;
 
-/// The longest wait of a request for units that are sure to come (PD: `ltb-max-wait-duration`).
+/// The longest wait for units in a call without a timeout (PD: `ltb-max-wait-duration`).
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// After this time without PD's response, units accrue at the group's own rate (PD:
 /// `ltb-token-rpc-max-delay`).
@@ -101,12 +101,12 @@ impl ResourceGroups {
         // While a commit waited, others would wait for its locks. The next requests of the group
         // wait instead.
         let may_wait = !command.ignores_limit();
-        let mut has_requested = false;
+        let (mut has_requested, end) = (false, call.deadline().unwrap_or(began + WAIT_MAX));
         loop {
             let now = call.now();
             let until = call.deadline().unwrap_or(now + WAIT_MAX);
             let limit = match may_wait {
-                true => until.since(now).min(WAIT_MAX),
+                true => until.since(now),
                 false => Duration::MAX,
             };
             let refused = match Units::take(group, work, predicted, now, limit) {
@@ -123,7 +123,7 @@ impl ResourceGroups {
             };
             // Other requests may have used up what was granted for this one.
             let may_get_more =
-                group.lock().has_reserve() && now < began + WAIT_MAX && refused.requested_at < now;
+                group.lock().has_reserve() && now < end && refused.requested_at < now;
             // The first token request may have been sent before this request was counted.
             if has_requested && refused.requested_at >= began && !may_get_more
                 || refused.next_request_at >= until
@@ -138,7 +138,8 @@ impl ResourceGroups {
                     .await;
             }
             call.wait(Why::RequestUnits, self.request_tokens(io))
-                .await??;
+                .await
+                .map_err(|error| error.or_last(|| self.pd.loss()))??;
             has_requested = true;
         }
     }
@@ -154,10 +155,11 @@ impl ResourceGroups {
             if let Some(group) = known() {
                 return Ok(group);
             }
-            let (list, last_cause) = (self.list(call.io()), self.lists.last_cause(&()));
-            let listed = call.wait(Why::ResourceGroups, list).await;
-            let cause = || last_cause.get().unwrap_or_else(|| self.pd.loss());
-            listed.map_err(|error| error.or_last(cause))??;
+            let join = || {
+                let (list, last) = (self.list(call.io()), self.lists.last_cause(&()));
+                (list, move || last.get().unwrap_or_else(|| self.pd.loss()))
+            };
+            call.wait_for_lookup(Why::ResourceGroups, join).await?;
         }
         let missing = || format!("resource group {name:?} does not exist");
         known().ok_or_else(|| Error::invalid_argument(missing()))

@@ -37,6 +37,7 @@ use crate::call::{Call, CallOptions, TxnStage};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{RequestKind, SendOptions, SentItems, cut, presplit, send_to};
 use crate::driver::Io;
+use crate::driver::task_progress::AwaitedTasks;
 use crate::plant;
 use crate::routing::CachedRegion;
 use crate::task::{Dropped, QueuePermit, detached, until};
@@ -145,12 +146,11 @@ pub(crate) async fn commit(
     let start_ts = input.start_ts;
     let deadline = input.call_options.deadline(io.began());
     let point = Arc::new(CommitPoint::new(Some(input.safe_point_check())));
-    let cluster = input.cluster.clone();
-    let stores = &cluster.stores.table;
     let committer = Arc::new(Committer {
         sent: SentItems::none_of(input.mutations.len()),
         abandoned: Abandoned::default(),
         tried: OnceLock::new(),
+        task: AwaitedTasks::default(),
         input,
         start_ts,
         deadline,
@@ -160,6 +160,7 @@ pub(crate) async fn commit(
     let mut caller = CallerGuard(Some(committer.clone()));
     let mut work = pin!(detached(io, "commit", move |io| async move {
         let (_running, _queued) = (running, queued);
+        committer.task.add(&io);
         let ended = committer.execute_within_limits(&io).await;
         pending.end();
         let mode = ended.as_ref().ok().map(|committed| committed.mode);
@@ -183,8 +184,8 @@ pub(crate) async fn commit(
             // The commit task ends soon, with an error that names the last failure.
             Ok(()) => until(io, Some(io.now() + ABORT_GRACE), Why::Response, work)
                 .await
-                .map_err(|_| late)?,
-            Err(ts) => return Err(undetermined(start_ts, ts, point.explain(late, stores))),
+                .map_err(|_| caller.explain(late, io.now()))?,
+            Err(ts) => return Err(undetermined(start_ts, ts, caller.explain(late, io.now()))),
         },
     };
     caller.0 = None;
@@ -196,6 +197,16 @@ pub(crate) async fn commit(
 
 /// Signals to a commit that its caller has stopped waiting before the end.
 struct CallerGuard(Option<Arc<Committer>>);
+
+impl CallerGuard {
+    /// Adds to the caller's timeout what the commit waits for.
+    fn explain(&self, timeout: Error, now: Instant) -> Error {
+        match &self.0 {
+            Some(it) => it.input.cluster.explain(timeout, &it.task, now),
+            None => timeout,
+        }
+    }
+}
 
 impl Drop for CallerGuard {
     fn drop(&mut self) {
@@ -218,6 +229,8 @@ struct Committer {
     abandoned: Abandoned,
     /// The protocol after the prewrites, for metrics.
     tried: OnceLock<CommitMode>,
+    /// For the error of a caller that times out.
+    task: AwaitedTasks,
 }
 
 impl Committer {
@@ -577,7 +590,7 @@ impl Committer {
         commit_ts: Timestamp,
     ) -> (CommitEvent, &'a [usize]) {
         // The caller's deadline ends this only as long as nothing may be committed.
-        let call = call.step(budget::COMMIT_PRIMARY_MS).with_deadline(None);
+        let call = call.step(budget::COMMIT_PRIMARY_MS).outliving_deadline();
         let mut call = call.in_stage(TxnStage::CommitPrimary);
         let part = point::primary(commit_ts);
         let options = SendOptions {
@@ -610,7 +623,11 @@ impl Committer {
             Ok(Err(failure)) if failure.may_be_applied => return uncertain(failure.error),
             Ok(Err(failure)) => return failed(failure.error),
             Err(Error::Closed) => return failed(Error::Closed),
-            Err(_) => return failed(call.deadline_exceeded(Why::Response, None)),
+            // No request is in flight. Unless one has failed, the region is being looked up.
+            Err(_) => {
+                let late = call.deadline_exceeded(Why::Response, None);
+                return failed(late.or_last(|| self.input.cluster.pd.loss()));
+            }
         };
         let Some(error) = reply.error else {
             let batch = self.primary_batch(&region, items, limit);

@@ -25,6 +25,7 @@ use crate::dispatch::{
     FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
 };
 use crate::driver::Io;
+use crate::driver::task_progress::AwaitedTasks;
 use crate::routing::CachedRegion;
 use crate::task::{KeyQueues, QueuePermit, until};
 use crate::telemetry::metrics::Measure;
@@ -57,6 +58,8 @@ pub(crate) struct Pipeline {
     pub(crate) progress: Mutex<FlushProgress>,
     /// Flushes, and the removal of the locks, run one after the other.
     pub(crate) key_queues: Arc<KeyQueues>,
+    /// The task of the running flush.
+    pub(crate) flushes: AwaitedTasks,
     /// Set by the rollback: nobody waits for the running flush any more.
     pub(crate) abandoned: Abandoned,
     /// Set before the commit gets its timestamp.
@@ -146,11 +149,12 @@ impl Pipeline {
     async fn wait_for_flush(&self, io: &Io<'_>, call_options: &CallOptions) -> Result<()> {
         let turn = self.key_queues.enter(Key::EMPTY);
         let deadline = call_options.deadline(io.began());
+        self.flushes.await_until(deadline);
         let began = io.now();
         let ended = until(io, deadline, Why::Flush, turn.wait()).await;
         let waited = io.now() - began;
         self.progress.lock().waited += waited;
-        ended
+        ended.map_err(|error| self.cluster.explain(error, &self.flushes, io.now()))
     }
 
     /// The total time that calls have waited for flushes.
@@ -534,9 +538,14 @@ struct RunningFlush {
 
 impl RunningFlush {
     fn spawn(self, io: &Io<'_>, call_options: Arc<CallOptions>) {
+        self.pipeline
+            .flushes
+            .await_until(call_options.deadline(io.began()));
         io.spawn("flush", move |io| async move {
             let mut this = self;
             let (pipeline, writes) = (this.pipeline.clone(), this.writes.clone());
+            pipeline.flushes.add(&io);
+            pipeline.removals.tasks.add(&io);
             this.result = {
                 let flush = pin!(pipeline.flush(&io, &call_options, this.generation, &writes));
                 let abandoned = pipeline.abandoned.wait();

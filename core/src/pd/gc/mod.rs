@@ -170,7 +170,8 @@ impl PdClient {
         });
         let advanced = call
             .wait(Why::Response, async { advancing.await? })
-            .await??;
+            .await
+            .map_err(|error| error.or_last(|| self.loss()))??;
         // If the member was upgraded meanwhile, its cache has missed the write.
         match self.call_member(call, leader, request).await {
             Err(Error::Unsupported(_)) => Ok(advanced),

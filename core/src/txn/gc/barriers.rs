@@ -114,8 +114,9 @@ impl Collector {
         let io = self.handle.begin_step("set_gc_barrier")?;
         let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
         let turn = self.barriers.key_queues.enter(name.into());
-        call.wait(Why::Response, turn.wait()).await?;
         let pd = &self.handle.cluster.pd;
+        let waited = call.wait(Why::Response, turn.wait()).await;
+        waited.map_err(|error| error.or_last(|| pd.loss()))?;
         // No version of PD compares a barrier with the GC safe point, which another collector
         // may have advanced alone.
         let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;

@@ -27,7 +27,7 @@ use crate::backoff::budget;
 use crate::base::{Error, Key, KeyMode, KeyRange, Keyspace, Result, Timestamp, boxed};
 use crate::call::{Call, counted};
 use crate::dispatch::{
-    ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, for_each_part,
+    ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, RangeTimeout, for_each_part,
 };
 use crate::pd::{Advanced, GcAdvance, GcState};
 use crate::plant;
@@ -166,11 +166,9 @@ impl Collector {
         resolved: &AtomicU64,
     ) -> Result<usize> {
         let started_before = Some(oldest_valid_start(safe_point));
-        // The timeout applies to each page of locks, not to the search of a whole range.
-        let untimed = self.clone().without_deadline().handle;
         let mut regions = 0;
         for (index, range) in ranges.iter().enumerate() {
-            let task: PartTask<'_> = Box::new(|part| {
+            let task: PartTask<'_> = Box::new(|part, _| {
                 let resolver = self.services.resolver.clone();
                 let mut scanner = LockScanner::new(self.handle.clone(), resolver, part);
                 // The round's concurrency bounds its requests.
@@ -189,8 +187,8 @@ impl Collector {
             });
             let range = range.clone();
             regions += for_each_part(
-                &untimed,
-                "resolve-locks-runner",
+                &self.handle,
+                ("resolve-locks-runner", RangeTimeout::EachStep),
                 range,
                 concurrency,
                 REGIONS_PER_PART,

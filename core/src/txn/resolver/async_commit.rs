@@ -68,10 +68,11 @@ impl LockResolver {
             let limit = Some(now + timeout);
             timeout = (timeout * 2).min(WAIT_MAX);
             let checked = until(io, limit, Why::Response, checked);
-            return match call.wait(Why::Response, checked).await? {
+            let cause = || locked(std::slice::from_ref(lock));
+            let checked = call.wait(Why::Response, checked).await;
+            return match checked.map_err(|error| error.or_last(cause))? {
                 Err(Error::DeadlineExceeded(_)) => {
-                    let cause = locked(std::slice::from_ref(lock));
-                    call.back_off(BackoffKind::TxnLock, cause).await?;
+                    call.back_off(BackoffKind::TxnLock, cause()).await?;
                     // The owner may have ended the transaction meanwhile.
                     match boxed(self.status_of(call, lock, caller, false)).await? {
                         LockHolderStatus::Alive { .. } => continue,

@@ -564,10 +564,12 @@ impl LockResolver {
         let resolver = self.clone();
         // Such a store can respond at once, and remove the locks later.
         let is_async = call.config().next_gen && call.is_background();
-        let key = copy_key(&key);
+        let (at, key) = (&key, copy_key(&key));
+        let shared = (txn, region, is_async);
         let work = move |io: Arc<Io<'static>>| async move {
             let call_options = &resolver.cluster.call_options;
-            let mut call = Call::new(&io, call_options, budget::ASYNC_RESOLVE_MS);
+            let mut call = Call::new(&io, call_options, budget::ASYNC_RESOLVE_MS)
+                .sharing_causes(resolver.regions.last_cause(&shared));
             let request = |_: &CachedRegion| kvrpcpb::ResolveLockRequest {
                 is_async,
                 is_txn_file,
@@ -576,9 +578,18 @@ impl LockResolver {
             let reply = resolver.send(&mut call, &key, request).await?;
             check_outcome_applied(&io, txn, ending, reply.error)
         };
-        let key = (txn, region, is_async);
-        let ended = self.regions.join(call.io(), "resolve_region", key, work);
-        call.wait(Why::Response, ended).await??
+        let no_response = || self.cluster.no_response_at(Some(LookupKey::At(at)));
+        let join = || {
+            let ended = self
+                .regions
+                .join(call.io(), "resolve_region", shared, work.clone());
+            let last = self.regions.last_cause(&shared);
+            (async { ended.await? }, move || {
+                last.get().unwrap_or_else(no_response)
+            })
+        };
+        let mut step = call.step(budget::ASYNC_RESOLVE_MS);
+        step.wait_for_shared(Why::Response, join).await
     }
 }
 

@@ -514,7 +514,7 @@ impl Sender {
                 stores.resolve_later(call.io(), vec![id]);
                 Err(self.error(Failed {
                     may_be_applied: error.may_have_been_sent(),
-                    error: to.failure(error),
+                    error: call.or_timeout(to.failure(error)),
                 }))
             }
         }
@@ -543,7 +543,9 @@ impl Sender {
         let deadline = call.request_deadline(call.now(), timeout)?;
         let stores = &sender.handle.cluster.stores;
         let responses = stores.open(&mut call, &to, sender.command.clone(), deadline);
-        let responses = responses.await.map_err(|error| to.failure(error))?;
+        let responses = responses
+            .await
+            .map_err(|error| call.or_timeout(to.failure(error)))?;
         let attempts = call.attempts();
         drop(call);
         let responses = stream::try_unfold(
@@ -551,7 +553,16 @@ impl Sender {
             move |(sender, io, mut responses)| async move {
                 let deadline = Some(io.now() + timeout);
                 let next = until(&io, deadline, Why::Response, responses.next());
-                let next = next.await?.transpose();
+                let cause = || {
+                    sender
+                        .handle
+                        .cluster
+                        .stores
+                        .table
+                        .get_or_add(id)
+                        .timeout_error()
+                };
+                let next = next.await.map_err(|it| it.or_last(cause))?.transpose();
                 let next = next.map_err(|error| error.at(Some(id)))?;
                 let call = Call::new(&io, &sender.handle.call_options, budget::READ_MS)
                     .with_deadline(None);

@@ -123,7 +123,13 @@ impl ScanSource {
             let result = match part.deadline == call.deadline() {
                 // Its own error names the cause.
                 true => part.result.await,
-                false => call.wait(Why::Response, part.result).await?,
+                false => {
+                    let waited = call.wait(Why::Response, part.result).await;
+                    waited.map_err(|error| match self.cluster() {
+                        Some(it) => error.or_last(|| it.no_response_at(part.keys.lookup_key())),
+                        None => error,
+                    })?
+                }
             };
             match result {
                 Ok((page, after)) => {

@@ -1,0 +1,166 @@
+//! The rule for time: a call with a timeout keeps trying until then, and no longer.
+//!
+//! Default limits, such as backoff budgets and numbers of attempts, exist so that a call without a
+//! timeout ends. [`Limits::uses_defaults`] decides whether they apply. Shared work has a budget of
+//! its own, so a caller with more time [starts it again](Call::wait_for_shared).
+
+use std::time::Duration;
+
+use super::Call;
+use crate::backoff::{budget, is_requested_wait};
+use crate::base::config::DEFAULT_BACKOFF_WEIGHT;
+use crate::base::{BackoffKind, Error, Instant, Result, Why, earliest};
+use crate::task::until;
+
+/// After a wait of this length, its cause says more than the failure before it.
+const LONG_WAIT: Duration = Duration::from_millis(250);
+
+/// The limits that a call has been given.
+#[derive(Clone, Copy, Debug)]
+struct Limits {
+    /// It has a deadline, or a caller with one waits for it.
+    has_timeout: bool,
+    has_retry_timeout: bool,
+    /// The program has set `backoff_weight`, or the call can succeed without this step.
+    keeps_budget: bool,
+}
+
+impl Limits {
+    /// Whether default limits end the retries after a failure of this kind.
+    fn uses_defaults(self, kind: BackoffKind) -> bool {
+        let has_retry_timeout = self.has_retry_timeout && !is_requested_wait(kind);
+        self.keeps_budget || !(self.has_timeout || has_retry_timeout)
+    }
+}
+
+impl Call<'_> {
+    /// Whether the backoff budget and other default limits end the retries of this kind.
+    pub(crate) fn uses_default_limits(&self, kind: BackoffKind) -> bool {
+        let (options, task) = (self.call_options, self.io.task_progress());
+        let limits = Limits {
+            has_timeout: self.deadline().is_some()
+                || task.is_some_and(|task| task.is_awaited(self.now())),
+            has_retry_timeout: options.retry_timeout.is_some() && !self.is_background,
+            keeps_budget: self.keeps_budget
+                || options.has_own_weight
+                || options.config.backoff_weight != DEFAULT_BACKOFF_WEIGHT,
+        };
+        limits.uses_defaults(kind)
+    }
+
+    /// Whether work that would otherwise fail at once, or after a few attempts, is repeated.
+    pub(crate) fn tries_until_deadline(&self) -> bool {
+        self.deadline().is_some() && self.may_back_off()
+    }
+
+    /// Applies the budget despite a timeout, to a step whose failure leaves other work to do.
+    pub(crate) fn keeping_budget(mut self) -> Self {
+        self.keeps_budget = true;
+        self
+    }
+
+    /// Removes the deadline of a step in a task, which retries for at least as long as before.
+    pub(crate) fn outliving_deadline(self) -> Self {
+        if let Some(task) = self.io.task_progress() {
+            task.await_until(self.deadline());
+        }
+        self.with_deadline(None)
+    }
+
+    /// Waits for a future, such as shared work, until the call's deadline or for its retry timeout.
+    /// Fails if that has passed, or the driver was closed.
+    pub(crate) async fn wait<F: Future>(&self, waiting_for: Why, future: F) -> Result<F::Output> {
+        let ended = until(self.io, self.end_of_wait(waiting_for), waiting_for, future).await;
+        ended.map_err(|error| match error {
+            Error::DeadlineExceeded(_) => self.deadline_exceeded(waiting_for, None),
+            error => error,
+        })
+    }
+
+    fn end_of_wait(&self, waiting_for: Why) -> Option<Instant> {
+        // No request of a queued call has failed.
+        let is_queued = matches!(waiting_for, Why::Turn | Why::QueuedReads);
+        let limit = self.call_options.retry_timeout;
+        let limit = limit.filter(|_| !self.is_background && !is_queued);
+        earliest(self.deadline(), limit.map(|limit| self.now() + limit))
+    }
+
+    /// As [`wait`](Self::wait), for shared work that retries. `join` starts it unless it is in
+    /// flight, and returns it with a function that names what it waits for.
+    ///
+    /// The work may have begun long before the call. If it gives up, the wait counts as backoff,
+    /// and the call joins it again for the time or the budget that is left.
+    pub(crate) async fn wait_for_shared<T, F: Future<Output = Result<T>>, C: FnOnce() -> Error>(
+        &mut self,
+        waiting_for: Why,
+        mut join: impl FnMut() -> (F, C),
+    ) -> Result<T> {
+        let (began, deadline) = (self.now(), self.end_of_wait(waiting_for));
+        let (mut end, mut failure) = (deadline, None);
+        loop {
+            let (joined_at, (work, cause)) = (self.now(), join());
+            let gave_up = match until(self.io, end, waiting_for, work).await {
+                Ok(Err(Error::Unavailable(gave_up))) if !gave_up.waited.is_zero() => gave_up,
+                Err(Error::DeadlineExceeded(_)) => {
+                    let is_long = self.now().since(began) >= LONG_WAIT;
+                    let last = (is_long || self.backoff.last_cause().is_none()).then(cause);
+                    let failure = failure.filter(|_| end != deadline);
+                    return Err(
+                        failure.unwrap_or_else(|| self.deadline_exceeded(waiting_for, last))
+                    );
+                }
+                ended => return ended?,
+            };
+            let (now, kind) = (self.now(), gave_up.reason);
+            self.backoff.remember(gave_up.last.clone(), now);
+            self.backoff.slept(kind, now.since(joined_at));
+            self.backoff.has_budget = self.uses_default_limits(kind);
+            if !self.may_back_off() || self.backoff.is_exhausted(kind) {
+                return Err(Error::Unavailable(gave_up));
+            }
+            end = earliest(deadline, self.backoff.budget_left().map(|left| now + left));
+            failure = Some(Error::Unavailable(gave_up));
+        }
+    }
+
+    /// As [`wait_for_shared`](Self::wait_for_shared), with the budget of one lookup in PD.
+    pub(crate) async fn wait_for_lookup<T, F: Future<Output = Result<T>>, C: FnOnce() -> Error>(
+        &self,
+        waiting_for: Why,
+        join: impl FnMut() -> (F, C),
+    ) -> Result<T> {
+        let mut step = Box::new(self.step(budget::LOCATE_MS));
+        step.wait_for_shared(waiting_for, join).await
+    }
+
+    /// The error of a request that is sent only once: a timeout if the deadline has ended it.
+    pub(crate) fn or_timeout(&self, error: Error) -> Error {
+        self.check(&error).err().unwrap_or(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_limits_apply_unless_the_program_has_limited_the_time() {
+        use BackoffKind::{LockTaken, PdRpc};
+        for (has_timeout, has_retry_timeout, keeps_budget, kind, expected) in [
+            (false, false, false, PdRpc, true),
+            (true, false, false, PdRpc, false),
+            (true, false, false, LockTaken, false),
+            (false, true, false, PdRpc, false),
+            // A retry timeout would never end this wait.
+            (false, true, false, LockTaken, true),
+            (true, true, true, PdRpc, true),
+        ] {
+            let limits = Limits {
+                has_timeout,
+                has_retry_timeout,
+                keeps_budget,
+            };
+            assert_eq!(limits.uses_defaults(kind), expected, "{limits:?} {kind}");
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Names the server or lock that other work waits for, when a caller of that work times out.
+
+use std::time::Duration;
+
+use super::{Cluster, LookupKey};
+use crate::base::{Error, Instant};
+use crate::driver::task_progress::AwaitedTasks;
+
+/// A request that is in flight for this long is not just waiting for a lock, which TiKV limits to
+/// a second by default.
+pub(crate) const OVERDUE: Duration = Duration::from_millis(1_250);
+
+impl Cluster {
+    /// Adds to a timeout what the oldest of these tasks waits for.
+    pub(crate) fn explain(&self, timeout: Error, tasks: &AwaitedTasks, now: Instant) -> Error {
+        let Some(task) = tasks.oldest() else {
+            return timeout;
+        };
+        let request = task.requests.first();
+        let request = request.filter(|it| task.last_cause.is_none() || now.since(it.1) >= OVERDUE);
+        let store = request.and_then(|(id, _)| self.stores.table.get(*id));
+        timeout.or_last(|| match (store, task.last_cause) {
+            (Some(store), _) => store.timeout_error(),
+            (None, Some(cause)) => *cause,
+            (None, None) => self.pd.loss(),
+        })
+    }
+
+    /// The cause for work on a key that has had no response: its leader, or PD if that is unknown.
+    pub(crate) fn no_response_at(&self, key: Option<LookupKey<'_>>) -> Error {
+        match key.and_then(|key| self.regions.cached_at(key)) {
+            Some(region) => region.peers()[region.leader_index()].store.timeout_error(),
+            None => self.pd.loss(),
+        }
+    }
+}
