@@ -25,7 +25,7 @@ pub(super) struct Access {
 struct AccessRefusals {
     endpoints: Option<Error>,
     keyspace: Option<Error>,
-    /// The start of the last check of the keyspace.
+    /// The end of the last check of the keyspace, so that a slow one is not outdated on arrival.
     checked_at: Option<Instant>,
 }
 
@@ -42,7 +42,7 @@ impl Access {
         refusals.keyspace.is_some() && refusals.checked_at.is_none_or(is_old)
     }
 
-    /// Records the result of a check that began at `at`. Without a response, the last state holds.
+    /// Records the result of a check that ended at `at`. Without a response, the last state holds.
     /// Returns the event of a change.
     pub(super) fn on_keyspace_checked(
         &self,

@@ -44,7 +44,7 @@ impl PdClient {
             let mut call = Call::new(&io, &options, budget::LOCATE_MS);
             let loaded = pd.keyspace_refusal(&mut call).await;
             let has_responded = loaded.is_ok();
-            if let Some(event) = pd.access.on_keyspace_checked(io.began(), loaded) {
+            if let Some(event) = pd.access.on_keyspace_checked(io.now(), loaded) {
                 io.report(&event);
             }
             has_responded

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, Why, boxed, earliest};
+use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::Io;
@@ -21,15 +21,16 @@ use crate::telemetry::metrics::AdminMeasure;
 const OLD: Duration = Duration::from_secs(1);
 /// The maximum age of the cached safe point for reads of an old snapshot.
 const FRESH: Duration = Duration::from_secs(1);
-/// The maximum age while PD does not respond. GC waits longer than that
+/// The maximum age while PD is slow or does not respond. GC waits longer than that
 /// (client-go: `gcSafePointCacheInterval`, less a margin for clocks).
 const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
 /// A younger version needs no response from PD. A safe point is never in the future, and GC waits
 /// 100 s after advancing it, so nothing that a version needs is removed in its first 100 s. The
 /// rest of that time is a margin for clocks, and for a prewrite to reach TiKV.
 pub(crate) const AGE_WITHOUT_PD_MAX: Duration = Duration::from_secs(60);
-/// The time after a failure of PD in which such a version does not wait for it at all.
+/// The time after a failed or slow request in which such a version does not wait for it at all.
 const FAILURE_MAX_AGE: Duration = Duration::from_secs(5);
+const WAITING_FOR_PD: Why = Why::Backoff(BackoffKind::PdRpc);
 
 /// The work that relies on a check.
 #[derive(Clone, Copy, PartialEq)]
@@ -56,8 +57,10 @@ struct CachedSafePoint {
     safe_point: Timestamp,
     /// The time of the request to PD.
     at: Option<Instant>,
-    /// The time at which a later request to PD has failed.
+    /// The end of the last request to PD, if it has failed or was slow.
     failed_at: Option<Instant>,
+    /// The start of the request that is in flight.
+    requested_at: Option<Instant>,
 }
 
 impl CachedSafePoint {
@@ -65,7 +68,7 @@ impl CachedSafePoint {
         self.at.is_some_and(|at| now.since(at) <= enough)
     }
 
-    /// Whether a check does not wait for PD, because the last request has failed.
+    /// Whether a check does not wait for PD, because the last request has failed or was slow.
     fn skips_pd(self, now: Instant, is_young: bool) -> bool {
         self.failed_at.is_some_and(|at| match is_young {
             true => now.since(at) <= FAILURE_MAX_AGE,
@@ -111,7 +114,7 @@ impl SafePoint {
         }
     }
 
-    /// Loads the safe point. If PD fails, returns the cached one where that is safe.
+    /// Loads the safe point. If PD fails or is slow, returns the cached one where that is safe.
     ///
     /// That holds for a read whose version `is_young` after its response has arrived, since GC has
     /// removed nothing that it needed: see [`AGE_WITHOUT_PD_MAX`]. PD is still asked briefly, which
@@ -123,20 +126,31 @@ impl SafePoint {
         is_young: bool,
     ) -> Result<CachedSafePoint> {
         let (now, known) = (call.now(), *self.known.lock());
-        if known.skips_pd(now, is_young) {
-            // Starts another request without waiting for it.
-            let _ = self.load(call.io(), cluster, Some(now)).await;
-            return Ok(*self.known.lock());
+        let is_safe = || self.known.lock().is_fresh(call.now(), FRESH_WITHOUT_PD);
+        let load = self.load(call.io(), cluster);
+        // Callers share one brief wait for a request, and keep half of their time for other steps.
+        let brief = known.requested_at.unwrap_or(now) + BRIEF_PD_TIMEOUT;
+        let brief = call
+            .deadline()
+            .map_or(brief, |end| brief.min(now + end.since(now) / 2));
+        let is_optional = is_young || is_safe();
+        if known.skips_pd(now, is_young) || is_optional && brief <= now {
+            return Ok(known);
         }
-        let limit = is_young.then(|| now + BRIEF_PD_TIMEOUT);
-        let deadline = earliest(call.deadline(), limit);
-        let loaded = self.load(call.io(), cluster, deadline).await;
-        if loaded.is_err() && !self.known.lock().is_fresh(call.now(), FRESH_WITHOUT_PD) {
+        let end = |is_brief| {
+            if is_brief {
+                Some(brief)
+            } else {
+                call.deadline()
+            }
+        };
+        let loaded = until(call.io(), end(is_optional), WAITING_FOR_PD, load).await;
+        if !matches!(loaded, Ok(Ok(()))) && !is_safe() {
             // Another caller may have sent the request long ago.
-            let call = call.split().with_deadline(deadline);
+            let call = call.split().with_deadline(end(is_young));
             match self.load_with_retries(&call, cluster).await {
                 Err(error) if is_young && error.is_temporary() => {}
-                loaded => loaded?,
+                loaded => loaded.map_err(|error| error.or_last(|| cluster.pd.loss()))?,
             }
         }
         Ok(*self.known.lock())
@@ -151,7 +165,8 @@ impl SafePoint {
         let mut call = call.step(budget::TSO_MS);
         let began = call.now();
         loop {
-            let Err(error) = self.load(call.io(), cluster, call.deadline()).await else {
+            let load = self.load(call.io(), cluster);
+            let Err(error) = call.wait(WAITING_FOR_PD, load).await? else {
                 return Ok(());
             };
             if is_lasting_refusal(&error, call.now().since(began)) {
@@ -161,17 +176,18 @@ impl SafePoint {
         }
     }
 
-    async fn load(
+    /// Starts a request unless one is in flight. It continues if the future is dropped.
+    fn load(
         self: &Arc<Self>,
         io: &Io<'_>,
         cluster: &Arc<Cluster>,
-        deadline: Option<Instant>,
-    ) -> Result<()> {
+    ) -> impl Future<Output = Result<()>> + use<> {
         let (this, cluster) = (self.clone(), cluster.clone());
         let load = self
             .loads
             .join(io, "load_safe_point", (), move |io| async move {
                 let at = io.now();
+                this.known.lock().requested_at = Some(at);
                 let mut call = Call::new(&io, &cluster.call_options, budget::UNLIMITED);
                 let loaded = cluster.pd.gc_state_once(&mut call).await;
                 call.note(AdminMeasure::SafePointLoad {
@@ -179,7 +195,9 @@ impl SafePoint {
                     is_compatible: cluster.pd.lacks_gc_state(),
                 });
                 let mut known = this.known.lock();
-                known.failed_at = loaded.is_err().then(|| io.now());
+                let is_slow = io.now().since(at) > BRIEF_PD_TIMEOUT;
+                known.failed_at = (loaded.is_err() || is_slow).then(|| io.now());
+                known.requested_at = None;
                 let loaded = loaded?.txn_safe_point;
                 // On PD 8.5 a collector can overwrite a higher value for a moment. But one in the
                 // future was a mistake, and must not outlast its correction.
@@ -195,7 +213,7 @@ impl SafePoint {
                     .store((at + FRESH).as_nanos(), Ordering::Release);
                 Ok(())
             });
-        until(io, deadline, Why::Response, load).await??
+        async { load.await? }
     }
 }
 
