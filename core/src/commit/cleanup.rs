@@ -97,8 +97,8 @@ impl RemainingLocks {
                 fan_out(cluster, &mut call, &work, all, policy).await
             }
             TxnOutcome::RolledBack => {
-                // Nothing may be rolled back if the primary is committed. It is absent if never
-                // sent.
+                // The transaction can no longer commit, so the order is only a second safeguard,
+                // and the other keys do not wait long. The primary is absent if never sent.
                 policy.first = self.keys.binary_search(&self.primary).ok();
                 let work = KeyWork {
                     items: &self.keys,

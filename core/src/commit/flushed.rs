@@ -64,7 +64,8 @@ impl FlushedLocks {
         Ok(())
     }
 
-    async fn end_all(
+    /// As [`end`](Self::end), without broadcasts.
+    pub(super) async fn end_all(
         &self,
         call: &Call<'_>,
         cluster: &Arc<Cluster>,

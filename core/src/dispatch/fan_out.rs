@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 
 use super::batch::cut;
 use super::concurrency::concurrency;
+use super::store_queues::FairQueues;
 use super::to_key::Failed;
 use super::to_region::{Relocate, SendOptions, SendOutcome, send};
 use crate::base::config::TxnConfig;
@@ -27,6 +28,9 @@ use crate::routing::CachedRegion;
 use crate::task::until;
 use crate::telemetry::metrics::TxnMeasure;
 use crate::wire::{RegionResponse, TikvRequest};
+
+/// The longest wait of a clean-up for its first batch.
+const FIRST_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// An operation on many keys. Its items are indexes into a sorted list.
 pub(crate) trait BatchWork: Sync {
@@ -112,7 +116,9 @@ pub(crate) struct FanOutPolicy {
     pub(crate) concurrency: usize,
     /// An item whose batch must succeed before the others are sent.
     pub(crate) first: Option<usize>,
-    /// Whether the other batches continue after one has failed.
+    /// Whether the other batches continue after one has failed, as in a clean-up. A store that
+    /// hangs does not hold them up either: `first` is awaited for [`FIRST_WAIT_MAX`], and each
+    /// store gets a share of the requests in flight.
     pub(crate) continue_on_error: bool,
     pub(crate) metrics: FanOutMetrics,
 }
@@ -193,7 +199,17 @@ impl<W: BatchWork> FanOut<'_, W> {
             call.merge(&part);
             queue.extend(moved?.into_iter().map(|batch| (part.split(), batch)));
         }
-        let mut first = self.policy.first;
+        self.run_together(call, queue).await
+    }
+
+    async fn run_together<'c>(
+        &self,
+        call: &mut Call<'c>,
+        mut queue: BatchQueue<'c, W::State>,
+    ) -> Result<(), Failed> {
+        let is_cleanup = self.policy.continue_on_error;
+        let first_until = is_cleanup.then(|| call.now() + FIRST_WAIT_MAX);
+        let (mut first, mut by_store) = (self.policy.first, FairQueues::new());
         first = first.filter(|item| to_front(&mut queue, *item));
         let mut sent = FuturesUnordered::new();
         let mut failure = None;
@@ -203,22 +219,39 @@ impl<W: BatchWork> FanOut<'_, W> {
                 Some(_) => 1,
                 None => concurrency(call.config(), self.policy.concurrency),
             };
+            if is_cleanup && first.is_none() && sent.len() + queue.len() > at_once {
+                for (part, batch) in queue.drain(..) {
+                    let leader = &batch.region.peers()[batch.region.leader_index()];
+                    by_store.push(leader.store.id(), (part, batch));
+                }
+            }
+            // Batches that have not waited count for store 0, which does not exist.
             while sent.len() < at_once
-                && let Some((mut part, batch)) = queue.pop_front()
+                && let Some((store, (mut part, batch))) =
+                    by_store.begin().or_else(|| Some((0, queue.pop_front()?)))
             {
                 // The wait behind batches that are served is no time of failure. That behind
                 // failing ones is, or the retry timeout would grow with their number.
                 if let Some(requeued_at) = batch.requeued_at {
                     part.extend_retry_timeout(self.served_at.lock().since(requeued_at));
                 }
-                sent.push(self.finish(part, batch));
+                sent.push(self.finish(part, batch).map(move |ended| (store, ended)));
             }
-            if let Some(timer) = waiting.take_if(|_| queue.is_empty()) {
+            if let Some(timer) = waiting.take_if(|_| queue.is_empty() && by_store.is_empty()) {
                 timer.stop(call, |time| TxnMeasure::BatchesWaited(time).into());
             }
-            let Some((part, ended)) = sent.next().await else {
+            let next = match first.and(first_until) {
+                None => Ok(sent.next().await),
+                end => boxed(until(call.io(), end, Why::Response, sent.next())).await,
+            };
+            let Ok(next) = next else {
+                first = None;
+                continue;
+            };
+            let Some((store, (part, ended))) = next else {
                 return failure.map_or(Ok(()), Err);
             };
+            by_store.on_end(store);
             call.merge(&part);
             match ended {
                 Ok(moved) => {
@@ -228,7 +261,7 @@ impl<W: BatchWork> FanOut<'_, W> {
                     queue.extend(moved.into_iter().map(|batch| (part.split(), batch)));
                     first = first.filter(|item| to_front(&mut queue, *item));
                 }
-                Err(failed) if self.policy.continue_on_error && first.is_none() => {
+                Err(failed) if is_cleanup && first.is_none() => {
                     failure.get_or_insert(failed);
                 }
                 Err(mut failed) => {
@@ -392,6 +425,8 @@ pub(crate) struct KeyWork<'a, K, R, A> {
 pub(crate) struct KeyRequest {
     /// The number of its items.
     pub(crate) len: usize,
+    /// Its first and its last item.
+    pub(crate) bounds: (usize, usize),
     /// Whether it was sent before. That copy may still arrive.
     pub(crate) is_retry: bool,
 }
@@ -429,7 +464,15 @@ where
         response: C::Response,
     ) -> Result<BatchOutcome<Infallible>> {
         let (len, is_retry) = (batch.items.len(), batch.is_retry);
-        (self.on_response)(KeyRequest { len, is_retry }, response)?;
+        let bounds = (batch.items[0], batch.items[len - 1]);
+        (self.on_response)(
+            KeyRequest {
+                len,
+                bounds,
+                is_retry,
+            },
+            response,
+        )?;
         Ok(BatchOutcome::Done)
     }
 

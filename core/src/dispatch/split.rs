@@ -108,10 +108,9 @@ async fn split(
         keys,
         is_raw: cluster.regions.codec().mode() == KeyMode::Raw,
         new: Mutex::new(Vec::new()),
+        request_timeout: call.config().requests.timeout,
     };
-    let mut policy = FanOutPolicy::new(KEYS_PER_REQUEST, CONCURRENCY);
-    // The regions that are split despite a failure have to be scattered.
-    policy.continue_on_error = true;
+    let policy = FanOutPolicy::new(KEYS_PER_REQUEST, CONCURRENCY);
     let items = (0..keys.len()).collect();
     let ended = fan_out(cluster, call, &work, items, policy).await;
     (work.new.into_inner(), ended.map_err(Error::from))
@@ -187,6 +186,7 @@ struct SplitWork<'a> {
     io: &'a Io<'a>,
     keys: &'a [Key],
     is_raw: bool,
+    request_timeout: Duration,
     /// The new regions.
     new: Mutex<Vec<u64>>,
 }
@@ -245,6 +245,11 @@ impl BatchWork for SplitWork<'_> {
         let now = self.io.now();
         batch.region.invalidate(InvalidReason::EpochNotMatch, now);
         Ok(BatchOutcome::Done)
+    }
+
+    /// The regions that are split despite a failure have to be scattered.
+    fn on_failure(&self, _: &Error) -> Option<Duration> {
+        Some(self.request_timeout)
     }
 
     fn wait_for_blocker<'a>(

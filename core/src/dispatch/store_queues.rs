@@ -77,6 +77,50 @@ impl<P> StoreQueues<P> {
     }
 }
 
+/// Parts that begin on the store with the fewest in flight, so that one that hangs keeps only its
+/// share of a call's concurrency.
+pub(super) struct FairQueues<P> {
+    /// No queue is empty.
+    waiting: BTreeMap<u64, VecDeque<P>>,
+    in_flight: BTreeMap<u64, usize>,
+}
+
+impl<P> FairQueues<P> {
+    pub(super) fn new() -> Self {
+        FairQueues {
+            waiting: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn push(&mut self, store: u64, part: P) {
+        self.waiting.entry(store).or_default().push_back(part);
+    }
+
+    /// Returns the next part, with its store.
+    pub(super) fn begin(&mut self) -> Option<(u64, P)> {
+        let count = |store: &u64| self.in_flight.get(store).copied().unwrap_or(0);
+        let (&store, queue) = self.waiting.iter_mut().min_by_key(|it| count(it.0))?;
+        let part = queue.pop_front()?;
+        if queue.is_empty() {
+            self.waiting.remove(&store);
+        }
+        *self.in_flight.entry(store).or_default() += 1;
+        Some((store, part))
+    }
+
+    /// Records that a part of `store` has ended.
+    pub(super) fn on_end(&mut self, store: u64) {
+        self.in_flight
+            .entry(store)
+            .and_modify(|it| *it = it.saturating_sub(1));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

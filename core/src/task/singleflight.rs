@@ -181,11 +181,6 @@ impl<V: Clone + Send + 'static> Flight<V> {
 }
 
 impl<V: Clone> Flight<V> {
-    /// Sets the result of a flight that has no work, and serves as a signal.
-    pub(crate) fn set(&self, result: V) {
-        self.end(Ok(result));
-    }
-
     /// Waits for the result.
     ///
     /// # Errors

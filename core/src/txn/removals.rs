@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
@@ -18,6 +19,10 @@ use crate::cluster::Cluster;
 use crate::driver::task_progress::AwaitedTasks;
 use crate::driver::{Driver, Io};
 use crate::task::until;
+
+/// The time for which a rollback waits for running requests. It then removes the locks that it
+/// knows of, and once more when the requests have ended.
+pub(crate) const EARLY_REMOVAL_AFTER: Duration = Duration::from_millis(250);
 
 /// The requests that remove some locks. They may be sent again at any later time, even while an
 /// earlier attempt runs.

@@ -10,7 +10,7 @@ use super::read_options::writes_after_inexact_reads;
 use super::{Mode, Transaction, TransactionInner};
 use crate::backoff::budget;
 use crate::base::{
-    Committed, Error, Instant, Mutex, OnDrop, Result, Timestamp, Why, boxed, earliest,
+    Committed, Error, Instant, Key, Mutex, OnDrop, Result, Timestamp, Why, boxed, earliest,
 };
 use crate::call::{Call, counted};
 use crate::commit::latch::Latched;
@@ -180,8 +180,8 @@ impl Transaction {
             Some(locks) => {
                 // Stops the lock calls that wait for other transactions.
                 self.lock().close();
-                let turn = locks.enter(io, call_options.wait_deadline(io)).await?;
-                locks.end_statement(io, &call_options).await?;
+                let turn = locks.enter(io, call_options.deadline(io.began())).await?;
+                locks.end_statement(io, &call_options)?;
                 Some(turn)
             }
             None => None,
@@ -214,6 +214,16 @@ impl Transaction {
             }
             (state.reader.clone(), state.has_moved)
         };
+        if let Some(locks) = locks.filter(|locks| locks.is_releasing()) {
+            // TiKV refuses an optimistic prewrite at the transaction's own pessimistic lock, and a
+            // pessimistic one would skip the check for conflicts.
+            let keys: Vec<Key> = mutations
+                .items()
+                .iter()
+                .map(|it| it.key.clone().into())
+                .collect();
+            locks.until_released(io, &call_options, &keys).await?;
+        }
         if self.inner.shared.cluster.background.is_closed() {
             return Err(Error::Closed);
         }

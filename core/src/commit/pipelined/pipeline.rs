@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join};
+use futures_util::future::{BoxFuture, join, select};
 use tikv_proto::kvrpcpb::{self, Op};
 
 use super::flush::Flush;
@@ -14,7 +14,7 @@ use super::plan::{Next, PipelineOptions, next};
 use super::progress::{FlushProgress, WriteTotals, unless_rolled_back};
 use crate::backoff::budget;
 use crate::base::{
-    Counted, Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed, sorted_keys,
+    Counted, Error, Instant, Key, KeyRange, Mutex, Result, Timestamp, Why, boxed, sorted_keys,
 };
 use crate::call::{Call, CallOptions};
 use crate::cluster::{BackgroundTask, Cluster, LookupKey};
@@ -33,7 +33,7 @@ use crate::txn::buffer::MemBuffer;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, lost_locks};
 use crate::txn::lock::verdict::TxnOutcome;
-use crate::txn::removals::{Removals, Unlock};
+use crate::txn::removals::{EARLY_REMOVAL_AFTER, Removals, Unlock};
 use crate::txn::resolver::LockResolver;
 use crate::txn::snapshot::ValueCache;
 use crate::txn::unattended::{self, Abandoned};
@@ -480,9 +480,14 @@ impl Pipeline {
         self.abandoned.set();
         let (pipeline, running) = (self.clone(), self.cluster.background.enter());
         let (turn, pending) = (self.key_queues.enter(Key::EMPTY), self.removals.begin());
-        Some(move |io| -> BoxFuture<'static, ()> {
+        Some(move |io: Io<'static>| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
+                select(
+                    pin!(turn.wait()),
+                    boxed(pipeline.remove_early(&io, &call_options)),
+                )
+                .await;
                 turn.wait().await;
                 let (flushed, has_failed) = {
                     let mut progress = pipeline.progress.lock();
@@ -503,16 +508,36 @@ impl Pipeline {
         })
     }
 
+    /// Removes the locks so far, so that a flush that hangs on one store does not keep them all.
+    async fn remove_early(&self, io: &Io<'_>, call_options: &CallOptions) {
+        io.sleep_until(io.now() + EARLY_REMOVAL_AFTER, Why::CallerDeadline)
+            .await;
+        let Some(range) = self.progress.lock().range.clone() else {
+            return;
+        };
+        let labelled = call_options.or_source(REQUEST_SOURCE);
+        let call = Call::new(io, &labelled, budget::CLEANUP_MS).in_background();
+        // The removal after the flush reports failures.
+        let _ = self
+            .locks_in(range)
+            .end_all(&call, &self.cluster, TxnOutcome::RolledBack)
+            .await;
+    }
+
+    fn locks_in(&self, range: KeyRange) -> FlushedLocks {
+        FlushedLocks {
+            start_ts: self.start_ts,
+            range,
+            concurrency: self.options.resolve_concurrency,
+        }
+    }
+
     fn hand_over(&self, progress: &mut FlushProgress) -> Option<Flushed> {
         progress.has_ended = true;
         progress.heartbeats = None;
         progress.cache = ValueCache::default();
         let (primary, range) = (progress.primary.take()?, progress.range.take()?);
-        let locks = FlushedLocks {
-            start_ts: self.start_ts,
-            range,
-            concurrency: self.options.resolve_concurrency,
-        };
+        let locks = self.locks_in(range);
         Some(Flushed { primary, locks })
     }
 }

@@ -11,8 +11,9 @@ use super::call::{LockProgress, Wanted};
 use super::locks::TxnLocks;
 use super::response::{Blocker, LockResponseVerdict, LockedValue, judge};
 use super::wait::LockWait;
-use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, boxed};
+use crate::base::{BackoffKind, Error, Instant, Key, Mutex, Result, Timestamp, boxed};
 use crate::call::{Call, CallOptions, LateRequests};
+use crate::cluster::OVERDUE;
 use crate::dispatch::{Batch, BatchOutcome, BatchWork, RequestKind, SendOptions, SentItems};
 use crate::driver::Io;
 use crate::txn::lock::TxnLock;
@@ -48,6 +49,8 @@ pub(super) struct LockCall {
     /// Whether the caller has stopped waiting, or a part of the call has failed.
     pub(super) is_cancelled: AtomicBool,
     pub(super) abandoned: Abandoned,
+    /// Set by a later call that does not wait for this one any longer.
+    pub(super) stopped: Abandoned,
     /// The keys that its requests may have locked.
     pub(super) sent_keys: SentItems,
     pub(super) late: LateRequests,
@@ -81,6 +84,15 @@ impl LockCall {
         if let LockTask::Abandoned(pending) = before {
             pending.end();
         }
+    }
+
+    /// The keys that its requests have locked so far.
+    pub(super) fn locked_keys(&self) -> Vec<Key> {
+        let progress = self.progress.lock();
+        let keys = self.wanted.keys.iter().zip(&progress.found);
+        keys.filter(|it| it.1.is_some())
+            .map(|it| it.0.clone())
+            .collect()
     }
 
     pub(super) fn cancel(&self) {
@@ -197,6 +209,7 @@ impl BatchWork for Locking<'_> {
         response: kvrpcpb::PessimisticLockResponse,
     ) -> Result<BatchOutcome<Blocker>> {
         let (call, wanted) = (self.call, &self.call.wanted);
+        call.progress.lock().served_at = self.io.now();
         if batch.is_retry && wanted.is_forced {
             call.locks.table().on_lost_request();
         }
@@ -214,6 +227,12 @@ impl BatchWork for Locking<'_> {
                 Err(error)
             }
         }
+    }
+
+    /// The rollback should not overtake a request. One that takes longer is a late request.
+    fn on_failure(&self, _: &Error) -> Option<Duration> {
+        self.call.cancel();
+        Some(OVERDUE)
     }
 
     fn wait_for_blocker<'a>(
@@ -326,6 +345,7 @@ impl Locking<'_> {
         if self.call.is_cancelled.load(Ordering::Acquire) || has_ended {
             return Err(cause);
         }
+        self.io.progress().inspect(|it| it.on_failure(&cause));
         match backoff {
             Some(kind) => call.back_off(kind, cause).await,
             None => Ok(()),

@@ -34,6 +34,8 @@ pub(super) struct LockProgress {
     pub(super) sent_ts: Timestamp,
     /// The time of the last request.
     pub(super) sent_at: Instant,
+    /// The time of the last response, or the start of the call.
+    pub(super) served_at: Instant,
     /// The result for each key, once it is locked.
     pub(super) found: Vec<Option<LockedValue>>,
     /// The newest commit that the requests have met.

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use super::locks::TxnLocks;
 use super::statement::Ending;
 use crate::backoff::budget;
-use crate::base::{Key, Result, Why, boxed};
+use crate::base::{Key, Result};
 use crate::call::{Call, CallOptions};
 use crate::driver::io::spawn;
 use crate::driver::{Driver, Io};
-use crate::task::{detached, until};
 
 impl TxnLocks {
     /// Begins a statement, unless another one is running.
@@ -46,7 +45,8 @@ impl TxnLocks {
             call_options.update_stats(|report| report.locking.retries += 1);
         }
         let release = self.with(|table, buffer| table.end_attempt(buffer, ending));
-        self.remove_later(io, call_options, Some(turn), release);
+        self.remove_later(io, call_options, release);
+        drop(turn);
         Ok(())
     }
 
@@ -66,30 +66,28 @@ impl TxnLocks {
         let pending = self.removals.begin();
         spawn(driver, "pessimistic_rollback", move |io| async move {
             let _running = running;
+            // If the driver is closed, the earlier calls end by themselves.
+            let _ = locks
+                .wait_for_turn(&io, None, &[], turn.wait_exclusive())
+                .await;
             turn.wait_exclusive().await;
             let release = locks.with(|table, buffer| table.end_attempt(buffer, Ending::Cancel));
-            let removal = locks.removal(&call_options, Some(turn), release);
+            let removal = locks.removal(&call_options, release);
+            drop(turn);
             pending.end();
             removal(io).await;
         });
     }
 
     /// Ends the statement, if there is one, because the transaction commits. Fails if it is still
-    /// running and has locked keys, or the deadline has passed while its locks were removed.
-    pub(crate) async fn end_statement(
+    /// running and has locked keys.
+    pub(crate) fn end_statement(
         self: &Arc<Self>,
         io: &Io<'_>,
         call_options: &Arc<CallOptions>,
     ) -> Result<()> {
         let release = self.with(|table, buffer| table.cancel_for_commit(buffer))?;
-        if release.keys.is_empty() || self.primary().is_some() {
-            self.remove_later(io, call_options, None, release);
-            return Ok(());
-        }
-        // Without a primary the prewrite is optimistic, and TiKV refuses it at such a lock.
-        let deadline = call_options.deadline(io.began());
-        let removal = self.removal(call_options, None, release);
-        let removed = detached(io, "pessimistic_rollback", removal);
-        Ok(until(io, deadline, Why::EarlierLockCall, boxed(removed)).await??)
+        self.remove_later(io, call_options, release);
+        Ok(())
     }
 }

@@ -1,32 +1,32 @@
 //! `TxnLocks`: holds the [`LockTable`] of a transaction, orders the calls that change it, and sends
 //! what its events require: timestamp requests, heartbeats and rollbacks.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, select};
+use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
+use super::batch::LockCall;
+use super::releasing::{ReleaseClaim, ReleasingKeys};
 use super::table::{HandedOver, LockTable, Release};
-use super::turn::{Turn, Turns};
+use super::turn::Turns;
 use crate::backoff::budget;
 use crate::base::{
-    BackoffKind, Error, Instant, Key, Mutex, MutexGuard, Result, Timestamp, Why, boxed,
+    BackoffKind, Error, Instant, Key, Mutex, MutexGuard, Result, Timestamp, Why, boxed, sorted_keys,
 };
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::dispatch::{
-    FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, concurrency, fan_out, key_of,
-    to_bytes,
+    FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes,
 };
 use crate::driver::Io;
-use crate::task::{Flight, KeyQueues, until};
+use crate::task::{KeyQueues, until};
 use crate::txn::buffer::MemBuffer;
 use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock, send_one};
 use crate::txn::lock::ttl::millis;
-use crate::txn::removals::{PendingRemoval, Removals, Unlock};
+use crate::txn::removals::{EARLY_REMOVAL_AFTER, PendingRemoval, Removals, Unlock};
 use crate::txn::resolver::rolled_back;
 use crate::txn::snapshot::ReadServices;
 
@@ -47,11 +47,9 @@ pub(crate) struct TxnLocks {
     /// The queue in which the locks of late requests wait for the commit to end. Set by the first
     /// late request.
     pub(super) after_commit: OnceLock<Arc<KeyQueues>>,
-    /// Set by the rollback. Removals then end their turns, which only later lock calls would need:
-    /// one that hangs must not keep the other keys locked.
-    rolled_back: Flight<()>,
-    /// The queue in which the rollback waits for those removals to end. Set by the first one.
-    removing: OnceLock<Arc<KeyQueues>>,
+    pub(super) releasing: Arc<ReleasingKeys>,
+    /// The lock calls that have a task.
+    pub(super) calls: Mutex<Vec<Weak<LockCall>>>,
 }
 
 impl TxnLocks {
@@ -74,8 +72,8 @@ impl TxnLocks {
             removals,
             table: Mutex::new(table),
             after_commit: OnceLock::new(),
-            rolled_back: Flight::default(),
-            removing: OnceLock::new(),
+            releasing: Arc::default(),
+            calls: Mutex::default(),
         }
     }
 
@@ -111,39 +109,6 @@ impl TxnLocks {
         matches!(self.table().heartbeats(), Some(it) if it.have_expired(now))
     }
 
-    /// Waits until earlier calls have ended, including the rollbacks of failed ones. Later calls
-    /// wait until the result is dropped. Fails if the deadline has passed, or the transaction has
-    /// ended meanwhile.
-    pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
-        let turn = self.turns.enter();
-        until(io, deadline, Why::EarlierLockCall, turn.wait_exclusive()).await?;
-        self.unless_ended(turn)
-    }
-
-    /// As [`enter`](Self::enter), for a lock call on these distinct keys, which may run together
-    /// with calls on other keys.
-    pub(super) async fn enter_for_keys(
-        &self,
-        io: &Io<'_>,
-        call_options: &CallOptions,
-        keys: Vec<Key>,
-    ) -> Result<Turn> {
-        let (config, deadline) = (&call_options.config, call_options.wait_deadline(io));
-        let keys_max = concurrency(config, config.txn.commit_concurrency);
-        let mut turn = self.turns.enter();
-        // The call that chooses the primary has an exclusive turn until it has locked or unset it.
-        let wait = turn.wait_for_keys(keys, keys_max, || self.table().allows_joined_calls());
-        until(io, deadline, Why::EarlierLockCall, wait).await?;
-        self.unless_ended(turn)
-    }
-
-    fn unless_ended(&self, turn: Turn) -> Result<Turn> {
-        match self.table().has_ended() {
-            true => Err(Error::TransactionEnded),
-            false => Ok(turn),
-        }
-    }
-
     /// Gives the locks to the commit. To be called in its [turn](Self::enter).
     pub(crate) fn hand_over(&self) -> HandedOver {
         HandedOver {
@@ -152,8 +117,8 @@ impl TxnLocks {
         }
     }
 
-    /// Ends the transaction. The returned future removes its locks, once the running calls have
-    /// ended. `None`: there are none, or it has ended already.
+    /// Ends the transaction. The returned future removes its locks, and waits for the running
+    /// calls and removals. `None`: there are none, or it has ended already.
     pub(crate) fn roll_back(
         self: &Arc<Self>,
         call_options: Arc<CallOptions>,
@@ -163,66 +128,77 @@ impl TxnLocks {
         }
         let (locks, running) = (self.clone(), self.cluster().background.enter());
         let (turn, pending) = (self.turns.enter(), self.removals.begin());
-        self.rolled_back.set(());
-        Some(move |io| -> BoxFuture<'static, ()> {
+        Some(move |io: Io<'static>| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
-                turn.wait_exclusive().await;
-                let release = locks.with(|table, buffer| table.release_all(buffer));
-                locks.remove(&io, &call_options, release, pending).await;
-                if let Some(queue) = locks.removing.get() {
-                    queue.enter(Key::EMPTY).wait().await;
+                let end = Some(io.now() + EARLY_REMOVAL_AFTER);
+                if until(&io, end, Why::Response, turn.wait_exclusive())
+                    .await
+                    .is_err()
+                {
+                    locks.remove_early(&io, &call_options);
+                    turn.wait_exclusive().await;
                 }
+                let release = locks.with(|table, buffer| table.release_all(buffer));
+                // Late responses need a turn.
+                drop(turn);
+                locks
+                    .remove(&io, &call_options, release, Weak::new(), pending)
+                    .await;
+                locks.releasing.wait_for_all().await;
             })
         })
     }
 
-    /// Removes locks in the background, during the turn if there is one.
+    /// Starts to remove the locks of a transaction that is rolled back while calls are running.
+    fn remove_early(self: &Arc<Self>, io: &Io<'_>, call_options: &Arc<CallOptions>) {
+        let calls = self.running_calls();
+        // Their results are void, so they continue only while they make progress.
+        calls.iter().for_each(|call| call.abandon());
+        let of_calls = calls.iter().flat_map(|call| call.locked_keys()).collect();
+        let release = self.with(|table, buffer| table.all_locks(buffer, of_calls));
+        self.remove_later(io, call_options, release);
+    }
+
+    /// Spawns a [`removal`](Self::removal).
     pub(super) fn remove_later(
         self: &Arc<Self>,
         io: &Io<'_>,
         call_options: &Arc<CallOptions>,
-        turn: Option<Turn>,
         release: Release,
     ) {
         if !release.keys.is_empty() {
-            let removal = self.removal(call_options, turn, release);
-            io.spawn("pessimistic_rollback", removal);
+            io.spawn("pessimistic_rollback", self.removal(call_options, release));
         }
     }
 
-    /// A background task that removes locks.
+    /// A background task that removes locks. Unless the transaction has ended, the caller holds a
+    /// turn for the keys, which the task does not need.
     pub(super) fn removal(
         self: &Arc<Self>,
         call_options: &Arc<CallOptions>,
-        turn: Option<Turn>,
         release: Release,
     ) -> impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<> {
         let (locks, call_options) = (self.clone(), call_options.clone());
         let (running, pending) = (self.cluster().background.enter(), self.removals.begin());
-        let queue = self.removing.get_or_init(Arc::default);
-        let permit = turn.as_ref().map(|_| queue.enter(Key::EMPTY));
-        move |io| {
+        let claim = self.releasing.claim(&release.keys);
+        move |io: Io<'static>| {
             boxed(async move {
-                let _held = (running, permit);
-                let removed = pin!(locks.remove(&io, &call_options, release, pending));
-                let rolled_back = pin!(locks.rolled_back.wait());
-                let first = select(removed, rolled_back).await;
-                drop(turn);
-                if let Either::Right((_, removed)) = first {
-                    removed.await;
-                }
+                let (_running, claim) = (running, Arc::downgrade(&claim));
+                locks
+                    .remove(&io, &call_options, release, claim, pending)
+                    .await;
             })
         }
     }
 
     /// Removes locks. After a failure, other transactions resolve them once they have expired.
-    /// Unless the transaction has ended, the caller holds a turn for the keys.
-    pub(super) async fn remove(
-        &self,
+    async fn remove(
+        self: &Arc<Self>,
         io: &Io<'_>,
         call_options: &CallOptions,
         release: Release,
+        claim: Weak<ReleaseClaim>,
         pending: PendingRemoval,
     ) {
         let (keys, has_ended) = (release.keys, self.table().has_ended());
@@ -235,6 +211,13 @@ impl TxnLocks {
         let rollback = Arc::new(LockRollback {
             cluster: self.cluster().clone(),
             start_ts: self.start_ts,
+            locks: if has_ended {
+                Weak::new()
+            } else {
+                Arc::downgrade(self)
+            },
+            claim,
+            is_removed: Mutex::new(vec![false; keys.len()]),
             keys,
             up_to,
             is_repeated: AtomicBool::new(false),
@@ -267,15 +250,15 @@ impl TxnLocks {
         call_options: &Arc<CallOptions>,
         keys: Vec<Key>,
     ) {
-        let turn = self.turns.enter();
-        turn.wait_exclusive().await;
+        let (mut turn, keys) = (self.turns.enter(), sorted_keys(keys));
+        self.turn_for_keys(&mut turn, call_options, &keys).await;
         let turn = (!self.table().has_ended()).then_some(turn);
         if turn.is_none() {
             let queue = self.after_commit.get_or_init(Arc::default);
             queue.enter(Key::EMPTY).wait().await;
         }
         let release = self.with(|table, buffer| table.on_late_response(buffer, keys));
-        self.remove_later(io, call_options, turn, release);
+        self.remove_later(io, call_options, release);
     }
 
     /// Raises the `for_update_ts` above the rollbacks that may still arrive, without a request.
@@ -382,6 +365,27 @@ struct LockRollback {
     up_to: Timestamp,
     /// Whether a copy of a request may still arrive.
     is_repeated: AtomicBool,
+    /// For each key. A removed one is never sent again, since it may have a new lock by then.
+    is_removed: Mutex<Vec<bool>>,
+    /// The transaction, if it may take more locks.
+    locks: Weak<TxnLocks>,
+    claim: Weak<ReleaseClaim>,
+}
+
+impl LockRollback {
+    /// Lets the transaction lock the keys of a request again.
+    fn on_removed(&self, sent: KeyRequest) {
+        let may_arrive = sent.is_retry || self.is_repeated.load(Ordering::Relaxed);
+        if let Some(locks) = self.locks.upgrade().filter(|_| may_arrive) {
+            locks.table().on_late_rollback(self.up_to);
+        }
+        // Keys between those of a request were removed before.
+        let (first, last) = sent.bounds;
+        self.is_removed.lock()[first..=last].fill(true);
+        if let Some(claim) = self.claim.upgrade() {
+            claim.free(first..=last);
+        }
+    }
 }
 
 impl Unlock for LockRollback {
@@ -402,11 +406,13 @@ impl Unlock for LockRollback {
                 },
                 on_response: |sent: KeyRequest, response| {
                     self.is_repeated.fetch_or(sent.is_retry, Ordering::Relaxed);
-                    rolled_back(response)
+                    rolled_back(response).map(|()| self.on_removed(sent))
                 },
             };
-            let all = (0..self.keys.len()).collect();
-            let removed = fan_out(&self.cluster, &mut call, &work, all, policy).await;
+            let left = (0..self.keys.len())
+                .filter(|at| !self.is_removed.lock()[*at])
+                .collect();
+            let removed = fan_out(&self.cluster, &mut call, &work, left, policy).await;
             self.is_repeated
                 .fetch_or(removed.is_err(), Ordering::Relaxed);
             Ok(removed?)

@@ -7,6 +7,8 @@
 //! | `locks` | `TxnLocks`, which holds the table: timestamps, heartbeats, removal |
 //! | `start` | the entry of a lock call, `TxnLocks::lock` |
 //! | `turn` | the order of calls, and which of them run together |
+//! | `queue` | the wait of a call for its turn, and for the removal of locks on its keys |
+//! | `releasing` | the keys whose locks are being removed |
 //! | `plan` | the options of a call, and the keys that need a request |
 //! | `call` | the keys of a call, and the progress of its requests |
 //! | `run` | its background task, with the rollback after a failure |
@@ -24,6 +26,8 @@ mod fair;
 mod held;
 mod locks;
 mod plan;
+mod queue;
+mod releasing;
 mod response;
 mod run;
 mod start;

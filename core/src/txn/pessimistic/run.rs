@@ -7,6 +7,8 @@
 
 use std::pin::pin;
 
+use futures_util::future::{Either, select};
+
 use super::batch::{LockCall, Locking};
 use super::turn::Turn;
 use crate::backoff::budget;
@@ -22,9 +24,20 @@ use crate::txn::unattended;
 impl LockCall {
     pub(super) async fn run(&self, io: &Io<'_>, turn: Turn) -> Result<()> {
         let (locks, wanted) = (&self.locks, &self.wanted);
+        locks.removals.tasks.add(io);
         let locked = {
             let (abandoned, work) = (self.abandoned.wait(), pin!(self.lock_all(io)));
-            unattended::limit_after(io, locks.cluster(), abandoned, work).await
+            let work = pin!(unattended::limit_after(
+                io,
+                locks.cluster(),
+                abandoned,
+                work
+            ));
+            match select(work, pin!(self.stopped.wait())).await {
+                Either::Left((locked, _)) => locked,
+                // It has no caller, or the transaction was rolled back.
+                Either::Right(_) => Err(Error::TransactionEnded),
+            }
         };
         self.roll_back_late_requests(io);
         let (error, may_be_applied) = match locked {
@@ -40,7 +53,8 @@ impl LockCall {
         let release =
             locks.with(|table, buffer| table.on_failed(buffer, wanted, sent, may_be_applied));
         locks.pass_late_rollbacks();
-        locks.remove_later(io, &self.call_options, Some(turn), release);
+        locks.remove_later(io, &self.call_options, release);
+        drop(turn);
         Err(error)
     }
 
@@ -63,8 +77,6 @@ impl LockCall {
         // The other locks name the primary, so it has to be locked, and kept alive while they
         // wait.
         policy.first = self.wanted.is_first.then_some(0);
-        // All requests must end before the locks are removed.
-        policy.continue_on_error = true;
         let (work, all) = (Locking { call: self, io }, (0..keys.len()).collect());
         fan_out(cluster, &mut call, &work, all, policy).await?;
         let finished = self.finish(&mut call, unchecked).await;

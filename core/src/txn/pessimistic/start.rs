@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::batch::LockCall;
+use super::call::LockProgress;
 use super::locks::TxnLocks;
 use super::plan::{LockOptions, LockedKey, Plan};
 use super::turn::Turn;
 use super::wait::LockWait;
 use crate::backoff::budget;
-use crate::base::{Error, Feature, Instant, Key, Mutex, OnDrop, Result, boxed};
+use crate::base::{Error, Feature, Instant, Key, Mutex, OnDrop, Result, boxed, sorted_keys};
 use crate::call::{Call, CallOptions, LateRequests};
 use crate::dispatch::SentItems;
 use crate::driver::Io;
@@ -40,8 +41,8 @@ impl TxnLocks {
             let call = call.step(budget::UNLIMITED);
             boxed(self.cluster().stores.require(&call, Feature::SharedLocks)).await?;
         }
-        let all = plan.known.into_keys().chain(plan.to_lock).collect();
-        let turn = self.enter_for_keys(io, call_options, all).await?;
+        let all = sorted_keys(plan.known.into_keys().chain(plan.to_lock).collect());
+        let turn = self.enter_for_keys(io, call_options, &all).await?;
         // Earlier calls may have locked some of the keys meanwhile.
         let (lock_ttl, mut is_derived) = (call_options.config.txn.lock_ttl, false);
         let mut plan = self.with(|table, buffer| {
@@ -111,16 +112,21 @@ impl TxnLocks {
             locks: self.clone(),
             call_options: call_options.clone(),
             wanted,
-            progress: Mutex::default(),
+            progress: Mutex::new(LockProgress {
+                served_at: io.now(),
+                ..Default::default()
+            }),
             wait: LockWait::new(began, options.timeout, call.deadline()),
             deadline: call.deadline(),
             is_only_lock: !has_locks && count == 1,
             is_cancelled: false.into(),
             abandoned: Default::default(),
+            stopped: Default::default(),
             sent_keys: SentItems::none_of(count),
             late: LateRequests::new(config.txn.lock_ttl, cluster.late_requests.clone()),
             task: Mutex::default(),
         });
+        self.add_call(&call);
         // Only a statement sets `read_ts`.
         let note = |kind, keys| {
             if options.read_ts.is_some() && keys > 0 {

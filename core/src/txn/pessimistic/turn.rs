@@ -1,8 +1,8 @@
 //! The order in which the calls of one transaction take and remove locks. No I/O.
 //!
-//! A pessimistic rollback that is late would remove the lock that the next call has taken. It names
-//! its keys, so only calls with a common key have to run one after the other. All calls pass one
-//! FIFO queue, so that none starves:
+//! A call that fails rolls back its keys, so calls with a common key run one after the other. A
+//! removal only begins in a turn: see `releasing`. All calls pass one FIFO queue, so that none
+//! starves:
 //!
 //! - An exclusive turn is for calls that may change the primary, or concern all locks. It waits for
 //!   all earlier calls, and stays at the head of the queue until it ends.
@@ -78,7 +78,7 @@ impl Turn {
     /// `may_share` is true once no earlier turn is exclusive, the turn is exclusive.
     pub(super) async fn wait_for_keys(
         &mut self,
-        keys: Vec<Key>,
+        keys: &[Key],
         keys_max: usize,
         may_share: impl FnOnce() -> bool,
     ) {
@@ -90,7 +90,7 @@ impl Turn {
         self.turns.shared.lock().keys += keys.len();
         // Still at the head: two calls have the same order in all their queues, and no deadlock.
         let by_key = &self.turns.by_key;
-        self.keys = keys.into_iter().map(|key| by_key.enter(key)).collect();
+        self.keys = keys.iter().map(|key| by_key.enter(key.clone())).collect();
         self.arrival = None;
         self.reach_keys().await;
     }
@@ -139,9 +139,9 @@ mod tests {
         let turns = Arc::<Turns>::default();
         let start = |word: &str| {
             let (mut turn, may_share) = (turns.enter(), word != "*");
-            let keys = word.bytes().map(|letter| Key::from([letter])).collect();
+            let keys: Vec<_> = word.bytes().map(|letter| Key::from([letter])).collect();
             let wait = async move {
-                turn.wait_for_keys(keys, 4, || may_share).await;
+                turn.wait_for_keys(&keys, 4, || may_share).await;
                 turn
             };
             Some((Box::pin(wait), None))

@@ -299,11 +299,17 @@ impl LockTable {
     }
 
     pub(super) fn release_all(&mut self, buffer: &MemBuffer) -> Release {
+        let release = self.all_locks(buffer, Vec::new());
+        (self.primary, self.heartbeats, self.statement) = (None, None, None);
+        release
+    }
+
+    /// The recorded locks, and those `of_calls` that are still running.
+    pub(super) fn all_locks(&self, buffer: &MemBuffer, of_calls: Vec<Key>) -> Release {
         let entries = buffer.iter_with_flags(..);
         let locked = entries.filter(|entry| entry.flags().is_locked());
-        let of_statement = self.statement_keys().cloned();
-        let keys = sorted_keys(locked.map(|it| it.to_key()).chain(of_statement).collect());
-        (self.primary, self.heartbeats, self.statement) = (None, None, None);
+        let others = self.statement_keys().cloned().chain(of_calls);
+        let keys = sorted_keys(locked.map(|it| it.to_key()).chain(others).collect());
         let up_to = Some(self.for_update_ts);
         Release { keys, up_to }
     }

@@ -1,0 +1,143 @@
+//! The wait of a call for the transaction's earlier work: its turn, and the removal of locks on its
+//! keys.
+//!
+//! A dropped lock call keeps its turn. If its store does not respond, a call behind it stops it.
+//! It then fails like one that has timed out: its keys are rolled back, and again after a late
+//! response.
+
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::poll_immediate;
+
+use super::batch::LockCall;
+use super::locks::TxnLocks;
+use super::turn::Turn;
+use crate::base::{Error, Instant, Key, Result, Why, earliest};
+use crate::call::CallOptions;
+use crate::cluster::OVERDUE;
+use crate::dispatch::concurrency;
+use crate::driver::Io;
+use crate::plant;
+use crate::task::until;
+
+/// The interval at which a queued call looks for dropped calls ahead of it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+impl TxnLocks {
+    /// Waits until earlier calls have ended. Later calls wait until the result is dropped. Fails if
+    /// the deadline has passed, or the transaction has ended meanwhile.
+    pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
+        let turn = self.turns.enter();
+        self.wait_for_turn(io, deadline, &[], turn.wait_exclusive())
+            .await?;
+        self.unless_ended(turn)
+    }
+
+    /// As [`enter`](Self::enter), for a lock call on these sorted, distinct keys, which may run
+    /// together with calls on other keys. It also waits for the removal of their earlier locks.
+    pub(super) async fn enter_for_keys(
+        &self,
+        io: &Io<'_>,
+        call_options: &CallOptions,
+        keys: &[Key],
+    ) -> Result<Turn> {
+        let (mut turn, deadline) = (self.turns.enter(), call_options.deadline(io.began()));
+        let wait = self.turn_for_keys(&mut turn, call_options, keys);
+        self.wait_for_turn(io, deadline, keys, wait).await?;
+        if self.is_releasing() && !self.table().has_ended() {
+            self.until_released(io, call_options, keys).await?;
+        }
+        self.unless_ended(turn)
+    }
+
+    pub(super) async fn turn_for_keys(&self, turn: &mut Turn, options: &CallOptions, keys: &[Key]) {
+        let keys_max = concurrency(&options.config, options.config.txn.commit_concurrency);
+        // The call that chooses the primary has an exclusive turn until it has locked or unset it.
+        let may_share = || self.table().allows_joined_calls();
+        turn.wait_for_keys(keys, keys_max, may_share).await;
+    }
+
+    fn unless_ended(&self, turn: Turn) -> Result<Turn> {
+        match self.table().has_ended() {
+            true => Err(Error::TransactionEnded),
+            false => Ok(turn),
+        }
+    }
+
+    /// Waits for the turn of a call that locks these sorted keys. It stops a dropped call on other
+    /// keys that is overdue, or has taken half of this call's time.
+    pub(super) async fn wait_for_turn(
+        &self,
+        io: &Io<'_>,
+        deadline: Option<Instant>,
+        keys: &[Key],
+        turn: impl Future<Output = ()>,
+    ) -> Result<()> {
+        let mut turn = pin!(turn);
+        io.expect_wait(true);
+        if poll_immediate(turn.as_mut()).await.is_some() {
+            return Ok(());
+        }
+        let mut now = io.now();
+        let halfway = deadline.map(|end| now + end.since(now) / 2);
+        loop {
+            let end = halfway.filter(|at| now < *at).or(deadline);
+            let next = earliest(end, Some(now + CHECK_INTERVAL));
+            let late = match until(io, next, Why::EarlierLockCall, turn.as_mut()).await {
+                Err(late @ Error::DeadlineExceeded(_)) => late,
+                ended => return ended,
+            };
+            now = io.now();
+            if deadline.is_some_and(|end| now >= end) {
+                return Err(self.cluster().explain(late, &self.removals.tasks, now));
+            }
+            for call in self
+                .running_calls()
+                .iter()
+                .filter(|it| it.abandoned.is_set())
+            {
+                let is_overdue = now.since(call.progress.lock().served_at) >= OVERDUE;
+                let is_needed = |key| keys.binary_search(key).is_ok();
+                if (is_overdue || halfway.is_some_and(|at| now >= at))
+                    && !call.wanted.keys.iter().all(is_needed)
+                {
+                    call.stopped.set();
+                }
+            }
+        }
+    }
+
+    pub(super) fn add_call(&self, call: &Arc<LockCall>) {
+        let mut calls = self.calls.lock();
+        calls.retain(|call| call.strong_count() > 0);
+        calls.push(Arc::downgrade(call));
+    }
+
+    pub(super) fn running_calls(&self) -> Vec<Arc<LockCall>> {
+        self.calls.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Whether any lock is being removed.
+    pub(crate) fn is_releasing(&self) -> bool {
+        !self.releasing.is_empty()
+    }
+
+    /// Waits, in a turn for these keys, until none of their locks is being removed. Fails at the
+    /// timeout or the retry timeout.
+    pub(crate) async fn until_released(
+        &self,
+        io: &Io<'_>,
+        call_options: &CallOptions,
+        keys: &[Key],
+    ) -> Result<()> {
+        plant!(JoinCallsOnOneKey => Ok(()));
+        let (deadline, released) = (
+            call_options.wait_deadline(io),
+            self.releasing.wait_for(keys),
+        );
+        let released = until(io, deadline, Why::EarlierLockCall, released).await;
+        released.map_err(|late| self.cluster().explain(late, &self.removals.tasks, io.now()))
+    }
+}
