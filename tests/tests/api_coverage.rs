@@ -146,6 +146,31 @@ fn every_method_that_sends_requests_is_called_by_a_workload() {
 }
 
 #[test]
+fn every_method_that_sends_requests_is_in_the_table_of_timeouts() {
+    let exempt = [
+        // They have a time limit of their own.
+        "Backoff::wait",
+        "Backoff::wait_between",
+        "RawClient::close",
+        "RawClient::connect_on",
+        "TransactionClient::close",
+        "TransactionClient::connect_on",
+        // They wait for changes, without a timeout.
+        "ChangeFeed::try_next",
+        "Pd::watch_keyspaces",
+        "Watch::try_next",
+        // They succeed in an outage: see `hung_store.rs` beside the table.
+        "FairLocking::finish",
+        "Transaction::rollback",
+    ];
+    let table = include_str!("client/outages/every_call.rs");
+    let source = read_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src"));
+    let mut missing = sending_methods(&source);
+    missing.retain(|it| !it.starts_with("Io::") && !table.contains(&format!("\"{it}\" =>")));
+    assert_eq!(missing, BTreeSet::from(exempt.map(str::to_owned)));
+}
+
+#[test]
 fn methods_are_found_in_every_form() {
     let source = "
 impl<M: Into<Key>> Client<M> {

@@ -18,6 +18,7 @@ mod observing;
 mod one_call;
 mod options;
 mod oracle;
+mod outages;
 mod overload;
 mod own_writes;
 mod paging;
