@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Cluster, LookupKey};
 use crate::base::{Error, Instant};
-use crate::driver::task_progress::AwaitedTasks;
+use crate::driver::awaited_tasks::AwaitedTasks;
 
 /// A request that is in flight for this long is not just waiting for a lock, which TiKV limits to
 /// a second by default.

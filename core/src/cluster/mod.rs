@@ -8,6 +8,7 @@
 //! | `region_refresh` | reloading all regions of a range |
 //! | `region_scan` | a page of PD's regions, without gaps |
 //! | `store_monitor`, `store_probes` | resolving stores; probing them |
+//! | `causes` | the server or lock that other work waits for, for timeouts |
 //! | `periodic` | the periodic requests to PD |
 //! | `features` | the check that all stores have a feature |
 //! | `preflight` | the checks before each request to a store |

@@ -103,6 +103,7 @@
 // task_progress    the progress of a background task, which its `Io` holds
 // test_driver      the driver of unit tests
 pub(crate) mod action;
+pub(crate) mod awaited_tasks;
 pub(crate) mod contract;
 pub(crate) mod endpoint_health;
 mod expected_wait;

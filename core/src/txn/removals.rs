@@ -16,7 +16,7 @@ use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Mutex, Result, Why};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
-use crate::driver::task_progress::AwaitedTasks;
+use crate::driver::awaited_tasks::AwaitedTasks;
 use crate::driver::{Driver, Io};
 use crate::task::until;
 

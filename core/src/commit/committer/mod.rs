@@ -37,7 +37,7 @@ use crate::call::{Call, CallOptions, TxnStage};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{RequestKind, SendOptions, SentItems, cut, presplit, send_to};
 use crate::driver::Io;
-use crate::driver::task_progress::AwaitedTasks;
+use crate::driver::awaited_tasks::AwaitedTasks;
 use crate::plant;
 use crate::routing::CachedRegion;
 use crate::task::{Dropped, QueuePermit, detached, until};

@@ -25,7 +25,7 @@ use crate::dispatch::{
     FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, presplit, send_to, to_bytes,
 };
 use crate::driver::Io;
-use crate::driver::task_progress::AwaitedTasks;
+use crate::driver::awaited_tasks::AwaitedTasks;
 use crate::routing::CachedRegion;
 use crate::task::{KeyQueues, QueuePermit, until};
 use crate::telemetry::metrics::Measure;

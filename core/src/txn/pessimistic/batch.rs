@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb::{self, PessimisticLockWakeUpMode};
 
 use super::call::{LockProgress, Wanted};
-use super::locks::TxnLocks;
+use super::locks::{RunningCall, TxnLocks};
 use super::response::{Blocker, LockResponseVerdict, LockedValue, judge};
 use super::wait::LockWait;
 use crate::base::{BackoffKind, Error, Instant, Key, Mutex, Result, Timestamp, boxed};
@@ -86,15 +86,6 @@ impl LockCall {
         }
     }
 
-    /// The keys that its requests have locked so far.
-    pub(super) fn locked_keys(&self) -> Vec<Key> {
-        let progress = self.progress.lock();
-        let keys = self.wanted.keys.iter().zip(&progress.found);
-        keys.filter(|it| it.1.is_some())
-            .map(|it| it.0.clone())
-            .collect()
-    }
-
     pub(super) fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Release);
     }
@@ -105,6 +96,25 @@ impl LockCall {
         let mut progress = self.progress.lock();
         progress.for_update_ts = progress.for_update_ts.max(reached);
         Ok(())
+    }
+}
+
+impl RunningCall for LockCall {
+    fn give_up(&self) -> Vec<Key> {
+        self.abandon();
+        let progress = self.progress.lock();
+        let keys = self.wanted.keys.iter().zip(&progress.found);
+        keys.filter(|it| it.1.is_some())
+            .map(|it| it.0.clone())
+            .collect()
+    }
+
+    fn stop_if_silent(&self, needed: &[Key], silence: Duration, now: Instant) {
+        let is_needed = |key: &Key| needed.binary_search(key).is_ok();
+        let is_silent = now.since(self.progress.lock().served_at) >= silence;
+        if self.abandoned.is_set() && is_silent && !self.wanted.keys.iter().all(is_needed) {
+            self.stopped.set();
+        }
     }
 }
 

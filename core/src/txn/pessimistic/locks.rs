@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
-use super::batch::LockCall;
 use super::releasing::{ReleaseClaim, ReleasingKeys};
 use super::table::{HandedOver, LockTable, Release};
 use super::turn::Turns;
@@ -49,7 +48,17 @@ pub(crate) struct TxnLocks {
     pub(super) after_commit: OnceLock<Arc<KeyQueues>>,
     pub(super) releasing: Arc<ReleasingKeys>,
     /// The lock calls that have a task.
-    pub(super) calls: Mutex<Vec<Weak<LockCall>>>,
+    pub(super) calls: Mutex<Vec<Weak<dyn RunningCall>>>,
+}
+
+/// A lock call that has a task, for the calls behind it.
+pub(super) trait RunningCall: Send + Sync {
+    /// Treats it as dropped. Returns the keys that it has locked so far.
+    fn give_up(&self) -> Vec<Key>;
+
+    /// Stops it if it was dropped and has had no response for `silence`, unless all its keys are
+    /// among the sorted `needed` ones.
+    fn stop_if_silent(&self, needed: &[Key], silence: Duration, now: Instant);
 }
 
 impl TxnLocks {
@@ -154,8 +163,7 @@ impl TxnLocks {
     fn remove_early(self: &Arc<Self>, io: &Io<'_>, call_options: &Arc<CallOptions>) {
         let calls = self.running_calls();
         // Their results are void, so they continue only while they make progress.
-        calls.iter().for_each(|call| call.abandon());
-        let of_calls = calls.iter().flat_map(|call| call.locked_keys()).collect();
+        let of_calls = calls.iter().flat_map(|call| call.give_up()).collect();
         let release = self.with(|table, buffer| table.all_locks(buffer, of_calls));
         self.remove_later(io, call_options, release);
     }

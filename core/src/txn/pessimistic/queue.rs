@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::poll_immediate;
 
-use super::batch::LockCall;
-use super::locks::TxnLocks;
+use super::locks::{RunningCall, TxnLocks};
 use super::turn::Turn;
 use crate::base::{Error, Instant, Key, Result, Why, earliest};
 use crate::call::CallOptions;
@@ -93,29 +92,24 @@ impl TxnLocks {
             if deadline.is_some_and(|end| now >= end) {
                 return Err(self.cluster().explain(late, &self.removals.tasks, now));
             }
-            for call in self
-                .running_calls()
-                .iter()
-                .filter(|it| it.abandoned.is_set())
-            {
-                let is_overdue = now.since(call.progress.lock().served_at) >= OVERDUE;
-                let is_needed = |key| keys.binary_search(key).is_ok();
-                if (is_overdue || halfway.is_some_and(|at| now >= at))
-                    && !call.wanted.keys.iter().all(is_needed)
-                {
-                    call.stopped.set();
-                }
+            let silence = match halfway.is_some_and(|at| now >= at) {
+                true => Duration::ZERO,
+                false => OVERDUE,
+            };
+            for call in self.running_calls() {
+                call.stop_if_silent(keys, silence, now);
             }
         }
     }
 
-    pub(super) fn add_call(&self, call: &Arc<LockCall>) {
+    pub(super) fn add_call(&self, call: &Arc<impl RunningCall + 'static>) {
         let mut calls = self.calls.lock();
         calls.retain(|call| call.strong_count() > 0);
-        calls.push(Arc::downgrade(call));
+        let call = Arc::downgrade(call);
+        calls.push(call);
     }
 
-    pub(super) fn running_calls(&self) -> Vec<Arc<LockCall>> {
+    pub(super) fn running_calls(&self) -> Vec<Arc<dyn RunningCall>> {
         self.calls.lock().iter().filter_map(Weak::upgrade).collect()
     }
 

@@ -134,11 +134,13 @@ fn a_timeout_behind_a_dropped_lock_call_names_that_call() {
         let call = Box::pin(txn.lock_keys(["held"]).into_future());
         drop(select(call, Box::pin(sim.sleep(MS))).await);
         txn.set_timeout(MS * 100);
-        let error = txn.lock_keys(["free"]).await.unwrap_err();
+        let error = txn.lock_keys(["held"]).await.unwrap_err();
         assert!(
             error.to_string().contains("an earlier lock call"),
             "{error}"
         );
+        // A call on another key does not need it.
+        txn.lock_keys(["free"]).await?;
         Ok(())
     });
 }

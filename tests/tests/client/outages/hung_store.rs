@@ -49,7 +49,9 @@ async fn with_leftover(sim: &Sim, leftover: &str, has_primary: bool) -> Result<T
         .transpose()?;
     let lock = || txn.lock_keys(["k", "z"]).into_future();
     if !leftover.ends_with("call") {
-        lock().await?;
+        // Only a call on one key belongs to a statement.
+        txn.lock_keys(["k"]).await?;
+        txn.lock_keys(["z"]).await?;
     }
     network.fail(store, Fault::Hang);
     match (leftover, statement) {
