@@ -18,8 +18,6 @@ use super::{Fault, Network, SECOND, connect_with, long_run, timed};
 use crate::{client_with, two_phase};
 
 const SHORT: Duration = Duration::from_millis(1500);
-/// Longer than every default budget.
-const OUTAGE: Duration = Duration::from_secs(270);
 const LONG: Duration = Duration::from_secs(400);
 const KEYS: [&str; 2] = ["k", "z"];
 const PAIRS: [(&str, &str); 2] = [("k", "1"), ("z", "1")];
@@ -261,6 +259,14 @@ impl Cause {
     }
 }
 
+/// A time that is longer than every default budget of a call.
+fn outage_of(name: &str) -> Duration {
+    match name.starts_with("Lock") || name.starts_with("Gc::run") {
+        true => 240 * SECOND,
+        false => 100 * SECOND,
+    }
+}
+
 /// Runs a call during an outage, and returns its result and its time.
 fn run((name, call): Row, cause: Cause, fault: Fault, timeout: Duration) -> (Result<()>, Duration) {
     let (mut run, mut config) = (long_run(&["c", "m"]), ProtocolConfig::default());
@@ -280,7 +286,10 @@ fn run((name, call): Row, cause: Cause, fault: Fault, timeout: Duration) -> (Res
             Cause::Stores => handles.network.set(move |_, store| store.map(|_| fault)),
             Cause::Lock => holder.put("k", "held").await?,
         }
-        let (call, outage) = (pin!(timed(&sim, call(&handles))), pin!(sim.sleep(OUTAGE)));
+        let (call, outage) = (
+            pin!(timed(&sim, call(&handles))),
+            pin!(sim.sleep(outage_of(name))),
+        );
         let first = select(call, outage).await;
         handles.network.heal();
         drop(holder);
