@@ -235,7 +235,10 @@ impl<W: BatchWork> FanOut<'_, W> {
                 if let Some(requeued_at) = batch.requeued_at {
                     part.extend_retry_timeout(self.served_at.lock().since(requeued_at));
                 }
-                sent.push(self.finish(part, batch).map(move |ended| (store, ended)));
+                let holds = |item: usize| batch.items.binary_search(&item).is_ok();
+                let is_first = self.policy.first.is_some_and(holds);
+                let ended = self.finish(part, batch);
+                sent.push(ended.map(move |ended| (store, is_first, ended)));
             }
             if let Some(timer) = waiting.take_if(|_| queue.is_empty() && by_store.is_empty()) {
                 timer.stop(call, |time| TxnMeasure::BatchesWaited(time).into());
@@ -248,7 +251,7 @@ impl<W: BatchWork> FanOut<'_, W> {
                 first = None;
                 continue;
             };
-            let Some((store, (part, ended))) = next else {
+            let Some((store, is_first, (part, ended))) = next else {
                 return failure.map_or(Ok(()), Err);
             };
             by_store.on_end(store);
@@ -261,7 +264,7 @@ impl<W: BatchWork> FanOut<'_, W> {
                     queue.extend(moved.into_iter().map(|batch| (part.split(), batch)));
                     first = first.filter(|item| to_front(&mut queue, *item));
                 }
-                Err(failed) if is_cleanup && first.is_none() => {
+                Err(failed) if is_cleanup && !is_first => {
                     failure.get_or_insert(failed);
                 }
                 Err(mut failed) => {
