@@ -98,6 +98,7 @@ async fn an_outage_is_not_blamed_on_the_closure(exporter: Exporter) {
     let read = async |txn: tikv::Transaction| txn.get("a").await;
     client.with_timeout(SHORT).transact(read).await.unwrap_err();
     let patient = client.with_timeout(Duration::from_secs(3600));
+    let patient = patient.with_backoff_weight(std::num::NonZeroU32::MIN);
     patient.transact(read).await.unwrap_err();
     exporter.expect(&[
         (r#"calls_total{type="transact",result="timeout"}"#, 1),
