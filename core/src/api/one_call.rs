@@ -68,8 +68,9 @@ impl TransactionClient {
     /// This takes two round trips: a timestamp and a one-phase or async commit. It takes four if
     /// the [configuration](crate::config::TxnConfig) turns both off. The commit is ordered after
     /// every commit that was acknowledged before the call began. After a conflict the call starts
-    /// again with a new timestamp, in up to 100 attempts. The [timeout](Self::with_timeout) covers
-    /// all of them.
+    /// again with a new timestamp, until its [timeout](Self::with_timeout), or without one in up to
+    /// 100 attempts. Up to 16 such writes of a client to one key run together, and they
+    /// [take turns](Self#busy-keys) with other calls.
     ///
     /// If another transaction has locked the key, as a worker does with its job, the call waits
     /// until that transaction ends.
@@ -83,7 +84,8 @@ impl TransactionClient {
     /// - [undetermined](crate::Error::is_undetermined): the value may be written now, later or
     ///   never, as after [`Transaction::commit`](crate::Transaction::commit). This is not retried;
     /// - [retryable](crate::Error::is_retryable): all attempts conflicted;
-    /// - [`Error::Locked`](crate::Error::Locked): the key stayed locked for about 85 s;
+    /// - [`Error::Locked`](crate::Error::Locked): without a timeout, the key stayed locked for about
+    ///   85 s;
     /// - any other, such as for a key or value that is too large: nothing is written.
     ///
     /// # Dropping the future

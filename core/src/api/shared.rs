@@ -6,7 +6,8 @@ use crate::base::Timestamp;
 use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
 use crate::feed::FeedLookups;
-use crate::task::{ByteLimit, KeyQueues};
+use crate::task::ByteLimit;
+use crate::txn::contention::{CommitTimes, KeyTurns};
 use crate::txn::gc::barriers::Barriers;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
 
@@ -14,7 +15,8 @@ use crate::txn::snapshot::{ReadServices, SnapshotReader};
 pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
     pub(super) read_services: Arc<ReadServices>,
-    pub(super) key_queues: Arc<KeyQueues>,
+    pub(super) key_turns: KeyTurns,
+    pub(super) commit_times: CommitTimes,
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Arc<Barriers>,
@@ -27,7 +29,8 @@ impl Shared {
         let latches = cluster.call_options.config.txn.local_latches;
         Shared {
             read_services: Arc::new(ReadServices::new(cluster.clone())),
-            key_queues: Arc::default(),
+            key_turns: KeyTurns::default(),
+            commit_times: CommitTimes::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),
             feed_limit: FeedLookups::shared_limit(&cluster.call_options.config),

@@ -137,6 +137,37 @@ impl Mutations {
         })
     }
 
+    /// Converts the mutations of an optimistic transaction to those of a pessimistic one, whose
+    /// buffer has a lock for each of them. Its other locks are committed without a write.
+    ///
+    /// # Errors
+    ///
+    /// A key that must not exist has a value. TiKV does not check that under a pessimistic lock.
+    pub(crate) fn under_locks(&self, locks: &MemBuffer) -> Result<Mutations> {
+        let mut all = Mutations::of_locks(locks).unwrap_or_default();
+        for item in &self.items {
+            let key = Key::from(item.key.clone());
+            let Some((index, flags)) = all.find(&key).zip(locks.flags(&key)) else {
+                return Err(Error::protocol(format!(
+                    "the key {key} is to be committed but not locked"
+                )));
+            };
+            let is_insert = matches!(item.op(), Op::Insert | Op::CheckNotExists)
+                || self.is_deleted_insert(&key);
+            if is_insert && flags.contains(KeyFlags::LOCKED_VALUE_EXISTS) {
+                return Err(Error::KeyExists { key });
+            }
+            if is_refuted(item.assertion(), flags) {
+                all.refuted.get_or_insert(index);
+            }
+            if item.op() != Op::CheckNotExists {
+                all.size += item.value.len();
+                all.items[index] = item.clone();
+            }
+        }
+        Ok(all)
+    }
+
     /// The primary of a transaction whose locks are all flushed.
     pub(crate) fn of_primary(primary: Mutation) -> Mutations {
         Mutations {

@@ -7,6 +7,7 @@
 //! | `buffer` | the write buffer |
 //! | `snapshot` | reads at a timestamp |
 //! | `pessimistic` | pessimistic locking |
+//! | `contention` | the order of retried transactions on a busy key |
 //! | `lock` | lock types, decisions about locks, TTLs and heartbeats |
 //! | `resolver` | resolution of other transactions' locks |
 //! | `key_error` | classification of TiKV's key errors |
@@ -20,6 +21,7 @@
 //! | `unattended` | limits for work without a caller |
 
 pub mod buffer;
+pub(crate) mod contention;
 pub(crate) mod debug_info;
 pub(crate) mod gc;
 pub(crate) mod key_error;

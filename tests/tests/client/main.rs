@@ -2,6 +2,7 @@
 //! happens in the simulator, in virtual time.
 
 mod backoff;
+mod busy_keys;
 mod client_options;
 mod closing;
 mod commits;

@@ -1,10 +1,10 @@
-//! `transact`: the loop that retries a transaction after conflicts. `queue` decides whether and
-//! when an attempt is retried. `closure` adapts closures that have state. `update` runs the loop
-//! for one key.
+//! `transact`: the loop that retries a transaction after conflicts. `attempts` has the steps around
+//! the closure, and `conflicts` reports the retries. `closure` adapts closures that have state.
+//! `update` runs the loop for one key.
 
-mod backoff;
+mod attempts;
 mod closure;
-mod queue;
+mod conflicts;
 mod update;
 
 use std::borrow::Cow;
@@ -18,24 +18,16 @@ use futures_util::future::BoxFuture;
 pub use self::closure::share_closure;
 pub use self::update::{Update, Updated};
 
-use self::backoff::HeadBackoff;
-use self::queue::{QueuePolicy, Retry, end_of_wait};
-use super::transaction::{Transaction, TransactionOptions};
+use self::attempts::{Attempts, Lost};
+use super::transaction::{Contention, Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
-use crate::base::{
-    BackoffKind, Committed, DeadlineExceeded, Error, Instant, OnDrop, Result, Why, boxed,
-};
+use crate::base::{Committed, Error, Instant, OnDrop, Result, Why, boxed};
 use crate::call::{SharedDeadline, counted};
 use crate::commit::Purpose;
 use crate::driver::Io;
 use crate::plant;
-use crate::task::{QueuePermit, until};
-use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
+use crate::task::until;
 use crate::txn::buffer::KeyWrite;
-
-/// The longest time that a call may block others at the head of a queue. It may be waiting for
-/// something else.
-const TURN_MAX: Duration = Duration::from_secs(1);
 
 /// The time after the deadline in which a pending call of the closure may return. It has the same
 /// deadline, so it only needs to be scheduled.
@@ -43,59 +35,6 @@ const PENDING_CALL_GRACE: Duration = Duration::from_millis(20);
 
 /// The time limit for checking a failed closure's locks after a temporary error.
 const CHECK_IN_OUTAGE_MAX: Duration = Duration::from_secs(1);
-
-/// The conflicts that one call has met so far.
-struct Conflicts {
-    label: &'static str,
-    began: Instant,
-    count: u32,
-    last: Option<Error>,
-    is_reported: bool,
-}
-
-impl Conflicts {
-    fn new(label: &'static str, began: Instant) -> Self {
-        Conflicts {
-            label,
-            began,
-            count: 0,
-            last: None,
-            is_reported: false,
-        }
-    }
-
-    /// Records and reports a conflict.
-    fn add(&mut self, io: &Io<'_>, cause: Error) {
-        let elapsed = io.now().since(self.began);
-        self.count += 1;
-        self.last = Some(cause.clone());
-        io.report_retry(BackoffKind::TxnLockFast, Duration::ZERO, &cause);
-        let is_slow = elapsed >= SLOW_CALL || self.count >= SLOW_CALL_FAILURES;
-        if is_slow && !std::mem::replace(&mut self.is_reported, true) {
-            io.report(&Event::SlowCall {
-                call: self.label,
-                region: None,
-                store: None,
-                elapsed,
-                attempts: self.count,
-                queued: Duration::ZERO,
-                cause: Some(cause),
-            });
-        }
-    }
-
-    /// Adds the last conflict to the error if the deadline passed after conflicts.
-    fn add_to_timeout(&self, error: Error) -> Error {
-        match (error, &self.last) {
-            (Error::DeadlineExceeded(exceeded), Some(conflict)) => {
-                let (waiting_for, attempts) = (exceeded.waiting_for, self.count + 1);
-                let exceeded = DeadlineExceeded::new(waiting_for, attempts, Some(conflict.clone()));
-                Error::DeadlineExceeded(Box::new(exceeded))
-            }
-            (error, _) => error,
-        }
-    }
-}
 
 /// # Transactions that are retried
 impl TransactionClient {
@@ -111,13 +50,6 @@ impl TransactionClient {
     /// `body` returns: it does not include later writes of tasks that `body` has spawned.
     ///
     /// If the compiler cannot infer the error type, end `body` with `Ok::<_, tikv::Error>(())`.
-    ///
-    /// Optimistic calls of one client that conflict on a key wait in a local queue, so that they do
-    /// not starve each other. So `body` can run again even after it returned `Ok` without a
-    /// conflict, if other calls are waiting for one of its keys. A call leaves the queue shortly
-    /// before its timeout, and tries anyway. Pessimistic transactions do not wait in these queues
-    /// and can starve them: use one mode for a busy key. If many clients write one key, choose the
-    /// [pessimistic](Self::transact_with) one, which waits in TiKV's queue.
     ///
     /// [`causal_consistency`](TransactionOptions::causal_consistency) saves a round trip. It is
     /// safe if `body` learns of other commits only through its own transaction.
@@ -143,6 +75,22 @@ impl TransactionClient {
     ///     .await
     /// # }
     /// ```
+    ///
+    /// # Busy keys
+    ///
+    /// The optimistic calls of a client that write the same key take turns, oldest first, and those
+    /// too close to their timeout go last. A call that loses in its turn has lost to another client,
+    /// and locks its keys in TiKV before `body` runs again.
+    ///
+    /// - `body` can run again without a conflict, because another call had the turn.
+    /// - A turn and its locks block others for at most twice the call's longest attempt plus half a
+    ///   second, and never for more than a minute. Then all waiting calls go ahead.
+    /// - A call that has waited for a key sends no commit that is unlikely to end before the
+    ///   timeout. So overload gives [`Error::DeadlineExceeded`], and rarely an undetermined commit.
+    /// - If `body` calls [`start_timestamp`](Transaction::start_timestamp), it loses to every commit
+    ///   after that timestamp, also while it waits for the locks. On a key that other clients keep
+    ///   locked, use [`read_timestamp`](Transaction::read_timestamp) or a
+    ///   [pessimistic](Self::transact_with) transaction instead.
     ///
     /// # Closures
     ///
@@ -296,11 +244,9 @@ impl TransactionClient {
                 client.to_mut().handle.options_mut().transact = deadline.clone();
             }
             let _lift = OnDrop(|| deadline.iter().for_each(|it| it.lift()));
-            let mut conflicts = Conflicts::new(label, io.began());
-            let queue = QueuePolicy::new(&self.shared.key_queues, is_blind);
-            let ended = client.run_attempts(io, options, body, queue, &mut conflicts);
-            let ended = ended.await;
-            ended.map_err(|error| conflicts.add_to_timeout(error))
+            let mut attempts = Attempts::new(&client, io, label, options, is_blind);
+            let ended = client.run_attempts(io, body, &mut attempts).await;
+            ended.map_err(|error| attempts.conflicts.add_to_timeout(error))
         })
     }
 
@@ -308,59 +254,27 @@ impl TransactionClient {
     async fn run_attempts<T, E, Fut: Future<Output = Result<T, E>>>(
         &self,
         io: &Io<'_>,
-        options: &TransactionOptions,
         body: &mut impl FnMut(Transaction) -> Fut,
-        mut queue: QueuePolicy<'_>,
-        conflicts: &mut Conflicts,
+        attempts: &mut Attempts<'_>,
     ) -> Result<Result<(T, Committed), E>> {
         loop {
-            let began = io.now();
-            let txn = &self.begin_with(options.clone()).await?;
+            let txn = &attempts.begin().await?;
             // The transaction ends with its attempt, even if the closure has kept a clone.
             let _end = OnDrop(|| txn.abandon());
-            let cause = match self.run_body(io, body(txn.clone().managed())).await? {
-                Ok(output) => {
-                    if let Some(turn) = queue.before_commit(txn.mode(), |key| txn.touches(key)) {
-                        txn.abandon();
-                        self.wait_for_turn(io, turn, io.now() - began).await?;
-                        queue.after_wait();
-                        continue;
-                    }
-                    match txn.end(Purpose::Commit, None).await {
-                        Err(error) if error.is_retryable() => error,
-                        committed => return committed.map(|it| Ok((output, it))),
-                    }
-                }
+            let lost = match self.run_body(io, body(txn.clone().managed())).await? {
+                Ok(output) => match attempts.commit(txn).await? {
+                    Ok(committed) => return Ok(Ok((output, committed))),
+                    Err(lost) => lost,
+                },
                 Err(failed) => match end_failed(txn, io.now()).await? {
-                    Some(cause) => cause,
+                    Some(cause) => Lost::with(cause),
                     None => {
                         io.end_as(txn.errors().result_of_closure());
                         return Ok(Err(failed));
                     }
                 },
             };
-            let key = match &cause {
-                Error::WriteConflict(conflict) => Some(conflict.key.clone()),
-                _ => None,
-            };
-            let Some(retry) = queue.retry() else {
-                return Err(cause);
-            };
-            conflicts.add(io, cause);
-            self.handle
-                .call_options
-                .update_stats(|it| it.commit.retries += 1);
-            if retry == Retry::AtOnce {
-                continue;
-            }
-            let took = io.now() - began;
-            match queue.after_conflict(key) {
-                Some(turn) => self.wait_for_turn(io, turn, took).await?,
-                None => {
-                    let backoff = queue.next_backoff(took);
-                    boxed(self.back_off_as_head(io, &mut queue, backoff, took)).await?;
-                }
-            }
+            boxed(attempts.retry(txn, lost)).await?;
         }
     }
 
@@ -387,56 +301,6 @@ impl TransactionClient {
         let returned = until(io, grace, Why::Application, returned).await;
         returned.ok().flatten().ok_or(timeout)
     }
-
-    /// Backs off when no call of this client is ahead.
-    async fn back_off_as_head(
-        &self,
-        io: &Io<'_>,
-        queue: &mut QueuePolicy<'_>,
-        backoff: HeadBackoff,
-        took: Duration,
-    ) -> Result<()> {
-        if backoff.lets_blind_writes_pass {
-            queue.let_blind_writes_pass();
-        }
-        if let Some(window) = backoff.outside {
-            let key = queue.leave();
-            self.back_off(io, window).await?;
-            if let Some(turn) = queue.after_conflict(key) {
-                return self.wait_for_turn(io, turn, took).await;
-            }
-        }
-        self.back_off(io, backoff.at_head).await
-    }
-
-    /// Waits until `turn` is at the head of its queue, after an attempt that lasted `took`. Skips a
-    /// head that takes too long, and leaves the queue in time for a last attempt.
-    async fn wait_for_turn(&self, io: &Io<'_>, turn: &QueuePermit, took: Duration) -> Result<()> {
-        let deadline = self.deadline();
-        let end = deadline.map_or(Instant::FAR_FUTURE, |at| end_of_wait(io.now(), at, took));
-        loop {
-            let (head, latest) = (turn.head(), end.min(io.now() + TURN_MAX));
-            match until(io, Some(latest), Why::Turn, turn.wait()).await {
-                Err(Error::DeadlineExceeded(_)) if latest < end => {
-                    head.into_iter().for_each(|head| turn.pass_over(head));
-                }
-                Err(Error::DeadlineExceeded(_)) if Some(io.now()) < deadline => {
-                    turn.leave();
-                    return Ok(());
-                }
-                ended => return ended,
-            }
-        }
-    }
-
-    /// Backs off after a conflict, for a random part of `window`.
-    async fn back_off(&self, io: &Io<'_>, window: Duration) -> Result<()> {
-        let micros = window.as_micros() as u64;
-        let micros = micros / 10 + self.handle.call_options.random().below(micros.max(1));
-        let why = Why::Backoff(BackoffKind::TxnLockFast);
-        let end = io.now() + Duration::from_micros(micros);
-        until(io, self.deadline(), why, io.sleep_until(end, why)).await
-    }
 }
 
 /// Ends an attempt whose closure has failed. Returns the cause for a retry, if any. Fails if it is
@@ -449,7 +313,7 @@ async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
     }
     let is_outage = txn.errors().is_in_outage();
     let until = is_outage.then(|| now + CHECK_IN_OUTAGE_MAX);
-    match txn.end(Purpose::CheckLocks, until).await {
+    match txn.end(Purpose::CheckLocks, until, Contention::Wait).await {
         Ok(_) => Ok(None),
         Err(error) if error.is_retryable() => Ok(Some(error)),
         // The closure has probably returned the first error of the same outage. Keep that one.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::read_options::writes_after_inexact_reads;
-use super::{Mode, Transaction, TransactionInner};
+use super::{Mode, Reservation, Transaction, TransactionInner};
 use crate::backoff::budget;
 use crate::base::{
     Committed, Error, Instant, Key, Mutex, OnDrop, Result, Timestamp, Why, boxed, earliest,
@@ -19,7 +19,17 @@ use crate::driver::Io;
 use crate::driver::io::spawn;
 use crate::task::{detached, until};
 use crate::telemetry::metrics::Measure;
-use crate::txn::pessimistic::HandedOver;
+
+/// The way in which an optimistic commit treats the pessimistic locks of other transactions.
+#[derive(Clone, Copy)]
+pub(crate) enum Contention<'a> {
+    /// It waits for those of older transactions.
+    Wait,
+    /// Each is a write conflict.
+    Yield,
+    /// It has such locks itself.
+    Reserved(&'a Reservation),
+}
 
 /// # Commit and rollback
 impl Transaction {
@@ -71,7 +81,7 @@ impl Transaction {
     /// without progress, or sooner if `txn.max_stalled_tasks` is reached.
     #[doc(alias("ErrMsg", "Execute", "SetCommitCallback"))]
     pub async fn commit(self) -> Result<Committed> {
-        self.end(Purpose::Commit, None).await
+        self.end(Purpose::Commit, None, Contention::Wait).await
     }
 
     /// Marks the transaction as ended. Fails if it has ended, or `transact` manages this handle.
@@ -92,11 +102,12 @@ impl Transaction {
     /// The call ends at `until` at the latest. Fails as [`commit`](Self::commit). That of a check
     /// is [retryable](Error::is_retryable) if another transaction may have written a key while this
     /// one relied on its lock.
-    pub(crate) fn end(
-        &self,
+    pub(crate) fn end<'a>(
+        &'a self,
         purpose: Purpose,
         until: Option<Instant>,
-    ) -> BoxFuture<'_, Result<Committed>> {
+        contention: Contention<'a>,
+    ) -> BoxFuture<'a, Result<Committed>> {
         let label = match purpose {
             Purpose::Commit => "commit",
             Purpose::CheckLocks => "rollback",
@@ -105,7 +116,7 @@ impl Transaction {
             self.mark_ended(io)?;
             // For a commit that is dropped before it takes over the locks.
             let roll_back = OnDrop(|| self.inner.roll_back_later());
-            let input = self.commit_input(io, purpose, until).await;
+            let input = self.commit_input(io, purpose, until, contention).await;
             std::mem::forget(roll_back);
             // From here on the commit owns the locks. Without a commit they are released.
             let ended = match input {
@@ -143,12 +154,12 @@ impl Transaction {
         let Some(latches) = &self.inner.shared.latches else {
             return Ok(None);
         };
-        if self.mode() != Mode::Optimistic {
+        if self.mode() != Mode::Optimistic || input.is_pessimistic() {
             return Ok(None);
         }
         let call = Call::new(io, &input.call_options, budget::UNLIMITED);
         let (timer, keys) = (call.timer(), input.mutations.keys_to_commit());
-        let acquired = latches.acquire(self.start_timestamp(), keys);
+        let acquired = latches.acquire(self.inner.start_ts, keys);
         let latched = call.wait(Why::Turn, acquired).await;
         timer.stop(&call, Measure::LocalLatch);
         if matches!(latched, Ok(Err(Error::WriteConflict(_)))) {
@@ -164,6 +175,7 @@ impl Transaction {
         io: &Io<'_>,
         purpose: Purpose,
         until: Option<Instant>,
+        contention: Contention<'_>,
     ) -> Result<Option<CommitInput>> {
         // First, since a setter that is still running changes the call options under this lock.
         let options = self.inner.options.lock().clone();
@@ -202,7 +214,7 @@ impl Transaction {
         let Some(mut mutations) = mutations else {
             return Ok(None);
         };
-        if self.start_timestamp() == Timestamp::MAX {
+        if self.inner.start_ts == Timestamp::MAX {
             return Err(Error::invalid_argument(
                 "a transaction that begins at `Timestamp::MAX` can only read",
             ));
@@ -235,13 +247,6 @@ impl Transaction {
         }
         let handed_over = locks.map(|locks| locks.hand_over());
         let handed_over = handed_over.filter(|_| primary.is_some());
-        let HandedOver {
-            for_update_ts,
-            locked_at,
-            heartbeats,
-            late_rollback_permit,
-        } = handed_over.unwrap_or_default();
-        mutations.set_locked_at(locked_at);
         drop(turn);
         let config = &call_options.config.txn;
         let modes = match purpose {
@@ -252,29 +257,37 @@ impl Transaction {
             Purpose::CheckLocks => AllowedModes::NONE,
         };
         let services = &self.inner.shared.read_services;
-        Ok(Some(CommitInput {
+        let mut input = CommitInput {
             purpose,
             cluster: self.inner.shared.cluster.clone(),
             resolver: services.resolver.clone(),
             safe_point: services.safe_point.clone(),
             removals: self.inner.removals.clone(),
-            start_ts: self.start_timestamp(),
+            start_ts: self.inner.start_ts,
             assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,
             flushed,
-            for_update_ts,
-            heartbeats: Mutex::new(heartbeats),
-            late_rollback_permit: Mutex::new(late_rollback_permit),
+            for_update_ts: Timestamp::ZERO,
+            heartbeats: Mutex::default(),
+            late_rollback_permit: Mutex::default(),
             modes,
             // Only a new timestamp is certain to be above the versions that it has read.
             causal_consistency: options.causal_consistency && !has_moved,
             locks_conflict: options.locks_conflict,
+            yields_to_locks: matches!(contention, Contention::Yield),
             check: options.hooks.commit_check,
             commit_after: *self.inner.commit_after.lock(),
             call_options,
             reads,
             began: self.inner.began,
-        }))
+        };
+        if let Contention::Reserved(reservation) = contention {
+            return boxed(reservation.take_over(io, input)).await.map(Some);
+        }
+        handed_over
+            .into_iter()
+            .for_each(|locks| input.take_locks(locks));
+        Ok(Some(input))
     }
 
     /// Discards the writes, and waits until the transaction's locks are removed.

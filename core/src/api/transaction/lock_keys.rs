@@ -219,7 +219,7 @@ impl LockKeys {
             if let Some(at) = options.for_update_ts {
                 txn.check_exact_at(at)?;
                 // If the caller read before the transaction began, a retry would only fail again.
-                call.is_retryable = at >= txn.start_timestamp();
+                call.is_retryable = at >= txn.inner.start_ts;
             }
             let mut locked = call.lock(keys, options).await?;
             if options.return_values {

@@ -7,6 +7,7 @@
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
 //! | `locking` | the steps that those share |
 //! | `candidates`, `skip_locked` | the keys that `scan_for_update` tries or skips |
+//! | `reservation` | the locks that `transact` takes before an optimistic attempt |
 //! | `written` | the pessimistic locks or flushed writes of an open transaction |
 
 // The documentation shows the blocks in this order. The empty lines keep rustfmt from sorting them.
@@ -36,6 +37,7 @@ mod fair_locking;
 pub(crate) mod lock_keys;
 mod locking;
 mod options;
+mod reservation;
 pub(crate) mod scan_for_update;
 mod skip_locked;
 mod written;
@@ -45,9 +47,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+pub(super) use self::commit::Contention;
 pub use self::fair_locking::FairLocking;
 pub use self::options::{AssertionLevel, DiskFullPolicy, Mode, TransactionOptions};
 use self::read_options::ReadState;
+pub(super) use self::reservation::Reservation;
 pub use self::savepoints::Savepoint;
 use self::written::WrittenState;
 use super::call_errors::CallErrors;
@@ -162,6 +166,8 @@ struct TransactionInner {
     driver: Arc<dyn Driver>,
     shared: Arc<Shared>,
     start_ts: Timestamp,
+    /// Whether the application has read `start_ts`.
+    is_start_ts_read: AtomicBool,
     mode: Mode,
     reads: Mutex<ReadState>,
     buffer: Arc<Mutex<MemBuffer>>,
@@ -211,6 +217,7 @@ impl Transaction {
             driver,
             shared,
             start_ts,
+            is_start_ts_read: AtomicBool::new(false),
             mode: options.mode,
             reads: Mutex::new(ReadState::new(reads)),
             buffer,
@@ -257,9 +264,21 @@ impl Transaction {
         &self.inner.errors
     }
 
-    /// Whether the transaction writes or locks a key.
-    pub(super) fn touches(&self, key: &Key) -> bool {
-        self.lock().flags(key).is_some()
+    /// The keys that the transaction writes or locks, sorted.
+    pub(super) fn touched_keys(&self) -> Vec<Key> {
+        let buffer = self.lock();
+        let entries = buffer.iter_with_flags(..);
+        let touched = entries.filter(|it| it.value().is_some() || it.flags().is_locked());
+        touched.map(|entry| entry.to_key()).collect()
+    }
+
+    /// Whether its pessimistic locks have found a commit after its start.
+    pub(super) fn has_newer_commit(&self) -> bool {
+        self.for_update_timestamp() > self.inner.start_ts
+    }
+
+    pub(super) fn is_start_ts_read(&self) -> bool {
+        self.inner.is_start_ts_read.load(Ordering::Relaxed)
     }
 
     fn lock(&self) -> MutexGuard<'_, MemBuffer> {
@@ -290,6 +309,6 @@ impl Drop for TransactionInner {
 
 impl fmt::Debug for Transaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Transaction({})", self.start_timestamp())
+        write!(f, "Transaction({})", self.inner.start_ts)
     }
 }

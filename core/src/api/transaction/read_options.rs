@@ -120,7 +120,7 @@ impl Transaction {
     /// commit looks for no conflicts. Reads fail if `read_ts` is in the future.
     #[doc(alias = "SetSnapshotTS")]
     pub fn set_read_timestamp(&self, read_ts: Timestamp) -> Result<()> {
-        let start_ts = self.start_timestamp();
+        let start_ts = self.inner.start_ts;
         if read_ts == Timestamp::MAX {
             return Err(Error::invalid_argument(
                 "the read timestamp can't be Timestamp::MAX: pass a timestamp from PD",

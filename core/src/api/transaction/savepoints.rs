@@ -28,7 +28,7 @@ impl Transaction {
     /// it can restore stay in memory, also after they are overwritten.
     pub fn savepoint(&self) -> Savepoint {
         Savepoint {
-            start_ts: self.start_timestamp(),
+            start_ts: self.inner.start_ts,
             checkpoint: self.lock().checkpoint(),
         }
     }
@@ -40,7 +40,7 @@ impl Transaction {
     /// The savepoint belongs to another transaction, or was invalidated by a rollback to an earlier
     /// one; or the transaction has ended, or is pipelined and has written to TiKV since.
     pub fn rollback_to(&self, savepoint: Savepoint) -> Result<()> {
-        if savepoint.start_ts != self.start_timestamp() {
+        if savepoint.start_ts != self.inner.start_ts {
             return Err(Error::invalid_argument(
                 "the savepoint belongs to another transaction",
             ));

@@ -1,6 +1,7 @@
 //! The timestamps, the mode and the size of a transaction.
 
 use std::ops::DerefMut;
+use std::sync::atomic::Ordering;
 
 use super::{Mode, Transaction};
 use crate::base::Timestamp;
@@ -11,8 +12,12 @@ use crate::txn::buffer::MemBuffer;
 impl Transaction {
     /// Returns the start timestamp: the transaction's id, and its initial
     /// [read timestamp](Self::read_timestamp).
+    ///
+    /// A closure of `transact` that calls this can lose more often on a
+    /// [busy key](crate::TransactionClient#busy-keys).
     #[doc(alias("GetStartTS", "StartTS"))]
     pub fn start_timestamp(&self) -> Timestamp {
+        self.inner.is_start_ts_read.store(true, Ordering::Relaxed);
         self.inner.start_ts
     }
 
@@ -24,7 +29,7 @@ impl Transaction {
     #[doc(alias = "GetForUpdateTS")]
     pub fn for_update_timestamp(&self) -> Timestamp {
         let locks = self.inner.written.locks();
-        locks.map_or(self.start_timestamp(), |locks| locks.for_update_ts())
+        locks.map_or(self.inner.start_ts, |locks| locks.for_update_ts())
     }
 
     /// Returns the mode: optimistic, pessimistic or pipelined (client-go: `IsPessimistic`).

@@ -46,6 +46,7 @@ use crate::txn::debug_info::report_rejected_commit;
 use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
 use crate::txn::lock::ttl::lock_ttl_ms;
 use crate::txn::lock::verdict::TxnOutcome;
+use crate::txn::pessimistic::HandedOver;
 use crate::txn::removals::Removals;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
@@ -83,6 +84,8 @@ pub(crate) struct CommitInput {
     pub(crate) causal_consistency: bool,
     /// Whether a lock of another transaction is a conflict.
     pub(crate) locks_conflict: bool,
+    /// Whether a pessimistic lock is a conflict, even that of an older transaction.
+    pub(crate) yields_to_locks: bool,
     pub(crate) check: Option<CommitCheck>,
     pub(crate) commit_after: CommitAfter,
 }
@@ -96,7 +99,15 @@ pub(crate) enum Purpose {
 }
 
 impl CommitInput {
-    fn is_pessimistic(&self) -> bool {
+    /// Makes it the commit of these pessimistic locks.
+    pub(crate) fn take_locks(&mut self, locks: HandedOver) {
+        self.for_update_ts = locks.for_update_ts;
+        self.mutations.set_locked_at(locks.locked_at);
+        self.heartbeats = Mutex::new(locks.heartbeats);
+        self.late_rollback_permit = Mutex::new(locks.late_rollback_permit);
+    }
+
+    pub(crate) fn is_pessimistic(&self) -> bool {
         self.for_update_ts != OPTIMISTIC
     }
 

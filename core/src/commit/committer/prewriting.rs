@@ -5,7 +5,7 @@ use tikv_proto::kvrpcpb;
 
 use super::Committer;
 use crate::backoff::budget;
-use crate::base::{CommitMode, Error, Instant, Mutex, Result, boxed};
+use crate::base::{BackoffKind, CommitMode, Error, Instant, Mutex, Result, Why, boxed};
 use crate::call::{Call, TxnStage};
 use crate::commit::lock_wait::WaitingCommit;
 use crate::commit::mode::{AllowedModes, PrewriteOutcome, PrewriteProgress};
@@ -16,8 +16,8 @@ use crate::commit::{point, prewrite};
 use crate::dispatch::{
     Batch, BatchOutcome, BatchWork, CommitGuard, FanOutPolicy, RequestKind, SendOptions, fan_out,
 };
-use crate::txn::lock::TxnLock;
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
+use crate::txn::lock::{TxnLock, locked};
 use crate::txn::unattended;
 
 impl Committer {
@@ -151,6 +151,8 @@ struct Blocked {
     cleared: Vec<TxnLock>,
     /// The time at which it first met a lock.
     since: Option<Instant>,
+    /// The time at which its last wait ended.
+    resent_at: Option<Instant>,
 }
 
 impl BatchWork for Prewrite<'_> {
@@ -198,6 +200,7 @@ impl BatchWork for Prewrite<'_> {
         let is_optimistic = !input.is_pessimistic();
         let conflicts = match input.locks_conflict {
             true => LockConflicts::All,
+            false if input.yields_to_locks => LockConflicts::NewerOrPessimistic,
             false if is_optimistic => LockConflicts::Newer,
             false => LockConflicts::None,
         };
@@ -249,8 +252,21 @@ impl BatchWork for Prewrite<'_> {
                 let mut waits = self.committer.lock_waits.lock();
                 waits.on_blocked(commit, lock, since, now)?;
             }
-            let cleared = &mut blocked.cleared;
-            resolver.wait_for_locks(call, caller, locks, cleared).await
+            let round_trip = blocked.resent_at.map(|at| call.now().since(at));
+            let (cleared, cause) = (&mut blocked.cleared, locked(&locks));
+            resolver
+                .wait_for_locks(call, caller, locks, cleared)
+                .await?;
+            let now = *blocked.resent_at.insert(call.now());
+            // A prewrite that is in flight at the deadline would make the commit undetermined.
+            if let Some((deadline, round_trip)) = call.deadline().zip(round_trip)
+                && deadline.since(now) <= round_trip
+            {
+                let why = Why::Backoff(BackoffKind::TxnLockFast);
+                call.io().sleep_until(deadline, why).await;
+                return Err(call.deadline_exceeded(why, Some(cause)));
+            }
+            Ok(())
         })
     }
 }

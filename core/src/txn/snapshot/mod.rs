@@ -114,6 +114,13 @@ impl SnapshotReader {
         found.flatten().is_some()
     }
 
+    /// Caches the value that a key has at this version.
+    pub(crate) fn cache_value(&self, key: &Key, value: Option<Bytes>) {
+        let commit_ts = Timestamp::ZERO;
+        let found = value.map(|value| ReadValue { value, commit_ts });
+        self.cache.lock().insert(key, found.as_ref());
+    }
+
     pub(crate) fn evict(&self, key: &Key) {
         self.cache.lock().remove(key);
     }

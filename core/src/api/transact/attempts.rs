@@ -1,0 +1,281 @@
+//! The steps of `transact` around its closure: the wait for a turn, the locks and the commit.
+//! `txn::contention` makes the decisions.
+
+use std::time::Duration;
+
+use super::conflicts::Conflicts;
+use crate::api::transaction::{Contention, Mode, Reservation, Transaction, TransactionOptions};
+use crate::api::transaction_client::TransactionClient;
+use crate::base::{BackoffKind, Committed, Error, Instant, Key, Result, Why, boxed};
+use crate::commit::Purpose;
+use crate::driver::Io;
+use crate::task::until;
+use crate::txn::contention::{Approach, Claim, HOLD_MIN, KeyTurn, Loss, Retries};
+
+/// The state of one call across its attempts.
+pub(super) struct Attempts<'a> {
+    client: &'a TransactionClient,
+    io: &'a Io<'a>,
+    options: &'a TransactionOptions,
+    deadline: Option<Instant>,
+    pub(super) conflicts: Conflicts,
+    retries: Retries,
+    approach: Approach,
+    /// The call's position in queues.
+    since: Instant,
+    /// The start of the current attempt, or the time at which it got its locks.
+    began: Instant,
+    /// The keys that the last attempt wrote or locked, sorted.
+    keys: Vec<Key>,
+    /// Whether the closure has read its start timestamp.
+    uses_start_ts: bool,
+    /// Whether it has released its locks because their previous holder seemed stuck.
+    has_met_stall: bool,
+    reservation: Option<Box<Reservation>>,
+    /// A call is in at most one queue: two calls that are each in two could block each other.
+    turn: Option<KeyTurn<'a>>,
+}
+
+/// An attempt that is to be repeated, with its error if it has one.
+pub(super) struct Lost(Loss, Option<Error>);
+
+impl Lost {
+    pub(super) fn with(error: Error) -> Self {
+        match error {
+            Error::WriteConflict(_) => Lost(Loss::Conflict, Some(error)),
+            _ => Lost(Loss::Other, Some(error)),
+        }
+    }
+}
+
+impl<'a> Attempts<'a> {
+    /// `is_blind`: the call writes without reading.
+    pub(super) fn new(
+        client: &'a TransactionClient,
+        io: &'a Io<'a>,
+        label: &'static str,
+        options: &'a TransactionOptions,
+        is_blind: bool,
+    ) -> Self {
+        let now = io.now();
+        Attempts {
+            client,
+            io,
+            options,
+            deadline: client.handle.call_options.deadline(now),
+            conflicts: Conflicts::new(label, now),
+            retries: Retries::new(is_blind, options.mode == Mode::Optimistic),
+            approach: Approach::First,
+            since: now,
+            began: now,
+            keys: Vec::new(),
+            uses_start_ts: false,
+            has_met_stall: false,
+            reservation: None,
+            turn: None,
+        }
+    }
+
+    /// Begins the transaction of the next attempt.
+    pub(super) async fn begin(&mut self) -> Result<Transaction> {
+        loop {
+            let txn = self.client.begin_with(self.options.clone()).await?;
+            if self.approach != Approach::Locking || self.keys.is_empty() {
+                return Ok(txn);
+            }
+            match retryable(boxed(self.reserve(txn)).await)? {
+                Ok(txn) => return Ok(txn),
+                Err(lost) => boxed(self.prepare_next(lost)).await?,
+            }
+        }
+    }
+
+    /// Locks the keys of the last attempt, and begins a transaction that reads their newest values.
+    async fn reserve(&mut self, unused: Transaction) -> Result<Result<Transaction, Lost>> {
+        let (io, handle, hold) = (self.io, &self.client.handle, self.retries.hold());
+        let reservation = Box::new(Reservation::new(handle, unused, self.options));
+        let (reservation, requested) = (self.reservation.insert(reservation), io.now());
+        reservation.lock(io, &self.keys, hold).await?;
+        self.began = io.now();
+        if let Some(turn) = &self.turn {
+            turn.renew(hold);
+            turn.set_other_writers(reservation.has_newer_commit());
+        }
+        // The previous holder has kept the keys for long without a commit. This call may get stuck
+        // in the same way, and so may every other client that waits for them.
+        let idle = reservation
+            .snapshot_age(self.began)
+            .min(self.began.since(requested));
+        if idle >= HOLD_MIN && !std::mem::replace(&mut self.has_met_stall, true) {
+            return Ok(Err(Lost(Loss::Stalled, None)));
+        }
+        match self.uses_start_ts && reservation.has_newer_commit() {
+            true => Ok(Err(Lost(Loss::Conflict, self.conflicts.last()))),
+            false => Ok(Ok(reservation.begin(handle, self.options))),
+        }
+    }
+
+    /// Commits the transaction of a closure that has succeeded, if the call has the turn.
+    pub(super) async fn commit(&mut self, txn: &Transaction) -> Result<Result<Committed, Lost>> {
+        let (now, keys) = (self.io.now(), txn.key_count());
+        self.retries.note_duration(now.since(self.began));
+        // The closure may rely on one timestamp being both its snapshot and its id in TiKV.
+        if txn.is_start_ts_read()
+            && self
+                .reservation
+                .as_ref()
+                .is_some_and(|it| it.has_newer_commit())
+        {
+            return Ok(Err(Lost(Loss::Conflict, None)));
+        }
+        if !self.take_turn(txn) {
+            return Ok(Err(Lost(Loss::Yielded, None)));
+        }
+        let is_contended = keys > 0 && (self.approach != Approach::First || txn.has_newer_commit());
+        let times = is_contended.then_some(&self.client.shared.commit_times);
+        if let Some((times, deadline)) = times.zip(self.deadline)
+            && !times.fits(self.io.began(), deadline.since(now))
+        {
+            txn.abandon();
+            (self.reservation, self.turn) = (None, None);
+            return boxed(until(
+                self.io,
+                self.deadline,
+                Why::Turn,
+                std::future::pending(),
+            ))
+            .await;
+        }
+        let contention = match &self.reservation {
+            Some(reservation) => Contention::Reserved(reservation),
+            None if self.retries.yields_to_locks(self.approach, keys) => Contention::Yield,
+            None => Contention::Wait,
+        };
+        let ended = txn.end(Purpose::Commit, None, contention).await;
+        if ended.is_ok() && keys > 0 {
+            times.inspect(|times| times.record(now, self.io.now().since(now)));
+            self.turn
+                .iter_mut()
+                .for_each(|turn| turn.has_committed = true);
+        }
+        retryable(ended.map(Ok))
+    }
+
+    /// Joins the queue of one of the transaction's keys. Returns whether it may commit now.
+    fn take_turn(&mut self, txn: &Transaction) -> bool {
+        // Transactions of other modes already hold locks, and others wait for those.
+        if self.approach != Approach::First || txn.mode() != Mode::Optimistic {
+            return true;
+        }
+        let key = self.client.shared.key_turns.key_for(&txn.buffer());
+        key.is_none_or(|key| self.enter(key))
+    }
+
+    /// Joins the queue of `key`. Returns whether the call has the turn.
+    fn enter(&mut self, key: Key) -> bool {
+        let claim = Claim {
+            since: self.since,
+            deadline: self.deadline,
+            hold: self.retries.hold(),
+            is_shared: self.retries.shares_turn(),
+        };
+        let (turn, has_turn) = self.client.shared.key_turns.enter(self.io, key, claim);
+        self.turn = Some(turn);
+        has_turn
+    }
+
+    /// Ends an attempt, and waits until the next may begin.
+    pub(super) async fn retry(&mut self, txn: &Transaction, lost: Lost) -> Result<()> {
+        txn.abandon();
+        self.uses_start_ts |= txn.is_start_ts_read();
+        if txn.mode() == Mode::Optimistic {
+            self.keys = txn.touched_keys();
+        }
+        self.prepare_next(lost).await
+    }
+
+    async fn prepare_next(&mut self, Lost(mut loss, cause): Lost) -> Result<()> {
+        let now = self.io.now();
+        self.retries.note_duration(now.since(self.began));
+        if self
+            .reservation
+            .take()
+            .is_some_and(|it| it.has_expired(now))
+        {
+            loss = Loss::Stalled;
+        }
+        let key = match &cause {
+            Some(Error::WriteConflict(conflict)) => Some(conflict.key.clone()),
+            _ => self.turn.as_ref().map(|turn| turn.key.clone()),
+        };
+        let next = self.retries.after(self.approach, loss);
+        self.approach = next.approach;
+        if let Some(cause) = cause {
+            if self.deadline.is_none() && self.retries.is_exhausted() {
+                return Err(cause);
+            }
+            self.conflicts.add(self.io, cause);
+            let call_options = &self.client.handle.call_options;
+            call_options.update_stats(|it| it.commit.retries += 1);
+        }
+        if let Some(window) = next.backoff {
+            self.turn = None;
+            self.back_off(window).await?;
+            self.since = self.io.now();
+        }
+        match loss {
+            Loss::Stalled => self.turn.take().into_iter().for_each(KeyTurn::expire),
+            Loss::Yielded => {}
+            Loss::Conflict | Loss::Other => self.keep_turn_or_enter(key),
+        }
+        self.wait_for_turn().await?;
+        self.began = self.io.now();
+        Ok(())
+    }
+
+    /// Keeps the call's turn for another attempt if it is still of use, or joins the queue of `key`.
+    fn keep_turn_or_enter(&mut self, key: Option<Key>) {
+        let is_kept = self.turn.as_ref().is_some_and(|turn| {
+            turn.claim.is_shared == self.retries.shares_turn()
+                && self.keys.binary_search(&turn.key).is_ok()
+                && turn.renew(self.retries.hold())
+        });
+        match key {
+            _ if is_kept => {}
+            Some(key) => _ = self.enter(key),
+            None => self.turn = None,
+        }
+    }
+
+    async fn wait_for_turn(&mut self) -> Result<()> {
+        let Some(turn) = &self.turn else {
+            return Ok(());
+        };
+        if !turn.wait().await? {
+            (self.approach, self.turn) = (Approach::Unordered, None);
+        } else if self.retries.follows_locking_calls() && turn.has_other_writers() {
+            self.approach = Approach::Locking;
+        }
+        Ok(())
+    }
+
+    /// Backs off for a random part of `window`.
+    async fn back_off(&self, window: Duration) -> Result<()> {
+        let (micros, random) = (
+            window.as_micros() as u64,
+            self.client.handle.call_options.random(),
+        );
+        let micros = micros / 10 + random.below(micros.max(1));
+        let why = Why::Backoff(BackoffKind::TxnLockFast);
+        let end = self.io.now() + Duration::from_micros(micros);
+        until(self.io, self.deadline, why, self.io.sleep_until(end, why)).await
+    }
+}
+
+/// Turns a retryable error into a lost attempt.
+fn retryable<T>(result: Result<Result<T, Lost>>) -> Result<Result<T, Lost>> {
+    match result {
+        Err(error) if error.is_retryable() => Ok(Err(Lost::with(error))),
+        result => result,
+    }
+}

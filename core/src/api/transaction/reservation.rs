@@ -1,0 +1,272 @@
+//! The locks that let an optimistic attempt of `transact` win against other clients.
+//!
+//! A pessimistic transaction, the holder, locks the keys of the last attempt. The closure gets an
+//! ordinary optimistic transaction, whose snapshot is at the holder's `for_update_ts`, and so has
+//! the newest version of these keys. Its writes are committed by the holder, which first locks any
+//! other keys at the same timestamp. The conflicts are those of an optimistic transaction that
+//! began at that snapshot.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::{AbortHandle, Abortable, select};
+
+use super::locking::LockResults;
+use super::{Mode, Transaction, TransactionOptions};
+use crate::backoff::budget;
+use crate::base::{BackoffKind, Error, Instant, Key, Result, Timestamp, Why};
+use crate::call::{Call, CallOptions};
+use crate::commit::CommitInput;
+use crate::dispatch::ClientHandle;
+use crate::driver::Io;
+use crate::task::{AbortOnDrop, sleep, until};
+use crate::txn::pessimistic::{LockOptions, TxnLocks};
+
+/// The TTL of the locks. After a crash they block others as long as those of an optimistic commit.
+const LOCK_TTL: Duration = Duration::from_secs(3);
+/// The most keys whose values the lock requests return, so that the closure need not read them.
+const VALUES_MAX: usize = 16;
+/// The most timestamps that are fetched during the wait for a lock.
+const PREFETCHES_MAX: u32 = 16;
+
+/// The locks of one attempt. Dropping it removes them, unless a commit has taken them over.
+pub(crate) struct Reservation {
+    holder: Transaction,
+    /// The time at which the locks are removed, and the task that does so. The attempt itself may
+    /// not be polled then.
+    expiry: Option<(Instant, AbortOnDrop)>,
+    /// The values of keys at the snapshot, as far as the lock requests have returned them.
+    values: LockResults,
+}
+
+impl Reservation {
+    /// Takes over the start timestamp of `unused`, a transaction with these options.
+    pub(crate) fn new(
+        client: &ClientHandle,
+        unused: Transaction,
+        options: &TransactionOptions,
+    ) -> Self {
+        let mut options = options.clone();
+        options.mode = Mode::Pessimistic;
+        let (shared, start_ts) = (unused.inner.shared.clone(), unused.inner.start_ts);
+        let holder = Transaction::new(client, shared, start_ts, options);
+        if holder.options().heartbeats {
+            let mut call_options = holder.inner.call_options.lock();
+            let config = Arc::make_mut(&mut Arc::make_mut(&mut call_options).config);
+            config.txn.lock_ttl = config.txn.lock_ttl.min(LOCK_TTL);
+        }
+        Reservation {
+            holder,
+            expiry: None,
+            values: LockResults::new(),
+        }
+    }
+
+    /// Locks sorted keys. All locks [expire](Self::has_expired) `hold` after the first is taken.
+    ///
+    /// # Errors
+    ///
+    /// As a lock call, or the locks have expired.
+    pub(crate) async fn lock(&mut self, io: &Io<'_>, keys: &[Key], hold: Duration) -> Result<()> {
+        // TiKV keeps a request's position in its queue only if the request has one key.
+        let (first, others) = keys.split_at(keys.len().min(1));
+        let options = LockOptions {
+            return_values: keys.len() <= VALUES_MAX,
+            ..LockOptions::default()
+        };
+        let mut values = {
+            let locked = pin!(self.request(io, first, options));
+            select(locked, pin!(self.prefetch_timestamps(io)))
+                .await
+                .factor_first()
+                .0?
+        };
+        let (holder, (abort, registration)) = (self.holder.clone(), AbortHandle::new_pair());
+        self.expiry = Some((io.now() + hold, AbortOnDrop(abort)));
+        io.spawn("pessimistic_rollback", move |io| async move {
+            let _ = Abortable::new(sleep(&io, hold, Why::Application), registration).await;
+            holder.abandon();
+        });
+        let version = self.reach_snapshot(io).await?;
+        values.append(&mut self.request(io, others, options).await?);
+        // If the snapshot has moved, a lock may have been lost and its key written in between.
+        if self.reach_snapshot(io).await? == version && options.return_values {
+            self.values = values;
+        }
+        Ok(())
+    }
+
+    /// Fetches timestamps one after the other, and never returns. The last one before the lock is
+    /// granted is normally above the previous holder's commit, which saves
+    /// [`reach_snapshot`](Self::reach_snapshot) a round trip while other clients wait.
+    async fn prefetch_timestamps<T>(&self, io: &Io<'_>) -> T {
+        let (call_options, cluster) = (self.holder.options(), &self.holder.inner.shared.cluster);
+        let mut call = Call::new(io, &call_options, budget::TSO_MS);
+        for _ in 0..PREFETCHES_MAX {
+            if cluster.oracle.timestamp(&mut call).await.is_err() {
+                break;
+            }
+        }
+        pending().await
+    }
+
+    /// Returns the holder's `for_update_ts` once PD has reached it. A store may have calculated it,
+    /// and until then other transactions can still commit below it.
+    async fn reach_snapshot(&self, io: &Io<'_>) -> Result<Timestamp> {
+        let (call_options, cluster) = (self.holder.options(), &self.holder.inner.shared.cluster);
+        let (oracle, version) = (&cluster.oracle, self.holder.for_update_timestamp());
+        let mut call = Call::new(io, &call_options, budget::TSO_MS);
+        match oracle.has_reached(version) || oracle.timestamp(&mut call).await? >= version {
+            true => Ok(version),
+            false => Err(restart("a key has a commit that is ahead of PD's time")),
+        }
+    }
+
+    /// Whether a key was committed after the holder's start. The closure's snapshot is then not at
+    /// the start timestamp that TiKV sees.
+    pub(crate) fn has_newer_commit(&self) -> bool {
+        self.holder.has_newer_commit()
+    }
+
+    /// The time since the newest commit of the keys, or since the holder's start if that is later.
+    pub(crate) fn snapshot_age(&self, now: Instant) -> Duration {
+        let oracle = &self.holder.inner.shared.cluster.oracle;
+        oracle.age_of(self.holder.for_update_timestamp(), now)
+    }
+
+    /// Whether the time for which the locks may block others is over.
+    pub(crate) fn has_expired(&self, now: Instant) -> bool {
+        matches!(self.expiry, Some((at, _)) if now >= at)
+    }
+
+    /// Begins the transaction for the closure, once the keys are locked.
+    pub(crate) fn begin(
+        &mut self,
+        client: &ClientHandle,
+        options: &TransactionOptions,
+    ) -> Transaction {
+        let shared = self.holder.inner.shared.clone();
+        let version = self.holder.for_update_timestamp();
+        let txn = Transaction::new(client, shared, version, options.clone());
+        for (key, locked) in std::mem::take(&mut self.values) {
+            txn.reader().cache_value(&key, locked.value);
+        }
+        txn
+    }
+
+    /// Turns the commit of the closure's transaction into that of the holder.
+    ///
+    /// # Errors
+    ///
+    /// A key without a lock was written after the snapshot, or can't be locked; an inserted key
+    /// exists; or the locks have expired.
+    pub(super) async fn take_over(
+        &self,
+        io: &Io<'_>,
+        mut input: CommitInput,
+    ) -> Result<CommitInput> {
+        let keys = input
+            .mutations
+            .items()
+            .iter()
+            .map(|item| Key::from(item.key.clone()));
+        let keys = Vec::from_iter(keys.filter(|key| self.holder.lock().flags(key).is_none()));
+        let options = LockOptions {
+            for_update_ts: Some(input.start_ts),
+            ..LockOptions::default()
+        };
+        self.request(io, &keys, options).await?;
+        let (holder, locks) = (&self.holder.inner, self.locks()?);
+        input.mutations = input.mutations.under_locks(&self.holder.lock())?;
+        input
+            .mutations
+            .set_primary(&locks.primary().ok_or_else(expired)?)?;
+        if holder.ended.swap(true, Ordering::AcqRel) {
+            return Err(expired());
+        }
+        input.take_locks(locks.hand_over());
+        (input.start_ts, input.began) = (holder.start_ts, holder.began);
+        Ok(input)
+    }
+
+    /// Makes a lock call, which ends when the locks expire.
+    async fn request(
+        &self,
+        io: &Io<'_>,
+        keys: &[Key],
+        options: LockOptions,
+    ) -> Result<LockResults> {
+        if keys.is_empty() {
+            return Ok(LockResults::new());
+        }
+        let expiry = self.expiry.as_ref().map(|(at, _)| *at);
+        let locked = until(
+            io,
+            expiry,
+            Why::Turn,
+            self.wait_for_locks(io, keys, options),
+        );
+        match locked.await.and_then(|locked| locked) {
+            Err(_) if self.has_expired(io.now()) => Err(expired()),
+            locked => locked,
+        }
+    }
+
+    /// Locks keys, and waits for other transactions as long as an optimistic commit would.
+    async fn wait_for_locks(
+        &self,
+        io: &Io<'_>,
+        keys: &[Key],
+        mut options: LockOptions,
+    ) -> Result<LockResults> {
+        let call_options = self.holder.options();
+        let mut call = Call::new(io, &call_options, budget::UNLIMITED);
+        let own = own_lock_timeout(&call_options);
+        let is_until_deadline = own.is_none() && call.deadline().is_some();
+        options.timeout = own.unwrap_or(match call.deadline() {
+            Some(deadline) => deadline.since(io.now()),
+            None => {
+                Duration::from_millis(budget::PREWRITE_MS.into())
+                    * call.config().backoff_weight.get()
+            }
+        });
+        loop {
+            match self.locks()?.lock(io, &call_options, keys, options).await {
+                // A lock call ends shortly before the deadline, so that it can name the lock.
+                Err(locked @ Error::Locked(_)) if is_until_deadline => {
+                    call.back_off(BackoffKind::TxnLock, locked).await?;
+                }
+                ended => return ended,
+            }
+        }
+    }
+
+    fn locks(&self) -> Result<&Arc<TxnLocks>> {
+        self.holder.inner.written.locks().ok_or_else(expired)
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.holder.abandon();
+    }
+}
+
+/// The limit that the program has set for an optimistic commit's wait for a lock, if any.
+fn own_lock_timeout(options: &CallOptions) -> Option<Duration> {
+    let no_wait = (!options.retries).then_some(Duration::ZERO);
+    let limits = [no_wait, options.commit_lock_timeout, options.retry_timeout];
+    limits.into_iter().flatten().min()
+}
+
+fn expired() -> Error {
+    restart("the attempt took much longer than earlier ones, and has released its keys")
+}
+
+fn restart(message: &'static str) -> Error {
+    let message = message.into();
+    Error::Restart { message }
+}

@@ -1,0 +1,23 @@
+//! The order of the calls of `transact`, `update` and `put` that write the same key.
+//!
+//! Such calls take turns, oldest first, and those too close to their deadline go last. A call that
+//! loses in its turn has lost to another client, and locks its keys before its next attempt.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `queue` | the queue of one key: which calls have the turn, and which get it next |
+//! | `turns` | the queues of a client, and the wait for a turn |
+//! | `retry` | the next attempt after a conflict, and the time for which it may block others |
+//! | `commit_times` | whether a commit can end before the deadline |
+//!
+//! `api::transact` runs the attempts, and `api::transaction::reservation` holds their locks.
+
+mod commit_times;
+mod queue;
+mod retry;
+mod turns;
+
+pub(crate) use commit_times::CommitTimes;
+pub(crate) use queue::Claim;
+pub(crate) use retry::{Approach, HOLD_MIN, Loss, Retries};
+pub(crate) use turns::{KeyTurn, KeyTurns};

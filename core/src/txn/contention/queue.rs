@@ -1,0 +1,315 @@
+//! The queue of one key: decides which calls have the turn. No I/O, no clock.
+//!
+//! Writes that read nothing rarely conflict with each other, so they share a turn. Shared and
+//! exclusive turns alternate while both kinds of call are waiting.
+
+use std::collections::BTreeMap;
+use std::task::Waker;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use crate::base::Instant;
+
+/// The most calls that run together in a shared turn. TiKV executes the writes of a key in
+/// sequence, and one that times out in its queue there is undetermined.
+const SHARED_MAX: usize = 16;
+
+/// A call's request for a turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claim {
+    /// The start of the call, which is its position in the queue.
+    pub(crate) since: Instant,
+    pub(crate) deadline: Option<Instant>,
+    /// The longest time for which its turn makes others wait.
+    pub(crate) hold: Duration,
+    /// Whether it can share its turn with other such calls.
+    pub(crate) is_shared: bool,
+}
+
+impl Claim {
+    /// The time by which its turn should be over. A tenth of the timeout is left for a turn that
+    /// is slower than the last one.
+    fn due(&self) -> Instant {
+        let due = |deadline: Instant| self.since + deadline.since(self.since) / 10 * 9;
+        self.deadline.map_or(Instant::FAR_FUTURE, due)
+    }
+}
+
+/// The state of a call that has entered a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    Waiting,
+    InTurn,
+    /// A turn has exceeded its limit: the call's own, or one that it was waiting for.
+    Released,
+}
+
+/// The calls that write one key. Methods add the calls whose wait they end to `woken`.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// The calls that have the turn. Without any, none is waiting.
+    holders: SmallVec<[Holder; 1]>,
+    /// Whether the current turn is shared.
+    is_shared: bool,
+    /// The start of the current turn.
+    began: Instant,
+    exclusive: Waiters,
+    shared: Waiters,
+    /// The duration of the last turn that committed, or of a longer one since.
+    last_turn: Duration,
+    /// Whether the last lock of the key has found the commit of another client.
+    pub(super) has_other_writers: bool,
+}
+
+struct Holder {
+    id: u64,
+    began: Instant,
+    limit: Instant,
+}
+
+impl Queue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.holders.is_empty()
+    }
+
+    /// The time at which the current turn exceeds its limit.
+    pub(super) fn limit(&self) -> Option<Instant> {
+        self.holders.iter().map(|holder| holder.limit).max()
+    }
+
+    pub(super) fn enter(&mut self, id: u64, claim: Claim, now: Instant, woken: &mut Vec<Waker>) {
+        self.expire(now, woken);
+        if self.is_empty() {
+            return self.grant(id, &claim, now);
+        }
+        let waiter = Waiter {
+            id,
+            claim,
+            waker: None,
+        };
+        let waiters = self.waiters(claim.is_shared);
+        waiters.by_age.insert((claim.since, id), waiter);
+        self.advance(now, woken);
+    }
+
+    /// Returns the position of a call. If it is waiting, a change wakes `waker`.
+    pub(super) fn position(&mut self, id: u64, claim: &Claim, waker: &Waker) -> Position {
+        if let Some(waiter) = self.waiters(claim.is_shared).find(id, claim) {
+            waiter.waker = Some(waker.clone());
+            return Position::Waiting;
+        }
+        match self.holders.iter().any(|holder| holder.id == id) {
+            true => Position::InTurn,
+            false => Position::Released,
+        }
+    }
+
+    /// Moves the limit of a call's turn. Returns `false` if it does not have the turn.
+    pub(super) fn renew(&mut self, id: u64, limit: Instant) -> bool {
+        let holder = self.holders.iter_mut().find(|holder| holder.id == id);
+        holder.map(|holder| holder.limit = limit).is_some()
+    }
+
+    pub(super) fn leave(
+        &mut self,
+        id: u64,
+        claim: &Claim,
+        has_committed: bool,
+        now: Instant,
+        woken: &mut Vec<Waker>,
+    ) {
+        if let Some(index) = self.holders.iter().position(|holder| holder.id == id) {
+            let took = now.since(self.holders.remove(index).began);
+            // A turn without a commit may have been cut short.
+            if has_committed || took > self.last_turn {
+                self.last_turn = took;
+            }
+        } else {
+            self.waiters(claim.is_shared).remove(id, claim);
+        }
+        self.advance(now, woken);
+    }
+
+    /// Ends the turns that have exceeded their limit. If none is left, all waits end: the next
+    /// calls may be stuck for the same reason, and their limits must not add up.
+    pub(super) fn expire(&mut self, now: Instant, woken: &mut Vec<Waker>) {
+        self.holders.retain(|holder| now < holder.limit);
+        if !self.is_empty() {
+            return self.advance(now, woken);
+        }
+        let ended = std::mem::take(self);
+        for Waiters { by_age, late } in [ended.exclusive, ended.shared] {
+            let all = by_age.into_values().chain(late.into_values());
+            woken.extend(all.filter_map(|waiter| waiter.waker));
+        }
+    }
+
+    fn advance(&mut self, now: Instant, woken: &mut Vec<Waker>) {
+        while let Some(next) = self.next(now) {
+            if let Some(waiter) = self.waiters(next.1.is_shared).remove(next.0, &next.1) {
+                woken.extend(waiter.waker);
+            }
+            self.grant(next.0, &next.1, now);
+        }
+    }
+
+    /// The call that gets the turn now, or joins it.
+    fn next(&mut self, now: Instant) -> Option<(u64, Claim)> {
+        let end = now + self.last_turn;
+        let (exclusive, shared) = (self.exclusive.first(end), self.shared.first(end));
+        if self.is_empty() {
+            let alternating = match self.is_shared {
+                true => [exclusive, shared],
+                false => [shared, exclusive],
+            };
+            let candidates = alternating.into_iter().flatten();
+            return candidates.min_by_key(|(_, claim)| claim.due() < end);
+        }
+        let has_room = self.is_shared && self.holders.len() < SHARED_MAX;
+        // Newer calls would make a shared turn endless.
+        shared.filter(|(_, claim)| has_room && (exclusive.is_none() || claim.since <= self.began))
+    }
+
+    fn grant(&mut self, id: u64, claim: &Claim, now: Instant) {
+        if self.is_empty() {
+            (self.is_shared, self.began) = (claim.is_shared, now);
+        }
+        self.holders.push(Holder {
+            id,
+            began: now,
+            limit: now + claim.hold,
+        });
+    }
+
+    fn waiters(&mut self, is_shared: bool) -> &mut Waiters {
+        match is_shared {
+            true => &mut self.shared,
+            false => &mut self.exclusive,
+        }
+    }
+}
+
+/// The calls that wait for one kind of turn.
+#[derive(Default)]
+struct Waiters {
+    by_age: BTreeMap<(Instant, u64), Waiter>,
+    /// Those that were too close to their deadline when they were next, by their due time.
+    late: BTreeMap<(Instant, u64), Waiter>,
+}
+
+struct Waiter {
+    id: u64,
+    claim: Claim,
+    waker: Option<Waker>,
+}
+
+impl Waiters {
+    /// The oldest call that has time for a turn until `end`, or else the one with the most time.
+    ///
+    /// Under overload, strict order would give each turn to a call that is about to time out.
+    fn first(&mut self, end: Instant) -> Option<(u64, Claim)> {
+        while let Some(oldest) = self.by_age.first_entry()
+            && oldest.get().claim.due() < end
+        {
+            let waiter = oldest.remove();
+            self.late.insert((waiter.claim.due(), waiter.id), waiter);
+        }
+        // Turns may have become shorter since a call was found late.
+        let in_time = self.late.range((end, 0)..).chain(&self.by_age).next();
+        let (_, first) = in_time.or(self.late.last_key_value())?;
+        Some((first.id, first.claim))
+    }
+
+    fn find(&mut self, id: u64, claim: &Claim) -> Option<&mut Waiter> {
+        let by_age = self.by_age.get_mut(&(claim.since, id));
+        by_age.or_else(|| self.late.get_mut(&(claim.due(), id)))
+    }
+
+    fn remove(&mut self, id: u64, claim: &Claim) -> Option<Waiter> {
+        let by_age = self.by_age.remove(&(claim.since, id));
+        by_age.or_else(|| self.late.remove(&(claim.due(), id)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEVER: u64 = 1_000_000;
+
+    /// A call: its start and its deadline in milliseconds, and whether it shares its turn.
+    type Caller = (u64, u64, bool);
+
+    fn claim((since, deadline, is_shared): Caller) -> Claim {
+        Claim {
+            since: Instant::from_millis(since),
+            deadline: Some(Instant::from_millis(deadline)),
+            hold: Duration::from_secs(1),
+            is_shared,
+        }
+    }
+
+    /// The calls enter at 100 ms, with their index as the id.
+    fn queue_of(calls: &[Caller]) -> Queue {
+        let mut queue = Queue::default();
+        for (call, id) in calls.iter().zip(0..) {
+            queue.enter(id, claim(*call), Instant::from_millis(100), &mut Vec::new());
+        }
+        queue
+    }
+
+    /// The calls that run together, in order. Each takes 10 ms.
+    fn order(calls: &[Caller]) -> Vec<Vec<u64>> {
+        let (mut queue, mut turns) = (queue_of(calls), Vec::new());
+        while !queue.is_empty() {
+            let ids = Vec::from_iter(queue.holders.iter().map(|holder| holder.id));
+            let now = Instant::from_millis(110 + 10 * turns.len() as u64);
+            for id in &ids {
+                queue.leave(*id, &claim(calls[*id as usize]), true, now, &mut Vec::new());
+            }
+            turns.push(ids);
+        }
+        turns
+    }
+
+    #[test]
+    fn the_oldest_call_with_enough_time_is_next() {
+        for (waiting, expected) in [
+            ([(3, NEVER), (1, NEVER), (2, NEVER)], [0, 2, 3, 1]),
+            ([(0, 134), (1, NEVER), (2, NEVER)], [0, 1, 2, 3]),
+            ([(0, 133), (1, NEVER), (2, NEVER)], [0, 2, 3, 1]),
+            ([(0, 121), (0, 123), (0, 122)], [0, 2, 3, 1]),
+        ] {
+            let calls = [(0, NEVER)].into_iter().chain(waiting);
+            let calls = Vec::from_iter(calls.map(|(since, deadline)| (since, deadline, false)));
+            assert_eq!(order(&calls).concat(), expected, "{waiting:?}");
+        }
+    }
+
+    #[test]
+    fn shared_and_exclusive_turns_alternate() {
+        let (reader, blind, newer) = ((0, NEVER, false), (0, NEVER, true), (101, NEVER, true));
+        let turns = order(&[reader, reader, blind, blind]);
+        assert_eq!(turns, [&[0][..], &[2, 3], &[1]]);
+        let turns = order(&[blind, newer, reader, newer]);
+        assert_eq!(turns, [&[0, 1][..], &[2], &[3]]);
+        let sizes = Vec::from_iter(order(&[blind; 40]).iter().map(Vec::len));
+        assert_eq!(sizes, [16, 16, 8]);
+    }
+
+    #[test]
+    fn a_turn_over_its_limit_ends_all_waits() {
+        let calls = [(0, NEVER, false), (1, NEVER, false), (2, NEVER, true)];
+        let (mut queue, mut woken) = (queue_of(&calls), Vec::new());
+        assert!(queue.renew(0, Instant::from_millis(2_000)));
+        assert!(!queue.renew(1, Instant::from_millis(9_000)));
+        let waiting = [Position::InTurn, Position::Waiting, Position::Waiting];
+        for (now, expected) in [(1_999, waiting), (2_000, [Position::Released; 3])] {
+            queue.expire(Instant::from_millis(now), &mut woken);
+            let position = |id| queue.position(id, &claim(calls[id as usize]), Waker::noop());
+            assert_eq!([0, 1, 2].map(position), expected);
+        }
+        assert!(queue.is_empty() && woken.len() == 2);
+    }
+}

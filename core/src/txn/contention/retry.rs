@@ -1,0 +1,216 @@
+//! Decides how a call continues after an attempt that did not commit. No I/O, no clock.
+
+use std::time::Duration;
+
+/// The time for which any call may block others, in addition to twice its longest attempt.
+pub(crate) const HOLD_MIN: Duration = Duration::from_millis(500);
+/// Shorter than the time for which a write without a timeout waits for a lock.
+const HOLD_MAX: Duration = Duration::from_secs(60);
+
+/// A write that reads nothing conflicts only if a later one overtakes it, so a retry nearly always
+/// succeeds. After this many conflicts it stops sharing its turn.
+const SHARED_CONFLICTS_MAX: u32 = 3;
+/// The limit of such a write if it has no timeout. `transact` has none.
+const BLIND_ATTEMPTS_MAX: u32 = 100;
+
+/// The longest attempt that lengthens a backoff.
+const BACKOFF_BASE_MAX: Duration = Duration::from_millis(20);
+/// The number of backoffs before the window grows.
+const CONSTANT_BACKOFFS: u32 = 8;
+/// The window doubles every second backoff, this many times.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// The way in which an attempt competes for its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Approach {
+    /// It has not waited, and commits only if it gets the turn at once.
+    First,
+    /// It begins in its turn.
+    InTurn,
+    /// It begins in its turn, and first locks the keys of the last attempt.
+    Locking,
+    /// It ignores the queues, since a turn has exceeded its limit.
+    Unordered,
+}
+
+/// The reason for another attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    /// Another call had the turn, so no commit was sent.
+    Yielded,
+    /// Another transaction has written or locked one of its keys.
+    Conflict,
+    /// It has held its locks for too long, or so has the transaction that it waited for.
+    Stalled,
+    /// Any other retryable error, such as a deadlock.
+    Other,
+}
+
+/// The next attempt of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Next {
+    pub(crate) approach: Approach,
+    /// The window of a random backoff, after which the call starts at the end of the queue.
+    pub(crate) backoff: Option<Duration>,
+}
+
+/// The attempts that a call has made.
+#[derive(Debug, Default)]
+pub(crate) struct Retries {
+    /// Whether the call writes without reading.
+    pub(crate) is_blind: bool,
+    /// Whether its transactions are optimistic. The others take their own locks.
+    is_optimistic: bool,
+    conflicts: u32,
+    backoffs: u32,
+    longest: Duration,
+}
+
+impl Retries {
+    pub(crate) fn new(is_blind: bool, is_optimistic: bool) -> Self {
+        Retries {
+            is_blind,
+            is_optimistic,
+            ..Retries::default()
+        }
+    }
+
+    /// Notes that an attempt has lasted at least this long.
+    pub(crate) fn note_duration(&mut self, took: Duration) {
+        self.longest = self.longest.max(took);
+    }
+
+    /// The longest time for which the call's turn or its locks make others wait. An attempt that
+    /// takes longer is probably waiting for something that the others do not need.
+    pub(crate) fn hold(&self) -> Duration {
+        (self.longest.min(HOLD_MAX) * 2 + HOLD_MIN).min(HOLD_MAX)
+    }
+
+    pub(crate) fn shares_turn(&self) -> bool {
+        self.is_blind && self.conflicts < SHARED_CONFLICTS_MAX
+    }
+
+    /// Whether a call without a timeout fails with its last conflict.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.is_blind && self.conflicts >= BLIND_ATTEMPTS_MAX
+    }
+
+    /// Whether the call locks its keys at once if the call before it has had to. Writes that read
+    /// nothing do not: without locks, those of many clients run together.
+    pub(crate) fn follows_locking_calls(&self) -> bool {
+        self.is_optimistic && !self.is_blind
+    }
+
+    /// Whether the commit of so many keys fails at a pessimistic lock, instead of polling it.
+    ///
+    /// A polling commit never gets a key for which other transactions wait in TiKV. It also keeps
+    /// its other keys locked, and TiKV does not detect a deadlock with it.
+    pub(crate) fn yields_to_locks(&self, approach: Approach, keys: u64) -> bool {
+        let is_first_put = self.is_blind && self.conflicts == 0 && keys == 1;
+        self.is_optimistic && approach != Approach::Unordered && !is_first_put
+    }
+
+    /// Counts an attempt that did not commit.
+    pub(crate) fn after(&mut self, approach: Approach, loss: Loss) -> Next {
+        let was_shared = self.shares_turn();
+        self.conflicts = self
+            .conflicts
+            .saturating_add((loss != Loss::Yielded).into());
+        let (approach, backs_off) = match (loss, approach) {
+            (Loss::Yielded, _) => (Approach::InTurn, false),
+            (Loss::Stalled, _) => (Approach::Unordered, false),
+            (_, Approach::Locking) => (Approach::Locking, true),
+            (Loss::Other, _) => (Approach::InTurn, true),
+            (Loss::Conflict, _) if !self.is_optimistic => (Approach::InTurn, true),
+            (Loss::Conflict, Approach::InTurn) if !was_shared => (Approach::Locking, false),
+            (Loss::Conflict, _) => (Approach::InTurn, false),
+        };
+        let backoff = backs_off.then(|| window(self.longest, self.backoffs));
+        self.backoffs = self.backoffs.saturating_add(backs_off.into());
+        Next { approach, backoff }
+    }
+}
+
+/// The backoff window after attempts that lasted `took`, and `earlier` backoffs.
+///
+/// A constant window makes the requests of many clients on one key quadratic. A growing one starves
+/// the call that has failed most often. So it grows only after more conflicts than a few clients
+/// cause.
+fn window(took: Duration, earlier: u32) -> Duration {
+    let doublings = earlier
+        .checked_sub(CONSTANT_BACKOFFS)
+        .map_or(0, |later| later / 2 + 1);
+    took.min(BACKOFF_BASE_MAX) * (1 << doublings.min(DOUBLINGS_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Approach::{First, InTurn, Locking, Unordered};
+    use super::*;
+
+    #[test]
+    fn a_call_locks_after_it_has_lost_in_its_turn() {
+        for (is_optimistic, approach, loss, expected) in [
+            (true, First, Loss::Yielded, (InTurn, false)),
+            (true, First, Loss::Conflict, (InTurn, false)),
+            (true, Unordered, Loss::Conflict, (InTurn, false)),
+            (true, InTurn, Loss::Conflict, (Locking, false)),
+            (true, InTurn, Loss::Other, (InTurn, true)),
+            (true, Locking, Loss::Conflict, (Locking, true)),
+            (true, Locking, Loss::Other, (Locking, true)),
+            (true, Locking, Loss::Stalled, (Unordered, false)),
+            (false, InTurn, Loss::Conflict, (InTurn, true)),
+        ] {
+            let next = Retries::new(false, is_optimistic).after(approach, loss);
+            let found = (next.approach, next.backoff.is_some());
+            assert_eq!(found, expected, "{approach:?}, {loss:?}");
+        }
+    }
+
+    #[test]
+    fn a_blind_write_shares_its_first_turns_and_has_a_limit() {
+        let mut retries = Retries::new(true, true);
+        retries.after(First, Loss::Yielded);
+        assert!(!retries.yields_to_locks(InTurn, 1) && retries.yields_to_locks(InTurn, 2));
+        for expected in [
+            (InTurn, true),
+            (InTurn, true),
+            (InTurn, false),
+            (Locking, false),
+        ] {
+            let next = retries.after(InTurn, Loss::Conflict);
+            assert_eq!((next.approach, retries.shares_turn()), expected);
+        }
+        assert!(retries.yields_to_locks(InTurn, 1) && !retries.yields_to_locks(Unordered, 2));
+        for conflicts in 5..=100 {
+            retries.after(Locking, Loss::Conflict);
+            assert_eq!(retries.is_exhausted(), conflicts == 100);
+        }
+    }
+
+    #[test]
+    fn the_hold_follows_the_longest_attempt() {
+        let mut retries = Retries::default();
+        for (took_ms, hold_ms) in [(0, 500), (1_500, 3_500), (10, 3_500), (u64::MAX, 60_000)] {
+            retries.note_duration(Duration::from_millis(took_ms));
+            assert_eq!(retries.hold().as_millis(), hold_ms);
+        }
+    }
+
+    #[test]
+    fn the_window_grows_late_and_is_bounded() {
+        for (took_ms, earlier, window_ms) in [
+            (3, 0, 3),
+            (3, 7, 3),
+            (3, 8, 6),
+            (3, 9, 6),
+            (3, 10, 12),
+            (3, 18, 192),
+            (900, 0, 20),
+            (900, u32::MAX, 1_280),
+        ] {
+            let window = window(Duration::from_millis(took_ms), earlier);
+            assert_eq!(window.as_millis(), window_ms, "{took_ms} ms, {earlier}");
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The queues of a client's keys, and the wait for a turn. `queue` makes the decisions.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use super::queue::{Claim, Position, Queue};
+use super::retry::HOLD_MIN;
+use crate::base::{Error, Key, Mutex, Result, Why, earliest};
+use crate::driver::Io;
+use crate::task::until;
+use crate::txn::buffer::MemBuffer;
+
+/// The queues of one client. A key has one only while a call has its turn.
+#[derive(Default)]
+pub(crate) struct KeyTurns(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    last_id: u64,
+    queues: BTreeMap<Key, Queue>,
+}
+
+impl KeyTurns {
+    /// The key whose turn a commit of this buffer needs: its only key, or the first with a queue.
+    pub(crate) fn key_for(&self, buffer: &MemBuffer) -> Option<Key> {
+        let mut entries = buffer.iter_with_flags(..);
+        if buffer.len() <= 1 {
+            return entries.next().map(|entry| entry.to_key());
+        }
+        let queues = &self.0.lock().queues;
+        if queues.len() < buffer.len() {
+            let is_touched = |key: &&Key| buffer.flags(key).is_some();
+            return queues.keys().find(is_touched).cloned();
+        }
+        entries
+            .map(|entry| entry.to_key())
+            .find(|key| queues.contains_key(key))
+    }
+
+    /// Joins the queue of `key`. Also returns whether the call has the turn already.
+    pub(crate) fn enter<'a>(
+        &'a self,
+        io: &'a Io<'a>,
+        key: Key,
+        claim: Claim,
+    ) -> (KeyTurn<'a>, bool) {
+        let (now, mut woken) = (io.now(), Vec::new());
+        let mut table = self.0.lock();
+        table.last_id += 1;
+        let id = table.last_id;
+        let queue = table.queues.entry(key.clone()).or_default();
+        queue.enter(id, claim, now, &mut woken);
+        let has_turn = queue.position(id, &claim, Waker::noop()) == Position::InTurn;
+        drop(table);
+        woken.into_iter().for_each(Waker::wake);
+        let turn = KeyTurn {
+            turns: self,
+            io,
+            key,
+            id,
+            claim,
+            has_committed: false,
+        };
+        (turn, has_turn)
+    }
+}
+
+/// A position in the queue of a key. Dropping it leaves the queue.
+pub(crate) struct KeyTurn<'a> {
+    turns: &'a KeyTurns,
+    io: &'a Io<'a>,
+    pub(crate) key: Key,
+    id: u64,
+    pub(crate) claim: Claim,
+    pub(crate) has_committed: bool,
+}
+
+impl KeyTurn<'_> {
+    /// Waits for the turn. Returns `false` if the wait has ended without it, because another call's
+    /// turn exceeded its limit.
+    ///
+    /// # Errors
+    ///
+    /// The call's deadline has passed, or the driver was closed.
+    pub(crate) async fn wait(&self) -> Result<bool> {
+        let deadline = self.claim.deadline;
+        loop {
+            // The waiters check the limit, since the call in turn may not be polled any more.
+            let now = self.io.now();
+            let limit = self.with_queue(|queue, woken| {
+                queue.expire(now, woken);
+                queue.limit()
+            });
+            // The next turn may have an earlier limit.
+            let check = earliest(limit.flatten(), Some(now + HOLD_MIN));
+            let end = earliest(check, deadline);
+            let ended = poll_fn(|cx| {
+                match self.with_queue(|queue, _| queue.position(self.id, &self.claim, cx.waker())) {
+                    Some(Position::Waiting) => Poll::Pending,
+                    position => Poll::Ready(position == Some(Position::InTurn)),
+                }
+            });
+            match until(self.io, end, Why::Turn, ended).await {
+                Err(Error::DeadlineExceeded(_)) if end != deadline => {}
+                ended => return ended,
+            }
+        }
+    }
+
+    /// Keeps the turn for up to `hold` from now. Returns `false` if the call does not have it.
+    pub(crate) fn renew(&self, hold: Duration) -> bool {
+        let limit = self.io.now() + hold;
+        self.with_queue(|queue, _| queue.renew(self.id, limit)) == Some(true)
+    }
+
+    /// Ends the turn as if it had exceeded its limit.
+    pub(crate) fn expire(self) {
+        let now = self.io.now();
+        self.with_queue(|queue, woken| {
+            queue.renew(self.id, now);
+            queue.expire(now, woken);
+        });
+    }
+
+    /// Whether the last lock of the key has found the commit of another client.
+    pub(crate) fn has_other_writers(&self) -> bool {
+        self.with_queue(|queue, _| queue.has_other_writers) == Some(true)
+    }
+
+    pub(crate) fn set_other_writers(&self, has_any: bool) {
+        self.with_queue(|queue, _| queue.has_other_writers = has_any);
+    }
+
+    /// Uses the key's queue if it has one, and then wakes the calls whose wait has ended.
+    fn with_queue<T>(&self, change: impl FnOnce(&mut Queue, &mut Vec<Waker>) -> T) -> Option<T> {
+        let (mut table, mut woken) = (self.turns.0.lock(), Vec::new());
+        let queue = table.queues.get_mut(&self.key)?;
+        let output = change(queue, &mut woken);
+        if queue.is_empty() {
+            table.queues.remove(&self.key);
+        }
+        drop(table);
+        woken.into_iter().for_each(Waker::wake);
+        Some(output)
+    }
+}
+
+impl Drop for KeyTurn<'_> {
+    fn drop(&mut self) {
+        let (now, has_committed) = (self.io.now(), self.has_committed);
+        self.with_queue(|queue, woken| {
+            queue.leave(self.id, &self.claim, has_committed, now, woken)
+        });
+    }
+}

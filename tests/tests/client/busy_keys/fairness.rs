@@ -1,0 +1,67 @@
+//! No call starves beside others.
+
+use super::*;
+
+const QUICK: [Write; 5] = [
+    Write::Put,
+    Write::Update,
+    Write::Transact(ms(0)),
+    Write::TwoKeys,
+    Write::Pessimistic(ms(0)),
+];
+
+/// Runs a write among those of two clients, by the first of them or by a third.
+fn commits_within(limit: Duration, own: Write, others: Write) {
+    for caller in [0, 2] {
+        data_centre().run(async |sim| {
+            let all = clients(&sim, 3).await?;
+            slow_writes(&sim, ms(20));
+            let call = sim.within(limit, own.run(&all[caller]));
+            let (ended, commits) = among(&sim, &all[..2], others, call).await;
+            assert_eq!(ended, Some(Ok(())), "{own:?} by {caller} among {others:?}");
+            if own != Write::Put && others != Write::Put {
+                assert_eq!(number(all[0].get("k").await?), commits + 1);
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn each_kind_of_write_commits_among_each_other_kind() {
+    for (own, others) in QUICK.into_iter().flat_map(|own| QUICK.map(|it| (own, it))) {
+        commits_within(ms(1_000), own, others);
+    }
+}
+
+#[test]
+fn a_long_closure_commits_in_its_third_run() {
+    for others in QUICK {
+        commits_within(ms(5_500), Write::Transact(ms(1_500)), others);
+    }
+}
+
+#[test]
+fn a_timeout_just_above_the_needed_time_changes_nothing() {
+    data_centre().run(async |sim| {
+        let all = clients(&sim, 1).await?;
+        slow_writes(&sim, ms(5));
+        let limited = all[0].with_timeout(ms(1_000));
+        let call = Write::Transact(ms(450)).run(&limited);
+        among(&sim, &all, Write::Update, call).await.0?;
+        // Each takes 6.2 ms.
+        try_join_all((0..155).map(|_| Write::Update.run(&limited))).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn clients_pass_a_key_on_in_one_round_trip() {
+    calm(&[]).run(async |sim| {
+        let all = clients(&sim, 4).await?;
+        let time = sim.sleep(400 * crate::WAY);
+        let ((), commits) = among(&sim, &all, Write::Update, time).await;
+        assert!(commits >= 160, "{commits} in 200 round trips");
+        Ok(())
+    });
+}
