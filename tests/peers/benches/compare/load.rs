@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 
+use crate::counters::{self, Counters};
 use crate::numbers::{Latencies, processor_time};
 use crate::records::{Records, Table};
 use crate::ycsb::{Generator, Workload};
@@ -40,6 +41,12 @@ pub enum Client {
     GoTuned,
     /// The same, with causal consistency for updates and inserts; only if it is named
     GoCausal,
+    /// client-go with pessimistic transactions; only for busy keys
+    GoPessimistic,
+    /// The same with fair locking
+    GoFair,
+    /// tikv-client 0.4 with pessimistic transactions; only for busy keys
+    TikvClientPessimistic,
     /// tikv-client 0.4
     #[allow(clippy::enum_variant_names, reason = "the crate's name")]
     TikvClient,
@@ -47,11 +54,27 @@ pub enum Client {
     Compat,
 }
 
+impl Client {
+    /// Whether it takes part in rows of this kind.
+    pub fn runs(self, work: Work) -> bool {
+        match self {
+            Client::GoTuned | Client::GoCausal => matches!(work, Work::Ycsb(_)),
+            Client::GoPessimistic | Client::GoFair | Client::TikvClientPessimistic => {
+                matches!(work, Work::Busy(_))
+            }
+            Client::Tikv | Client::Go | Client::GoBasic | Client::TikvClient | Client::Compat => {
+                true
+            }
+        }
+    }
+}
+
 /// The subject of a row of the table.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Work {
     Repeat(Operation),
     Ycsb(Workload),
+    Busy(Counters),
 }
 
 impl Work {
@@ -60,7 +83,9 @@ impl Work {
             .iter()
             .copied()
             .map(Work::Repeat);
-        operations.chain(Workload::value_variants().iter().copied().map(Work::Ycsb))
+        operations
+            .chain(Workload::value_variants().iter().copied().map(Work::Ycsb))
+            .chain(Counters::value_variants().iter().copied().map(Work::Busy))
     }
 
     /// The name on the command line.
@@ -68,6 +93,7 @@ impl Work {
         match self {
             Work::Repeat(operation) => argument(operation),
             Work::Ycsb(workload) => format!("ycsb-{}", argument(workload)),
+            Work::Busy(counters) => format!("busy-{}", argument(counters)),
         }
     }
 }
@@ -99,32 +125,26 @@ pub enum Operation {
 impl Load {
     pub async fn run(self) {
         match self.client {
-            Client::Tikv => {
-                let client = tikv::connect(self.pd.as_str()).await.unwrap();
-                let version = client.current_timestamp().await.unwrap();
-                self.report(Own { client, version }).await;
+            Client::Tikv => self.report(Own::connect).await,
+            Client::TikvClient | Client::TikvClientPessimistic => {
+                self.report(original::other::Other::connect).await
             }
-            Client::TikvClient => {
-                self.report(original::other::Other::connect(&self.pd).await)
-                    .await
-            }
-            Client::Compat => {
-                self.report(layer::other::Other::connect(&self.pd).await)
-                    .await
-            }
-            Client::Go | Client::GoBasic | Client::GoTuned | Client::GoCausal => {
-                panic!("`go/load` runs client-go")
-            }
+            Client::Compat => self.report(layer::other::Other::connect).await,
+            _ => panic!("`go/load` runs client-go"),
         }
     }
 
-    async fn report(&self, client: impl Operate) {
+    async fn report<C: Operate>(&self, connect: impl AsyncFn(&str) -> C) {
+        let mut clients = vec![connect(&self.pd).await];
+        while matches!(self.work, Work::Busy(_)) && clients.len() < counters::CLIENTS {
+            clients.push(connect(&self.pd).await);
+        }
         let workload = match self.work {
             Work::Ycsb(workload) => workload,
-            Work::Repeat(_) => Workload::C,
+            Work::Repeat(_) | Work::Busy(_) => Workload::C,
         };
         let shared = Arc::new((
-            client,
+            clients,
             self.records.clone(),
             self.records.generator(workload),
         ));
@@ -145,21 +165,28 @@ impl Load {
 
     async fn repeat(
         &self,
-        shared: &Arc<(impl Operate, Records, Generator)>,
+        shared: &Arc<(Vec<impl Operate>, Records, Generator)>,
         seconds: f64,
     ) -> Latencies {
         let (work, callers) = (self.work, self.callers);
         let end = Instant::now() + Duration::from_secs_f64(seconds);
-        let start = |caller| {
+        let is_pessimistic = self.client == Client::TikvClientPessimistic;
+        let start = |caller: usize| {
             let shared = shared.clone();
             tokio::spawn(async move {
-                let (client, records, generator) = &*shared;
+                let (clients, records, generator) = &*shared;
+                let client = &clients[caller % clients.len()];
                 let (mut times, mut at) = (Vec::new(), Instant::now());
                 while at < end {
                     let n = caller + callers * times.len();
                     match work {
                         Work::Repeat(operation) => client.operate(operation, n).await,
                         Work::Ycsb(_) => records.operate(client.table(), generator, n as u64).await,
+                        Work::Busy(it) => {
+                            client
+                                .increment(it.keys(&records.prefix, n), is_pessimistic)
+                                .await
+                        }
                     }
                     let now = Instant::now();
                     times.push(now - at);
@@ -183,6 +210,10 @@ trait Operate: Send + Sync + 'static {
 
     /// Runs operation number `n`, and checks its result.
     fn operate(&self, operation: Operation, n: usize) -> impl Future<Output = ()> + Send;
+
+    /// Increments counters in one transaction, which is repeated after a conflict.
+    fn increment(&self, keys: Vec<String>, is_pessimistic: bool)
+    -> impl Future<Output = ()> + Send;
 }
 
 struct Own {
@@ -190,7 +221,19 @@ struct Own {
     version: tikv::Timestamp,
 }
 
+impl Own {
+    async fn connect(pd: &str) -> Self {
+        let client = tikv::connect(pd).await.unwrap();
+        let version = client.current_timestamp().await.unwrap();
+        Own { client, version }
+    }
+}
+
 impl Operate for Own {
+    async fn increment(&self, keys: Vec<String>, _: bool) {
+        counters::increment(&self.client, &keys).await.unwrap();
+    }
+
     fn table(&self) -> &impl Table {
         &self.client
     }

@@ -4,6 +4,7 @@
 //! just compare
 //! just compare --only get,timestamp --rounds 7
 //! just compare --only ycsb --delay 2ms --clients tikv,go,go-tuned
+//! just compare --only busy --delay 2ms
 //! just compare --stub --threads 1,2,4,8
 //! ```
 //!
@@ -42,6 +43,13 @@
 //! before a one-phase commit, which saves a round trip and gives only causal consistency. The p50
 //! of A and F lies between the times of reads and writes, so it is not stable.
 //!
+//! # Busy keys
+//!
+//! Four clients increment one counter, one of ten, or all ten, and the sum is checked afterwards.
+//! All commit in one phase with causal consistency. This client calls `update`, or an optimistic
+//! `transact` for ten keys. The others repeat an optimistic transaction at once after a conflict, or
+//! lock the keys: `go-pessimistic`, `go-fair` and `tikv-client-pessimistic`.
+//!
 //! # Single operations
 //!
 //! The clients do not do exactly the same work; see [`Operation`]. In the first scan, client-go
@@ -59,6 +67,7 @@
 //! allocator.
 
 mod cost;
+mod counters;
 mod delay;
 mod load;
 #[path = "../../../../io-tokio/examples/support/numbers.rs"]
@@ -78,6 +87,7 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 
+use counters::Counters;
 use delay::Delay;
 use load::{Client, Load, Operation, Work, argument};
 use records::Records;
@@ -101,6 +111,13 @@ const CASES: [(&str, Operation, usize); 13] = [
     ("timestamp", Operation::Timestamp, 256),
 ];
 const YCSB_CALLERS: usize = 16;
+/// The rows of busy keys.
+const BUSY: [(&str, Counters); 3] = [
+    ("one key", Counters::One),
+    ("one of ten keys", Counters::OneOfTen),
+    ("all of ten keys", Counters::AllTen),
+];
+const BUSY_CALLERS: usize = 16 * counters::CLIENTS;
 
 #[derive(Parser)]
 struct Args {
@@ -110,7 +127,7 @@ struct Args {
     /// PD of a real cluster, to which keys under `load/`, `write/` and `ycsb/` are written. Default: `tikv-mock`.
     #[arg(long)]
     pd: Option<String>,
-    /// Replace the stores of `tikv-mock` with ones that store nothing, and leave the CPU to the clients. Not for YCSB.
+    /// Replace the stores of `tikv-mock` with ones that store nothing, and leave the CPU to the clients. Not for YCSB or busy keys.
     #[arg(long, conflicts_with = "pd")]
     stub: bool,
     /// Add this time, such as 2ms, to each round trip to PD and the stores. They must be on loopback.
@@ -119,14 +136,14 @@ struct Args {
     /// The number of threads of each client; several numbers show how throughput grows. Default: one for each core.
     #[arg(long, value_delimiter = ',')]
     threads: Vec<usize>,
-    /// Measure only these operations, such as get or ycsb-a; ycsb stands for all six workloads.
+    /// Measure only these operations, such as get or ycsb-a; ycsb stands for all six workloads, and busy for all rows of busy keys.
     #[arg(long, value_parser = parse_only, value_delimiter = ',')]
     only: Vec<String>,
     /// Measure these clients. The first is compared with the others.
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "tikv,go,go-tuned,tikv-client,compat"
+        default_value = "tikv,go,go-tuned,go-pessimistic,go-fair,tikv-client,tikv-client-pessimistic,compat"
     )]
     clients: Vec<Client>,
     /// The numbers of callers, in place of those that the rows have.
@@ -163,7 +180,10 @@ fn parse_delay(text: &str) -> Result<Duration> {
 }
 
 fn parse_only(text: &str) -> Result<String> {
-    let names: Vec<String> = Work::all().map(Work::name).chain(["ycsb".into()]).collect();
+    let names: Vec<String> = Work::all()
+        .map(Work::name)
+        .chain(["ycsb".into(), "busy".into()])
+        .collect();
     let name = names.iter().find(|name| name.eq_ignore_ascii_case(text));
     Ok(name
         .ok_or(format!("choose among {}", names.join(", ")))?
@@ -180,24 +200,32 @@ struct Row {
 }
 
 impl Args {
-    /// The chosen rows with one operation, and those of YCSB.
-    fn rows(&self) -> Result<[Vec<Row>; 2]> {
+    /// The chosen rows with one operation, those of YCSB, and those of busy keys.
+    fn rows(&self) -> Result<[Vec<Row>; 3]> {
         let cases = CASES.map(|(name, it, callers)| (name.into(), Work::Repeat(it), callers));
         let ycsb = |it: &Workload| (format!("YCSB {it:?}"), Work::Ycsb(*it), YCSB_CALLERS);
-        let mut tables = [Vec::new(), Vec::new()];
+        let mut tables = [Vec::new(), Vec::new(), Vec::new()];
         for (name, work, callers) in cases
             .into_iter()
             .chain(Workload::value_variants().iter().map(ycsb))
+            .chain(BUSY.map(|(name, it)| (name.into(), Work::Busy(it), BUSY_CALLERS)))
         {
-            let is_ycsb = matches!(work, Work::Ycsb(_));
+            let (table, group) = match work {
+                Work::Repeat(_) => (0, None),
+                Work::Ycsb(_) => (1, Some("ycsb")),
+                Work::Busy(_) => (2, Some("busy")),
+            };
             let is_named = self
                 .only
                 .iter()
-                .any(|it| *it == work.name() || is_ycsb && it == "ycsb");
-            if is_named && is_ycsb && self.stub {
-                return Err("YCSB reads what it writes; leave out `--stub`".into());
+                .any(|it| *it == work.name() || group == Some(it));
+            let lacks_storage = group.is_some() && self.stub;
+            if is_named && lacks_storage {
+                return Err(
+                    format!("{} reads what it writes; leave out `--stub`", work.name()).into(),
+                );
             }
-            if !is_named && (!self.only.is_empty() || is_ycsb && self.stub) {
+            if !is_named && (!self.only.is_empty() || lacks_storage) {
                 continue;
             }
             let chosen = self.callers.iter().map(|it| usize::from(*it));
@@ -207,7 +235,7 @@ impl Args {
                     work,
                     callers,
                 };
-                let table: &mut Vec<Row> = &mut tables[usize::from(is_ycsb)];
+                let table: &mut Vec<Row> = &mut tables[table];
                 if !table.contains(&row) {
                     table.push(row);
                 }
@@ -229,11 +257,14 @@ async fn main() -> ExitCode {
 }
 
 async fn compare(args: Args) -> Result {
-    let [operations, workloads] = args.rows()?;
-    let mut untuned = args.clients.clone();
-    untuned.retain(|it| !matches!(it, Client::GoTuned | Client::GoCausal));
-    if untuned.is_empty() && !operations.is_empty() {
-        return Err("these clients run only YCSB; add `--only ycsb`".into());
+    let [operations, workloads, busy] = args.rows()?;
+    for row in [&operations, &workloads, &busy].into_iter().flatten() {
+        if !args.clients.iter().any(|it| it.runs(row.work)) {
+            let work = row.work.name();
+            return Err(
+                format!("none of these clients runs {work}; choose rows with `--only`").into(),
+            );
+        }
     }
     let delay = args.delay.map(Delay::calibrate).transpose()?;
     if let Some(delay) = delay {
@@ -259,16 +290,17 @@ async fn compare(args: Args) -> Result {
     if let Some(pd) = args.pd.as_ref().filter(|_| !operations.is_empty()) {
         load::fill(pd).await;
     }
-    run.print_tables(&operations, &untuned).await?;
+    run.print_tables(&operations).await?;
     let pd = args.pd.as_ref().filter(|_| !workloads.is_empty());
     if let Some(pd) = pd {
         run.records.load(pd).await;
     }
-    let printed = run.print_tables(&workloads, &args.clients).await;
+    let printed = run.print_tables(&workloads).await;
     if let Some(pd) = pd {
         run.records.delete(pd).await;
     }
-    printed
+    printed?;
+    run.print_tables(&busy).await
 }
 
 struct Run<'a> {
@@ -281,10 +313,12 @@ struct Run<'a> {
 
 impl Run<'_> {
     /// Prints a table for each number of threads.
-    async fn print_tables(&mut self, rows: &[Row], clients: &[Client]) -> Result {
-        if rows.is_empty() {
+    async fn print_tables(&mut self, rows: &[Row]) -> Result {
+        let Some(first) = rows.first() else {
             return Ok(());
-        }
+        };
+        let clients = self.args.clients.iter().copied();
+        let clients = &Vec::from_iter(clients.filter(|it| it.runs(first.work)));
         let mut threads = self.args.threads.clone();
         if threads.is_empty() {
             threads.push(std::thread::available_parallelism().map_or(1, usize::from));
@@ -425,6 +459,7 @@ impl Run<'_> {
             _ if self.args.stub => _stores = Some(stub::replace_stores(&cluster).await),
             Work::Repeat(_) => load::fill(&pd).await,
             Work::Ycsb(_) => self.records.load(&pd).await,
+            Work::Busy(_) => {}
         }
         let output = self.run_client(&pd, row, client, threads, seconds).await?;
         cluster.stop().await;
@@ -443,7 +478,10 @@ impl Run<'_> {
             Some(delay) => Some(delay.proxies(pd).await?),
             None => None,
         };
-        let is_rust = matches!(client, Client::Tikv | Client::TikvClient | Client::Compat);
+        let is_rust = matches!(
+            client,
+            Client::Tikv | Client::TikvClient | Client::TikvClientPessimistic | Client::Compat
+        );
         let path = match is_rust {
             true => std::env::current_exe()?,
             false => self.args.go.clone(),
@@ -486,6 +524,11 @@ impl Run<'_> {
             )
             .into());
         }
+        if let Work::Busy(counters) = row.work {
+            counters
+                .check(pd, &self.records.prefix, operations as u64)
+                .await?;
+        }
         let store_cpu = store_time / operations;
         Ok(Output {
             figures: Figures {
@@ -521,6 +564,7 @@ fn round_trips_min(client: Client, work: Work) -> u32 {
     use Operation::{BatchPut, OnePhase, RoundTrips, TwoPhase};
     match (client, work) {
         (_, Work::Repeat(TwoPhase | RoundTrips)) => 4,
+        (_, Work::Busy(_)) => 3,
         (_, Work::Repeat(OnePhase | BatchPut) | Work::Ycsb(Workload::E)) => 2,
         (Client::Go | Client::GoBasic | Client::TikvClient | Client::Compat, Work::Ycsb(_)) => 2,
         _ => 1,
@@ -535,6 +579,9 @@ fn name(client: Client) -> &'static str {
         Client::GoTuned => "tuned client-go",
         Client::GoCausal => "tuned and causal client-go",
         Client::TikvClient => "tikv-client 0.4",
+        Client::GoPessimistic => "pessimistic client-go",
+        Client::GoFair => "client-go with fair locking",
+        Client::TikvClientPessimistic => "pessimistic tikv-client 0.4",
         Client::Compat => "the layer",
     }
 }

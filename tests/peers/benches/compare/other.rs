@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::tikv_client::{self, Error};
+use crate::counters::plus_one;
 use crate::load::{BATCH_KEYS, KEYS, Operate, Operation, SCAN_ROWS, VALUE, batch, key, written};
 use crate::records::Table;
 
@@ -20,6 +21,33 @@ impl Other {
 }
 
 impl Operate for Other {
+    async fn increment(&self, keys: Vec<String>, is_pessimistic: bool) {
+        loop {
+            let options = match is_pessimistic {
+                true => tikv_client::TransactionOptions::new_pessimistic(),
+                false => tikv_client::TransactionOptions::new_optimistic(),
+            };
+            let options = options.try_one_pc().use_async_commit();
+            let options = options.drop_check(tikv_client::CheckLevel::None);
+            let mut txn = self.client.begin_with_options(options).await.unwrap();
+            let attempt = async {
+                let found = txn.batch_get_for_update(keys.clone()).await?;
+                let put = |key: &String| {
+                    let key = tikv_client::Key::from(key.clone());
+                    let old = found.iter().find(|it| it.0 == key);
+                    tikv_client::transaction::Mutation::Put(key, plus_one(old.map(|it| &it.1[..])))
+                };
+                let mutations: Vec<_> = keys.iter().map(put).collect();
+                txn.batch_mutate(mutations).await?;
+                txn.commit().await
+            };
+            match attempt.await {
+                Ok(_) => return,
+                Err(error) => assert!(is_conflict(&error), "{error:?}"),
+            }
+        }
+    }
+
     fn table(&self) -> &impl Table {
         self
     }
@@ -96,6 +124,8 @@ fn is_conflict(error: &Error) -> bool {
     match error {
         Error::KeyError(error) => error.conflict.is_some(),
         Error::ExtractedErrors(all) | Error::MultipleKeyErrors(all) => all.iter().all(is_conflict),
+        Error::PessimisticLockError { inner, .. } => is_conflict(inner),
+        Error::ResolveLockError(_) => true,
         _ => false,
     }
 }

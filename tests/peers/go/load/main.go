@@ -48,7 +48,13 @@ func main() {
 	generator := newGenerator(workload, loaded, inserted, valueBytes)
 	isCausal := tuning == "go-causal"
 	operate := table{client, generator, prefix, isCausal || tuning == "go-tuned", isCausal}.operate
-	if !isYCSB {
+	if row, isBusy := strings.CutPrefix(name, "busy-"); isBusy {
+		clients := []*txnkv.Client{client}
+		for len(clients) < counterClients {
+			clients = append(clients, must(txnkv.NewClient(os.Args[2:3])))
+		}
+		operate = counters{clients, callers, tuning, row, prefix}.operate
+	} else if !isYCSB {
 		operate = operation(client, name)
 	}
 	// Opens connections and loads regions.
