@@ -84,8 +84,8 @@ impl TransactionClient {
     /// - [undetermined](crate::Error::is_undetermined): the value may be written now, later or
     ///   never, as after [`Transaction::commit`](crate::Transaction::commit). This is not retried;
     /// - [retryable](crate::Error::is_retryable): all attempts conflicted;
-    /// - [`Error::Locked`](crate::Error::Locked): without a timeout, the key stayed locked for about
-    ///   85 s;
+    /// - [`Error::Locked`](crate::Error::Locked): without a timeout, the key stayed locked for
+    ///   about 85 s;
     /// - any other, such as for a key or value that is too large: nothing is written.
     ///
     /// # Dropping the future

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
 use crate::feed::FeedLookups;
 use crate::task::ByteLimit;
-use crate::txn::contention::{CommitTimes, KeyTurns};
+use crate::txn::contention::{CommitTimes, KeyTurns, OverloadedKeys};
 use crate::txn::gc::barriers::Barriers;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
 
@@ -17,6 +17,7 @@ pub(super) struct Shared {
     pub(super) read_services: Arc<ReadServices>,
     pub(super) key_turns: KeyTurns,
     pub(super) commit_times: CommitTimes,
+    pub(super) overloaded_keys: OverloadedKeys,
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Arc<Barriers>,
@@ -31,6 +32,7 @@ impl Shared {
             read_services: Arc::new(ReadServices::new(cluster.clone())),
             key_turns: KeyTurns::default(),
             commit_times: CommitTimes::default(),
+            overloaded_keys: OverloadedKeys::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),
             feed_limit: FeedLookups::shared_limit(&cluster.call_options.config),

@@ -181,7 +181,7 @@ mod tests {
         assert!(woken.try_recv().is_ok());
         assert_eq!(conflict_of(b.now_or_never()), ("a".into(), 1, 3));
         assert!(woken.try_recv().is_err());
-        assert_eq!(latches.key_queues.first_busy(|_| true), None);
+        assert!(latches.key_queues.is_empty());
         // It began again.
         latches.hold(4, &of_b);
     }
@@ -223,7 +223,7 @@ mod tests {
         // Conflicts with evicted commits are left to TiKV.
         latches.hold(1, &["a", "b"]);
         assert!(latches.newest.lock().len() <= 2);
-        assert_eq!(latches.key_queues.first_busy(|_| true), None);
+        assert!(latches.key_queues.is_empty());
     }
 
     struct Signal(mpsc::Sender<()>);
@@ -287,7 +287,7 @@ mod tests {
                 threads.spawn(move || run_when_woken(worker(number)));
             }
         });
-        assert_eq!(latches.key_queues.first_busy(|_| true), None);
+        assert!(latches.key_queues.is_empty());
     }
 
     #[test]

@@ -105,6 +105,13 @@ impl Drop for QueuePermit {
 }
 
 #[cfg(test)]
+impl KeyQueues {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
 

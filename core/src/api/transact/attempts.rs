@@ -146,9 +146,13 @@ impl<'a> Attempts<'a> {
             ))
             .await;
         }
+        // Without retries, a live lock ends the call.
+        let may_wait = self.client.handle.call_options.retries;
         let contention = match &self.reservation {
             Some(reservation) => Contention::Reserved(reservation),
-            None if self.retries.yields_to_locks(self.approach, keys) => Contention::Yield,
+            None if may_wait && self.retries.yields_to_locks(self.approach, keys) => {
+                Contention::Yield
+            }
             None => Contention::Wait,
         };
         let ended = txn.end(Purpose::Commit, None, contention).await;
@@ -233,7 +237,8 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    /// Keeps the call's turn for another attempt if it is still of use, or joins the queue of `key`.
+    /// Keeps the call's turn for another attempt if it is still of use, or joins the queue of
+    /// `key`.
     fn keep_turn_or_enter(&mut self, key: Option<Key>) {
         let is_kept = self.turn.as_ref().is_some_and(|turn| {
             turn.claim.is_shared == self.retries.shares_turn()

@@ -79,17 +79,17 @@ impl TransactionClient {
     /// # Busy keys
     ///
     /// The optimistic calls of a client that write the same key take turns, oldest first, and those
-    /// too close to their timeout go last. A call that loses in its turn has lost to another client,
-    /// and locks its keys in TiKV before `body` runs again.
+    /// too close to their timeout go last. A call that loses in its turn has lost to another
+    /// client, and locks its keys in TiKV before `body` runs again.
     ///
     /// - `body` can run again without a conflict, because another call had the turn.
     /// - A turn and its locks block others for at most twice the call's longest attempt plus half a
     ///   second, and never for more than a minute. Then all waiting calls go ahead.
     /// - A call that has waited for a key sends no commit that is unlikely to end before the
     ///   timeout. So overload gives [`Error::DeadlineExceeded`], and rarely an undetermined commit.
-    /// - If `body` calls [`start_timestamp`](Transaction::start_timestamp), it loses to every commit
-    ///   after that timestamp, also while it waits for the locks. On a key that other clients keep
-    ///   locked, use [`read_timestamp`](Transaction::read_timestamp) or a
+    /// - If `body` calls [`start_timestamp`](Transaction::start_timestamp), it loses to every
+    ///   commit after that timestamp, also while it waits for the locks. On a key that other
+    ///   clients keep locked, use [`read_timestamp`](Transaction::read_timestamp) or a
     ///   [pessimistic](Self::transact_with) transaction instead.
     ///
     /// # Closures
@@ -165,6 +165,10 @@ impl TransactionClient {
     /// failed with a [temporary](Error::is_temporary) error. Locks that a dropped
     /// [statement](crate::FairLocking) has released are not checked: finish the statement before
     /// you return an error that depends on them.
+    ///
+    /// After a call has timed out waiting for its first lock, later calls with a timeout wait in
+    /// TiKV's queue of that key for half of their time, and then take it only if they find it free.
+    /// So under overload, the lock goes to calls that can still commit.
     ///
     /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every
     /// value that the decisions of `body` depend on, such as whether an earlier call has done the

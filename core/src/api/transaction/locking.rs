@@ -1,6 +1,8 @@
 //! The internal steps by which a transaction locks keys and reads the locked values.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -9,13 +11,14 @@ use super::call::{TxnCall, txn_call};
 use super::read_options::ReadPurpose;
 use super::{Mode, Transaction};
 use crate::backoff::budget;
-use crate::base::{Error, Key, Result, boxed, sorted_keys};
+use crate::base::{BackoffKind, Error, Instant, Key, Result, Why, boxed, sorted_keys};
 use crate::commit::pipelined::LOCKS_IN_PIPELINE;
 use crate::plant;
+use crate::task::sleep;
 use crate::txn::buffer::merge::{Overlay, unwritten};
 use crate::txn::buffer::{FlagOp, MemBuffer};
 use crate::txn::lock::heartbeat::lost_locks;
-use crate::txn::pessimistic::{LockOptions, LockedKey};
+use crate::txn::pessimistic::{LockOptions, LockedKey, TxnLocks};
 use crate::txn::snapshot::ValueRequest;
 
 /// The result of a lock call for each key.
@@ -82,11 +85,61 @@ impl TxnCall<'_> {
         if fails_early && txn.locks_expired() {
             return Err(lost_locks());
         }
-        let locked = locks.lock(self.io, &self.options, keys, options).await;
+        let locked = match self
+            .deadline_of_first_lock(locks, &options)
+            .zip(keys.iter().min())
+        {
+            Some((deadline, first)) => {
+                boxed(self.lock_first(locks, keys, first, options, deadline)).await
+            }
+            None => locks.lock(self.io, &self.options, keys, options).await,
+        };
         // A commit includes the locks of the calls that it has waited for.
         let is_void = locked.is_err() || locks.is_rolled_back();
         let ended = txn.check_open().err().filter(|_| is_void);
         ended.map_or(locked, Err)
+    }
+
+    /// The deadline of `transact`, if this is its first lock call and may wait until then.
+    fn deadline_of_first_lock(&self, locks: &TxnLocks, options: &LockOptions) -> Option<Instant> {
+        self.options.transact.as_ref()?;
+        let deadline = self.options.deadline(self.io.began())?;
+        let is_first = options.is_permanent && self.options.retries && locks.primary().is_none();
+        (is_first && options.timeout >= deadline.since(self.io.now())).then_some(deadline)
+    }
+
+    /// Takes the first locks of `transact`, of which `first` is the lowest key. If that is
+    /// overloaded, a call with little time left lets the others go ahead.
+    async fn lock_first(
+        &self,
+        locks: &Arc<TxnLocks>,
+        keys: &[Key],
+        first: &Key,
+        options: LockOptions,
+        deadline: Instant,
+    ) -> Result<LockResults> {
+        let (io, began) = (self.io, self.io.now());
+        let overloaded = &self.txn.inner.shared.overloaded_keys;
+        let lock =
+            |timeout| locks.lock(io, &self.options, keys, LockOptions { timeout, ..options });
+        let Some((wait, later)) = overloaded.plan(first, began, deadline.since(began)) else {
+            let locked = lock(options.timeout).await;
+            if matches!(locked, Err(Error::Locked(_) | Error::DeadlineExceeded(_))) {
+                overloaded.insert(first, io.now(), io.now().since(began));
+            }
+            return locked;
+        };
+        let (mut locked, mut later) = (lock(wait).await, later.into_iter());
+        while let Err(held @ Error::Locked(_)) = locked {
+            let next = later.find(|at| *at > io.now());
+            let why = Why::Backoff(BackoffKind::LockTaken);
+            sleep(io, next.unwrap_or(deadline).since(io.now()), why).await?;
+            if next.is_none() {
+                return Err(held.after_waiting(io.now().since(began)));
+            }
+            locked = lock(Duration::ZERO).await;
+        }
+        locked
     }
 
     /// Locks keys, and returns the transaction's own write or the newest value for each.

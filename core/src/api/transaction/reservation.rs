@@ -225,14 +225,13 @@ impl Reservation {
         let call_options = self.holder.options();
         let mut call = Call::new(io, &call_options, budget::UNLIMITED);
         let own = own_lock_timeout(&call_options);
-        let is_until_deadline = own.is_none() && call.deadline().is_some();
-        options.timeout = own.unwrap_or(match call.deadline() {
-            Some(deadline) => deadline.since(io.now()),
-            None => {
-                Duration::from_millis(budget::PREWRITE_MS.into())
-                    * call.config().backoff_weight.get()
-            }
-        });
+        let deadline = call
+            .deadline()
+            .filter(|_| !call.uses_default_limits(BackoffKind::TxnLock));
+        let is_until_deadline = own.is_none() && deadline.is_some();
+        let default =
+            Duration::from_millis(budget::PREWRITE_MS.into()) * call.config().backoff_weight.get();
+        options.timeout = own.unwrap_or(deadline.map_or(default, |at| at.since(io.now())));
         loop {
             match self.locks()?.lock(io, &call_options, keys, options).await {
                 // A lock call ends shortly before the deadline, so that it can name the lock.

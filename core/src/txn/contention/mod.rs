@@ -9,15 +9,18 @@
 //! | `turns` | the queues of a client, and the wait for a turn |
 //! | `retry` | the next attempt after a conflict, and the time for which it may block others |
 //! | `commit_times` | whether a commit can end before the deadline |
+//! | `overloaded` | the wait of a pessimistic call in TiKV's queue of an overloaded key |
 //!
 //! `api::transact` runs the attempts, and `api::transaction::reservation` holds their locks.
 
 mod commit_times;
+mod overloaded;
 mod queue;
 mod retry;
 mod turns;
 
 pub(crate) use commit_times::CommitTimes;
+pub(crate) use overloaded::OverloadedKeys;
 pub(crate) use queue::Claim;
 pub(crate) use retry::{Approach, HOLD_MIN, Loss, Retries};
 pub(crate) use turns::{KeyTurn, KeyTurns};
