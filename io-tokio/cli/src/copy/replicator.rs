@@ -4,6 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tikv::{Error, KeyRange, TransactionClient};
@@ -20,6 +21,8 @@ use crate::failure::{Failure, cause, of_target};
 const BATCH_BYTES: usize = 4 << 20;
 /// A source transaction of any size must fit into this time. The retries of each request have their own limit.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// With a weight, the backoff budgets apply despite that timeout, and an outage ends the attempt.
+const WRITE_BACKOFF_WEIGHT: NonZeroU32 = NonZeroU32::new(2).unwrap();
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct Replicator<'a> {
@@ -182,6 +185,7 @@ impl<'a> Replicator<'a> {
         mutations: &[Mutation],
     ) -> Result<MirrorState, Failure> {
         let target = self.target.with_timeout(WRITE_TIMEOUT);
+        let target = target.with_backoff_weight(WRITE_BACKOFF_WEIGHT);
         let advanced = mirror_state::advance(&target, state, &next, mutations).await;
         advanced.map_err(of_target)?;
         self.state.replace(Some(next.clone()));
