@@ -100,6 +100,10 @@ impl Mistake {
     /// The faults under which runs look for the mistake. No mistake needs those that are left
     /// out, and they would change the runs of the table.
     pub fn faults(self) -> Faults {
+        // Among all faults, only about one seed in a thousand finds this one.
+        if matches!(self.0, Place::Client(client::Bug::CommitWithLateLocks)) {
+            return Faults::none().with(Fault::Duplicate);
+        }
         let left_out = [
             Fault::TsoRegression,
             Fault::TsoRateLimit,

@@ -79,9 +79,11 @@ fn clients_are_checked_without_being_asked() {
         };
         let run = |seed| {
             Simulation::seed(seed).try_run(async |sim| {
-                let client = sim.client().await?;
+                // The calls of one client would take turns, and send no conflicting commits.
+                let clients = [sim.client().await?, sim.client().await?];
                 for _ in 0..5 {
-                    sim.race(4, async |_| client.transact(add_one).await).await;
+                    sim.race(4, async |index| clients[index % 2].transact(add_one).await)
+                        .await;
                 }
                 sim.stop_faults().await;
                 sim.check().clients()
