@@ -153,7 +153,8 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// The region was unavailable until the backoff budget ran out, or TiKV rejected the request.
+    /// The region was unavailable until the timeout or the end of the backoff budget, or TiKV
+    /// rejected the request.
     ///
     /// # Dropping the future
     ///

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use super::prewrite::lock_conflict;
 use crate::base::{Instant, Result, Timestamp};
-use crate::txn::lock::ttl::has_long_ttl;
-use crate::txn::lock::{TxnLock, locked};
+use crate::txn::lock::ttl::{has_long_ttl, millis};
+use crate::txn::lock::{LockKind, TxnLock, locked};
 
 /// Larger commits keep their heartbeats, to lose less work (client-go: `TTLRefreshedTxnSize`).
 const LARGE_BYTES: usize = 32 * 1024 * 1024;
@@ -78,6 +78,22 @@ impl WaitingCommit {
             Rule::LetExpire
         }
     }
+}
+
+/// A pessimistic lock that shows that transactions queue for its key: the key has passed on from
+/// the `last` holder, or the lock has less than the usual TTL, like those that `transact` takes.
+pub(super) fn of_busy_key<'a>(
+    locks: &'a [TxnLock],
+    last: Option<&TxnLock>,
+    usual_ttl: Duration,
+) -> Option<&'a TxnLock> {
+    let gone = last.filter(|last| locks.iter().all(|lock| lock.txn != last.txn));
+    let mut pessimistic = locks
+        .iter()
+        .filter(|lock| lock.kind == LockKind::Pessimistic);
+    pessimistic.find(|lock| {
+        gone.is_some_and(|gone| gone.key == lock.key) || lock.ttl_ms < millis(usual_ttl)
+    })
 }
 
 /// The state that the prewrites and the heartbeats of one commit share.

@@ -12,8 +12,8 @@ use crate::base::{ConflictReason, Error, Key, Result, Timestamp, TxnConfig, Writ
 use crate::dispatch::BatchOutcome;
 use crate::plant;
 use crate::txn::key_error::KeyFailure;
+use crate::txn::lock::TxnLock;
 use crate::txn::lock::ttl::millis;
-use crate::txn::lock::{LockKind, TxnLock};
 
 /// The locks of other transactions that count as conflicts. The rest are resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,8 +22,6 @@ pub(crate) enum LockConflicts {
     None,
     /// Those of transactions that began later.
     Newer,
-    /// Those, and all pessimistic locks.
-    NewerOrPessimistic,
     /// All (client-go: `NoResolvePolicy`).
     All,
 }
@@ -39,9 +37,6 @@ pub(crate) fn judge(
         LockConflicts::None => false,
         // Waiting for a newer transaction would only end in a write conflict.
         LockConflicts::Newer => lock.txn > start_ts,
-        LockConflicts::NewerOrPessimistic => {
-            lock.txn > start_ts || lock.kind == LockKind::Pessimistic
-        }
         LockConflicts::All => true,
     };
     let mut locks = Vec::new();

@@ -78,12 +78,14 @@ impl Call {
         if now > due {
             return Some(rule);
         }
+        // The wait for a pessimistic lock ends this much earlier, so that the error names the lock.
+        let lock_margin = (self.timeout.unwrap_or_default() / 10).min(Duration::from_millis(100));
         let is_cut_off = trouble.is_some() && self.load_in_trouble.is_none();
         match (outcome, self.timeout.map(|timeout| self.began + timeout)) {
             (_, Some(deadline)) if now > deadline + TIMER => Some("call outlives its timeout"),
             (Outcome::Pending | Outcome::Succeeded, _) => None,
             // It need not begin an attempt that may not end in time.
-            (Outcome::Failed, Some(deadline)) if now + self.alone * 2 < deadline => {
+            (Outcome::Failed, Some(deadline)) if now + self.alone * 2 + lock_margin < deadline => {
                 Some("call gives up before its timeout")
             }
             (Outcome::Failed, Some(deadline)) => (deadline >= due).then_some(rule),

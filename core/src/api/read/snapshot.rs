@@ -51,9 +51,9 @@ impl Snapshot {
     ///
     /// # Errors
     ///
-    /// The region was unavailable until the backoff budget ran out, a lock could not be resolved,
-    /// or the options of the snapshot are incompatible. Or the timestamp is in the future, or below
-    /// the GC safe point ([`SnapshotTooOld`](crate::Error::SnapshotTooOld)).
+    /// The region was unavailable until the timeout or the end of the backoff budget, a lock could
+    /// not be resolved, or the options of the snapshot are incompatible. Or the timestamp is in the
+    /// future, or below the GC safe point ([`SnapshotTooOld`](crate::Error::SnapshotTooOld)).
     ///
     /// # Dropping the future
     ///

@@ -1,24 +1,29 @@
 //! The steps of `transact` around its closure: the wait for a turn, the locks and the commit.
 //! `txn::contention` makes the decisions.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
+
+use futures_util::future::select;
 
 use super::conflicts::Conflicts;
 use crate::api::transaction::{Contention, Mode, Reservation, Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{BackoffKind, Committed, Error, Instant, Key, Result, Why, boxed};
+use crate::call::CallOptions;
 use crate::commit::Purpose;
 use crate::driver::Io;
 use crate::task::until;
-use crate::txn::contention::{Approach, Claim, HOLD_MIN, KeyTurn, Loss, Retries};
+use crate::txn::contention::{Approach, Claim, KeyTurn, LossReason, Retries};
 
 /// The state of one call across its attempts.
-pub(super) struct Attempts<'a> {
+pub(super) struct TxnAttempts<'a> {
     client: &'a TransactionClient,
     io: &'a Io<'a>,
     options: &'a TransactionOptions,
     deadline: Option<Instant>,
-    pub(super) conflicts: Conflicts,
+    conflicts: Conflicts,
     retries: Retries,
     approach: Approach,
     /// The call's position in queues.
@@ -27,6 +32,10 @@ pub(super) struct Attempts<'a> {
     began: Instant,
     /// The keys that the last attempt wrote or locked, sorted.
     keys: Vec<Key>,
+    /// The key of the last queue that it has joined.
+    busy_key: Option<Key>,
+    /// The options of the last attempt, with those that the closure has set.
+    call_options: Option<Arc<CallOptions>>,
     /// Whether the closure has read its start timestamp.
     uses_start_ts: bool,
     /// Whether it has released its locks because their previous holder seemed stuck.
@@ -37,18 +46,18 @@ pub(super) struct Attempts<'a> {
 }
 
 /// An attempt that is to be repeated, with its error if it has one.
-pub(super) struct Lost(Loss, Option<Error>);
+pub(super) struct Lost(LossReason, Option<Error>);
 
 impl Lost {
     pub(super) fn with(error: Error) -> Self {
         match error {
-            Error::WriteConflict(_) => Lost(Loss::Conflict, Some(error)),
-            _ => Lost(Loss::Other, Some(error)),
+            Error::WriteConflict(_) => Lost(LossReason::Conflict, Some(error)),
+            _ => Lost(LossReason::Other, Some(error)),
         }
     }
 }
 
-impl<'a> Attempts<'a> {
+impl<'a> TxnAttempts<'a> {
     /// `is_blind`: the call writes without reading.
     pub(super) fn new(
         client: &'a TransactionClient,
@@ -58,7 +67,7 @@ impl<'a> Attempts<'a> {
         is_blind: bool,
     ) -> Self {
         let now = io.now();
-        Attempts {
+        TxnAttempts {
             client,
             io,
             options,
@@ -69,6 +78,8 @@ impl<'a> Attempts<'a> {
             since: now,
             began: now,
             keys: Vec::new(),
+            busy_key: None,
+            call_options: None,
             uses_start_ts: false,
             has_met_stall: false,
             reservation: None,
@@ -93,9 +104,31 @@ impl<'a> Attempts<'a> {
     /// Locks the keys of the last attempt, and begins a transaction that reads their newest values.
     async fn reserve(&mut self, unused: Transaction) -> Result<Result<Transaction, Lost>> {
         let (io, handle, hold) = (self.io, &self.client.handle, self.retries.hold());
-        let reservation = Box::new(Reservation::new(handle, unused, self.options));
+        let reservation = Box::new(Reservation::new(
+            handle,
+            unused,
+            self.options,
+            self.call_options.as_deref(),
+        ));
+        let steps = self.retries.lock_steps(&self.keys, self.busy_key.as_ref());
         let (reservation, requested) = (self.reservation.insert(reservation), io.now());
-        reservation.lock(io, &self.keys, hold).await?;
+        let locked = {
+            let locked = pin!(reservation.lock(io, &steps, hold, !self.uses_start_ts));
+            // The calls behind it need that lock too, so they lose nothing by waiting.
+            match self
+                .turn
+                .as_ref()
+                .filter(|turn| steps.iter().flatten().next() == Some(&turn.key))
+            {
+                Some(turn) => select(locked, pin!(turn.keep())).await.factor_first().0,
+                None => locked.await,
+            }
+        };
+        if matches!(locked, Err(Error::Locked(_) | Error::Unavailable(_))) {
+            // Otherwise each of them would use up its own budget, one after the other.
+            self.turn.take().into_iter().for_each(KeyTurn::expire);
+        }
+        locked?;
         self.began = io.now();
         if let Some(turn) = &self.turn {
             turn.renew(hold);
@@ -106,11 +139,12 @@ impl<'a> Attempts<'a> {
         let idle = reservation
             .snapshot_age(self.began)
             .min(self.began.since(requested));
-        if idle >= HOLD_MIN && !std::mem::replace(&mut self.has_met_stall, true) {
-            return Ok(Err(Lost(Loss::Stalled, None)));
+        if idle >= hold / 5 * 4 && !self.retries.is_blind && !self.has_met_stall {
+            self.has_met_stall = true;
+            return Ok(Err(Lost(LossReason::Stalled, None)));
         }
         match self.uses_start_ts && reservation.has_newer_commit() {
-            true => Ok(Err(Lost(Loss::Conflict, self.conflicts.last()))),
+            true => Ok(Err(Lost(LossReason::Conflict, self.conflicts.last()))),
             false => Ok(Ok(reservation.begin(handle, self.options))),
         }
     }
@@ -126,16 +160,20 @@ impl<'a> Attempts<'a> {
                 .as_ref()
                 .is_some_and(|it| it.has_newer_commit())
         {
-            return Ok(Err(Lost(Loss::Conflict, None)));
+            return Ok(Err(Lost(LossReason::Conflict, None)));
         }
         if !self.take_turn(txn) {
-            return Ok(Err(Lost(Loss::Yielded, None)));
+            return Ok(Err(Lost(LossReason::Yielded, None)));
         }
         let is_contended = keys > 0 && (self.approach != Approach::First || txn.has_newer_commit());
-        let times = is_contended.then_some(&self.client.shared.commit_times);
-        if let Some((times, deadline)) = times.zip(self.deadline)
-            && !times.fits(self.io.began(), deadline.since(now))
+        let times = &self.client.shared.commit_times;
+        let busy_key = is_contended
+            .then(|| self.busy_key.clone().or_else(|| txn.primary_lock()))
+            .flatten();
+        if let Some((key, deadline)) = busy_key.as_ref().zip(self.deadline)
+            && !times.fits(key, self.io.began(), now, deadline)
         {
+            self.note_late_lock(txn, key);
             txn.abandon();
             (self.reservation, self.turn) = (None, None);
             return boxed(until(
@@ -146,8 +184,9 @@ impl<'a> Attempts<'a> {
             ))
             .await;
         }
-        // Without retries, a live lock ends the call.
-        let may_wait = self.client.handle.call_options.retries;
+        // A commit with limits of its own applies them to the wait for a lock.
+        let own = txn.options();
+        let may_wait = own.retries && own.timeout == self.client.handle.call_options.timeout;
         let contention = match &self.reservation {
             Some(reservation) => Contention::Reserved(reservation),
             None if may_wait && self.retries.yields_to_locks(self.approach, keys) => {
@@ -156,13 +195,30 @@ impl<'a> Attempts<'a> {
             None => Contention::Wait,
         };
         let ended = txn.end(Purpose::Commit, None, contention).await;
-        if ended.is_ok() && keys > 0 {
-            times.inspect(|times| times.record(now, self.io.now().since(now)));
-            self.turn
-                .iter_mut()
-                .for_each(|turn| turn.has_committed = true);
+        if let Some(key) = &busy_key {
+            let end = self.io.now();
+            match &ended {
+                Ok(_) => times.record(key, end, end.since(now)),
+                Err(error) if error.is_undetermined() => {
+                    // It would have taken longer.
+                    times.record(key, end, end.since(now).max(times.typical(key, end)));
+                    self.note_late_lock(txn, key);
+                }
+                Err(_) => {}
+            }
+        }
+        if let Some(turn) = &mut self.turn {
+            turn.has_committed = ended.is_ok() && keys > 0;
         }
         retryable(ended.map(Ok))
+    }
+
+    /// Counts a pessimistic lock that came too late for the commit like a timeout in its queue.
+    fn note_late_lock(&self, txn: &Transaction, key: &Key) {
+        let (keys, now) = (&self.client.shared.overloaded_keys, self.io.now());
+        if txn.is_pessimistic() && self.deadline.is_some() {
+            keys.insert(key, now, now.since(self.io.began()));
+        }
     }
 
     /// Joins the queue of one of the transaction's keys. Returns whether it may commit now.
@@ -177,6 +233,10 @@ impl<'a> Attempts<'a> {
 
     /// Joins the queue of `key`. Returns whether the call has the turn.
     fn enter(&mut self, key: Key) -> bool {
+        // An attempt that has yielded does not show how long a commit takes.
+        let commit = self.client.shared.commit_times.typical(&key, self.began);
+        self.retries.note_duration(commit);
+        self.busy_key = Some(key.clone());
         let claim = Claim {
             since: self.since,
             deadline: self.deadline,
@@ -194,6 +254,7 @@ impl<'a> Attempts<'a> {
         self.uses_start_ts |= txn.is_start_ts_read();
         if txn.mode() == Mode::Optimistic {
             self.keys = txn.touched_keys();
+            self.call_options = Some(txn.options());
         }
         self.prepare_next(lost).await
     }
@@ -206,7 +267,7 @@ impl<'a> Attempts<'a> {
             .take()
             .is_some_and(|it| it.has_expired(now))
         {
-            loss = Loss::Stalled;
+            loss = LossReason::Stalled;
         }
         let key = match &cause {
             Some(Error::WriteConflict(conflict)) => Some(conflict.key.clone()),
@@ -228,9 +289,9 @@ impl<'a> Attempts<'a> {
             self.since = self.io.now();
         }
         match loss {
-            Loss::Stalled => self.turn.take().into_iter().for_each(KeyTurn::expire),
-            Loss::Yielded => {}
-            Loss::Conflict | Loss::Other => self.keep_turn_or_enter(key),
+            LossReason::Stalled => self.turn.take().into_iter().for_each(KeyTurn::expire),
+            LossReason::Yielded => {}
+            LossReason::Conflict | LossReason::Other => self.keep_turn_or_enter(key),
         }
         self.wait_for_turn().await?;
         self.began = self.io.now();
@@ -256,12 +317,32 @@ impl<'a> Attempts<'a> {
         let Some(turn) = &self.turn else {
             return Ok(());
         };
-        if !turn.wait().await? {
+        let lock_timeout = self.options.lock_wait_limit(
+            self.call_options
+                .as_ref()
+                .unwrap_or(&self.client.handle.call_options),
+        );
+        if !turn.wait(lock_timeout).await? {
             (self.approach, self.turn) = (Approach::Unordered, None);
         } else if self.retries.follows_locking_calls() && turn.has_other_writers() {
             self.approach = Approach::Locking;
         }
         Ok(())
+    }
+
+    /// Completes the error that ends the call. A timeout without a cause gets that of the last call
+    /// that has failed in the same queue, or else the last conflict.
+    pub(super) fn explain(&self, mut error: Error) -> Error {
+        match (&self.turn, &mut error) {
+            (Some(turn), Error::DeadlineExceeded(late)) => {
+                late.last = turn.share_cause(late.last.take())
+            }
+            (Some(turn), Error::Undetermined(commit)) => {
+                _ = turn.share_cause(Some(commit.cause.clone()))
+            }
+            _ => {}
+        }
+        self.conflicts.add_to_timeout(error)
     }
 
     /// Backs off for a random part of `window`.

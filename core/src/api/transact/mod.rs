@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 pub use self::closure::share_closure;
 pub use self::update::{Update, Updated};
 
-use self::attempts::{Attempts, Lost};
+use self::attempts::{Lost, TxnAttempts};
 use super::transaction::{Contention, Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Instant, OnDrop, Result, Why, boxed};
@@ -88,9 +88,10 @@ impl TransactionClient {
     /// - A call that has waited for a key sends no commit that is unlikely to end before the
     ///   timeout. So overload gives [`Error::DeadlineExceeded`], and rarely an undetermined commit.
     /// - If `body` calls [`start_timestamp`](Transaction::start_timestamp), it loses to every
-    ///   commit after that timestamp, also while it waits for the locks. On a key that other
-    ///   clients keep locked, use [`read_timestamp`](Transaction::read_timestamp) or a
-    ///   [pessimistic](Self::transact_with) transaction instead.
+    ///   commit after that timestamp, and starves on a key that other clients keep locked. Use
+    ///   [`read_timestamp`](Transaction::read_timestamp) for its snapshot, which need not be
+    ///   unique, and [`current_timestamp`](Self::current_timestamp) for an id. Or choose a
+    ///   [pessimistic](Self::transact_with) transaction.
     ///
     /// # Closures
     ///
@@ -166,9 +167,9 @@ impl TransactionClient {
     /// [statement](crate::FairLocking) has released are not checked: finish the statement before
     /// you return an error that depends on them.
     ///
-    /// After a call has timed out waiting for its first lock, later calls with a timeout wait in
+    /// After two calls have timed out waiting for the same first lock, calls with a timeout wait in
     /// TiKV's queue of that key for half of their time, and then take it only if they find it free.
-    /// So under overload, the lock goes to calls that can still commit.
+    /// So under overload, the lock goes to calls that can still commit. This lasts for 20 timeouts.
     ///
     /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every
     /// value that the decisions of `body` depend on, such as whether an earlier call has done the
@@ -248,9 +249,9 @@ impl TransactionClient {
                 client.to_mut().handle.options_mut().transact = deadline.clone();
             }
             let _lift = OnDrop(|| deadline.iter().for_each(|it| it.lift()));
-            let mut attempts = Attempts::new(&client, io, label, options, is_blind);
+            let mut attempts = TxnAttempts::new(&client, io, label, options, is_blind);
             let ended = client.run_attempts(io, body, &mut attempts).await;
-            ended.map_err(|error| attempts.conflicts.add_to_timeout(error))
+            ended.map_err(|error| attempts.explain(error))
         })
     }
 
@@ -259,7 +260,7 @@ impl TransactionClient {
         &self,
         io: &Io<'_>,
         body: &mut impl FnMut(Transaction) -> Fut,
-        attempts: &mut Attempts<'_>,
+        attempts: &mut TxnAttempts<'_>,
     ) -> Result<Result<(T, Committed), E>> {
         loop {
             let txn = &attempts.begin().await?;

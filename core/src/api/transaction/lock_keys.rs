@@ -68,7 +68,8 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// - [`Error::Restart`]: the transaction has lost its locks and must restart;
 /// - [`Error::InvalidArgument`]: the key is locked in share mode, and would have to be locked
 ///   exclusively; or the options are incompatible;
-/// - a region was unavailable until the backoff budget ran out, or the transaction has ended.
+/// - a region was unavailable until the timeout or the end of the backoff budget, or the
+///   transaction has ended.
 ///
 /// # Dropping the future
 ///

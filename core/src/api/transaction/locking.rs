@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -18,7 +17,7 @@ use crate::task::sleep;
 use crate::txn::buffer::merge::{Overlay, unwritten};
 use crate::txn::buffer::{FlagOp, MemBuffer};
 use crate::txn::lock::heartbeat::lost_locks;
-use crate::txn::pessimistic::{LockOptions, LockedKey, TxnLocks};
+use crate::txn::pessimistic::{LockOptions, LockWait, LockedKey, TxnLocks};
 use crate::txn::snapshot::ValueRequest;
 
 /// The result of a lock call for each key.
@@ -122,22 +121,34 @@ impl TxnCall<'_> {
         let overloaded = &self.txn.inner.shared.overloaded_keys;
         let lock =
             |timeout| locks.lock(io, &self.options, keys, LockOptions { timeout, ..options });
-        let Some((wait, later)) = overloaded.plan(first, began, deadline.since(began)) else {
-            let locked = lock(options.timeout).await;
-            if matches!(locked, Err(Error::Locked(_) | Error::DeadlineExceeded(_))) {
-                overloaded.insert(first, io.now(), io.now().since(began));
+        let whole = LockWait::new(began, options.timeout, Some(deadline)).length();
+        let (mut locked, mut goes_last) = (lock(whole / 2).await, false);
+        // TiKV orders its queue by start timestamp, so a new request gets the same position.
+        for end in [5, 6, 7, 8].map(|eighths| began + whole / 8 * eighths) {
+            if !matches!(locked, Err(Error::Locked(_))) || io.now() >= end {
+                continue;
             }
-            return locked;
-        };
-        let (mut locked, mut later) = (lock(wait).await, later.into_iter());
-        while let Err(held @ Error::Locked(_)) = locked {
-            let next = later.find(|at| *at > io.now());
-            let why = Why::Backoff(BackoffKind::LockTaken);
-            sleep(io, next.unwrap_or(deadline).since(io.now()), why).await?;
-            if next.is_none() {
-                return Err(held.after_waiting(io.now().since(began)));
+            goes_last = overloaded.contains(first, io.now());
+            if goes_last {
+                sleep(
+                    io,
+                    end.since(io.now()),
+                    Why::Backoff(BackoffKind::LockTaken),
+                )
+                .await?;
             }
-            locked = lock(Duration::ZERO).await;
+            match lock(end.since(io.now())).await {
+                // The last response has named the lock.
+                Err(Error::DeadlineExceeded(_)) if end == began + whole / 8 * 8 => {}
+                ended => locked = ended,
+            }
+        }
+        if let Err(held @ Error::Locked(_)) = locked {
+            let waited = io.now().since(began);
+            if !goes_last {
+                overloaded.insert(first, io.now(), waited);
+            }
+            return Err(held.after_waiting(waited));
         }
         locked
     }

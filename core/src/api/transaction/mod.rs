@@ -255,7 +255,7 @@ impl Transaction {
         own.unwrap_or_else(|| self.options().config.txn.lock_timeout)
     }
 
-    fn options(&self) -> Arc<CallOptions> {
+    pub(super) fn options(&self) -> Arc<CallOptions> {
         self.inner.call_options.lock().clone()
     }
 
@@ -275,6 +275,11 @@ impl Transaction {
     /// Whether its pessimistic locks have found a commit after its start.
     pub(super) fn has_newer_commit(&self) -> bool {
         self.for_update_timestamp() > self.inner.start_ts
+    }
+
+    /// The first key that a pessimistic transaction has locked.
+    pub(super) fn primary_lock(&self) -> Option<Key> {
+        self.inner.written.locks()?.primary()
     }
 
     pub(super) fn is_start_ts_read(&self) -> bool {

@@ -431,6 +431,17 @@ impl TransactionOptions {
         Err(Error::invalid_argument(problem))
     }
 
+    /// The limit that the program has set for an optimistic commit's wait for a lock, if any.
+    pub(crate) fn lock_wait_limit(&self, call_options: &CallOptions) -> Option<Duration> {
+        let no_wait = (!call_options.retries).then_some(Duration::ZERO);
+        let limits = [
+            no_wait,
+            self.commit_lock_timeout,
+            call_options.retry_timeout,
+        ];
+        limits.into_iter().flatten().min()
+    }
+
     /// Checks that the options allow several attempts.
     pub(crate) fn check_for_transact(&self) -> Result<()> {
         let problem = if self.locks_conflict {

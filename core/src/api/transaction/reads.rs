@@ -25,8 +25,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// The region was unavailable until the backoff budget ran out, or a lock could not be
-    /// resolved.
+    /// The region was unavailable until the timeout or the end of the backoff budget, or a lock
+    /// could not be resolved.
     ///
     /// # Dropping the future
     ///

@@ -43,16 +43,26 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    /// Takes over the start timestamp of `unused`, a transaction with these options.
+    /// Takes over the start timestamp of `unused`, a transaction with these options. The lock
+    /// requests get the call options of the `last` attempt.
     pub(crate) fn new(
         client: &ClientHandle,
         unused: Transaction,
         options: &TransactionOptions,
+        last: Option<&CallOptions>,
     ) -> Self {
         let mut options = options.clone();
         options.mode = Mode::Pessimistic;
         let (shared, start_ts) = (unused.inner.shared.clone(), unused.inner.start_ts);
         let holder = Transaction::new(client, shared, start_ts, options);
+        if let Some(mut last) = last.cloned() {
+            // A timeout that the closure has set is for one call, and not for all attempts.
+            if last.timeout != client.call_options.timeout {
+                last.retry_timeout = last.retry_timeout.into_iter().chain(last.timeout).min();
+                last.timeout = client.call_options.timeout;
+            }
+            *holder.inner.call_options.lock() = Arc::new(last);
+        }
         if holder.options().heartbeats {
             let mut call_options = holder.inner.call_options.lock();
             let config = Arc::make_mut(&mut Arc::make_mut(&mut call_options).config);
@@ -65,33 +75,41 @@ impl Reservation {
         }
     }
 
-    /// Locks sorted keys. All locks [expire](Self::has_expired) `hold` after the first is taken.
+    /// Locks the keys of each step. All locks [expire](Self::has_expired) `hold` after the first is
+    /// taken. `prefetches`: the attempt goes on even after the commit of a previous holder.
     ///
     /// # Errors
     ///
     /// As a lock call, or the locks have expired.
-    pub(crate) async fn lock(&mut self, io: &Io<'_>, keys: &[Key], hold: Duration) -> Result<()> {
-        // TiKV keeps a request's position in its queue only if the request has one key.
-        let (first, others) = keys.split_at(keys.len().min(1));
+    pub(crate) async fn lock(
+        &mut self,
+        io: &Io<'_>,
+        steps: &[Vec<Key>],
+        hold: Duration,
+        prefetches: bool,
+    ) -> Result<()> {
+        let Some((first, others)) = steps.split_first() else {
+            return Ok(());
+        };
         let options = LockOptions {
-            return_values: keys.len() <= VALUES_MAX,
+            return_values: steps.iter().map(Vec::len).sum::<usize>() <= VALUES_MAX,
             ..LockOptions::default()
         };
         let mut values = {
+            // The lock may be granted while this is not polled.
+            let _expiry = self.spawn_expiry(io, hold);
+            let count = if prefetches { PREFETCHES_MAX } else { 0 };
             let locked = pin!(self.request(io, first, options));
-            select(locked, pin!(self.prefetch_timestamps(io)))
+            select(locked, pin!(self.prefetch_timestamps(io, count)))
                 .await
                 .factor_first()
                 .0?
         };
-        let (holder, (abort, registration)) = (self.holder.clone(), AbortHandle::new_pair());
-        self.expiry = Some((io.now() + hold, AbortOnDrop(abort)));
-        io.spawn("pessimistic_rollback", move |io| async move {
-            let _ = Abortable::new(sleep(&io, hold, Why::Application), registration).await;
-            holder.abandon();
-        });
+        self.expiry = Some((io.now() + hold, self.spawn_expiry(io, hold)));
         let version = self.reach_snapshot(io).await?;
-        values.append(&mut self.request(io, others, options).await?);
+        for keys in others {
+            values.extend(self.request(io, keys, options).await?);
+        }
         // If the snapshot has moved, a lock may have been lost and its key written in between.
         if self.reach_snapshot(io).await? == version && options.return_values {
             self.values = values;
@@ -99,13 +117,30 @@ impl Reservation {
         Ok(())
     }
 
+    /// Removes the locks once they have been held for a whole interval of length `hold`.
+    fn spawn_expiry(&self, io: &Io<'_>, hold: Duration) -> AbortOnDrop {
+        let (holder, (abort, registration)) = (self.holder.clone(), AbortHandle::new_pair());
+        io.spawn("pessimistic_rollback", move |io| async move {
+            let expiry = async {
+                loop {
+                    let has_locks = holder.key_count() > 0;
+                    if sleep(&io, hold, Why::Application).await.is_err() || has_locks {
+                        return holder.abandon();
+                    }
+                }
+            };
+            let _ = Abortable::new(expiry, registration).await;
+        });
+        AbortOnDrop(abort)
+    }
+
     /// Fetches timestamps one after the other, and never returns. The last one before the lock is
     /// granted is normally above the previous holder's commit, which saves
     /// [`reach_snapshot`](Self::reach_snapshot) a round trip while other clients wait.
-    async fn prefetch_timestamps<T>(&self, io: &Io<'_>) -> T {
+    async fn prefetch_timestamps<T>(&self, io: &Io<'_>, count: u32) -> T {
         let (call_options, cluster) = (self.holder.options(), &self.holder.inner.shared.cluster);
         let mut call = Call::new(io, &call_options, budget::TSO_MS);
-        for _ in 0..PREFETCHES_MAX {
+        for _ in 0..count {
             if cluster.oracle.timestamp(&mut call).await.is_err() {
                 break;
             }
@@ -210,7 +245,7 @@ impl Reservation {
             self.wait_for_locks(io, keys, options),
         );
         match locked.await.and_then(|locked| locked) {
-            Err(_) if self.has_expired(io.now()) => Err(expired()),
+            Err(_) if self.has_expired(io.now()) || self.holder.has_ended() => Err(expired()),
             locked => locked,
         }
     }
@@ -224,7 +259,12 @@ impl Reservation {
     ) -> Result<LockResults> {
         let call_options = self.holder.options();
         let mut call = Call::new(io, &call_options, budget::UNLIMITED);
-        let own = own_lock_timeout(&call_options);
+        let own = self
+            .holder
+            .inner
+            .options
+            .lock()
+            .lock_wait_limit(&call_options);
         let deadline = call
             .deadline()
             .filter(|_| !call.uses_default_limits(BackoffKind::TxnLock));
@@ -252,13 +292,6 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.holder.abandon();
     }
-}
-
-/// The limit that the program has set for an optimistic commit's wait for a lock, if any.
-fn own_lock_timeout(options: &CallOptions) -> Option<Duration> {
-    let no_wait = (!options.retries).then_some(Duration::ZERO);
-    let limits = [no_wait, options.commit_lock_timeout, options.retry_timeout];
-    limits.into_iter().flatten().min()
 }
 
 fn expired() -> Error {

@@ -84,7 +84,7 @@ pub(crate) struct CommitInput {
     pub(crate) causal_consistency: bool,
     /// Whether a lock of another transaction is a conflict.
     pub(crate) locks_conflict: bool,
-    /// Whether a pessimistic lock is a conflict, even that of an older transaction.
+    /// Whether the pessimistic lock of a busy key is a conflict, even an older transaction's.
     pub(crate) yields_to_locks: bool,
     pub(crate) check: Option<CommitCheck>,
     pub(crate) commit_after: CommitAfter,

@@ -7,7 +7,7 @@ use super::Committer;
 use crate::backoff::budget;
 use crate::base::{BackoffKind, CommitMode, Error, Instant, Mutex, Result, Why, boxed};
 use crate::call::{Call, TxnStage};
-use crate::commit::lock_wait::WaitingCommit;
+use crate::commit::lock_wait::{WaitingCommit, of_busy_key};
 use crate::commit::mode::{AllowedModes, PrewriteOutcome, PrewriteProgress};
 use crate::commit::mutation::Mutations;
 use crate::commit::phase::CommitEvent;
@@ -153,6 +153,8 @@ struct Blocked {
     since: Option<Instant>,
     /// The time at which its last wait ended.
     resent_at: Option<Instant>,
+    /// The first lock that the last request met.
+    last: Option<TxnLock>,
 }
 
 impl BatchWork for Prewrite<'_> {
@@ -200,7 +202,6 @@ impl BatchWork for Prewrite<'_> {
         let is_optimistic = !input.is_pessimistic();
         let conflicts = match input.locks_conflict {
             true => LockConflicts::All,
-            false if input.yields_to_locks => LockConflicts::NewerOrPessimistic,
             false if is_optimistic => LockConflicts::Newer,
             false => LockConflicts::None,
         };
@@ -246,6 +247,12 @@ impl BatchWork for Prewrite<'_> {
         let (resolver, start_ts) = (&self.committer.input.resolver, self.params.start_ts);
         let caller = LockCaller::Writer { start_ts };
         boxed(async move {
+            if self.committer.input.yields_to_locks {
+                let last = std::mem::replace(&mut blocked.last, locks.first().cloned());
+                if let Some(lock) = of_busy_key(&locks, last.as_ref(), call.config().txn.lock_ttl) {
+                    return Err(prewrite::lock_conflict(lock, start_ts));
+                }
+            }
             if let Some(lock) = locks.first() {
                 let (commit, now) = (self.committer.waiter(call, self.modes), call.now());
                 let since = *blocked.since.get_or_insert(now);

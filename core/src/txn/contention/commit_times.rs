@@ -3,28 +3,47 @@
 //! A commit that is in flight at the deadline is undetermined. One that is not sent has failed
 //! definitely, and leaves the key to the next call.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::base::{Instant, Mutex};
+use crate::base::{Instant, Key, Mutex};
+use crate::txn::unattended::copy_key;
 
-/// The start and the duration of a client's latest commits of contended keys, newest first.
+/// The number of commits that are remembered, and for how long.
+const COMMITS_MAX: usize = 32;
+const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// A client's latest commits of contended keys, newest first, with their end and their duration.
 #[derive(Default)]
-pub(crate) struct CommitTimes(Mutex<[(Instant, Duration); 8]>);
+pub(crate) struct CommitTimes(Mutex<VecDeque<(Key, Instant, Duration)>>);
 
 impl CommitTimes {
-    pub(crate) fn record(&self, began: Instant, took: Duration) {
+    pub(crate) fn record(&self, key: &Key, now: Instant, took: Duration) {
         let mut times = self.0.lock();
-        times.rotate_right(1);
-        times[0] = (began, took);
+        times.truncate(COMMITS_MAX - 1);
+        times.push_front((copy_key(key), now, took));
     }
 
-    /// Whether a commit is likely to end in the time that is `left`. It is not if at least two
-    /// commits that began since `call_began` would have needed over four fifths of it.
-    pub(crate) fn fits(&self, call_began: Instant, left: Duration) -> bool {
-        let is_slow =
-            |(began, took): &(Instant, Duration)| *began >= call_began && *took > left / 5 * 4;
-        let times = *self.0.lock();
-        times.into_iter().filter(is_slow).count() < 2
+    /// The median duration of the key's last three commits; zero without a recent one.
+    pub(crate) fn typical(&self, key: &Key, now: Instant) -> Duration {
+        let times = self.0.lock();
+        let recent = times
+            .iter()
+            .take_while(|(_, end, _)| now.since(*end) < AGE_MAX);
+        let mut of_key = recent
+            .filter(|(other, ..)| other == key)
+            .map(|(.., took)| *took);
+        match [of_key.next(), of_key.next(), of_key.next()] {
+            [Some(a), Some(b), Some(c)] => c.clamp(a.min(b), a.max(b)),
+            [last, ..] => last.unwrap_or_default(),
+        }
+    }
+
+    /// Whether a call sends its commit: in the first half of its time, or if a typical commit needs
+    /// at most two thirds of the rest.
+    pub(crate) fn fits(&self, key: &Key, began: Instant, now: Instant, deadline: Instant) -> bool {
+        let left = deadline.since(now);
+        left >= now.since(began) || self.typical(key, now) <= left / 3 * 2
     }
 }
 
@@ -33,20 +52,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_repeated_and_recent_slow_commits_count() {
+    fn only_recent_and_typical_commits_of_the_same_key_count() {
         let (at, ms) = (Instant::from_millis, Duration::from_millis);
-        for (commits, expected) in [
-            (&[][..], true),
-            (&[(100, 900)], true),
-            (&[(100, 8), (110, 8)], true),
-            (&[(100, 9), (110, 1), (120, 9)], false),
-            (&[(99, 9), (110, 9)], true),
+        for (key, commits, now, expected) in [
+            ("k", &[][..], 100, true),
+            ("k", &[20], 100, true),
+            ("k", &[21], 100, false),
+            ("l", &[21], 100, true),
+            ("k", &[21], 30, true),
+            ("k", &[21], 10_000, true),
+            ("k", &[1, 1, 900], 100, true),
+            ("k", &[21, 21, 1], 100, false),
         ] {
             let times = CommitTimes::default();
-            for (began, took) in commits {
-                times.record(at(*began), ms(*took));
+            for took in commits {
+                times.record(&key.into(), at(0), ms(*took));
             }
-            assert_eq!(times.fits(at(100), ms(10)), expected, "{commits:?}");
+            let fits = times.fits(&"k".into(), at(0), at(now), at(now + 30));
+            assert_eq!(fits, expected, "{key}, {commits:?}, {now}");
         }
     }
 }

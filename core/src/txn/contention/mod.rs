@@ -22,5 +22,5 @@ mod turns;
 pub(crate) use commit_times::CommitTimes;
 pub(crate) use overloaded::OverloadedKeys;
 pub(crate) use queue::Claim;
-pub(crate) use retry::{Approach, HOLD_MIN, Loss, Retries};
+pub(crate) use retry::{Approach, LossReason, Retries};
 pub(crate) use turns::{KeyTurn, KeyTurns};

@@ -1,7 +1,7 @@
 //! The queue of one key: decides which calls have the turn. No I/O, no clock.
 //!
-//! Writes that read nothing rarely conflict with each other, so they share a turn. Shared and
-//! exclusive turns alternate while both kinds of call are waiting.
+//! Writes that read nothing rarely conflict with each other, so they share a turn. They are short,
+//! and so also go ahead of older calls, for at most half of the key's time.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::base::Instant;
+use super::retry::HOLD_MIN;
+use crate::base::{Error, Instant};
 
 /// The most calls that run together in a shared turn. TiKV executes the writes of a key in
 /// sequence, and one that times out in its queue there is undetermined.
@@ -47,19 +48,25 @@ pub(super) enum Position {
 
 /// The calls that write one key. Methods add the calls whose wait they end to `woken`.
 #[derive(Default)]
-pub(super) struct Queue {
+pub(super) struct TurnQueue {
     /// The calls that have the turn. Without any, none is waiting.
     holders: SmallVec<[Holder; 1]>,
     /// Whether the current turn is shared.
     is_shared: bool,
     /// The start of the current turn.
-    began: Instant,
+    pub(super) began: Instant,
+    /// The time from which a shared turn goes ahead of older calls.
+    shared_from: Instant,
     exclusive: Waiters,
     shared: Waiters,
     /// The duration of the last turn that committed, or of a longer one since.
     last_turn: Duration,
+    /// The duration of the shortest turn that committed.
+    shortest_turn: Option<Duration>,
     /// Whether the last lock of the key has found the commit of another client.
     pub(super) has_other_writers: bool,
+    /// The cause of the last timeout, unless a call has committed since.
+    pub(super) cause: Option<Error>,
 }
 
 struct Holder {
@@ -68,7 +75,7 @@ struct Holder {
     limit: Instant,
 }
 
-impl Queue {
+impl TurnQueue {
     pub(super) fn is_empty(&self) -> bool {
         self.holders.is_empty()
     }
@@ -125,6 +132,13 @@ impl Queue {
             if has_committed || took > self.last_turn {
                 self.last_turn = took;
             }
+            if has_committed {
+                self.cause = None;
+                self.shortest_turn = Some(self.shortest_turn.unwrap_or(took).min(took));
+            }
+            if self.is_shared {
+                self.shared_from = now + now.since(self.began).max(HOLD_MIN);
+            }
         } else {
             self.waiters(claim.is_shared).remove(id, claim);
         }
@@ -157,18 +171,27 @@ impl Queue {
     /// The call that gets the turn now, or joins it.
     fn next(&mut self, now: Instant) -> Option<(u64, Claim)> {
         let end = now + self.last_turn;
-        let (exclusive, shared) = (self.exclusive.first(end), self.shared.first(end));
+        let exclusive = self.exclusive.first(end);
         if self.is_empty() {
-            let alternating = match self.is_shared {
-                true => [exclusive, shared],
-                false => [shared, exclusive],
-            };
-            let candidates = alternating.into_iter().flatten();
-            return candidates.min_by_key(|(_, claim)| claim.due() < end);
+            return exclusive
+                .into_iter()
+                .chain(self.shared.first(end))
+                .min_by_key(|(_, claim)| {
+                    let goes_ahead = claim.is_shared && now >= self.shared_from;
+                    (claim.due() < end, !goes_ahead, claim.since)
+                });
         }
-        let has_room = self.is_shared && self.holders.len() < SHARED_MAX;
+        if !self.is_shared || self.holders.len() >= SHARED_MAX {
+            return None;
+        }
+        // In TiKV, it may have to wait for each of the others.
+        let end = end + self.shortest_turn.unwrap_or_default() * self.holders.len() as u32;
+        let shared = self
+            .shared
+            .first(end)
+            .filter(|(_, claim)| claim.due() >= end);
         // Newer calls would make a shared turn endless.
-        shared.filter(|(_, claim)| has_room && (exclusive.is_none() || claim.since <= self.began))
+        shared.filter(|(_, claim)| exclusive.is_none() || claim.since <= self.began)
     }
 
     fn grant(&mut self, id: u64, claim: &Claim, now: Instant) {
@@ -251,8 +274,8 @@ mod tests {
     }
 
     /// The calls enter at 100 ms, with their index as the id.
-    fn queue_of(calls: &[Caller]) -> Queue {
-        let mut queue = Queue::default();
+    fn queue_of(calls: &[Caller]) -> TurnQueue {
+        let mut queue = TurnQueue::default();
         for (call, id) in calls.iter().zip(0..) {
             queue.enter(id, claim(*call), Instant::from_millis(100), &mut Vec::new());
         }
@@ -288,12 +311,12 @@ mod tests {
     }
 
     #[test]
-    fn shared_and_exclusive_turns_alternate() {
+    fn shared_turns_go_ahead_but_not_each_time() {
         let (reader, blind, newer) = ((0, NEVER, false), (0, NEVER, true), (101, NEVER, true));
         let turns = order(&[reader, reader, blind, blind]);
         assert_eq!(turns, [&[0][..], &[2, 3], &[1]]);
-        let turns = order(&[blind, newer, reader, newer]);
-        assert_eq!(turns, [&[0, 1][..], &[2], &[3]]);
+        let turns = order(&[blind, newer, reader, newer, reader]);
+        assert_eq!(turns, [&[0, 1][..], &[2], &[4], &[3]]);
         let sizes = Vec::from_iter(order(&[blind; 40]).iter().map(Vec::len));
         assert_eq!(sizes, [16, 16, 8]);
     }

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use crate::base::Key;
+
 /// The time for which any call may block others, in addition to twice its longest attempt.
-pub(crate) const HOLD_MIN: Duration = Duration::from_millis(500);
+pub(super) const HOLD_MIN: Duration = Duration::from_millis(500);
 /// Shorter than the time for which a write without a timeout waits for a lock.
 const HOLD_MAX: Duration = Duration::from_secs(60);
 
@@ -12,6 +14,9 @@ const HOLD_MAX: Duration = Duration::from_secs(60);
 const SHARED_CONFLICTS_MAX: u32 = 3;
 /// The limit of such a write if it has no timeout. `transact` has none.
 const BLIND_ATTEMPTS_MAX: u32 = 100;
+
+/// The most keys that are locked one after the other.
+const SINGLE_LOCKS_MAX: usize = 64;
 
 /// The longest attempt that lengthens a backoff.
 const BACKOFF_BASE_MAX: Duration = Duration::from_millis(20);
@@ -35,7 +40,7 @@ pub(crate) enum Approach {
 
 /// The reason for another attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Loss {
+pub(crate) enum LossReason {
     /// Another call had the turn, so no commit was sent.
     Yielded,
     /// Another transaction has written or locked one of its keys.
@@ -48,7 +53,7 @@ pub(crate) enum Loss {
 
 /// The next attempt of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Next {
+pub(crate) struct NextAttempt {
     pub(crate) approach: Approach,
     /// The window of a random backoff, after which the call starts at the end of the queue.
     pub(crate) backoff: Option<Duration>,
@@ -64,6 +69,10 @@ pub(crate) struct Retries {
     conflicts: u32,
     backoffs: u32,
     longest: Duration,
+    /// Whether an attempt with locks has exceeded its limit, or has met an error such as a
+    /// deadlock.
+    has_stalled: bool,
+    has_deadlocked: bool,
 }
 
 impl Retries {
@@ -101,7 +110,7 @@ impl Retries {
         self.is_optimistic && !self.is_blind
     }
 
-    /// Whether the commit of so many keys fails at a pessimistic lock, instead of polling it.
+    /// Whether the commit of so many keys fails at the lock of a busy key, instead of polling it.
     ///
     /// A polling commit never gets a key for which other transactions wait in TiKV. It also keeps
     /// its other keys locked, and TiKV does not detect a deadlock with it.
@@ -110,24 +119,48 @@ impl Retries {
         self.is_optimistic && approach != Approach::Unordered && !is_first_put
     }
 
+    /// The lock calls for these sorted keys, in order.
+    ///
+    /// The `busy` key comes first, so that no other is held during the longest wait; after a
+    /// deadlock, the lowest does. TiKV keeps a request's position in its queue only if it has one
+    /// key, so after a stall the others are locked singly too.
+    pub(crate) fn lock_steps(&self, keys: &[Key], busy: Option<&Key>) -> Vec<Vec<Key>> {
+        let busy = busy.filter(|key| !self.has_deadlocked && keys.binary_search(key).is_ok());
+        let first = busy.or(keys.first());
+        let mut keys = first
+            .into_iter()
+            .chain(keys.iter().filter(|key| Some(*key) != first))
+            .cloned();
+        let single = if self.has_stalled {
+            SINGLE_LOCKS_MAX
+        } else {
+            1
+        };
+        let mut steps = Vec::from_iter(keys.by_ref().take(single).map(|key| vec![key]));
+        steps.extend(Some(Vec::from_iter(keys)).filter(|rest| !rest.is_empty()));
+        steps
+    }
+
     /// Counts an attempt that did not commit.
-    pub(crate) fn after(&mut self, approach: Approach, loss: Loss) -> Next {
+    pub(crate) fn after(&mut self, approach: Approach, loss: LossReason) -> NextAttempt {
+        self.has_stalled |= loss == LossReason::Stalled;
+        self.has_deadlocked |= approach == Approach::Locking && loss == LossReason::Other;
         let was_shared = self.shares_turn();
         self.conflicts = self
             .conflicts
-            .saturating_add((loss != Loss::Yielded).into());
+            .saturating_add((loss != LossReason::Yielded).into());
         let (approach, backs_off) = match (loss, approach) {
-            (Loss::Yielded, _) => (Approach::InTurn, false),
-            (Loss::Stalled, _) => (Approach::Unordered, false),
+            (LossReason::Yielded, _) => (Approach::InTurn, false),
+            (LossReason::Stalled, _) => (Approach::Unordered, false),
             (_, Approach::Locking) => (Approach::Locking, true),
-            (Loss::Other, _) => (Approach::InTurn, true),
-            (Loss::Conflict, _) if !self.is_optimistic => (Approach::InTurn, true),
-            (Loss::Conflict, Approach::InTurn) if !was_shared => (Approach::Locking, false),
-            (Loss::Conflict, _) => (Approach::InTurn, false),
+            (LossReason::Other, _) => (Approach::InTurn, true),
+            (LossReason::Conflict, _) if !self.is_optimistic => (Approach::InTurn, true),
+            (LossReason::Conflict, Approach::InTurn) if !was_shared => (Approach::Locking, false),
+            (LossReason::Conflict, _) => (Approach::InTurn, false),
         };
         let backoff = backs_off.then(|| window(self.longest, self.backoffs));
         self.backoffs = self.backoffs.saturating_add(backs_off.into());
-        Next { approach, backoff }
+        NextAttempt { approach, backoff }
     }
 }
 
@@ -151,15 +184,15 @@ mod tests {
     #[test]
     fn a_call_locks_after_it_has_lost_in_its_turn() {
         for (is_optimistic, approach, loss, expected) in [
-            (true, First, Loss::Yielded, (InTurn, false)),
-            (true, First, Loss::Conflict, (InTurn, false)),
-            (true, Unordered, Loss::Conflict, (InTurn, false)),
-            (true, InTurn, Loss::Conflict, (Locking, false)),
-            (true, InTurn, Loss::Other, (InTurn, true)),
-            (true, Locking, Loss::Conflict, (Locking, true)),
-            (true, Locking, Loss::Other, (Locking, true)),
-            (true, Locking, Loss::Stalled, (Unordered, false)),
-            (false, InTurn, Loss::Conflict, (InTurn, true)),
+            (true, First, LossReason::Yielded, (InTurn, false)),
+            (true, First, LossReason::Conflict, (InTurn, false)),
+            (true, Unordered, LossReason::Conflict, (InTurn, false)),
+            (true, InTurn, LossReason::Conflict, (Locking, false)),
+            (true, InTurn, LossReason::Other, (InTurn, true)),
+            (true, Locking, LossReason::Conflict, (Locking, true)),
+            (true, Locking, LossReason::Other, (Locking, true)),
+            (true, Locking, LossReason::Stalled, (Unordered, false)),
+            (false, InTurn, LossReason::Conflict, (InTurn, true)),
         ] {
             let next = Retries::new(false, is_optimistic).after(approach, loss);
             let found = (next.approach, next.backoff.is_some());
@@ -170,7 +203,7 @@ mod tests {
     #[test]
     fn a_blind_write_shares_its_first_turns_and_has_a_limit() {
         let mut retries = Retries::new(true, true);
-        retries.after(First, Loss::Yielded);
+        retries.after(First, LossReason::Yielded);
         assert!(!retries.yields_to_locks(InTurn, 1) && retries.yields_to_locks(InTurn, 2));
         for expected in [
             (InTurn, true),
@@ -178,13 +211,30 @@ mod tests {
             (InTurn, false),
             (Locking, false),
         ] {
-            let next = retries.after(InTurn, Loss::Conflict);
+            let next = retries.after(InTurn, LossReason::Conflict);
             assert_eq!((next.approach, retries.shares_turn()), expected);
         }
         assert!(retries.yields_to_locks(InTurn, 1) && !retries.yields_to_locks(Unordered, 2));
         for conflicts in 5..=100 {
-            retries.after(Locking, Loss::Conflict);
+            retries.after(Locking, LossReason::Conflict);
             assert_eq!(retries.is_exhausted(), conflicts == 100);
+        }
+    }
+
+    #[test]
+    fn the_order_of_locks_follows_the_last_failure() {
+        let keys = ["a", "b", "c"].map(Key::from);
+        for (loss, busy, expected) in [
+            (LossReason::Conflict, "b", "b ac"),
+            (LossReason::Conflict, "z", "a bc"),
+            (LossReason::Other, "b", "a bc"),
+            (LossReason::Stalled, "b", "b a c"),
+        ] {
+            let mut retries = Retries::new(false, true);
+            retries.after(Locking, loss);
+            let step = |step: &str| Vec::from_iter(step.bytes().map(|it| Key::from(vec![it])));
+            let expected = Vec::from_iter(expected.split(' ').map(step));
+            assert_eq!(retries.lock_steps(&keys, Some(&busy.into())), expected);
         }
     }
 

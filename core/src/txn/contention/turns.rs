@@ -5,11 +5,11 @@ use std::future::poll_fn;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use super::queue::{Claim, Position, Queue};
+use super::queue::{Claim, Position, TurnQueue};
 use super::retry::HOLD_MIN;
 use crate::base::{Error, Key, Mutex, Result, Why, earliest};
 use crate::driver::Io;
-use crate::task::until;
+use crate::task::{sleep, until};
 use crate::txn::buffer::MemBuffer;
 
 /// The queues of one client. A key has one only while a call has its turn.
@@ -19,7 +19,7 @@ pub(crate) struct KeyTurns(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     last_id: u64,
-    queues: BTreeMap<Key, Queue>,
+    queues: BTreeMap<Key, TurnQueue>,
 }
 
 impl KeyTurns {
@@ -79,23 +79,31 @@ pub(crate) struct KeyTurn<'a> {
 
 impl KeyTurn<'_> {
     /// Waits for the turn. Returns `false` if the wait has ended without it, because another call's
-    /// turn exceeded its limit.
+    /// turn exceeded its limit, or has blocked this one for much longer than its `lock_timeout`.
     ///
     /// # Errors
     ///
     /// The call's deadline has passed, or the driver was closed.
-    pub(crate) async fn wait(&self) -> Result<bool> {
-        let deadline = self.claim.deadline;
+    pub(crate) async fn wait(&self, lock_timeout: Option<Duration>) -> Result<bool> {
+        let (deadline, entered) = (self.claim.deadline, self.io.now());
         loop {
             // The waiters check the limit, since the call in turn may not be polled any more.
             let now = self.io.now();
-            let limit = self.with_queue(|queue, woken| {
+            let current = self.with_queue(|queue, woken| {
                 queue.expire(now, woken);
-                queue.limit()
+                queue.limit().map(|limit| (queue.began.max(entered), limit))
             });
+            let (blocked_since, limit) = current.flatten().unzip();
+            if blocked_since
+                .zip(lock_timeout)
+                .is_some_and(|(since, timeout)| now >= since + timeout + HOLD_MIN)
+            {
+                return Ok(false);
+            }
             // The next turn may have an earlier limit.
-            let check = earliest(limit.flatten(), Some(now + HOLD_MIN));
-            let end = earliest(check, deadline);
+            let check = earliest(limit, Some(now + HOLD_MIN));
+            // With a constant interval, the timers of a long queue would be quadratic.
+            let end = earliest(check.max(Some(now + now.since(entered) / 8)), deadline);
             let ended = poll_fn(|cx| {
                 match self.with_queue(|queue, _| queue.position(self.id, &self.claim, cx.waker())) {
                     Some(Position::Waiting) => Poll::Pending,
@@ -115,6 +123,14 @@ impl KeyTurn<'_> {
         self.with_queue(|queue, _| queue.renew(self.id, limit)) == Some(true)
     }
 
+    /// Keeps the turn for as long as this is polled. Returns only if the driver was closed.
+    pub(crate) async fn keep(&self) -> Result<()> {
+        loop {
+            self.renew(self.claim.hold);
+            sleep(self.io, HOLD_MIN / 2, Why::Turn).await?;
+        }
+    }
+
     /// Ends the turn as if it had exceeded its limit.
     pub(crate) fn expire(self) {
         let now = self.io.now();
@@ -122,6 +138,15 @@ impl KeyTurn<'_> {
             queue.renew(self.id, now);
             queue.expire(now, woken);
         });
+    }
+
+    /// Leaves the cause of this call's timeout to the others, or returns theirs if it has none.
+    pub(crate) fn share_cause(&self, own: Option<Error>) -> Option<Error> {
+        let shared = self.with_queue(|queue, _| {
+            queue.cause = own.clone().or(queue.cause.take());
+            queue.cause.clone()
+        });
+        own.or(shared.flatten())
     }
 
     /// Whether the last lock of the key has found the commit of another client.
@@ -134,7 +159,10 @@ impl KeyTurn<'_> {
     }
 
     /// Uses the key's queue if it has one, and then wakes the calls whose wait has ended.
-    fn with_queue<T>(&self, change: impl FnOnce(&mut Queue, &mut Vec<Waker>) -> T) -> Option<T> {
+    fn with_queue<T>(
+        &self,
+        change: impl FnOnce(&mut TurnQueue, &mut Vec<Waker>) -> T,
+    ) -> Option<T> {
         let (mut table, mut woken) = (self.turns.0.lock(), Vec::new());
         let queue = table.queues.get_mut(&self.key)?;
         let output = change(queue, &mut woken);

@@ -40,3 +40,4 @@ pub(crate) use locks::TxnLocks;
 pub(crate) use plan::LockOptions;
 pub use plan::LockedKey;
 pub(crate) use table::HandedOver;
+pub(crate) use wait::LockWait;

@@ -12,14 +12,14 @@ const NO_WAIT: i64 = -1;
 
 /// The wait of one call.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LockWait {
+pub(crate) struct LockWait {
     began: Instant,
     end: Instant,
 }
 
 impl LockWait {
     /// A wait of `timeout` that ends in time for the caller's deadline.
-    pub(super) fn new(began: Instant, timeout: Duration, deadline: Option<Instant>) -> Self {
+    pub(crate) fn new(began: Instant, timeout: Duration, deadline: Option<Instant>) -> Self {
         let end = began + timeout;
         let until_deadline = |deadline: Instant| {
             let left = deadline - began;
@@ -38,6 +38,10 @@ impl LockWait {
             0 => NO_WAIT,
             left => i64::try_from(left).unwrap_or(i64::MAX),
         }
+    }
+
+    pub(crate) fn length(&self) -> Duration {
+        self.end - self.began
     }
 
     /// Whether the wait has timed out.

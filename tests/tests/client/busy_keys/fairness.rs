@@ -56,6 +56,31 @@ fn a_timeout_just_above_the_needed_time_changes_nothing() {
 }
 
 #[test]
+fn a_transaction_on_several_busy_keys_commits() {
+    data_centre().run(async |sim| {
+        let (all, is_done) = (clients(&sim, 7).await?, Cell::new(false));
+        slow_writes(&sim, ms(20));
+        let writers = join_all((0..18).map(async |index| {
+            while !is_done.get() {
+                let update =
+                    all[index % 6].update(["k", "l"][index % 2], |old| Update::put(plus_one(old)));
+                update.await.unwrap();
+            }
+        }));
+        let own = async {
+            sim.sleep(ms(200)).await;
+            let client = all[6].with_timeout(ms(3_000));
+            let ended = client
+                .transact(async |txn| txn.batch_delete(["a", "k", "l"]).await)
+                .await;
+            is_done.set(true);
+            ended
+        };
+        Ok(join(writers, own).await.1?)
+    });
+}
+
+#[test]
 fn clients_pass_a_key_on_in_one_round_trip() {
     calm(&[]).run(async |sim| {
         let all = clients(&sim, 4).await?;

@@ -8,7 +8,7 @@ use crate::lock_on;
 /// Runs `body` as the attempts that lock `k`, after a wait for the commit of the value 7.
 async fn under_lock<T>(sim: &Sim, body: impl AsyncFn(Transaction) -> Result<T>) -> Result<T> {
     let (client, runs) = (client_with(sim, |_| {}).await?, Cell::new(0));
-    let holder = client.begin_pessimistic().await?;
+    let holder = brief_holder(sim).await?;
     holder.put("k", "7").await?;
     let call = client.transact(async |txn| {
         if runs.replace(runs.get() + 1) < 2 {

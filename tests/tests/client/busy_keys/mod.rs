@@ -38,6 +38,12 @@ async fn clients(sim: &Sim, count: usize) -> Result<Vec<TransactionClient>> {
     try_join_all((0..count).map(|_| client_with(sim, |_| {}))).await
 }
 
+/// Begins a transaction whose locks look like those that `transact` takes on a busy key.
+async fn brief_holder(sim: &Sim) -> Result<Transaction> {
+    let client = client_with(sim, |config| config.txn.lock_ttl = ms(3_000)).await?;
+    client.begin_pessimistic().await
+}
+
 fn number(value: Option<Bytes>) -> usize {
     value.map_or(0, |it| String::from_utf8_lossy(&it).parse().unwrap())
 }

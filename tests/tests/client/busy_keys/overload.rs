@@ -45,7 +45,7 @@ fn twice_the_capacity_keeps_the_rate_and_gives_definite_errors() {
 fn a_write_behind_a_lock_fails_definitely_at_its_timeout() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
-        let holder = client.begin_pessimistic().await?;
+        let holder = brief_holder(&sim).await?;
         holder.lock_keys(["k"]).await?;
         for timeout in (300..600).step_by(7).map(ms) {
             for write in [Write::Put, Write::Update] {
@@ -57,6 +57,29 @@ fn a_write_behind_a_lock_fails_definitely_at_its_timeout() {
                 );
                 assert_eq!(sim.now() - began, timeout);
             }
+        }
+        Ok(holder.rollback().await?)
+    });
+}
+
+#[test]
+fn limits_that_the_closure_sets_end_the_wait_for_a_lock() {
+    let limits: [fn(&Transaction); 3] = [
+        |txn| txn.set_timeout(ms(200)),
+        |txn| txn.set_retry_timeout(ms(200)),
+        |txn| txn.set_retries(false),
+    ];
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let holder = brief_holder(&sim).await?;
+        holder.lock_keys(["k"]).await?;
+        for limit in limits {
+            let call = client.transact(async |txn| {
+                limit(&txn);
+                txn.put("k", "1").await
+            });
+            let error = sim.within(ms(250), call).await.unwrap().unwrap_err();
+            assert!(error.is_temporary(), "{error}");
         }
         Ok(holder.rollback().await?)
     });

@@ -29,13 +29,29 @@ fn the_waits_for_stuck_calls_do_not_add_up() {
 }
 
 #[test]
+fn a_lock_that_is_granted_to_a_call_that_is_not_polled_is_released() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let holder = brief_holder(&sim).await?;
+        holder.put("k", "1").await?;
+        let mut call = Box::pin(Write::TwoKeys.run(&client));
+        assert_eq!(sim.within(ms(100), &mut call).await, None);
+        holder.commit().await?;
+        Write::Update.run(&client.with_timeout(ms(2_000))).await?;
+        call.await?;
+        assert_eq!(number(client.get("k").await?), 3);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_call_that_is_not_polled_releases_its_turn_and_its_locks() {
     data_centre().run(async |sim| {
         let (client, runs) = (client_with(&sim, |_| {}).await?, Cell::new(0));
         let mut call = Box::pin(client.transact(async |txn| {
             let old = txn.get("k").await?;
             match runs.replace(runs.get() + 1) {
-                0 | 1 => _ = sim.cluster().put("k", "1"),
+                0 | 1 => sim.cluster().put("k", "1"),
                 _ => sim.sleep(ms(200)).await,
             }
             txn.put("k", plus_one(old)).await

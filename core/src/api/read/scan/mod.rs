@@ -232,9 +232,9 @@ impl Scan {
     ///
     /// # Errors
     ///
-    /// The region was unavailable until the backoff budget ran out, or a lock could not be
-    /// resolved. The scan keeps its position, and the call can be retried. Retrying does not help
-    /// if the timestamp is in the future or below the GC safe point
+    /// The region was unavailable until the timeout or the end of the backoff budget, or a lock
+    /// could not be resolved. The scan keeps its position, and the call can be retried. Retrying
+    /// does not help if the timestamp is in the future or below the GC safe point
     /// ([`SnapshotTooOld`](crate::Error::SnapshotTooOld)), or if the client is closed.
     ///
     /// # Dropping the future
