@@ -25,7 +25,7 @@ use crate::telemetry::metrics::Measure;
 pub(crate) enum Contention<'a> {
     /// It waits for those of older transactions.
     Wait,
-    /// That of a busy key is a write conflict.
+    /// The lock of a busy key is a write conflict.
     Yield,
     /// It has such locks itself.
     Reserved(&'a Reservation),
