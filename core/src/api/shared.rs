@@ -16,6 +16,8 @@ pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
     pub(super) read_services: Arc<ReadServices>,
     pub(super) key_turns: KeyTurns,
+    /// The turns of pessimistic calls to request the lock of an overloaded key.
+    pub(super) lock_turns: KeyTurns,
     pub(super) commit_times: CommitTimes,
     pub(super) overloaded_keys: OverloadedKeys,
     /// The local latches of optimistic commits, if enabled.
@@ -31,6 +33,7 @@ impl Shared {
         Shared {
             read_services: Arc::new(ReadServices::new(cluster.clone())),
             key_turns: KeyTurns::default(),
+            lock_turns: KeyTurns::default(),
             commit_times: CommitTimes::default(),
             overloaded_keys: OverloadedKeys::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),

@@ -238,6 +238,8 @@ planted_bugs! {
     FeedSkipsSafePoint = "feed-skips-safe-point",
     /// Registers a change feed in the region that begins at the end of its range.
     FeedRegistersBesideRange = "feed-registers-beside-range",
+    /// Ignores the conflicts of keys that a `transact` attempt writes beside those it has locked.
+    TrustUnreservedKeys = "trust-unreserved-keys",
 }
 
 /// Whether this bug is enabled on the current thread.

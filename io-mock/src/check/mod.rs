@@ -14,6 +14,7 @@
 //! - `isolation::first_committer_wins`: two transactions that write one key do not overlap.
 //! - `isolation::real_time`: timestamps follow real time.
 //! - `append::dependencies`: there is no forbidden cycle of dependencies.
+//! - `attempts::snapshot_isolation`: each attempt of `transact` is like a transaction of its own.
 //! - `leftover_locks::no_leftover_locks`: no lock is left after all have expired.
 //! - `queue::in_order`: each item of a queue is taken once, in its order.
 //! - `constant_total::constant_total`: every snapshot of a range has the same total.
@@ -52,6 +53,8 @@
 
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod append;
+#[cfg(any(test, feature = "workloads"))]
+pub(crate) mod attempts;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod constant_total;
 #[cfg(any(test, feature = "workloads"))]

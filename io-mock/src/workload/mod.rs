@@ -4,6 +4,8 @@
 //!   results agree with the cluster; other data is untouched.
 //! - `append`: append to lists and read them. Checks: no forbidden cycle of dependencies.
 //! - `bank`: move money and count it. Checks: the total; all rules for transactions.
+//! - `busy_keys`: concurrent calls of `transact` on few keys. Checks: snapshot isolation, also of
+//!   the attempts that run under locks.
 //! - `combined`: combine all calls of transactions, also at once, dropped and with short timeouts.
 //!   Checks: each result agrees with a model; calls end in time.
 //! - `feed`: change feeds beside writers of every commit mode. Checks: each batch equals the
@@ -52,6 +54,7 @@ pub mod admin;
 pub mod append;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod bank;
+mod busy_keys;
 mod calls;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod combined;
@@ -155,6 +158,7 @@ workloads! {
     Healing = healing, "healing";
     Feed = feed, "feed";
     Progress = progress, "progress";
+    BusyKeys = busy_keys, "busy-keys";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the

@@ -15,8 +15,8 @@
 //!
 //! The simulator's checkers compare the history and the feed with the versions that the stores
 //! list. Calls may be 2 s late, and single requests are not checked. A server that ends by itself
-//! fails the run, except for one known crash of PD, which is counted. A failed run keeps its
-//! folder: the faults, the transactions, the versions, and the logs of clients and servers.
+//! fails the run. A failed run keeps its folder: the faults, the transactions, the versions, and
+//! the logs of clients and servers.
 //!
 //! | module | contents |
 //! |---|---|

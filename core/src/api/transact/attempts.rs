@@ -5,8 +5,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::select;
-
 use super::conflicts::Conflicts;
 use crate::api::transaction::{Contention, Mode, Reservation, Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
@@ -15,7 +13,7 @@ use crate::call::CallOptions;
 use crate::commit::Purpose;
 use crate::driver::Io;
 use crate::task::until;
-use crate::txn::contention::{Approach, Claim, KeyTurn, LossReason, Retries};
+use crate::txn::contention::{Approach, Claim, KeyTurn, LossReason, Position, Retries};
 
 /// The state of one call across its attempts.
 pub(super) struct TxnAttempts<'a> {
@@ -50,7 +48,10 @@ pub(super) struct Lost(LossReason, Option<Error>);
 
 impl Lost {
     pub(super) fn with(error: Error) -> Self {
-        match error {
+        match &error {
+            Error::WriteConflict(conflict) if conflict.conflict_commit_ts.is_zero() => {
+                Lost(LossReason::Locked, Some(error))
+            }
             Error::WriteConflict(_) => Lost(LossReason::Conflict, Some(error)),
             _ => Lost(LossReason::Other, Some(error)),
         }
@@ -114,13 +115,12 @@ impl<'a> TxnAttempts<'a> {
         let (reservation, requested) = (self.reservation.insert(reservation), io.now());
         let locked = {
             let locked = pin!(reservation.lock(io, &steps, hold, !self.uses_start_ts));
-            // The calls behind it need that lock too, so they lose nothing by waiting.
             match self
                 .turn
                 .as_ref()
                 .filter(|turn| steps.iter().flatten().next() == Some(&turn.key))
             {
-                Some(turn) => select(locked, pin!(turn.keep())).await.factor_first().0,
+                Some(turn) => turn.keep_until(locked).await,
                 None => locked.await,
             }
         };
@@ -154,6 +154,7 @@ impl<'a> TxnAttempts<'a> {
         let (now, keys) = (self.io.now(), txn.key_count());
         self.retries.note_duration(now.since(self.began));
         // The closure may rely on one timestamp being both its snapshot and its id in TiKV.
+        self.uses_start_ts |= txn.is_start_ts_read();
         if txn.is_start_ts_read()
             && self
                 .reservation
@@ -208,7 +209,7 @@ impl<'a> TxnAttempts<'a> {
             }
         }
         if let Some(turn) = &mut self.turn {
-            turn.has_committed = ended.is_ok() && keys > 0;
+            turn.has_succeeded = ended.is_ok() && keys > 0;
         }
         retryable(ended.map(Ok))
     }
@@ -242,6 +243,7 @@ impl<'a> TxnAttempts<'a> {
             deadline: self.deadline,
             hold: self.retries.hold(),
             is_shared: self.retries.shares_turn(),
+            can_follow: self.options.mode == Mode::Optimistic && !self.uses_start_ts,
         };
         let (turn, has_turn) = self.client.shared.key_turns.enter(self.io, key, claim);
         self.turn = Some(turn);
@@ -291,7 +293,9 @@ impl<'a> TxnAttempts<'a> {
         match loss {
             LossReason::Stalled => self.turn.take().into_iter().for_each(KeyTurn::expire),
             LossReason::Yielded => {}
-            LossReason::Conflict | LossReason::Other => self.keep_turn_or_enter(key),
+            LossReason::Conflict | LossReason::Locked | LossReason::Other => {
+                self.keep_turn_or_enter(key)
+            }
         }
         self.wait_for_turn().await?;
         self.began = self.io.now();
@@ -322,10 +326,12 @@ impl<'a> TxnAttempts<'a> {
                 .as_ref()
                 .unwrap_or(&self.client.handle.call_options),
         );
-        if !turn.wait(lock_timeout).await? {
-            (self.approach, self.turn) = (Approach::Unordered, None);
-        } else if self.retries.follows_locking_calls() && turn.has_other_writers() {
-            self.approach = Approach::Locking;
+        let position = turn.wait(self.deadline, lock_timeout).await?;
+        self.approach = self
+            .retries
+            .after_wait(self.approach, position, turn.has_other_writers());
+        if position == Position::Released {
+            self.turn = None;
         }
         Ok(())
     }

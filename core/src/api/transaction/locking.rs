@@ -1,7 +1,6 @@
 //! The internal steps by which a transaction locks keys and reads the locked values.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -10,14 +9,13 @@ use super::call::{TxnCall, txn_call};
 use super::read_options::ReadPurpose;
 use super::{Mode, Transaction};
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, Instant, Key, Result, Why, boxed, sorted_keys};
+use crate::base::{Error, Key, Result, boxed, sorted_keys};
 use crate::commit::pipelined::LOCKS_IN_PIPELINE;
 use crate::plant;
-use crate::task::sleep;
 use crate::txn::buffer::merge::{Overlay, unwritten};
 use crate::txn::buffer::{FlagOp, MemBuffer};
 use crate::txn::lock::heartbeat::lost_locks;
-use crate::txn::pessimistic::{LockOptions, LockWait, LockedKey, TxnLocks};
+use crate::txn::pessimistic::{LockOptions, LockedKey};
 use crate::txn::snapshot::ValueRequest;
 
 /// The result of a lock call for each key.
@@ -97,60 +95,6 @@ impl TxnCall<'_> {
         let is_void = locked.is_err() || locks.is_rolled_back();
         let ended = txn.check_open().err().filter(|_| is_void);
         ended.map_or(locked, Err)
-    }
-
-    /// The deadline of `transact`, if this is its first lock call and may wait until then.
-    fn deadline_of_first_lock(&self, locks: &TxnLocks, options: &LockOptions) -> Option<Instant> {
-        self.options.transact.as_ref()?;
-        let deadline = self.options.deadline(self.io.began())?;
-        let is_first = options.is_permanent && self.options.retries && locks.primary().is_none();
-        (is_first && options.timeout >= deadline.since(self.io.now())).then_some(deadline)
-    }
-
-    /// Takes the first locks of `transact`, of which `first` is the lowest key. If that is
-    /// overloaded, a call with little time left lets the others go ahead.
-    async fn lock_first(
-        &self,
-        locks: &Arc<TxnLocks>,
-        keys: &[Key],
-        first: &Key,
-        options: LockOptions,
-        deadline: Instant,
-    ) -> Result<LockResults> {
-        let (io, began) = (self.io, self.io.now());
-        let overloaded = &self.txn.inner.shared.overloaded_keys;
-        let lock =
-            |timeout| locks.lock(io, &self.options, keys, LockOptions { timeout, ..options });
-        let whole = LockWait::new(began, options.timeout, Some(deadline)).length();
-        let (mut locked, mut goes_last) = (lock(whole / 2).await, false);
-        // TiKV orders its queue by start timestamp, so a new request gets the same position.
-        for end in [5, 6, 7, 8].map(|eighths| began + whole / 8 * eighths) {
-            if !matches!(locked, Err(Error::Locked(_))) || io.now() >= end {
-                continue;
-            }
-            goes_last = overloaded.contains(first, io.now());
-            if goes_last {
-                sleep(
-                    io,
-                    end.since(io.now()),
-                    Why::Backoff(BackoffKind::LockTaken),
-                )
-                .await?;
-            }
-            match lock(end.since(io.now())).await {
-                // The last response has named the lock.
-                Err(Error::DeadlineExceeded(_)) if end == began + whole / 8 * 8 => {}
-                ended => locked = ended,
-            }
-        }
-        if let Err(held @ Error::Locked(_)) = locked {
-            let waited = io.now().since(began);
-            if !goes_last {
-                overloaded.insert(first, io.now(), waited);
-            }
-            return Err(held.after_waiting(waited));
-        }
-        locked
     }
 
     /// Locks keys, and returns the transaction's own write or the newest value for each.

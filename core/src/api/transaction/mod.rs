@@ -7,6 +7,7 @@
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
 //! | `locking` | the steps that those share |
 //! | `candidates`, `skip_locked` | the keys that `scan_for_update` tries or skips |
+//! | `first_lock` | the wait of a pessimistic `transact` for its first lock |
 //! | `reservation` | the locks that `transact` takes before an optimistic attempt |
 //! | `written` | the pessimistic locks or flushed writes of an open transaction |
 
@@ -34,6 +35,7 @@ mod request_options;
 mod call;
 mod candidates;
 mod fair_locking;
+mod first_lock;
 pub(crate) mod lock_keys;
 mod locking;
 mod options;

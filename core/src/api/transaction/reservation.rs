@@ -22,6 +22,7 @@ use crate::call::{Call, CallOptions};
 use crate::commit::CommitInput;
 use crate::dispatch::ClientHandle;
 use crate::driver::Io;
+use crate::plant;
 use crate::task::{AbortOnDrop, sleep, until};
 use crate::txn::pessimistic::{LockOptions, TxnLocks};
 
@@ -209,11 +210,8 @@ impl Reservation {
             .iter()
             .map(|item| Key::from(item.key.clone()));
         let keys = Vec::from_iter(keys.filter(|key| self.holder.lock().flags(key).is_none()));
-        let options = LockOptions {
-            for_update_ts: Some(input.start_ts),
-            ..LockOptions::default()
-        };
-        self.request(io, &keys, options).await?;
+        self.request(io, &keys, unchanged_since(input.start_ts))
+            .await?;
         let (holder, locks) = (&self.holder.inner, self.locks()?);
         input.mutations = input.mutations.under_locks(&self.holder.lock())?;
         input
@@ -291,6 +289,15 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.holder.abandon();
+    }
+}
+
+/// The options of a lock call that fails if one of its keys was written after `snapshot`.
+fn unchanged_since(snapshot: Timestamp) -> LockOptions {
+    plant!(TrustUnreservedKeys => LockOptions::default());
+    LockOptions {
+        for_update_ts: Some(snapshot),
+        ..LockOptions::default()
     }
 }
 

@@ -24,6 +24,13 @@ impl CommitTimes {
         times.push_front((copy_key(key), now, took));
     }
 
+    pub(crate) fn has_commit_since(&self, key: &Key, since: Instant) -> bool {
+        let times = self.0.lock();
+        times
+            .iter()
+            .any(|(other, end, _)| other == key && *end > since)
+    }
+
     /// The median duration of the key's last three commits; zero without a recent one.
     pub(crate) fn typical(&self, key: &Key, now: Instant) -> Duration {
         let times = self.0.lock();

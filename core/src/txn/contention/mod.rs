@@ -21,6 +21,6 @@ mod turns;
 
 pub(crate) use commit_times::CommitTimes;
 pub(crate) use overloaded::OverloadedKeys;
-pub(crate) use queue::Claim;
+pub(crate) use queue::{Claim, Position};
 pub(crate) use retry::{Approach, LossReason, Retries};
 pub(crate) use turns::{KeyTurn, KeyTurns};

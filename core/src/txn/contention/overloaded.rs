@@ -1,12 +1,14 @@
 //! Decides how a pessimistic `transact` with a timeout waits for its first lock. No I/O, no clock.
 //!
 //! TiKV gives a lock to the oldest waiter, which under overload has no time left to commit. So once
-//! two calls have timed out in the queue of a key, the next ones wait there for only half of their
-//! time. After that they go last: they take the key if they find it free.
+//! two calls have timed out in the queue of a key, a client's calls enter it one at a time, and
+//! wait there for only half of their time. After that they go last: they take the key if they find
+//! it free. Most calls that time out then send no request.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::queue::{Claim, HOLD_MIN};
 use crate::base::{Instant, Key, Mutex};
 
 /// The number of keys that are remembered.
@@ -20,6 +22,18 @@ const WAITS_REMEMBERED: u32 = 20;
 pub(crate) struct OverloadedKeys(Mutex<VecDeque<(Key, Instant, bool)>>);
 
 impl OverloadedKeys {
+    /// The claim of a call for its turn to enter TiKV's queue. The second half of its time is left
+    /// for its work and its commit.
+    pub(crate) fn claim(now: Instant, deadline: Instant) -> Claim {
+        Claim {
+            since: now,
+            deadline: Some(now + deadline.since(now) / 2),
+            hold: HOLD_MIN,
+            is_shared: false,
+            can_follow: true,
+        }
+    }
+
     /// Notes that a call has timed out after it `waited` for the lock of `key`.
     pub(crate) fn insert(&self, key: &Key, now: Instant, waited: Duration) {
         let mut keys = self.0.lock();

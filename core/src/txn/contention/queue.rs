@@ -2,6 +2,9 @@
 //!
 //! Writes that read nothing rarely conflict with each other, so they share a turn. They are short,
 //! and so also go ahead of older calls, for at most half of the key's time.
+//!
+//! A call that waits for the key's lock is its client's only request in TiKV's queue. If that queue
+//! is slow, the next calls follow it there. Otherwise each would wait for a whole round of it.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -9,10 +12,12 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::retry::HOLD_MIN;
 use crate::base::{Error, Instant};
 
-/// The most calls that run together in a shared turn. TiKV executes the writes of a key in
+/// The time for which any call may block others, in addition to twice its longest attempt.
+pub(super) const HOLD_MIN: Duration = Duration::from_millis(500);
+
+/// The most calls that run together in one turn. TiKV executes the writes of a key in
 /// sequence, and one that times out in its queue there is undetermined.
 const SHARED_MAX: usize = 16;
 
@@ -26,6 +31,8 @@ pub(crate) struct Claim {
     pub(crate) hold: Duration,
     /// Whether it can share its turn with other such calls.
     pub(crate) is_shared: bool,
+    /// Whether it can follow another call into TiKV's queue, and commit after that call.
+    pub(crate) can_follow: bool,
 }
 
 impl Claim {
@@ -39,9 +46,11 @@ impl Claim {
 
 /// The state of a call that has entered a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Position {
+pub(crate) enum Position {
     Waiting,
     InTurn,
+    /// It has joined the turn of a call that is waiting for the key's lock.
+    Following,
     /// A turn has exceeded its limit: the call's own, or one that it was waiting for.
     Released,
 }
@@ -73,6 +82,7 @@ struct Holder {
     id: u64,
     began: Instant,
     limit: Instant,
+    position: Position,
 }
 
 impl TurnQueue {
@@ -88,7 +98,7 @@ impl TurnQueue {
     pub(super) fn enter(&mut self, id: u64, claim: Claim, now: Instant, woken: &mut Vec<Waker>) {
         self.expire(now, woken);
         if self.is_empty() {
-            return self.grant(id, &claim, now);
+            return self.grant(id, &claim, now, woken);
         }
         let waiter = Waiter {
             id,
@@ -106,9 +116,31 @@ impl TurnQueue {
             waiter.waker = Some(waker.clone());
             return Position::Waiting;
         }
-        match self.holders.iter().any(|holder| holder.id == id) {
-            true => Position::InTurn,
-            false => Position::Released,
+        let holder = self.holders.iter().find(|holder| holder.id == id);
+        holder.map_or(Position::Released, |holder| holder.position)
+    }
+
+    /// Doubles the calls in the turn of call `id`, which is still waiting for the key's lock.
+    ///
+    /// TiKV ignores deadlines, so a call follows only if it has time for a whole turn of each call
+    /// before it. Under overload, none has.
+    pub(super) fn add_followers(&mut self, id: u64, now: Instant, woken: &mut Vec<Waker>) {
+        let leads = |holder: &Holder| holder.id == id && holder.position == Position::InTurn;
+        if !self.holders.iter().any(leads) {
+            return;
+        }
+        let (calls, turn) = (
+            self.holders.len(),
+            self.last_turn.max(now.since(self.began)),
+        );
+        for before in calls..(calls * 2).min(SHARED_MAX) {
+            let end = now + turn * (before as u32 + 1);
+            match self.exclusive.first(now + self.last_turn) {
+                Some((id, claim)) if claim.can_follow && claim.due() >= end => {
+                    self.grant(id, &claim, now, woken);
+                }
+                _ => return,
+            }
         }
     }
 
@@ -122,19 +154,23 @@ impl TurnQueue {
         &mut self,
         id: u64,
         claim: &Claim,
-        has_committed: bool,
+        has_succeeded: bool,
         now: Instant,
         woken: &mut Vec<Waker>,
     ) {
         if let Some(index) = self.holders.iter().position(|holder| holder.id == id) {
             let took = now.since(self.holders.remove(index).began);
             // A turn without a commit may have been cut short.
-            if has_committed || took > self.last_turn {
+            if has_succeeded || took > self.last_turn {
                 self.last_turn = took;
             }
-            if has_committed {
+            if has_succeeded {
                 self.cause = None;
                 self.shortest_turn = Some(self.shortest_turn.unwrap_or(took).min(took));
+                // The later calls of the turn were waiting behind this one in TiKV.
+                for later in &mut self.holders[index..] {
+                    later.limit = later.limit.max(now + claim.hold + took);
+                }
             }
             if self.is_shared {
                 self.shared_from = now + now.since(self.began).max(HOLD_MIN);
@@ -160,11 +196,8 @@ impl TurnQueue {
     }
 
     fn advance(&mut self, now: Instant, woken: &mut Vec<Waker>) {
-        while let Some(next) = self.next(now) {
-            if let Some(waiter) = self.waiters(next.1.is_shared).remove(next.0, &next.1) {
-                woken.extend(waiter.waker);
-            }
-            self.grant(next.0, &next.1, now);
+        while let Some((id, claim)) = self.next(now) {
+            self.grant(id, &claim, now, woken);
         }
     }
 
@@ -194,7 +227,14 @@ impl TurnQueue {
         shared.filter(|(_, claim)| exclusive.is_none() || claim.since <= self.began)
     }
 
-    fn grant(&mut self, id: u64, claim: &Claim, now: Instant) {
+    fn grant(&mut self, id: u64, claim: &Claim, now: Instant, woken: &mut Vec<Waker>) {
+        if let Some(waiter) = self.waiters(claim.is_shared).remove(id, claim) {
+            woken.extend(waiter.waker);
+        }
+        let position = match self.is_empty() || claim.is_shared {
+            true => Position::InTurn,
+            false => Position::Following,
+        };
         if self.is_empty() {
             (self.is_shared, self.began) = (claim.is_shared, now);
         }
@@ -202,6 +242,7 @@ impl TurnQueue {
             id,
             began: now,
             limit: now + claim.hold,
+            position,
         });
     }
 
@@ -270,6 +311,7 @@ mod tests {
             deadline: Some(Instant::from_millis(deadline)),
             hold: Duration::from_secs(1),
             is_shared,
+            can_follow: true,
         }
     }
 
@@ -319,6 +361,38 @@ mod tests {
         assert_eq!(turns, [&[0, 1][..], &[2], &[4], &[3]]);
         let sizes = Vec::from_iter(order(&[blind; 40]).iter().map(Vec::len));
         assert_eq!(sizes, [16, 16, 8]);
+    }
+
+    #[test]
+    fn followers_double_while_they_have_time() {
+        for (deadline, leader, expected) in [
+            (NEVER, 0, [2, 4, 8, 16, 16]),
+            (600, 0, [2, 3, 3, 3, 3]),
+            (250, 0, [1; 5]),
+            (NEVER, 1, [1; 5]),
+        ] {
+            let mut queue = queue_of(&[(0, deadline, false); 40]);
+            let sizes = [150, 200, 250, 300, 350].map(|now| {
+                queue.add_followers(leader, Instant::from_millis(now), &mut Vec::new());
+                queue.holders.len()
+            });
+            assert_eq!(sizes, expected, "{deadline}");
+        }
+    }
+
+    #[test]
+    fn a_commit_extends_the_limits_of_the_calls_behind_it() {
+        let call = (0, NEVER, true);
+        let mut queue = queue_of(&[call; 3]);
+        queue.leave(
+            1,
+            &claim(call),
+            true,
+            Instant::from_millis(600),
+            &mut Vec::new(),
+        );
+        let limits = queue.holders.iter().map(|it| it.limit.as_millis());
+        assert_eq!(Vec::from_iter(limits), [1_100, 2_100]);
     }
 
     #[test]

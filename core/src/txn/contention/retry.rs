@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
+use super::queue::{HOLD_MIN, Position};
 use crate::base::Key;
 
-/// The time for which any call may block others, in addition to twice its longest attempt.
-pub(super) const HOLD_MIN: Duration = Duration::from_millis(500);
 /// Shorter than the time for which a write without a timeout waits for a lock.
 const HOLD_MAX: Duration = Duration::from_secs(60);
 
-/// A write that reads nothing conflicts only if a later one overtakes it, so a retry nearly always
-/// succeeds. After this many conflicts it stops sharing its turn.
-const SHARED_CONFLICTS_MAX: u32 = 3;
+/// After this many conflicts, every optimistic call locks its keys. A write that reads nothing does
+/// so no sooner: it conflicts only if a later one overtakes it, so a retry nearly always succeeds.
+const CONFLICTS_MAX: u32 = 3;
 /// The limit of such a write if it has no timeout. `transact` has none.
 const BLIND_ATTEMPTS_MAX: u32 = 100;
 
@@ -43,8 +42,10 @@ pub(crate) enum Approach {
 pub(crate) enum LossReason {
     /// Another call had the turn, so no commit was sent.
     Yielded,
-    /// Another transaction has written or locked one of its keys.
+    /// Another transaction has written one of its keys.
     Conflict,
+    /// Another transaction has locked one of its keys.
+    Locked,
     /// It has held its locks for too long, or so has the transaction that it waited for.
     Stalled,
     /// Any other retryable error, such as a deadlock.
@@ -96,7 +97,7 @@ impl Retries {
     }
 
     pub(crate) fn shares_turn(&self) -> bool {
-        self.is_blind && self.conflicts < SHARED_CONFLICTS_MAX
+        self.is_blind && self.conflicts < CONFLICTS_MAX
     }
 
     /// Whether a call without a timeout fails with its last conflict.
@@ -104,10 +105,27 @@ impl Retries {
         self.is_blind && self.conflicts >= BLIND_ATTEMPTS_MAX
     }
 
-    /// Whether the call locks its keys at once if the call before it has had to. Writes that read
+    /// The approach of a call whose wait for a turn has ended at `position`.
+    ///
+    /// It locks its keys at once if the call before it has found other writers. Writes that read
     /// nothing do not: without locks, those of many clients run together.
-    pub(crate) fn follows_locking_calls(&self) -> bool {
-        self.is_optimistic && !self.is_blind
+    pub(crate) fn after_wait(
+        &self,
+        planned: Approach,
+        position: Position,
+        has_other_writers: bool,
+    ) -> Approach {
+        match position {
+            Position::Following => Approach::Locking,
+            Position::Released if self.has_lost_often() => Approach::Locking,
+            Position::Released => Approach::Unordered,
+            _ if has_other_writers && self.is_optimistic && !self.is_blind => Approach::Locking,
+            _ => planned,
+        }
+    }
+
+    fn has_lost_often(&self) -> bool {
+        self.is_optimistic && self.conflicts >= CONFLICTS_MAX
     }
 
     /// Whether the commit of so many keys fails at the lock of a busy key, instead of polling it.
@@ -145,7 +163,6 @@ impl Retries {
     pub(crate) fn after(&mut self, approach: Approach, loss: LossReason) -> NextAttempt {
         self.has_stalled |= loss == LossReason::Stalled;
         self.has_deadlocked |= approach == Approach::Locking && loss == LossReason::Other;
-        let was_shared = self.shares_turn();
         self.conflicts = self
             .conflicts
             .saturating_add((loss != LossReason::Yielded).into());
@@ -154,9 +171,13 @@ impl Retries {
             (LossReason::Stalled, _) => (Approach::Unordered, false),
             (_, Approach::Locking) => (Approach::Locking, true),
             (LossReason::Other, _) => (Approach::InTurn, true),
-            (LossReason::Conflict, _) if !self.is_optimistic => (Approach::InTurn, true),
-            (LossReason::Conflict, Approach::InTurn) if !was_shared => (Approach::Locking, false),
-            (LossReason::Conflict, _) => (Approach::InTurn, false),
+            _ if !self.is_optimistic => (Approach::InTurn, true),
+            _ if self.has_lost_often() => (Approach::Locking, false),
+            _ if self.is_blind => (Approach::InTurn, false),
+            (_, Approach::InTurn) | (LossReason::Locked, Approach::First) => {
+                (Approach::Locking, false)
+            }
+            (LossReason::Conflict | LossReason::Locked, _) => (Approach::InTurn, false),
         };
         let backoff = backs_off.then(|| window(self.longest, self.backoffs));
         self.backoffs = self.backoffs.saturating_add(backs_off.into());
@@ -186,6 +207,8 @@ mod tests {
         for (is_optimistic, approach, loss, expected) in [
             (true, First, LossReason::Yielded, (InTurn, false)),
             (true, First, LossReason::Conflict, (InTurn, false)),
+            (true, First, LossReason::Locked, (Locking, false)),
+            (true, Unordered, LossReason::Locked, (InTurn, false)),
             (true, Unordered, LossReason::Conflict, (InTurn, false)),
             (true, InTurn, LossReason::Conflict, (Locking, false)),
             (true, InTurn, LossReason::Other, (InTurn, true)),
@@ -201,21 +224,35 @@ mod tests {
     }
 
     #[test]
+    fn the_end_of_the_wait_can_change_the_approach() {
+        for (is_blind, conflicts, position, has_other_writers, expected) in [
+            (false, 0, Position::InTurn, false, InTurn),
+            (false, 0, Position::InTurn, true, Locking),
+            (true, 0, Position::InTurn, true, InTurn),
+            (false, 0, Position::Following, false, Locking),
+            (false, 2, Position::Released, true, Unordered),
+            (true, 3, Position::Released, false, Locking),
+        ] {
+            let retries = Retries {
+                conflicts,
+                ..Retries::new(is_blind, true)
+            };
+            let found = retries.after_wait(InTurn, position, has_other_writers);
+            assert_eq!(found, expected, "{conflicts}, {position:?}");
+        }
+    }
+
+    #[test]
     fn a_blind_write_shares_its_first_turns_and_has_a_limit() {
         let mut retries = Retries::new(true, true);
         retries.after(First, LossReason::Yielded);
         assert!(!retries.yields_to_locks(InTurn, 1) && retries.yields_to_locks(InTurn, 2));
-        for expected in [
-            (InTurn, true),
-            (InTurn, true),
-            (InTurn, false),
-            (Locking, false),
-        ] {
+        for expected in [(InTurn, true), (InTurn, true), (Locking, false)] {
             let next = retries.after(InTurn, LossReason::Conflict);
             assert_eq!((next.approach, retries.shares_turn()), expected);
         }
         assert!(retries.yields_to_locks(InTurn, 1) && !retries.yields_to_locks(Unordered, 2));
-        for conflicts in 5..=100 {
+        for conflicts in 4..=100 {
             retries.after(Locking, LossReason::Conflict);
             assert_eq!(retries.is_exhausted(), conflicts == 100);
         }

@@ -2,15 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use super::queue::{Claim, Position, TurnQueue};
-use super::retry::HOLD_MIN;
-use crate::base::{Error, Key, Mutex, Result, Why, earliest};
+use futures_util::future::select;
+
+use super::queue::{Claim, HOLD_MIN, Position, TurnQueue};
+use crate::base::{Error, Instant, Key, Mutex, Result, Why, earliest};
 use crate::driver::Io;
 use crate::task::{sleep, until};
 use crate::txn::buffer::MemBuffer;
+
+/// The time for which a call waits for its lock before more calls follow it into TiKV's queue.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The queues of one client. A key has one only while a call has its turn.
 #[derive(Default)]
@@ -61,7 +66,7 @@ impl KeyTurns {
             key,
             id,
             claim,
-            has_committed: false,
+            has_succeeded: false,
         };
         (turn, has_turn)
     }
@@ -74,18 +79,23 @@ pub(crate) struct KeyTurn<'a> {
     pub(crate) key: Key,
     id: u64,
     pub(crate) claim: Claim,
-    pub(crate) has_committed: bool,
+    /// Whether the turn has served its purpose: a commit, or the lock of a pessimistic call.
+    pub(crate) has_succeeded: bool,
 }
 
 impl KeyTurn<'_> {
-    /// Waits for the turn. Returns `false` if the wait has ended without it, because another call's
-    /// turn exceeded its limit, or has blocked this one for much longer than its `lock_timeout`.
+    /// Waits for the turn. The call is [released](Position::Released) without it if another call's
+    /// turn exceeds its limit, or blocks this one for much longer than its `lock_timeout`.
     ///
     /// # Errors
     ///
-    /// The call's deadline has passed, or the driver was closed.
-    pub(crate) async fn wait(&self, lock_timeout: Option<Duration>) -> Result<bool> {
-        let (deadline, entered) = (self.claim.deadline, self.io.now());
+    /// The deadline has passed, or the driver was closed.
+    pub(crate) async fn wait(
+        &self,
+        deadline: Option<Instant>,
+        lock_timeout: Option<Duration>,
+    ) -> Result<Position> {
+        let entered = self.io.now();
         loop {
             // The waiters check the limit, since the call in turn may not be polled any more.
             let now = self.io.now();
@@ -98,7 +108,7 @@ impl KeyTurn<'_> {
                 .zip(lock_timeout)
                 .is_some_and(|(since, timeout)| now >= since + timeout + HOLD_MIN)
             {
-                return Ok(false);
+                return Ok(Position::Released);
             }
             // The next turn may have an earlier limit.
             let check = earliest(limit, Some(now + HOLD_MIN));
@@ -107,7 +117,7 @@ impl KeyTurn<'_> {
             let ended = poll_fn(|cx| {
                 match self.with_queue(|queue, _| queue.position(self.id, &self.claim, cx.waker())) {
                     Some(Position::Waiting) => Poll::Pending,
-                    position => Poll::Ready(position == Some(Position::InTurn)),
+                    position => Poll::Ready(position.unwrap_or(Position::Released)),
                 }
             });
             match until(self.io, end, Why::Turn, ended).await {
@@ -123,12 +133,18 @@ impl KeyTurn<'_> {
         self.with_queue(|queue, _| queue.renew(self.id, limit)) == Some(true)
     }
 
-    /// Keeps the turn for as long as this is polled. Returns only if the driver was closed.
-    pub(crate) async fn keep(&self) -> Result<()> {
-        loop {
-            self.renew(self.claim.hold);
-            sleep(self.io, HOLD_MIN / 2, Why::Turn).await?;
-        }
+    /// Keeps the turn while `locked` waits for the key's lock. The calls behind this one need that
+    /// lock too, so they lose nothing by waiting.
+    pub(crate) async fn keep_until<T>(&self, locked: impl Future<Output = Result<T>>) -> Result<T> {
+        let keep = async {
+            loop {
+                self.renew(self.claim.hold);
+                sleep(self.io, FOLLOW_INTERVAL, Why::Turn).await?;
+                let now = self.io.now();
+                self.with_queue(|queue, woken| queue.add_followers(self.id, now, woken));
+            }
+        };
+        select(pin!(locked), pin!(keep)).await.factor_first().0
     }
 
     /// Ends the turn as if it had exceeded its limit.
@@ -154,8 +170,13 @@ impl KeyTurn<'_> {
         self.with_queue(|queue, _| queue.has_other_writers) == Some(true)
     }
 
+    /// Does nothing for a follower, whose lock also finds the commits of its own client.
     pub(crate) fn set_other_writers(&self, has_any: bool) {
-        self.with_queue(|queue, _| queue.has_other_writers = has_any);
+        self.with_queue(|queue, _| {
+            if queue.position(self.id, &self.claim, Waker::noop()) != Position::Following {
+                queue.has_other_writers = has_any;
+            }
+        });
     }
 
     /// Uses the key's queue if it has one, and then wakes the calls whose wait has ended.
@@ -177,9 +198,9 @@ impl KeyTurn<'_> {
 
 impl Drop for KeyTurn<'_> {
     fn drop(&mut self) {
-        let (now, has_committed) = (self.io.now(), self.has_committed);
+        let (now, has_succeeded) = (self.io.now(), self.has_succeeded);
         self.with_queue(|queue, woken| {
-            queue.leave(self.id, &self.claim, has_committed, now, woken)
+            queue.leave(self.id, &self.claim, has_succeeded, now, woken)
         });
     }
 }

@@ -90,3 +90,19 @@ fn clients_pass_a_key_on_in_one_round_trip() {
         Ok(())
     });
 }
+
+#[test]
+fn a_long_queue_does_not_wait_for_a_round_of_slow_locks_for_each_call() {
+    for write in [Write::Put, Write::Update, Write::TwoKeys] {
+        data_centre().run(async |sim| {
+            let all = clients(&sim, 2).await?;
+            slow_writes(&sim, ms(5));
+            let calls = try_join_all((0..30).map(|_| write.run(&all[1])));
+            // A round of the four slow callers takes 1.2 s.
+            let (calls, slow) = (sim.within(ms(10_000), calls), Write::Pessimistic(ms(300)));
+            let (ended, _) = among(&sim, &all[..1], slow, calls).await;
+            assert!(matches!(ended, Some(Ok(_))), "{write:?}: {ended:?}");
+            Ok(())
+        });
+    }
+}

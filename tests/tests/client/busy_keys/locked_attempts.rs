@@ -11,7 +11,7 @@ async fn under_lock<T>(sim: &Sim, body: impl AsyncFn(Transaction) -> Result<T>) 
     let holder = brief_holder(sim).await?;
     holder.put("k", "7").await?;
     let call = client.transact(async |txn| {
-        if runs.replace(runs.get() + 1) < 2 {
+        if runs.replace(runs.get() + 1) == 0 {
             return txn.put("k", "lost").await.map(|()| None);
         }
         assert!(lock_on(sim, "k").is_some() && txn.mode() == Mode::Optimistic);

@@ -1,5 +1,8 @@
 //! More load than a key can take gives definite errors, and keeps the rate of commits.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use super::*;
 
 #[test]
@@ -82,5 +85,55 @@ fn limits_that_the_closure_sets_end_the_wait_for_a_lock() {
             assert!(error.is_temporary(), "{error}");
         }
         Ok(holder.rollback().await?)
+    });
+}
+
+#[test]
+fn pessimistic_calls_that_time_out_cost_the_store_little() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?.with_timeout(ms(200));
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counted = requests.clone();
+        sim.cluster().on_request(move |it| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            (it.command == "Prewrite").then_some(Failure::Delay(ms(20)))
+        });
+        let results = join_all((0..300).map(async |index| {
+            sim.sleep(ms(7) * index).await;
+            Write::Pessimistic(ms(0)).run(&client).await
+        }));
+        let commits = results.await.iter().flatten().count();
+        let requests = requests.load(Ordering::Relaxed);
+        // A commit needs two requests. Most others are sent before the overload is noticed.
+        assert!(
+            commits >= 90 && requests <= commits * 5,
+            "{requests} for {commits}"
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn every_pessimistic_call_behind_one_transaction_names_its_lock() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let (holder, limited) = (
+            client.begin_pessimistic().await?,
+            client.with_timeout(ms(200)),
+        );
+        holder.lock_keys(["k"]).await?;
+        for _ in 0..3 {
+            for ended in join_all((0..20).map(|_| Write::Pessimistic(ms(0)).run(&limited))).await {
+                assert!(
+                    matches!(ended, Err(tikv_core::Error::Locked(_))),
+                    "{ended:?}"
+                );
+            }
+        }
+        holder.rollback().await?;
+        // The key still counts as overloaded. These need three quarters of their time.
+        slow_writes(&sim, ms(7));
+        try_join_all((0..20).map(|_| Write::Pessimistic(ms(0)).run(&limited))).await?;
+        Ok(())
     });
 }
