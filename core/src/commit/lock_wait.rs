@@ -140,7 +140,35 @@ impl LockWaits {
 
 #[cfg(test)]
 mod tests {
+    use tikv_proto::kvrpcpb::{LockInfo, Op};
+
     use super::*;
+
+    #[test]
+    fn a_key_is_busy_if_its_pessimistic_lock_is_brief_or_has_passed_on() {
+        let lock = |key: &'static str, lock_version, op: Op, lock_ttl| {
+            TxnLock::from(LockInfo {
+                key: key.into(),
+                lock_version,
+                lock_type: op.into(),
+                lock_ttl,
+                ..LockInfo::default()
+            })
+        };
+        for (op, ttl_ms, last, is_busy) in [
+            (Op::PessimisticLock, 20_000, None, false),
+            (Op::PessimisticLock, 19_999, None, true),
+            (Op::PessimisticLock, 20_000, Some(("k", 2)), false),
+            (Op::PessimisticLock, 20_000, Some(("k", 1)), true),
+            (Op::PessimisticLock, 20_000, Some(("other", 1)), false),
+            (Op::Put, 3_000, Some(("k", 1)), false),
+        ] {
+            let locks = [lock("k", 2, op, ttl_ms)];
+            let last = last.map(|(key, txn)| lock(key, txn, op, ttl_ms));
+            let found = of_busy_key(&locks, last.as_ref(), Duration::from_secs(20));
+            assert_eq!(found.is_some(), is_busy, "{op:?}, {ttl_ms}, {last:?}");
+        }
+    }
 
     #[test]
     fn the_rule_for_each_kind_of_commit() {

@@ -111,14 +111,14 @@ impl<'a> TxnAttempts<'a> {
             self.options,
             self.call_options.as_deref(),
         ));
-        let steps = self.retries.lock_steps(&self.keys, self.busy_key.as_ref());
+        let plan = self.retries.lock_plan(&self.keys, self.busy_key.as_ref());
         let (reservation, requested) = (self.reservation.insert(reservation), io.now());
         let locked = {
-            let locked = pin!(reservation.lock(io, &steps, hold, !self.uses_start_ts));
+            let locked = pin!(reservation.lock(io, &plan, hold, !self.uses_start_ts));
             match self
                 .turn
                 .as_ref()
-                .filter(|turn| steps.iter().flatten().next() == Some(&turn.key))
+                .filter(|turn| plan.steps.iter().flatten().next() == Some(&turn.key))
             {
                 Some(turn) => turn.keep_until(locked).await,
                 None => locked.await,
@@ -229,11 +229,11 @@ impl<'a> TxnAttempts<'a> {
             return true;
         }
         let key = self.client.shared.key_turns.key_for(&txn.buffer());
-        key.is_none_or(|key| self.enter(key))
+        key.is_none_or(|key| self.enter(key, txn.key_count() == 1))
     }
 
     /// Joins the queue of `key`. Returns whether the call has the turn.
-    fn enter(&mut self, key: Key) -> bool {
+    fn enter(&mut self, key: Key, is_only_key: bool) -> bool {
         // An attempt that has yielded does not show how long a commit takes.
         let commit = self.client.shared.commit_times.typical(&key, self.began);
         self.retries.note_duration(commit);
@@ -243,6 +243,7 @@ impl<'a> TxnAttempts<'a> {
             deadline: self.deadline,
             hold: self.retries.hold(),
             is_shared: self.retries.shares_turn(),
+            is_lone_write: self.retries.is_blind && is_only_key,
             can_follow: self.options.mode == Mode::Optimistic && !self.uses_start_ts,
         };
         let (turn, has_turn) = self.client.shared.key_turns.enter(self.io, key, claim);
@@ -275,6 +276,10 @@ impl<'a> TxnAttempts<'a> {
             Some(Error::WriteConflict(conflict)) => Some(conflict.key.clone()),
             _ => self.turn.as_ref().map(|turn| turn.key.clone()),
         };
+        if (self.approach, loss) == (Approach::Locking, LossReason::Locked) {
+            // It continues in the queue of the key that it could not lock.
+            self.turn = None;
+        }
         let next = self.retries.after(self.approach, loss);
         self.approach = next.approach;
         if let Some(cause) = cause {
@@ -312,7 +317,7 @@ impl<'a> TxnAttempts<'a> {
         });
         match key {
             _ if is_kept => {}
-            Some(key) => _ = self.enter(key),
+            Some(key) => _ = self.enter(key, self.keys.len() == 1),
             None => self.turn = None,
         }
     }
@@ -344,7 +349,10 @@ impl<'a> TxnAttempts<'a> {
                 late.last = turn.share_cause(late.last.take())
             }
             (Some(turn), Error::Undetermined(commit)) => {
-                _ = turn.share_cause(Some(commit.cause.clone()))
+                turn.share_cause(match &commit.cause {
+                    Error::DeadlineExceeded(late) => late.last.clone(),
+                    cause => Some(cause.clone()),
+                });
             }
             _ => {}
         }

@@ -84,7 +84,8 @@ impl TransactionClient {
     ///
     /// - `body` can run again without a conflict, because another call had the turn.
     /// - A turn and its locks block others for at most twice the call's longest attempt plus half a
-    ///   second, and never for more than a minute. Then all waiting calls go ahead.
+    ///   second, and never for more than a minute. Then all waiting calls go ahead. Up to 16
+    ///   calls of `put` share a turn, and further ones wait five seconds longer for those.
     /// - A call that has waited for a key sends no commit that is unlikely to end before the
     ///   timeout. So overload gives [`Error::DeadlineExceeded`], and rarely an undetermined commit.
     /// - If `body` calls [`start_timestamp`](Transaction::start_timestamp), it loses to every
@@ -167,9 +168,10 @@ impl TransactionClient {
     /// [statement](crate::FairLocking) has released are not checked: finish the statement before
     /// you return an error that depends on them.
     ///
-    /// After two calls have timed out waiting for the same first lock, calls with a timeout wait in
-    /// TiKV's queue of that key for half of their time, and then take it only if they find it free.
-    /// So under overload, the lock goes to calls that can still commit. This lasts for 20 timeouts.
+    /// After two calls have timed out waiting for the same first lock, the client's calls with a
+    /// timeout take turns to request it. Each waits in TiKV for half of its remaining time, and
+    /// then takes the key only if it finds it free. So under overload, the lock goes to calls that
+    /// can still commit. This ends once no call has timed out for 20 times the timeout.
     ///
     /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every
     /// value that the decisions of `body` depend on, such as whether an earlier call has done the

@@ -95,7 +95,8 @@ impl TxnCall<'_> {
         let (turn, _) = shared.lock_turns.enter(io, key.clone(), claim);
         if turn.wait(Some(began + wait.length()), None).await.is_err() {
             shared.overloaded_keys.insert(key, io.now(), wait.length());
-            // Otherwise one transaction may have held the lock all the time, and a request names it.
+            // Without a commit, one transaction may have held the lock all the time. A last request
+            // then lets the error name it.
             if shared.commit_times.has_commit_since(key, began) {
                 turn.wait(Some(deadline), None).await?;
             }

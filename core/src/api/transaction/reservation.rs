@@ -17,13 +17,16 @@ use futures_util::future::{AbortHandle, Abortable, select};
 use super::locking::LockResults;
 use super::{Mode, Transaction, TransactionOptions};
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, Instant, Key, Result, Timestamp, Why};
+use crate::base::{
+    BackoffKind, ConflictReason, Error, Instant, Key, Result, Timestamp, Why, WriteConflict,
+};
 use crate::call::{Call, CallOptions};
 use crate::commit::CommitInput;
 use crate::dispatch::ClientHandle;
 use crate::driver::Io;
 use crate::plant;
 use crate::task::{AbortOnDrop, sleep, until};
+use crate::txn::contention::LockPlan;
 use crate::txn::pessimistic::{LockOptions, TxnLocks};
 
 /// The TTL of the locks. After a crash they block others as long as those of an optimistic commit.
@@ -39,6 +42,8 @@ pub(crate) struct Reservation {
     /// The time at which the locks are removed, and the task that does so. The attempt itself may
     /// not be polled then.
     expiry: Option<(Instant, AbortOnDrop)>,
+    /// Whether the next lock call waits for other transactions.
+    may_wait: bool,
     /// The values of keys at the snapshot, as far as the lock requests have returned them.
     values: LockResults,
 }
@@ -72,6 +77,7 @@ impl Reservation {
         Reservation {
             holder,
             expiry: None,
+            may_wait: true,
             values: LockResults::new(),
         }
     }
@@ -85,15 +91,15 @@ impl Reservation {
     pub(crate) async fn lock(
         &mut self,
         io: &Io<'_>,
-        steps: &[Vec<Key>],
+        plan: &LockPlan,
         hold: Duration,
         prefetches: bool,
     ) -> Result<()> {
-        let Some((first, others)) = steps.split_first() else {
+        let Some((first, others)) = plan.steps.split_first() else {
             return Ok(());
         };
         let options = LockOptions {
-            return_values: steps.iter().map(Vec::len).sum::<usize>() <= VALUES_MAX,
+            return_values: plan.steps.iter().map(Vec::len).sum::<usize>() <= VALUES_MAX,
             ..LockOptions::default()
         };
         let mut values = {
@@ -107,6 +113,7 @@ impl Reservation {
                 .0?
         };
         self.expiry = Some((io.now() + hold, self.spawn_expiry(io, hold)));
+        self.may_wait = plan.waits_for_all;
         let version = self.reach_snapshot(io).await?;
         for keys in others {
             values.extend(self.request(io, keys, options).await?);
@@ -248,7 +255,8 @@ impl Reservation {
         }
     }
 
-    /// Locks keys, and waits for other transactions as long as an optimistic commit would.
+    /// Locks keys, and waits for other transactions as long as an optimistic commit would. If it
+    /// may not wait, their lock is a conflict.
     async fn wait_for_locks(
         &self,
         io: &Io<'_>,
@@ -256,6 +264,16 @@ impl Reservation {
         mut options: LockOptions,
     ) -> Result<LockResults> {
         let call_options = self.holder.options();
+        if !self.may_wait {
+            options.timeout = Duration::ZERO;
+            return match self.locks()?.lock(io, &call_options, keys, options).await {
+                Err(Error::Locked(lock)) => Err(Error::WriteConflict(Box::new(WriteConflict {
+                    reason: ConflictReason::Optimistic,
+                    ..WriteConflict::new(lock.key, self.holder.inner.start_ts, lock.held_by)
+                }))),
+                ended => ended,
+            };
+        }
         let mut call = Call::new(io, &call_options, budget::UNLIMITED);
         let own = self
             .holder

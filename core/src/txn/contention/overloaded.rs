@@ -30,6 +30,7 @@ impl OverloadedKeys {
             deadline: Some(now + deadline.since(now) / 2),
             hold: HOLD_MIN,
             is_shared: false,
+            is_lone_write: false,
             can_follow: true,
         }
     }

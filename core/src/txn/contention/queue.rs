@@ -21,6 +21,9 @@ pub(super) const HOLD_MIN: Duration = Duration::from_millis(500);
 /// sequence, and one that times out in its queue there is undetermined.
 const SHARED_MAX: usize = 16;
 
+/// The time after its limit for which a [lone write](Claim::is_lone_write) keeps its share.
+const LONE_WRITE_GRACE: Duration = Duration::from_secs(5);
+
 /// A call's request for a turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
@@ -31,6 +34,9 @@ pub(crate) struct Claim {
     pub(crate) hold: Duration,
     /// Whether it can share its turn with other such calls.
     pub(crate) is_shared: bool,
+    /// Whether it only writes this key. If it is slow, the key's queue in TiKV is probably long,
+    /// and further writes must not be released into it.
+    pub(crate) is_lone_write: bool,
     /// Whether it can follow another call into TiKV's queue, and commit after that call.
     pub(crate) can_follow: bool,
 }
@@ -82,6 +88,8 @@ struct Holder {
     id: u64,
     began: Instant,
     limit: Instant,
+    /// The time after `limit` for which shared calls still wait for it.
+    grace: Duration,
     position: Position,
 }
 
@@ -184,14 +192,14 @@ impl TurnQueue {
     /// Ends the turns that have exceeded their limit. If none is left, all waits end: the next
     /// calls may be stuck for the same reason, and their limits must not add up.
     pub(super) fn expire(&mut self, now: Instant, woken: &mut Vec<Waker>) {
-        self.holders.retain(|holder| now < holder.limit);
-        if !self.is_empty() {
-            return self.advance(now, woken);
+        self.holders
+            .retain(|holder| now < holder.limit + holder.grace);
+        if self.limit() <= Some(now) {
+            std::mem::take(&mut self.exclusive).release(woken);
         }
-        let ended = std::mem::take(self);
-        for Waiters { by_age, late } in [ended.exclusive, ended.shared] {
-            let all = by_age.into_values().chain(late.into_values());
-            woken.extend(all.filter_map(|waiter| waiter.waker));
+        match self.is_empty() {
+            true => std::mem::take(self).shared.release(woken),
+            false => self.advance(now, woken),
         }
     }
 
@@ -217,8 +225,10 @@ impl TurnQueue {
         if !self.is_shared || self.holders.len() >= SHARED_MAX {
             return None;
         }
-        // In TiKV, it may have to wait for each of the others.
-        let end = end + self.shortest_turn.unwrap_or_default() * self.holders.len() as u32;
+        // In TiKV, it may have to wait for each of the others, and the queue there may double.
+        let end = end
+            + self.last_turn
+            + self.shortest_turn.unwrap_or_default() * self.holders.len() as u32;
         let shared = self
             .shared
             .first(end)
@@ -242,6 +252,7 @@ impl TurnQueue {
             id,
             began: now,
             limit: now + claim.hold,
+            grace: LONE_WRITE_GRACE * u32::from(claim.is_lone_write && claim.is_shared),
             position,
         });
     }
@@ -285,6 +296,11 @@ impl Waiters {
         Some((first.id, first.claim))
     }
 
+    fn release(self, woken: &mut Vec<Waker>) {
+        let all = self.by_age.into_values().chain(self.late.into_values());
+        woken.extend(all.filter_map(|waiter| waiter.waker));
+    }
+
     fn find(&mut self, id: u64, claim: &Claim) -> Option<&mut Waiter> {
         let by_age = self.by_age.get_mut(&(claim.since, id));
         by_age.or_else(|| self.late.get_mut(&(claim.due(), id)))
@@ -311,6 +327,7 @@ mod tests {
             deadline: Some(Instant::from_millis(deadline)),
             hold: Duration::from_secs(1),
             is_shared,
+            is_lone_write: false,
             can_follow: true,
         }
     }
@@ -393,6 +410,27 @@ mod tests {
         );
         let limits = queue.holders.iter().map(|it| it.limit.as_millis());
         assert_eq!(Vec::from_iter(limits), [1_100, 2_100]);
+    }
+
+    #[test]
+    fn slow_lone_writes_release_other_writes_later() {
+        let lone = Claim {
+            is_lone_write: true,
+            ..claim((0, NEVER, true))
+        };
+        let (mut queue, reader) = (TurnQueue::default(), claim((0, NEVER, false)));
+        for (id, claim) in (0..17).map(|id| (id, lone)).chain([(17, reader)]) {
+            queue.enter(id, claim, Instant::ZERO, &mut Vec::new());
+        }
+        for (now, expected) in [
+            (999, [Position::Waiting; 2]),
+            (1_000, [Position::Waiting, Position::Released]),
+            (6_000, [Position::Released; 2]),
+        ] {
+            queue.expire(Instant::from_millis(now), &mut Vec::new());
+            let position = |(id, claim)| queue.position(id, claim, Waker::noop());
+            assert_eq!([(16, &lone), (17, &reader)].map(position), expected);
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::lock_plan::LockPlan;
 use super::queue::{HOLD_MIN, Position};
 use crate::base::Key;
 
@@ -13,9 +14,6 @@ const HOLD_MAX: Duration = Duration::from_secs(60);
 const CONFLICTS_MAX: u32 = 3;
 /// The limit of such a write if it has no timeout. `transact` has none.
 const BLIND_ATTEMPTS_MAX: u32 = 100;
-
-/// The most keys that are locked one after the other.
-const SINGLE_LOCKS_MAX: usize = 64;
 
 /// The longest attempt that lengthens a backoff.
 const BACKOFF_BASE_MAX: Duration = Duration::from_millis(20);
@@ -70,10 +68,8 @@ pub(crate) struct Retries {
     conflicts: u32,
     backoffs: u32,
     longest: Duration,
-    /// Whether an attempt with locks has exceeded its limit, or has met an error such as a
-    /// deadlock.
-    has_stalled: bool,
-    has_deadlocked: bool,
+    /// The attempts that have failed although they locked keys.
+    failed_lockings: u32,
 }
 
 impl Retries {
@@ -137,38 +133,23 @@ impl Retries {
         self.is_optimistic && approach != Approach::Unordered && !is_first_put
     }
 
-    /// The lock calls for these sorted keys, in order.
-    ///
-    /// The `busy` key comes first, so that no other is held during the longest wait; after a
-    /// deadlock, the lowest does. TiKV keeps a request's position in its queue only if it has one
-    /// key, so after a stall the others are locked singly too.
-    pub(crate) fn lock_steps(&self, keys: &[Key], busy: Option<&Key>) -> Vec<Vec<Key>> {
-        let busy = busy.filter(|key| !self.has_deadlocked && keys.binary_search(key).is_ok());
-        let first = busy.or(keys.first());
-        let mut keys = first
-            .into_iter()
-            .chain(keys.iter().filter(|key| Some(*key) != first))
-            .cloned();
-        let single = if self.has_stalled {
-            SINGLE_LOCKS_MAX
-        } else {
-            1
-        };
-        let mut steps = Vec::from_iter(keys.by_ref().take(single).map(|key| vec![key]));
-        steps.extend(Some(Vec::from_iter(keys)).filter(|rest| !rest.is_empty()));
-        steps
+    /// The way in which the call locks these sorted keys.
+    pub(crate) fn lock_plan(&self, keys: &[Key], busy: Option<&Key>) -> LockPlan {
+        LockPlan::new(keys, busy, self.failed_lockings)
     }
 
     /// Counts an attempt that did not commit.
     pub(crate) fn after(&mut self, approach: Approach, loss: LossReason) -> NextAttempt {
-        self.has_stalled |= loss == LossReason::Stalled;
-        self.has_deadlocked |= approach == Approach::Locking && loss == LossReason::Other;
+        self.failed_lockings = self
+            .failed_lockings
+            .saturating_add((approach == Approach::Locking).into());
         self.conflicts = self
             .conflicts
             .saturating_add((loss != LossReason::Yielded).into());
         let (approach, backs_off) = match (loss, approach) {
             (LossReason::Yielded, _) => (Approach::InTurn, false),
             (LossReason::Stalled, _) => (Approach::Unordered, false),
+            (LossReason::Locked, Approach::Locking) => (Approach::Locking, false),
             (_, Approach::Locking) => (Approach::Locking, true),
             (LossReason::Other, _) => (Approach::InTurn, true),
             _ if !self.is_optimistic => (Approach::InTurn, true),
@@ -213,6 +194,7 @@ mod tests {
             (true, InTurn, LossReason::Conflict, (Locking, false)),
             (true, InTurn, LossReason::Other, (InTurn, true)),
             (true, Locking, LossReason::Conflict, (Locking, true)),
+            (true, Locking, LossReason::Locked, (Locking, false)),
             (true, Locking, LossReason::Other, (Locking, true)),
             (true, Locking, LossReason::Stalled, (Unordered, false)),
             (false, InTurn, LossReason::Conflict, (InTurn, true)),
@@ -255,23 +237,6 @@ mod tests {
         for conflicts in 4..=100 {
             retries.after(Locking, LossReason::Conflict);
             assert_eq!(retries.is_exhausted(), conflicts == 100);
-        }
-    }
-
-    #[test]
-    fn the_order_of_locks_follows_the_last_failure() {
-        let keys = ["a", "b", "c"].map(Key::from);
-        for (loss, busy, expected) in [
-            (LossReason::Conflict, "b", "b ac"),
-            (LossReason::Conflict, "z", "a bc"),
-            (LossReason::Other, "b", "a bc"),
-            (LossReason::Stalled, "b", "b a c"),
-        ] {
-            let mut retries = Retries::new(false, true);
-            retries.after(Locking, loss);
-            let step = |step: &str| Vec::from_iter(step.bytes().map(|it| Key::from(vec![it])));
-            let expected = Vec::from_iter(expected.split(' ').map(step));
-            assert_eq!(retries.lock_steps(&keys, Some(&busy.into())), expected);
         }
     }
 

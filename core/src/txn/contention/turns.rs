@@ -111,7 +111,7 @@ impl KeyTurn<'_> {
                 return Ok(Position::Released);
             }
             // The next turn may have an earlier limit.
-            let check = earliest(limit, Some(now + HOLD_MIN));
+            let check = earliest(limit.filter(|at| now < *at), Some(now + HOLD_MIN));
             // With a constant interval, the timers of a long queue would be quadratic.
             let end = earliest(check.max(Some(now + now.since(entered) / 8)), deadline);
             let ended = poll_fn(|cx| {
@@ -137,9 +137,12 @@ impl KeyTurn<'_> {
     /// lock too, so they lose nothing by waiting.
     pub(crate) async fn keep_until<T>(&self, locked: impl Future<Output = Result<T>>) -> Result<T> {
         let keep = async {
+            let began = self.io.now();
             loop {
                 self.renew(self.claim.hold);
-                sleep(self.io, FOLLOW_INTERVAL, Why::Turn).await?;
+                let interval =
+                    (self.io.now().since(began) / 4).clamp(FOLLOW_INTERVAL, HOLD_MIN / 2);
+                sleep(self.io, interval, Why::Turn).await?;
                 let now = self.io.now();
                 self.with_queue(|queue, woken| queue.add_followers(self.id, now, woken));
             }

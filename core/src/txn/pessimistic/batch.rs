@@ -317,6 +317,8 @@ impl Locking<'_> {
                 if wait.is_over(call.now()) && attempts.newer >= NEWER_VERSIONS_MAX {
                     return Err(Error::WriteConflict(conflict));
                 }
+                // The responses to a call that does not wait are always early, and it has a limit.
+                backoff = backoff.filter(|_| !wait.is_over(call.now()));
                 Error::WriteConflict(conflict)
             }
             Blocker::Locks {

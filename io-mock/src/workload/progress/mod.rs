@@ -9,10 +9,12 @@
 //! | `operation` | the calls |
 //! | `situation` | the callers and the trouble that a seed draws |
 //! | `contention` | callers that make one call after the other |
+//! | `overlap` | transactions on several keys that partly overlap |
 //! | `overload` | calls that arrive faster than their key can be written |
 
 mod contention;
 mod operation;
+mod overlap;
 mod overload;
 mod situation;
 
@@ -51,7 +53,10 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
         clients.push(connect(&sim).await?);
     }
     match rng.below(5) {
-        0 => overload::run(&sim, &clients, rng).await?,
+        0 => {
+            overload::run(&sim, &clients, rng).await?;
+            overlap::run(&sim, &clients, rng).await?;
+        }
         _ => contention::run(&sim, &clients, rng).await?,
     }
     let check = sim.check();

@@ -106,3 +106,25 @@ fn a_long_queue_does_not_wait_for_a_round_of_slow_locks_for_each_call() {
         });
     }
 }
+
+#[test]
+fn transactions_that_overlap_do_not_block_each_other_in_chains() {
+    data_centre().run(async |sim| {
+        let all = clients(&sim, 4).await?;
+        slow_writes(&sim, ms(3));
+        let began = sim.now();
+        let callers = (0..32).map(async |index| {
+            let mut rng = sim.rng(&format!("caller {index}"));
+            for _ in 0..10 {
+                let keys = [(); 5].map(|()| format!("k{}", rng.below(100)));
+                let body = async |txn: Transaction| txn.batch_delete(keys.clone()).await;
+                all[index % 4].transact(body).await?;
+            }
+            Result::<()>::Ok(())
+        });
+        try_join_all(callers).await?;
+        // One after the other, they would take 1.3 s.
+        assert!(sim.now() - began < ms(500), "{:?}", sim.now() - began);
+        Ok(())
+    });
+}
