@@ -67,7 +67,7 @@ use crate::wire::{Command, Response, TikvRequest};
 ///
 /// # Errors
 ///
-/// - the region was not available within the budget, or refused;
+/// - the region was not available in time, or refused;
 /// - the destination does not fit the message, or the message would crash TiKV, as a timestamp in
 ///   the future or a request for TiFlash does: nothing was sent;
 /// - [`Error::Aborted`](crate::Error::Aborted) for `UnsafeDestroyRange` or a flashback outside

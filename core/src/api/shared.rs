@@ -19,6 +19,8 @@ pub(super) struct Shared {
     /// The turns of pessimistic calls to request the lock of an overloaded key.
     pub(super) lock_turns: KeyTurns,
     pub(super) commit_times: CommitTimes,
+    /// The commits that had waited for a lock, with the time for which they then held it.
+    pub(super) lock_times: CommitTimes,
     pub(super) overloaded_keys: OverloadedKeys,
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
@@ -35,6 +37,7 @@ impl Shared {
             key_turns: KeyTurns::default(),
             lock_turns: KeyTurns::default(),
             commit_times: CommitTimes::default(),
+            lock_times: CommitTimes::default(),
             overloaded_keys: OverloadedKeys::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),

@@ -229,6 +229,13 @@ impl PdClient {
         let admitted = self.admit(call, &command)?;
         let via = self.forwarder().filter(|_| is_forwarded(&command));
         let needs_leader = !is_served_by_any_member(&command);
+        let reads_etcd = matches!(
+            command,
+            Command::GetGcState(_)
+                | Command::GetGcSafePoint(_)
+                | Command::GetMetadata(_)
+                | Command::EtcdRange(_)
+        );
         let is_optional = is_missing_in_8_5(&command);
         let mut sent = self
             .send(call, leader, via.as_ref(), command, deadline)
@@ -275,9 +282,10 @@ impl PdClient {
                     }
                     return Err(Error::pd(name, message.clone()));
                 }
+                let is_etcd_slow = reads_etcd && call.now() >= deadline;
                 // The first error is more useful than that of the refresh, unless that is a
                 // mismatch, which is final.
-                match self.refresh_for(call).await {
+                match self.refresh_after_failure(call, is_etcd_slow).await {
                     Err(mismatch @ Error::ClusterIdMismatch { .. }) => Err(mismatch),
                     Ok(()) | Err(_) => Err(error),
                 }

@@ -31,7 +31,8 @@ impl PdClient {
         self.refresh_after(io, false).await
     }
 
-    /// `has_served`: a response has caused the refresh, so its failure shows no outage.
+    /// `has_served`: a response or a slow etcd has caused the refresh, so its failure shows no
+    /// outage.
     async fn refresh_after(self: &Arc<Self>, io: &Io<'_>, has_served: bool) -> Result<()> {
         let pd = self.clone();
         self.refreshes
@@ -56,8 +57,17 @@ impl PdClient {
         self: &'a Arc<Self>,
         call: &'a Call<'_>,
     ) -> BoxFuture<'a, Result<()>> {
+        self.refresh_after_failure(call, false)
+    }
+
+    /// As [`PdClient::refresh_for`]. `is_etcd_slow`: the failed request has timed out reading etcd.
+    pub(super) fn refresh_after_failure<'a>(
+        self: &'a Arc<Self>,
+        call: &'a Call<'_>,
+        is_etcd_slow: bool,
+    ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
-            let refresh = self.refresh(call.io());
+            let refresh = self.refresh_after(call.io(), is_etcd_slow);
             let refreshed = call.wait(Why::MemberRefresh, refresh).await;
             refreshed.map_err(|error| error.or_last(|| self.loss()))?
         })

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, Why, boxed};
-use crate::call::Call;
+use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::driver::Io;
 use crate::pd::{BRIEF_PD_TIMEOUT, is_lasting_refusal};
@@ -30,6 +30,9 @@ const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
 pub(crate) const AGE_WITHOUT_PD_MAX: Duration = Duration::from_secs(60);
 /// The time after a failed or slow request in which such a version does not wait for it at all.
 const FAILURE_MAX_AGE: Duration = Duration::from_secs(5);
+/// The factor for `pd.timeout` after a request has lasted that long. Otherwise an etcd that is
+/// slightly slower would block all reads of old snapshots.
+const OVERDUE_FACTOR: u32 = 4;
 const WAITING_FOR_PD: Why = Why::Backoff(BackoffKind::PdRpc);
 
 /// The work that relies on a check.
@@ -58,7 +61,9 @@ struct CachedSafePoint {
     /// The time of the request to PD.
     at: Option<Instant>,
     /// The end of the last request to PD, if it has failed or was slow.
-    failed_at: Option<Instant>,
+    failed_or_slow_at: Option<Instant>,
+    /// Whether the last request has lasted for `pd.timeout` or longer.
+    was_overdue: bool,
     /// The start of the request that is in flight.
     requested_at: Option<Instant>,
 }
@@ -70,7 +75,7 @@ impl CachedSafePoint {
 
     /// Whether a check does not wait for PD, because the last request has failed or was slow.
     fn skips_pd(self, now: Instant, is_young: bool) -> bool {
-        self.failed_at.is_some_and(|at| match is_young {
+        self.failed_or_slow_at.is_some_and(|at| match is_young {
             true => now.since(at) <= FAILURE_MAX_AGE,
             false => self.is_fresh(now, FRESH_WITHOUT_PD),
         })
@@ -188,7 +193,13 @@ impl SafePoint {
             .join(io, "load_safe_point", (), move |io| async move {
                 let at = io.now();
                 this.known.lock().requested_at = Some(at);
-                let mut call = Call::new(&io, &cluster.call_options, budget::UNLIMITED);
+                let mut options = CallOptions::clone(&cluster.call_options);
+                let timeout = options.config.pd.timeout;
+                if this.known.lock().was_overdue && !cluster.pd.is_lost() {
+                    Arc::make_mut(&mut options.config).pd.timeout =
+                        timeout.saturating_mul(OVERDUE_FACTOR);
+                }
+                let mut call = Call::new(&io, &options, budget::UNLIMITED);
                 let loaded = cluster.pd.gc_state_once(&mut call).await;
                 call.note(AdminMeasure::SafePointLoad {
                     is_ok: loaded.is_ok(),
@@ -196,7 +207,8 @@ impl SafePoint {
                 });
                 let mut known = this.known.lock();
                 let is_slow = io.now().since(at) > BRIEF_PD_TIMEOUT;
-                known.failed_at = (loaded.is_err() || is_slow).then(|| io.now());
+                known.failed_or_slow_at = (loaded.is_err() || is_slow).then(|| io.now());
+                known.was_overdue = io.now().since(at) >= timeout;
                 known.requested_at = None;
                 let loaded = loaded?.txn_safe_point;
                 // On PD 8.5 a collector can overwrite a higher value for a moment. But one in the

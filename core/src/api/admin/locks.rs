@@ -225,7 +225,7 @@ impl Locks {
     ///
     /// # Errors
     ///
-    /// The region of the primary was not available within the budget.
+    /// The region of the primary was not available in time.
     /// [`Error::InvalidArgument`](crate::Error::InvalidArgument): the lock is a shared one; pass
     /// the locks in its `shared_lock_infos`.
     ///
@@ -338,7 +338,7 @@ impl Locks {
     ///
     /// # Errors
     ///
-    /// A region was not available within the budget, the version is in the future, or a lock is a
+    /// A region was not available in time, the version is in the future, or a lock is a
     /// shared one, as for [`status`](Self::status).
     ///
     /// # Dropping the future
@@ -432,7 +432,7 @@ impl LockScan {
     ///
     /// # Errors
     ///
-    /// A region was not available within the budget. The call can be retried. The client's timeout
+    /// A region was not available in time. The call can be retried. The client's timeout
     /// applies to each page of locks.
     ///
     /// # Dropping the future
@@ -478,7 +478,7 @@ impl LockScan {
 ///
 /// # Errors
 ///
-/// A region was not available within the budget. The client's timeout applies to each page of
+/// A region was not available in time. The client's timeout applies to each page of
 /// locks, not to the whole range.
 ///
 /// # Dropping the future

@@ -32,7 +32,7 @@ use crate::dispatch::{ClientHandle, split_and_scatter};
 ///
 /// # Errors
 ///
-/// A region was not available within the budget, or PD did not respond. Some of the regions may be
+/// A region was not available in time, or PD did not respond. Some of the regions may be
 /// split then, and stay so. The client's timeout covers the split, the scattering and the wait. It
 /// is not an error if PD declines to scatter a region, such as a hot one. [`Error::KeyTooLarge`]: a
 /// key exceeds the limit; no region was split.

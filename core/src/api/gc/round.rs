@@ -104,7 +104,7 @@ impl Gc {
 ///
 /// # Errors
 ///
-/// PD did not respond, or a region was not available within the budget. The next round finishes the
+/// PD did not respond, or a region was not available in time. The next round finishes the
 /// work. [`Error::Pd`]: an earlier round has advanced the safe point further than `keep` allows.
 /// [`Error::Unsupported`], or [`Error::Pd`] from PD `master`: the round would need a safe point for
 /// one keyspace; see [`Gc`].

@@ -1,6 +1,8 @@
 //! The steps of `transact` around its closure: the wait for a turn, the locks and the commit.
 //! `txn::contention` makes the decisions.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +14,10 @@ use crate::base::{BackoffKind, Committed, Error, Instant, Key, Result, Why, boxe
 use crate::call::CallOptions;
 use crate::commit::Purpose;
 use crate::driver::Io;
-use crate::task::until;
-use crate::txn::contention::{Approach, Claim, KeyTurn, LossReason, Position, Retries};
+use crate::task::{sleep, until};
+use crate::txn::contention::{
+    Approach, Claim, GAP_PERIOD, GapStep, KeyTurn, LossReason, Position, Retries,
+};
 
 /// The state of one call across its attempts.
 pub(super) struct TxnAttempts<'a> {
@@ -24,6 +28,7 @@ pub(super) struct TxnAttempts<'a> {
     conflicts: Conflicts,
     retries: Retries,
     approach: Approach,
+    gap_step: GapStep,
     /// The call's position in queues.
     since: Instant,
     /// The start of the current attempt, or the time at which it got its locks.
@@ -76,6 +81,7 @@ impl<'a> TxnAttempts<'a> {
             conflicts: Conflicts::new(label, now),
             retries: Retries::new(is_blind, options.mode == Mode::Optimistic),
             approach: Approach::First,
+            gap_step: GapStep::default(),
             since: now,
             began: now,
             keys: Vec::new(),
@@ -95,11 +101,36 @@ impl<'a> TxnAttempts<'a> {
             if self.approach != Approach::Locking || self.keys.is_empty() {
                 return Ok(txn);
             }
-            match retryable(boxed(self.reserve(txn)).await)? {
-                Ok(txn) => return Ok(txn),
-                Err(lost) => boxed(self.prepare_next(lost)).await?,
+            match self.next_gap_step(&txn) {
+                GapStep::Lock => match retryable(boxed(self.reserve(txn)).await)? {
+                    Ok(txn) => return Ok(txn),
+                    Err(lost) => boxed(self.prepare_next(lost)).await?,
+                },
+                GapStep::TryUnlocked => {
+                    self.approach = Approach::InTurn;
+                    return Ok(txn);
+                }
+                GapStep::Wait(rest) => boxed(sleep(self.io, rest, Why::Turn)).await?,
             }
         }
+    }
+
+    /// Decides whether the attempt with this new transaction locks its keys.
+    fn next_gap_step(&mut self, txn: &Transaction) -> GapStep {
+        let (times, left) = (&self.client.shared.lock_times, self.time_left());
+        if !self.retries.can_use_locks(left) {
+            return GapStep::TryUnlocked;
+        }
+        // A closure that uses its start timestamp needs the gap itself.
+        let key = self.busy_key.as_ref().filter(|_| !self.uses_start_ts);
+        let waits = key.map_or(0, |key| times.count(key, self.io.now(), GAP_PERIOD));
+        self.gap_step = self.gap_step.next(txn.read_timestamp(), waits, left);
+        self.gap_step
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline
+            .map_or(Duration::MAX, |at| at.since(self.io.now()))
     }
 
     /// Locks the keys of the last attempt, and begins a transaction that reads their newest values.
@@ -114,7 +145,7 @@ impl<'a> TxnAttempts<'a> {
         let plan = self.retries.lock_plan(&self.keys, self.busy_key.as_ref());
         let (reservation, requested) = (self.reservation.insert(reservation), io.now());
         let locked = {
-            let locked = pin!(reservation.lock(io, &plan, hold, !self.uses_start_ts));
+            let locked = pin!(reservation.lock(io, &plan, hold));
             match self
                 .turn
                 .as_ref()
@@ -152,7 +183,7 @@ impl<'a> TxnAttempts<'a> {
     /// Commits the transaction of a closure that has succeeded, if the call has the turn.
     pub(super) async fn commit(&mut self, txn: &Transaction) -> Result<Result<Committed, Lost>> {
         let (now, keys) = (self.io.now(), txn.key_count());
-        self.retries.note_duration(now.since(self.began));
+        self.retries.note_run(now.since(self.began));
         // The closure may rely on one timestamp being both its snapshot and its id in TiKV.
         self.uses_start_ts |= txn.is_start_ts_read();
         if txn.is_start_ts_read()
@@ -175,15 +206,7 @@ impl<'a> TxnAttempts<'a> {
             && !times.fits(key, self.io.began(), now, deadline)
         {
             self.note_late_lock(txn, key);
-            txn.abandon();
-            (self.reservation, self.turn) = (None, None);
-            return boxed(until(
-                self.io,
-                self.deadline,
-                Why::Turn,
-                std::future::pending(),
-            ))
-            .await;
+            return Err(boxed(self.time_out(txn)).await);
         }
         // A commit with limits of its own applies them to the wait for a lock.
         let own = txn.options();
@@ -197,21 +220,48 @@ impl<'a> TxnAttempts<'a> {
         };
         let ended = txn.end(Purpose::Commit, None, contention).await;
         if let Some(key) = &busy_key {
-            let end = self.io.now();
-            match &ended {
-                Ok(_) => times.record(key, end, end.since(now)),
-                Err(error) if error.is_undetermined() => {
-                    // It would have taken longer.
-                    times.record(key, end, end.since(now).max(times.typical(key, end)));
-                    self.note_late_lock(txn, key);
-                }
-                Err(_) => {}
-            }
+            self.record_commit(txn, key, now, &ended);
         }
         if let Some(turn) = &mut self.turn {
             turn.has_succeeded = ended.is_ok() && keys > 0;
         }
         retryable(ended.map(Ok))
+    }
+
+    /// Leaves the keys to others, and fails at the deadline. A caller that repeats failed calls
+    /// would add to the overload if this failed sooner.
+    async fn time_out(&mut self, txn: &Transaction) -> Error {
+        txn.abandon();
+        (self.reservation, self.turn) = (None, None);
+        let Err(timeout) = until(self.io, self.deadline, Why::Turn, pending::<Infallible>()).await;
+        timeout
+    }
+
+    /// Records the times of a commit of a busy key that was `sent` then.
+    fn record_commit(
+        &self,
+        txn: &Transaction,
+        key: &Key,
+        sent: Instant,
+        ended: &Result<Committed>,
+    ) {
+        let (shared, now) = (&self.client.shared, self.io.now());
+        let (times, took) = (&shared.commit_times, now.since(sent));
+        match ended {
+            Ok(_) => {
+                times.record(key, now, took);
+                let reserved = self.reservation.as_ref().filter(|it| it.has_newer_commit());
+                if let Some(locked) = txn.first_locked_at().or(reserved.map(|_| self.began)) {
+                    shared.lock_times.record(key, now, now.since(locked));
+                }
+            }
+            Err(error) if error.is_undetermined() => {
+                // It would have taken longer.
+                times.record(key, now, took.max(times.typical(key, now)));
+                self.note_late_lock(txn, key);
+            }
+            Err(_) => {}
+        }
     }
 
     /// Counts a pessimistic lock that came too late for the commit like a timeout in its queue.
@@ -247,6 +297,7 @@ impl<'a> TxnAttempts<'a> {
             can_follow: self.options.mode == Mode::Optimistic && !self.uses_start_ts,
         };
         let (turn, has_turn) = self.client.shared.key_turns.enter(self.io, key, claim);
+        self.retries.is_urgent = claim.is_lone_write && self.deadline.is_some() && turn.is_alone();
         self.turn = Some(turn);
         has_turn
     }
@@ -280,7 +331,7 @@ impl<'a> TxnAttempts<'a> {
             // It continues in the queue of the key that it could not lock.
             self.turn = None;
         }
-        let next = self.retries.after(self.approach, loss);
+        let next = self.retries.after(self.approach, loss, self.time_left());
         self.approach = next.approach;
         if let Some(cause) = cause {
             if self.deadline.is_none() && self.retries.is_exhausted() {

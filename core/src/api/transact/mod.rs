@@ -88,8 +88,11 @@ impl TransactionClient {
     ///   calls of `put` share a turn, and further ones wait five seconds longer for those.
     /// - A call that has waited for a key sends no commit that is unlikely to end before the
     ///   timeout. So overload gives [`Error::DeadlineExceeded`], and rarely an undetermined commit.
+    /// - Clients that keep a key locked between them request no lock in the first 150 ms of each
+    ///   second, unless a timeout is near. If their queue in TiKV drains in that gap, optimistic
+    ///   transactions from [`begin`](Self::begin) can commit.
     /// - If `body` calls [`start_timestamp`](Transaction::start_timestamp), it loses to every
-    ///   commit after that timestamp, and starves on a key that other clients keep locked. Use
+    ///   commit after that timestamp, and so may have to wait for several such gaps. Use
     ///   [`read_timestamp`](Transaction::read_timestamp) for its snapshot, which need not be
     ///   unique, and [`current_timestamp`](Self::current_timestamp) for an id. Or choose a
     ///   [pessimistic](Self::transact_with) transaction.
@@ -169,7 +172,7 @@ impl TransactionClient {
     /// you return an error that depends on them.
     ///
     /// After two calls have timed out waiting for the same first lock, the client's calls with a
-    /// timeout take turns to request it. Each waits in TiKV for half of its remaining time, and
+    /// timeout take turns to request it. Each waits in TiKV only while its work still fits, and
     /// then takes the key only if it finds it free. So under overload, the lock goes to calls that
     /// can still commit. This ends once no call has timed out for 20 times the timeout.
     ///

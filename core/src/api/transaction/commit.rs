@@ -292,9 +292,9 @@ impl Transaction {
 
     /// Discards the writes, and waits until the transaction's locks are removed.
     ///
-    /// The wait ends at the transaction's timeout, or after `txn.lock_ttl` without progress. Locks
-    /// that cannot be removed expire, and are no error:
-    /// [`rollback_checked`](Self::rollback_checked) reports them.
+    /// The wait ends at the transaction's timeout, or after `txn.lock_ttl` without progress; a
+    /// dropped lock call that hangs can double that. Locks that cannot be removed expire, and are
+    /// no error: [`rollback_checked`](Self::rollback_checked) reports them.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::call::TxnCall;
 use super::locking::LockResults;
@@ -39,13 +40,15 @@ impl TxnCall<'_> {
         let lock =
             |timeout| locks.lock(io, &self.options, keys, LockOptions { timeout, ..options });
         let wait = LockWait::new(called, options.timeout, Some(deadline));
+        let held = self.txn.inner.shared.lock_times.typical(first, called);
         let turn = match overloaded.contains(first, called) {
-            true => Some(self.wait_for_lock_turn(first, wait, deadline).await?),
+            true => Some(self.wait_for_lock_turn(first, wait, deadline, held).await?),
             false => None,
         };
         let (began, mut goes_last) = (io.now(), false);
-        let whole = (called + wait.length()).since(began);
-        let request = pin!(lock(whole / 2));
+        let last = called + wait.length();
+        let leaves = OverloadedKeys::end_of_wait(began, deadline, held).min(last);
+        let request = pin!(lock(leaves.since(began)));
         let mut locked = match &turn {
             Some(turn) if keys.len() == 1 => turn.keep_until(request).await,
             _ => request.await,
@@ -54,7 +57,7 @@ impl TxnCall<'_> {
             turn.has_succeeded = locked.is_ok();
         }
         // TiKV orders its queue by start timestamp, so a new request gets the same position.
-        for end in [5, 6, 7, 8].map(|eighths| began + whole / 8 * eighths) {
+        for end in [1, 2, 3, 4].map(|quarters| leaves + last.since(leaves) * quarters / 4) {
             if !matches!(locked, Err(Error::Locked(_))) || io.now() >= end {
                 continue;
             }
@@ -69,7 +72,7 @@ impl TxnCall<'_> {
             }
             match lock(end.since(io.now())).await {
                 // The last response has named the lock.
-                Err(Error::DeadlineExceeded(_)) if end == began + whole / 8 * 8 => {}
+                Err(Error::DeadlineExceeded(_)) if end == last => {}
                 ended => locked = ended,
             }
         }
@@ -80,6 +83,9 @@ impl TxnCall<'_> {
             }
             return Err(held.after_waiting(waited));
         }
+        if locked.is_ok() {
+            _ = self.txn.inner.first_locked_at.set(io.now());
+        }
         locked
     }
 
@@ -89,15 +95,16 @@ impl TxnCall<'_> {
         key: &Key,
         wait: LockWait,
         deadline: Instant,
+        held: Duration,
     ) -> Result<KeyTurn<'_>> {
         let (io, shared, began) = (self.io, &self.txn.inner.shared, self.io.now());
-        let claim = OverloadedKeys::claim(began, deadline);
+        let claim = OverloadedKeys::claim(began, deadline, held);
         let (turn, _) = shared.lock_turns.enter(io, key.clone(), claim);
         if turn.wait(Some(began + wait.length()), None).await.is_err() {
             shared.overloaded_keys.insert(key, io.now(), wait.length());
             // Without a commit, one transaction may have held the lock all the time. A last request
             // then lets the error name it.
-            if shared.commit_times.has_commit_since(key, began) {
+            if shared.commit_times.count(key, io.now(), wait.length()) > 0 {
                 turn.wait(Some(deadline), None).await?;
             }
         }

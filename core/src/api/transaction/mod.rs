@@ -45,8 +45,8 @@ mod skip_locked;
 mod written;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 pub(super) use self::commit::Contention;
@@ -174,6 +174,8 @@ struct TransactionInner {
     reads: Mutex<ReadState>,
     buffer: Arc<Mutex<MemBuffer>>,
     began: Instant,
+    /// The time at which a pessimistic `transact` with a timeout got its first lock.
+    first_locked_at: OnceLock<Instant>,
     call_options: Mutex<Arc<CallOptions>>,
     /// Locked before `call_options`, if both are.
     options: Mutex<TransactionOptions>,
@@ -216,6 +218,7 @@ impl Transaction {
         let inner = TransactionInner {
             written,
             began,
+            first_locked_at: OnceLock::new(),
             driver,
             shared,
             start_ts,
@@ -277,6 +280,10 @@ impl Transaction {
     /// Whether its pessimistic locks have found a commit after its start.
     pub(super) fn has_newer_commit(&self) -> bool {
         self.for_update_timestamp() > self.inner.start_ts
+    }
+
+    pub(super) fn first_locked_at(&self) -> Option<Instant> {
+        self.inner.first_locked_at.get().copied()
     }
 
     /// The first key that a pessimistic transaction has locked.

@@ -6,13 +6,11 @@
 //! other keys at the same timestamp. The conflicts are those of an optimistic transaction that
 //! began at that snapshot.
 
-use std::future::pending;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable, select};
+use futures_util::future::{AbortHandle, Abortable};
 
 use super::locking::LockResults;
 use super::{Mode, Transaction, TransactionOptions};
@@ -33,8 +31,6 @@ use crate::txn::pessimistic::{LockOptions, TxnLocks};
 const LOCK_TTL: Duration = Duration::from_secs(3);
 /// The most keys whose values the lock requests return, so that the closure need not read them.
 const VALUES_MAX: usize = 16;
-/// The most timestamps that are fetched during the wait for a lock.
-const PREFETCHES_MAX: u32 = 16;
 
 /// The locks of one attempt. Dropping it removes them, unless a commit has taken them over.
 pub(crate) struct Reservation {
@@ -83,7 +79,7 @@ impl Reservation {
     }
 
     /// Locks the keys of each step. All locks [expire](Self::has_expired) `hold` after the first is
-    /// taken. `prefetches`: the attempt goes on even after the commit of a previous holder.
+    /// taken.
     ///
     /// # Errors
     ///
@@ -93,7 +89,6 @@ impl Reservation {
         io: &Io<'_>,
         plan: &LockPlan,
         hold: Duration,
-        prefetches: bool,
     ) -> Result<()> {
         let Some((first, others)) = plan.steps.split_first() else {
             return Ok(());
@@ -105,12 +100,7 @@ impl Reservation {
         let mut values = {
             // The lock may be granted while this is not polled.
             let _expiry = self.spawn_expiry(io, hold);
-            let count = if prefetches { PREFETCHES_MAX } else { 0 };
-            let locked = pin!(self.request(io, first, options));
-            select(locked, pin!(self.prefetch_timestamps(io, count)))
-                .await
-                .factor_first()
-                .0?
+            self.request(io, first, options).await?
         };
         self.expiry = Some((io.now() + hold, self.spawn_expiry(io, hold)));
         self.may_wait = plan.waits_for_all;
@@ -140,20 +130,6 @@ impl Reservation {
             let _ = Abortable::new(expiry, registration).await;
         });
         AbortOnDrop(abort)
-    }
-
-    /// Fetches timestamps one after the other, and never returns. The last one before the lock is
-    /// granted is normally above the previous holder's commit, which saves
-    /// [`reach_snapshot`](Self::reach_snapshot) a round trip while other clients wait.
-    async fn prefetch_timestamps<T>(&self, io: &Io<'_>, count: u32) -> T {
-        let (call_options, cluster) = (self.holder.options(), &self.holder.inner.shared.cluster);
-        let mut call = Call::new(io, &call_options, budget::TSO_MS);
-        for _ in 0..count {
-            if cluster.oracle.timestamp(&mut call).await.is_err() {
-                break;
-            }
-        }
-        pending().await
     }
 
     /// Returns the holder's `for_update_ts` once PD has reached it. A store may have calculated it,

@@ -10,7 +10,7 @@ use crate::base::{Instant, Key, Mutex};
 use crate::txn::unattended::copy_key;
 
 /// The number of commits that are remembered, and for how long.
-const COMMITS_MAX: usize = 32;
+const COMMITS_MAX: usize = 64;
 const AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A client's latest commits of contended keys, newest first, with their end and their duration.
@@ -24,11 +24,13 @@ impl CommitTimes {
         times.push_front((copy_key(key), now, took));
     }
 
-    pub(crate) fn has_commit_since(&self, key: &Key, since: Instant) -> bool {
+    /// The number of the key's commits that have ended within `period` before `now`.
+    pub(crate) fn count(&self, key: &Key, now: Instant, period: Duration) -> usize {
         let times = self.0.lock();
-        times
+        let recent = times
             .iter()
-            .any(|(other, end, _)| other == key && *end > since)
+            .take_while(|(_, end, _)| now.since(*end) < period);
+        recent.filter(|(other, ..)| other == key).count()
     }
 
     /// The median duration of the key's last three commits; zero without a recent one.

@@ -2,8 +2,8 @@
 //!
 //! TiKV gives a lock to the oldest waiter, which under overload has no time left to commit. So once
 //! two calls have timed out in the queue of a key, a client's calls enter it one at a time, and
-//! wait there for only half of their time. After that they go last: they take the key if they find
-//! it free. Most calls that time out then send no request.
+//! wait there only while their work and their commit still fit. After that they go last: they take
+//! the key if they find it free. Most calls that time out then send no request.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,12 +22,21 @@ const WAITS_REMEMBERED: u32 = 20;
 pub(crate) struct OverloadedKeys(Mutex<VecDeque<(Key, Instant, bool)>>);
 
 impl OverloadedKeys {
-    /// The claim of a call for its turn to enter TiKV's queue. The second half of its time is left
-    /// for its work and its commit.
-    pub(crate) fn claim(now: Instant, deadline: Instant) -> Claim {
+    /// The time after which a call no longer waits in TiKV, if calls typically hold the lock for
+    /// `held`. That is at least half of its time, and exactly half if `held` is zero, or unknown.
+    pub(crate) fn end_of_wait(now: Instant, deadline: Instant, held: Duration) -> Instant {
+        let left = deadline.since(now);
+        match held.is_zero() {
+            true => now + left / 2,
+            false => now + left.saturating_sub(held / 2 * 3).max(left / 2),
+        }
+    }
+
+    /// The claim of a call for its turn to enter TiKV's queue.
+    pub(crate) fn claim(now: Instant, deadline: Instant, held: Duration) -> Claim {
         Claim {
             since: now,
-            deadline: Some(now + deadline.since(now) / 2),
+            deadline: Some(Self::end_of_wait(now, deadline, held)),
             hold: HOLD_MIN,
             is_shared: false,
             is_lone_write: false,
@@ -56,6 +65,15 @@ impl OverloadedKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_call_waits_while_its_work_fits() {
+        for (held_ms, end_ms) in [(0, 500), (10, 985), (100, 850), (400, 500), (5_000, 500)] {
+            let (deadline, held) = (Instant::from_millis(1_000), Duration::from_millis(held_ms));
+            let end = OverloadedKeys::end_of_wait(Instant::ZERO, deadline, held);
+            assert_eq!(end, Instant::from_millis(end_ms), "{held_ms} ms");
+        }
+    }
 
     #[test]
     fn a_second_timeout_marks_its_key_for_a_while() {

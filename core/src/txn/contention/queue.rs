@@ -1,7 +1,7 @@
 //! The queue of one key: decides which calls have the turn. No I/O, no clock.
 //!
 //! Writes that read nothing rarely conflict with each other, so they share a turn. They are short,
-//! and so also go ahead of older calls, for at most half of the key's time.
+//! and so also go ahead of older calls, for at most half of the key's time or of its turns.
 //!
 //! A call that waits for the key's lock is its client's only request in TiKV's queue. If that queue
 //! is slow, the next calls follow it there. Otherwise each would wait for a whole round of it.
@@ -24,6 +24,9 @@ const SHARED_MAX: usize = 16;
 /// The time after its limit for which a [lone write](Claim::is_lone_write) keeps its share.
 const LONE_WRITE_GRACE: Duration = Duration::from_secs(5);
 
+/// Younger calls do not follow. Followers lengthen TiKV's queue for the calls of all other clients.
+const FOLLOWER_AGE_MIN: Duration = Duration::from_secs(1);
+
 /// A call's request for a turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
@@ -43,9 +46,10 @@ pub(crate) struct Claim {
 
 impl Claim {
     /// The time by which its turn should be over. A tenth of the timeout is left for a turn that
-    /// is slower than the last one.
+    /// is slower than the last one, and three tenths for a shared one, which also waits in TiKV.
     fn due(&self) -> Instant {
-        let due = |deadline: Instant| self.since + deadline.since(self.since) / 10 * 9;
+        let tenths = if self.is_shared { 7 } else { 9 };
+        let due = |deadline: Instant| self.since + deadline.since(self.since) / 10 * tenths;
         self.deadline.map_or(Instant::FAR_FUTURE, due)
     }
 }
@@ -72,6 +76,8 @@ pub(super) struct TurnQueue {
     pub(super) began: Instant,
     /// The time from which a shared turn goes ahead of older calls.
     shared_from: Instant,
+    /// The number of calls by which a shared turn stays below `SHARED_MAX`.
+    unused_shares: usize,
     exclusive: Waiters,
     shared: Waiters,
     /// The duration of the last turn that committed, or of a longer one since.
@@ -96,6 +102,12 @@ struct Holder {
 impl TurnQueue {
     pub(super) fn is_empty(&self) -> bool {
         self.holders.is_empty()
+    }
+
+    /// Whether one call has the turn, and none is waiting.
+    pub(super) fn has_one_call(&self) -> bool {
+        let is_empty = |it: &Waiters| it.by_age.is_empty() && it.late.is_empty();
+        self.holders.len() == 1 && is_empty(&self.exclusive) && is_empty(&self.shared)
     }
 
     /// The time at which the current turn exceeds its limit.
@@ -144,7 +156,11 @@ impl TurnQueue {
         for before in calls..(calls * 2).min(SHARED_MAX) {
             let end = now + turn * (before as u32 + 1);
             match self.exclusive.first(now + self.last_turn) {
-                Some((id, claim)) if claim.can_follow && claim.due() >= end => {
+                Some((id, claim))
+                    if claim.can_follow
+                        && now >= claim.since + FOLLOWER_AGE_MIN
+                        && claim.due() >= end =>
+                {
                     self.grant(id, &claim, now, woken);
                 }
                 _ => return,
@@ -181,12 +197,25 @@ impl TurnQueue {
                 }
             }
             if self.is_shared {
+                self.adjust_shares(claim, took);
                 self.shared_from = now + now.since(self.began).max(HOLD_MIN);
             }
         } else {
             self.waiters(claim.is_shared).remove(id, claim);
         }
         self.advance(now, woken);
+    }
+
+    /// Keeps the wait of writes in TiKV near an eighth of their timeout, however many clients send
+    /// them. A slower write is not replaced, and a quicker one makes room for one more.
+    fn adjust_shares(&mut self, claim: &Claim, took: Duration) {
+        let queued = took.saturating_sub(self.shortest_turn.unwrap_or_default());
+        self.unused_shares = match claim.deadline {
+            Some(deadline) if queued > deadline.since(claim.since) / 8 => {
+                SHARED_MAX - self.holders.len().max(1)
+            }
+            _ => self.unused_shares.saturating_sub(1),
+        };
     }
 
     /// Ends the turns that have exceeded their limit. If none is left, all waits end: the next
@@ -218,17 +247,16 @@ impl TurnQueue {
                 .into_iter()
                 .chain(self.shared.first(end))
                 .min_by_key(|(_, claim)| {
-                    let goes_ahead = claim.is_shared && now >= self.shared_from;
+                    let is_last_chance = !self.is_shared && claim.due() < end + self.last_turn * 2;
+                    let goes_ahead = claim.is_shared && (now >= self.shared_from || is_last_chance);
                     (claim.due() < end, !goes_ahead, claim.since)
                 });
         }
-        if !self.is_shared || self.holders.len() >= SHARED_MAX {
+        if !self.is_shared || self.holders.len() + self.unused_shares >= SHARED_MAX {
             return None;
         }
-        // In TiKV, it may have to wait for each of the others, and the queue there may double.
-        let end = end
-            + self.last_turn
-            + self.shortest_turn.unwrap_or_default() * self.holders.len() as u32;
+        // In TiKV, it may have to wait for each of the others.
+        let end = end + self.shortest_turn.unwrap_or_default() * self.holders.len() as u32;
         let shared = self
             .shared
             .first(end)
@@ -383,13 +411,13 @@ mod tests {
     #[test]
     fn followers_double_while_they_have_time() {
         for (deadline, leader, expected) in [
-            (NEVER, 0, [2, 4, 8, 16, 16]),
-            (600, 0, [2, 3, 3, 3, 3]),
-            (250, 0, [1; 5]),
-            (NEVER, 1, [1; 5]),
+            (NEVER, 0, [1, 2, 4, 8, 16, 16]),
+            (4_500, 0, [1, 2, 3, 3, 3, 3]),
+            (3_000, 0, [1; 6]),
+            (NEVER, 1, [1; 6]),
         ] {
             let mut queue = queue_of(&[(0, deadline, false); 40]);
-            let sizes = [150, 200, 250, 300, 350].map(|now| {
+            let sizes = [950, 1_000, 1_050, 1_100, 1_150, 1_200].map(|now| {
                 queue.add_followers(leader, Instant::from_millis(now), &mut Vec::new());
                 queue.holders.len()
             });
@@ -430,6 +458,28 @@ mod tests {
             queue.expire(Instant::from_millis(now), &mut Vec::new());
             let position = |(id, claim)| queue.position(id, claim, Waker::noop());
             assert_eq!([(16, &lone), (17, &reader)].map(position), expected);
+        }
+    }
+
+    #[test]
+    fn a_write_that_has_queued_for_long_is_not_replaced() {
+        let call = (0, 1_600, true);
+        let mut queue = queue_of(&[call; 40]);
+        for (id, now, calls) in [
+            (0, 110, 16),
+            (1, 310, 16),
+            (2, 311, 15),
+            (3, 312, 14),
+            (17, 320, 15),
+        ] {
+            queue.leave(
+                id,
+                &claim(call),
+                true,
+                Instant::from_millis(now),
+                &mut Vec::new(),
+            );
+            assert_eq!(queue.holders.len(), calls, "{now} ms");
         }
     }
 

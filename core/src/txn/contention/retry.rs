@@ -15,6 +15,9 @@ const CONFLICTS_MAX: u32 = 3;
 /// The limit of such a write if it has no timeout. `transact` has none.
 const BLIND_ATTEMPTS_MAX: u32 = 100;
 
+/// A call that loses to a lock after an attempt of this length does not try again without locks.
+const SLOW_ATTEMPT: Duration = Duration::from_millis(100);
+
 /// The longest attempt that lengthens a backoff.
 const BACKOFF_BASE_MAX: Duration = Duration::from_millis(20);
 /// The number of backoffs before the window grows.
@@ -68,6 +71,11 @@ pub(crate) struct Retries {
     conflicts: u32,
     backoffs: u32,
     longest: Duration,
+    /// The shortest time from the start of an attempt to that of its commit.
+    shortest_run: Option<Duration>,
+    /// Whether it is a write with a timeout, and its client's only one of the key. Such a write
+    /// locks as soon as it meets a lock. If many did, they would no longer run together.
+    pub(crate) is_urgent: bool,
     /// The attempts that have failed although they locked keys.
     failed_lockings: u32,
 }
@@ -84,6 +92,18 @@ impl Retries {
     /// Notes that an attempt has lasted at least this long.
     pub(crate) fn note_duration(&mut self, took: Duration) {
         self.longest = self.longest.max(took);
+    }
+
+    /// Notes that an attempt was ready to commit after this time.
+    pub(crate) fn note_run(&mut self, took: Duration) {
+        self.note_duration(took);
+        self.shortest_run = Some(self.shortest_run.unwrap_or(took).min(took));
+    }
+
+    /// Whether an attempt can end in the time that is `left`, and before its locks expire.
+    /// Otherwise they would block others in vain.
+    pub(crate) fn can_use_locks(&self, left: Duration) -> bool {
+        self.shortest_run < Some(left.min(HOLD_MAX))
     }
 
     /// The longest time for which the call's turn or its locks make others wait. An attempt that
@@ -129,7 +149,7 @@ impl Retries {
     /// A polling commit never gets a key for which other transactions wait in TiKV. It also keeps
     /// its other keys locked, and TiKV does not detect a deadlock with it.
     pub(crate) fn yields_to_locks(&self, approach: Approach, keys: u64) -> bool {
-        let is_first_put = self.is_blind && self.conflicts == 0 && keys == 1;
+        let is_first_put = self.is_blind && !self.is_urgent && self.conflicts == 0 && keys == 1;
         self.is_optimistic && approach != Approach::Unordered && !is_first_put
     }
 
@@ -138,14 +158,23 @@ impl Retries {
         LockPlan::new(keys, busy, self.failed_lockings)
     }
 
-    /// Counts an attempt that did not commit.
-    pub(crate) fn after(&mut self, approach: Approach, loss: LossReason) -> NextAttempt {
+    /// Counts an attempt that did not commit. `left` is the time until the call's deadline.
+    pub(crate) fn after(
+        &mut self,
+        approach: Approach,
+        loss: LossReason,
+        left: Duration,
+    ) -> NextAttempt {
         self.failed_lockings = self
             .failed_lockings
             .saturating_add((approach == Approach::Locking).into());
         self.conflicts = self
             .conflicts
             .saturating_add((loss != LossReason::Yielded).into());
+        if (self.is_urgent || self.longest >= SLOW_ATTEMPT) && loss == LossReason::Locked {
+            self.conflicts = self.conflicts.max(CONFLICTS_MAX);
+        }
+        let is_last_chance = self.shortest_run.is_some_and(|run| run > left / 3);
         let (approach, backs_off) = match (loss, approach) {
             (LossReason::Yielded, _) => (Approach::InTurn, false),
             (LossReason::Stalled, _) => (Approach::Unordered, false),
@@ -155,6 +184,7 @@ impl Retries {
             _ if !self.is_optimistic => (Approach::InTurn, true),
             _ if self.has_lost_often() => (Approach::Locking, false),
             _ if self.is_blind => (Approach::InTurn, false),
+            _ if is_last_chance => (Approach::Locking, false),
             (_, Approach::InTurn) | (LossReason::Locked, Approach::First) => {
                 (Approach::Locking, false)
             }
@@ -199,7 +229,7 @@ mod tests {
             (true, Locking, LossReason::Stalled, (Unordered, false)),
             (false, InTurn, LossReason::Conflict, (InTurn, true)),
         ] {
-            let next = Retries::new(false, is_optimistic).after(approach, loss);
+            let next = Retries::new(false, is_optimistic).after(approach, loss, Duration::MAX);
             let found = (next.approach, next.backoff.is_some());
             assert_eq!(found, expected, "{approach:?}, {loss:?}");
         }
@@ -227,16 +257,51 @@ mod tests {
     #[test]
     fn a_blind_write_shares_its_first_turns_and_has_a_limit() {
         let mut retries = Retries::new(true, true);
-        retries.after(First, LossReason::Yielded);
+        retries.after(First, LossReason::Yielded, Duration::MAX);
         assert!(!retries.yields_to_locks(InTurn, 1) && retries.yields_to_locks(InTurn, 2));
         for expected in [(InTurn, true), (InTurn, true), (Locking, false)] {
-            let next = retries.after(InTurn, LossReason::Conflict);
+            let next = retries.after(InTurn, LossReason::Conflict, Duration::MAX);
             assert_eq!((next.approach, retries.shares_turn()), expected);
         }
         assert!(retries.yields_to_locks(InTurn, 1) && !retries.yields_to_locks(Unordered, 2));
         for conflicts in 4..=100 {
-            retries.after(Locking, LossReason::Conflict);
+            retries.after(Locking, LossReason::Conflict, Duration::MAX);
             assert_eq!(retries.is_exhausted(), conflicts == 100);
+        }
+    }
+
+    #[test]
+    fn a_long_closure_locks_for_its_last_chance_but_not_in_vain() {
+        for (run, left, approach, locks) in [
+            (2, 6, InTurn, true),
+            (2, 5, Locking, true),
+            (2, 2, Locking, false),
+            (60, 600, InTurn, false),
+        ] {
+            let (mut retries, left) = (Retries::new(false, true), Duration::from_secs(left));
+            retries.note_run(Duration::from_secs(run));
+            let next = retries.after(First, LossReason::Conflict, left);
+            assert_eq!(
+                (next.approach, retries.can_use_locks(left)),
+                (approach, locks)
+            );
+        }
+    }
+
+    #[test]
+    fn an_urgent_or_slow_write_locks_once_it_has_met_a_lock() {
+        for (is_urgent, took_ms, loss, expected) in [
+            (false, 99, LossReason::Locked, InTurn),
+            (false, 100, LossReason::Locked, Locking),
+            (true, 1, LossReason::Locked, Locking),
+            (true, 100, LossReason::Conflict, InTurn),
+        ] {
+            let mut retries = Retries {
+                is_urgent,
+                ..Retries::new(true, true)
+            };
+            retries.note_duration(Duration::from_millis(took_ms));
+            assert_eq!(retries.after(First, loss, Duration::MAX).approach, expected);
         }
     }
 

@@ -168,6 +168,11 @@ impl KeyTurn<'_> {
         own.or(shared.flatten())
     }
 
+    /// Whether no other call of the client is writing the key.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.with_queue(|queue, _| queue.has_one_call()) == Some(true)
+    }
+
     /// Whether the last lock of the key has found the commit of another client.
     pub(crate) fn has_other_writers(&self) -> bool {
         self.with_queue(|queue, _| queue.has_other_writers) == Some(true)

@@ -81,12 +81,12 @@ fn a_transaction_on_several_busy_keys_commits() {
 }
 
 #[test]
-fn clients_pass_a_key_on_in_one_round_trip() {
+fn clients_pass_a_key_on_in_two_round_trips() {
     calm(&[]).run(async |sim| {
         let all = clients(&sim, 4).await?;
         let time = sim.sleep(400 * crate::WAY);
         let ((), commits) = among(&sim, &all, Write::Update, time).await;
-        assert!(commits >= 160, "{commits} in 200 round trips");
+        assert!(commits >= 90, "{commits} in 200 round trips");
         Ok(())
     });
 }

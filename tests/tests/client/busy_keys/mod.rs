@@ -1,6 +1,7 @@
 //! Calls on a key that many callers write, with the timing of a data centre: round trips of 0.4 ms,
 //! and slower writes.
 
+mod bystanders;
 mod fairness;
 mod locked_attempts;
 mod overload;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv_core::driver::{
-    Action, Driver, Instant, Reply, Responder, Rpc, Task, Ticket, TransportError,
+    Action, Driver, Event, Instant, Reply, Responder, Rpc, Task, Ticket, TransportError,
 };
 use tikv_core::{ProtocolConfig, Result, Runtime, TransactionClient};
 use tikv_mock::sim::{SeededRun, Sim};
@@ -35,6 +35,8 @@ type Rule = Box<dyn Fn(&str, Option<u64>) -> Option<Fault> + Send>;
 struct Network {
     inner: Arc<dyn Driver>,
     rule: Mutex<Rule>,
+    /// The number of `PdUnavailable` events.
+    pd_outages: Mutex<u32>,
 }
 
 impl Network {
@@ -118,6 +120,10 @@ impl Driver for Network {
         self.inner.now()
     }
 
+    fn report(&self, event: &Event) {
+        *self.pd_outages.lock().unwrap() += u32::from(matches!(event, Event::PdUnavailable { .. }));
+    }
+
     fn seed(&self) -> u64 {
         self.inner.seed()
     }
@@ -139,6 +145,7 @@ async fn connect_with(
     let network = Arc::new(Network {
         inner: Arc::new(sim.driver()),
         rule: Mutex::new(Box::new(|_, _| None)),
+        pd_outages: Mutex::default(),
     });
     let mut config = ProtocolConfig::default();
     change(&mut config);

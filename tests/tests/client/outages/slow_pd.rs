@@ -63,3 +63,42 @@ fn a_read_waits_once_the_cached_safe_point_is_too_old() {
         Ok(())
     });
 }
+
+#[test]
+fn an_old_snapshot_is_read_although_etcd_is_slower_than_the_timeout_of_a_request() {
+    long_run(&[]).run(async |sim| {
+        let (client, network) = connect(&sim).await?;
+        let snapshot = client.with_timeout(30 * SECOND).snapshot().await?;
+        sim.sleep(100 * SECOND).await;
+        slow_etcd(&network, 3500);
+        assert_eq!(snapshot.get("a").await?, None);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_leader_whose_etcd_hangs_is_available_to_a_client_with_few_calls() {
+    long_run(&[]).run(async |sim| {
+        let (client, network) = connect(&sim).await?;
+        network.set(|label, _| {
+            let reads_etcd = ["Meta", "Gc", "GC", "Members"]
+                .iter()
+                .any(|it| label.contains(it));
+            reads_etcd.then_some(Fault::Hang)
+        });
+        for _ in 0..10 {
+            let txn = client.begin().await?;
+            sim.sleep(10 * SECOND).await;
+            txn.get("k").await?;
+        }
+        assert_eq!(*network.pd_outages.lock().unwrap(), 0);
+        network.fail(None, Fault::Hang);
+        client
+            .with_timeout(60 * SECOND)
+            .current_timestamp()
+            .await
+            .unwrap_err();
+        assert_eq!(*network.pd_outages.lock().unwrap(), 1);
+        Ok(())
+    });
+}

@@ -1,0 +1,86 @@
+//! The queues and locks of some calls do not make other calls fail.
+
+use super::*;
+
+#[test]
+fn transactions_that_take_no_locks_commit_in_the_gaps() {
+    data_centre().run(async |sim| {
+        let all = clients(&sim, 4).await?;
+        slow_writes(&sim, ms(10));
+        let own = async {
+            let mut commits = 0;
+            while commits < 3 {
+                let txn = all[3].begin().await?;
+                txn.put("k", plus_one(txn.get("k").await?)).await?;
+                match txn.commit().await {
+                    Ok(_) => commits += 1,
+                    Err(error) => assert!(error.is_retryable(), "{error}"),
+                }
+            }
+            Result::<()>::Ok(())
+        };
+        let (ended, _) = among(&sim, &all[..3], Write::Update, sim.within(ms(6_000), own)).await;
+        assert_eq!(ended, Some(Ok(())));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_short_timeout_is_enough_beside_long_queues() {
+    let cases = [
+        (Write::Put, 4),
+        (Write::Update, 4),
+        (Write::Pessimistic(ms(0)), 4),
+    ];
+    for (write, caller) in cases.into_iter().chain([(Write::Put, 0)]) {
+        data_centre().run(async |sim| {
+            let all = clients(&sim, 5).await?;
+            slow_writes(&sim, ms(20));
+            let own = async {
+                for _ in 0..8 {
+                    write.run(&all[caller].with_timeout(ms(250))).await?;
+                    sim.sleep(ms(50)).await;
+                }
+                Result::<()>::Ok(())
+            };
+            // 32 callers, of four other clients or of the same one.
+            let busy = Vec::from_iter(all[..caller.max(1)].iter().cycle().take(8).cloned());
+            let (ended, _) = among(&sim, &busy, Write::Update, own).await;
+            assert_eq!(ended, Ok(()), "{write:?} by {caller}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn pessimistic_calls_stop_failing_soon_after_a_stall() {
+    for count in [1, 2] {
+        data_centre().run(async |sim| {
+            let (all, began) = (clients(&sim, count).await?, sim.now());
+            // Each call takes 700 ms, most of it in the queue.
+            let callers = join_all((0..7).map(async |index| {
+                let client = all[index % count].with_timeout(ms(1_000));
+                while sim.now() - began < ms(15_000) {
+                    let ended = Write::Pessimistic(ms(99)).run(&client).await;
+                    assert!(ended.is_ok() || sim.now() - began < ms(8_000), "{ended:?}");
+                }
+            }));
+            let stall = async {
+                sim.sleep(ms(2_000)).await;
+                Write::Pessimistic(ms(1_000)).run(&all[0]).await
+            };
+            Ok(join(callers, stall).await.1?)
+        });
+    }
+}
+
+#[test]
+fn a_closure_with_time_for_two_runs_commits_beside_another_client() {
+    data_centre().run(async |sim| {
+        let all = clients(&sim, 2).await?;
+        slow_writes(&sim, ms(20));
+        let limited = all[1].with_timeout(ms(2_000));
+        let call = Write::Transact(ms(930)).run(&limited);
+        Ok(among(&sim, &all[..1], Write::Update, call).await.0?)
+    });
+}
