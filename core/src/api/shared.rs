@@ -18,6 +18,7 @@ pub(super) struct Shared {
     pub(super) key_turns: KeyTurns,
     /// The turns of pessimistic calls to request the lock of an overloaded key.
     pub(super) lock_turns: KeyTurns,
+    /// The commits of contended keys, with their duration.
     pub(super) commit_times: CommitTimes,
     /// The commits that had waited for a lock, with the time for which they then held it.
     pub(super) lock_times: CommitTimes,

@@ -222,6 +222,7 @@ impl Locks {
     ///
     /// An expired pessimistic lock on the primary is only removed. That leaves no record, so the
     /// status stays [`Open`](TxnStatus::Open), even if the lock holder has crashed or rolled back.
+    /// Below the GC safe point, TiKV also reports a rollback for a commit that GC has removed.
     ///
     /// # Errors
     ///

@@ -13,7 +13,8 @@ use crate::txn::unattended::copy_key;
 const COMMITS_MAX: usize = 64;
 const AGE_MAX: Duration = Duration::from_secs(10);
 
-/// A client's latest commits of contended keys, newest first, with their end and their duration.
+/// A client's latest commits of contended keys, newest first, with their end and a duration.
+/// One list has the duration of each commit, and another the time for which its key was locked.
 #[derive(Default)]
 pub(crate) struct CommitTimes(Mutex<VecDeque<(Key, Instant, Duration)>>);
 

@@ -82,7 +82,7 @@ impl StatusCache {
     ///
     /// # Errors
     ///
-    /// A different outcome is cached, which violates the protocol.
+    /// A different outcome is cached. That violates the protocol, unless GC has removed a record.
     pub(crate) fn put(&mut self, txn: Timestamp, status: &LockHolderStatus) -> Result<()> {
         if let LockHolderStatus::Alive { .. } | LockHolderStatus::Unknown = status {
             return Ok(());
@@ -103,6 +103,24 @@ impl StatusCache {
         self.order.push_back(txn);
         self.ended.insert(txn, status.clone());
         Ok(())
+    }
+
+    /// As [`put`](Self::put), for a transaction below the GC safe point. Returns its outcome.
+    ///
+    /// TiKV reports a rollback once GC has removed the commit record, so a commit overrules one.
+    pub(crate) fn put_collected(
+        &mut self,
+        txn: Timestamp,
+        status: LockHolderStatus,
+    ) -> Result<LockHolderStatus> {
+        match (self.ended.get_mut(&txn), &status) {
+            (Some(known), LockHolderStatus::RolledBack) => return Ok(known.clone()),
+            (Some(known @ LockHolderStatus::RolledBack), LockHolderStatus::Committed(_)) => {
+                *known = status.clone();
+            }
+            _ => self.put(txn, &status)?,
+        }
+        Ok(status)
     }
 }
 
@@ -181,6 +199,21 @@ mod tests {
         }
         assert_eq!(cache.ended.len(), CACHE_SIZE);
         assert!(cache.get((CACHE_SIZE as u64).into()).is_some());
+    }
+
+    #[test]
+    fn below_the_safe_point_a_commit_overrules_a_rollback() {
+        let at = |ts: u64| Committed(ts.into());
+        for (first, second, outcome) in [
+            (at(9), RolledBack, Some(at(9))),
+            (RolledBack, at(9), Some(at(9))),
+            (at(9), at(8), None),
+        ] {
+            let mut cache = StatusCache::default();
+            assert_eq!(cache.put(1.into(), &first), Ok(()));
+            assert_eq!(cache.put_collected(1.into(), second).ok(), outcome);
+            assert_eq!(cache.get(1.into()), Some(&at(9)));
+        }
     }
 
     #[test]

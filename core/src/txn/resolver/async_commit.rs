@@ -124,8 +124,10 @@ impl LockResolver {
                 PrimaryRecord::Missing => return Ok(Some(LockHolderStatus::Unknown)),
             }
         }
-        let status = ending.status();
-        self.ended.lock().put(primary.txn, &status)?;
+        let status = self.cache(&mut call, primary.txn, ending.status()).await?;
+        if let LockHolderStatus::Committed(commit_ts) = status {
+            ending = TxnOutcome::Committed(commit_ts);
+        }
         let mut cleanups = Cleanups::default();
         if primary.is_txn_file {
             cleanups.txn_files.insert(primary.txn);

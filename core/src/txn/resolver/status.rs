@@ -146,7 +146,10 @@ impl LockResolver {
             };
             let mut reply = self.send(call, &lock.primary, request).await?;
             match reply.error.take().map(|error| KeyFailure::from(*error)) {
-                None => return self.cache(lock.txn, LockHolderStatus::from_reply(reply)?),
+                None => {
+                    let status = LockHolderStatus::from_reply(reply)?;
+                    return self.cache(call, lock.txn, status).await;
+                }
                 // The primary lock is missing, and may still be written. Its absence may only be
                 // made final once it is certain that nobody is about to write it.
                 Some(KeyFailure::TxnNotFound) if rollback_if_not_exist => {
@@ -168,7 +171,7 @@ impl LockResolver {
                     }
                     let outcome = self.outcome_on(call, &lock.primary, lock.txn);
                     if let Some(outcome) = boxed(outcome).await? {
-                        return self.cache(lock.txn, outcome.status());
+                        return self.cache(call, lock.txn, outcome.status()).await;
                     }
                     // It has locked the key since.
                 }
@@ -177,10 +180,24 @@ impl LockResolver {
         }
     }
 
-    /// Caches `status` if it is final, and returns it.
-    fn cache(&self, txn: Timestamp, status: LockHolderStatus) -> Result<LockHolderStatus> {
-        self.ended.lock().put(txn, &status)?;
-        Ok(status)
+    /// Caches `status` if it is final, and returns the status that counts.
+    ///
+    /// # Errors
+    ///
+    /// A concurrent check has found another outcome, and GC does not explain that.
+    pub(super) async fn cache(
+        &self,
+        call: &mut Call<'_>,
+        txn: Timestamp,
+        status: LockHolderStatus,
+    ) -> Result<LockHolderStatus> {
+        let Err(contradiction) = self.ended.lock().put(txn, &status) else {
+            return Ok(status);
+        };
+        match txn < boxed(self.cluster.pd.gc_state(call)).await?.txn_safe_point {
+            true => self.ended.lock().put_collected(txn, status),
+            false => Err(contradiction),
+        }
     }
 
     /// The commit timestamp of a transaction, from the record of its primary; `None` if the primary

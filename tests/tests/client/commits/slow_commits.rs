@@ -252,6 +252,44 @@ fn the_recovery_of_an_async_commit_does_not_take_a_collected_record_for_a_rollba
 }
 
 #[test]
+fn a_late_status_check_does_not_take_a_collected_record_for_a_second_outcome() {
+    patient(&["m"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let other = client_with(&sim, |_| {}).await?;
+        let is_first_check = AtomicBool::new(true);
+        sim.cluster().on_request(move |request| {
+            let is_late = match request.command {
+                "Commit" => request.keys() == [Key::from("z")],
+                "CheckTxnStatus" => is_first_check.swap(false, Ordering::Relaxed),
+                _ => false,
+            };
+            is_late.then_some(Failure::Delay(10 * SECOND))
+        });
+        let txn = other.begin_with(two_phase()).await?;
+        txn.batch_put([("a", "1"), ("z", "1")]).await?;
+        txn.commit().await?;
+        other.put("a", "2").await?;
+        sim.sleep(5 * SECOND).await;
+
+        let snapshot = client.snapshot().await?;
+        let late_read = sim.spawn(async move { snapshot.get("z").await });
+        sim.sleep(SECOND).await;
+        let locks = other.locks().scan(..).into_vec().await?;
+        assert_eq!(client.get("z").await?, Some("1".into()));
+        other.gc().run(3 * SECOND).await?;
+        sim.with_cluster(|cluster, _| cluster.run_gc());
+        // It finds no record of the primary, and so writes a rollback record.
+        client_with(&sim, |_| {})
+            .await?
+            .locks()
+            .status(&locks[0])
+            .await?;
+        assert_eq!(late_read.await, Ok(Some("1".into())));
+        Ok(())
+    });
+}
+
+#[test]
 fn heartbeats_keep_a_slow_commit_alive_on_a_slow_network() {
     let way = SECOND * 2 / 5;
     let latency = Latency {
