@@ -120,12 +120,13 @@ impl Other {
     }
 }
 
+/// `TxnNotFound` means that it has met a lock whose primary was missing.
 fn is_conflict(error: &Error) -> bool {
     match error {
-        Error::KeyError(error) => error.conflict.is_some(),
+        Error::KeyError(error) => error.conflict.is_some() || error.txn_not_found.is_some(),
         Error::ExtractedErrors(all) | Error::MultipleKeyErrors(all) => all.iter().all(is_conflict),
         Error::PessimisticLockError { inner, .. } => is_conflict(inner),
-        Error::ResolveLockError(_) => true,
+        Error::ResolveLockError(_) | Error::TxnNotFound(_) => true,
         _ => false,
     }
 }
