@@ -129,6 +129,51 @@ pub(crate) fn put(cluster: &mut ClusterState, now_ms: u64, key: &Key, value: &Va
     commit(cluster, now_ms, key, start_version, commit_version);
 }
 
+/// Locks a key as a secondary of a transaction that began at its last commit, and rolls it back,
+/// which writes no record. Does nothing if the key can't be locked now.
+#[cfg(any(test, feature = "workloads"))]
+pub(crate) fn roll_back_at_last_commit(
+    cluster: &mut ClusterState,
+    now_ms: u64,
+    key: &Key,
+) -> Option<()> {
+    let history = cluster.engine().history(&key::Key::encode(key))?;
+    let (start_version, _) = history
+        .from(u64::MAX)
+        .next()
+        .filter(|it| it.1.kind == WriteKind::Put)?;
+    (start_version > cluster.pd().gc().txn_safe_point).then_some(())?;
+    cluster
+        .region(region_of(cluster, key))?
+        .leader
+        .filter(|store| cluster.is_up(*store))?;
+    let (store, context) = leader(cluster, now_ms, key);
+    let (context, key) = (Some(Box::new(context)), key.as_bytes().clone());
+    let request = kvrpcpb::PrewriteRequest {
+        context: context.clone(),
+        primary_lock: [&key[..], b"/primary"].concat().into(),
+        mutations: vec![kvrpcpb::Mutation {
+            op: kvrpcpb::Op::Del.into(),
+            key: key.clone(),
+            ..Default::default()
+        }],
+        start_version,
+        lock_ttl: 1,
+        txn_size: 1,
+        ..Default::default()
+    };
+    let reply = cluster.kv_prewrite(now_ms, store, request);
+    (reply.errors.is_empty() && reply.region_error.is_none()).then_some(())?;
+    let request = kvrpcpb::BatchRollbackRequest {
+        context,
+        start_version,
+        keys: vec![key],
+        ..Default::default()
+    };
+    cluster.kv_batch_rollback(now_ms, store, request);
+    Some(())
+}
+
 fn commit(
     cluster: &mut ClusterState,
     now_ms: u64,

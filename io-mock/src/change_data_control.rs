@@ -146,8 +146,7 @@ impl ChangeDataControl {
             .with(|cluster, now_ms| cluster.remember_missing_lock(now_ms, &key))
     }
 
-    /// Removes the remembered locks that do not exist. One of several feeds of a region can't get
-    /// rid of them by registering again.
+    /// Removes the remembered locks that do not exist.
     pub fn clear_missing_locks(&self) {
         self.cluster
             .with(|cluster, _| cluster.clear_missing_locks(self.store));
@@ -209,6 +208,27 @@ impl ChangeDataControl {
     pub fn set_raw_scans_see_transactions(&self, see: bool) {
         self.cluster
             .with(|cluster, _| cluster.set_raw_scans_see_transactions(see));
+    }
+
+    /// Sets the size that the file of a feed's [backlog](tikv_core::WatchRange::spill_to) can reach,
+    /// and the time of each read and write. In process and in simulations, these files are in memory.
+    ///
+    /// The default is no limit and no delay.
+    pub fn set_disk(&self, capacity: u64, delay: Duration) {
+        self.with(|service| {
+            let disk = &mut service.settings.disk;
+            (disk.capacity, disk.delay) = (capacity, delay);
+        });
+    }
+
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn set_disk_damaged(&self, is_damaged: bool) {
+        self.with(|service| service.settings.disk.is_damaged = is_damaged);
+    }
+
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn set_link_speed(&self, bytes_per_second: Option<u64>) {
+        self.with(|service| service.settings.bytes_per_second = bytes_per_second);
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut ChangeData) -> T) -> T {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::future::IntoFuture;
 use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,19 +14,19 @@ use futures_core::Stream;
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, join, select};
 use futures_util::{FutureExt, StreamExt};
 
-use super::gc::{Barrier, Gc};
+use super::feed_barrier::FeedBarrier;
 use super::transaction_client::TransactionClient;
-use crate::base::{Error, KeyRange, OnDrop, Random, Result, Timestamp, Why, boxed};
+use crate::base::{Error, KeyRange, OnDrop, Random, Result, Timestamp, boxed};
 use crate::call::{Call, counted};
 use crate::cluster::Background;
 use crate::dispatch::ClientHandle;
 use crate::driver::{FeedMeasure, Io, Measure};
-use crate::feed::{ChangeBatch, FeedLookups, FeedMachine, FeedScope, SharedFeed};
-use crate::task::{AbortOnDrop, sleep};
+use crate::feed::{ChangeBatch, FeedLimits, FeedLookups, FeedMachine, FeedScope, SharedFeed};
+use crate::task::AbortOnDrop;
 
 const DEFAULT_MAX_BYTES: usize = 256 << 20;
-/// The least time between two moves of a barrier.
-const BARRIER_INTERVAL: Duration = Duration::from_secs(10);
+/// The memory for the changes of one commit timestamp, unless the application has set a limit.
+const DEFAULT_COMMIT_BYTES: usize = 1 << 30;
 
 /// # The change feed
 impl TransactionClient {
@@ -54,7 +55,8 @@ impl TransactionClient {
             after: None,
             old_values: false,
             barrier: None,
-            max_bytes: DEFAULT_MAX_BYTES,
+            max_bytes: None,
+            spill: None,
             may_split: true,
         }
     }
@@ -85,6 +87,9 @@ impl TransactionClient {
 /// - PD or a region was not available within the budget or the client's timeout. That timeout does
 ///   not apply to the feed itself.
 ///
+/// The regions that the start has not reached in half of that timeout are left to the feed, which
+/// then returns their errors.
+///
 /// # Dropping the future
 ///
 /// No feed starts. PD may keep the barrier for its time to live.
@@ -95,7 +100,8 @@ pub struct WatchRange {
     after: Option<Timestamp>,
     old_values: bool,
     barrier: Option<(String, Duration)>,
-    max_bytes: usize,
+    max_bytes: Option<usize>,
+    spill: Option<(PathBuf, u64)>,
     may_split: bool,
 }
 
@@ -118,38 +124,72 @@ impl WatchRange {
     /// behind, or your program down, for longer than GC's retention time.
     ///
     /// **Asking for a batch confirms the one before it**, and the barrier moves to the confirmed
-    /// checkpoint every 10 s. So save each checkpoint first. If you pass batches to another task,
-    /// leave this option out, and let that task move a [`Gc::barrier`] of its own.
+    /// checkpoint. So save each checkpoint first. If you pass batches to another task, leave this
+    /// option out, and let that task move a [`Gc::barrier`] of its own. It moves every 10 s; if the
+    /// client has more than 50 barriers, about seven of them move each second.
     ///
     /// Each consumer needs its own name. When the feed ends or is dropped, the barrier stays for
     /// `ttl`, and up to a third longer, so that a restarted program can resume. To remove it
     /// earlier, set a [`Gc::barrier`] with its name, and drop that. **Until then, and while a feed
     /// is kept but not read, it holds back GC for the whole cluster.**
+    ///
+    /// [`Barrier`]: crate::Barrier
+    /// [`Gc::barrier`]: crate::Gc::barrier
     pub fn barrier(mut self, name: &str, ttl: Duration) -> Self {
         self.barrier = Some((name.to_owned(), ttl));
         self
     }
 
     /// Limits the memory for changes that you have not taken, and for uncommitted writes. Each
-    /// counts with its key, its values and 384 bytes. One message of each store, about 10 MB, and
-    /// the driver's buffer for it (2 MiB with tokio) come on top. Default: 256 MiB.
+    /// counts with its key, its values and 384 bytes. The changes of one commit timestamp must fit:
+    /// see [`Error::ChangesTooLarge`]. Default: 256 MiB, and up to 1 GiB while one commit needs
+    /// that, which is about 2.5 million small rows.
     ///
-    /// At the limit, the feed drops its newest changes and closes its calls, so a slow consumer
-    /// costs the stores nothing. Once you have taken the batches, it scans the range again from the
-    /// checkpoint. A backlog of *n* times the limit takes about 2*n* such scans, of at least a
-    /// second each, and the stores send the rest of the backlog in each one. So give a feed that
-    /// can fall behind a higher limit, and a [`barrier`](Self::barrier).
+    /// Two messages of each store come on top, and the driver's buffer (2 MiB with tokio). Most have
+    /// up to 10 MB. But a message has all rows of a write request **with their old values**, also
+    /// without [`old_values`](Self::old_values): deleting 200 values of 1 MB at once takes 200 MB.
     ///
-    /// The changes of one commit timestamp must fit: see [`Error::ChangesTooLarge`].
+    /// At the limit, a feed without [`spill_to`](Self::spill_to) drops its newest changes and ends
+    /// its subscriptions. Once you have taken the batches, it scans the range again from the
+    /// checkpoint. A backlog of *n* times the limit takes about 2*n* such scans, and the stores send
+    /// the rest of the backlog in each one. So beyond some backlog, it never catches up.
     pub fn max_bytes(mut self, bytes: usize) -> Self {
-        self.max_bytes = bytes;
+        self.max_bytes = Some(bytes);
         self
     }
 
-    /// Ends the feed with [`Error::InvalidArgument`] where it would split a region.
+    /// Keeps the changes beyond [`max_bytes`](Self::max_bytes) in a temporary file in `folder`, of
+    /// up to `limit` bytes. So the stores send a backlog only once. Use it, and a
+    /// [`barrier`](Self::barrier), for every feed that can fall behind.
     ///
-    /// Without a keyspace, writes of keys that begin with `r` keep interrupting all feeds of their
-    /// region. By default the feed then splits that region at `r` and `s`, and logs it.
+    /// The folder must exist, and should be on a disk: `/tmp` is often in memory. The file has no
+    /// name, only its owner can read it, and it is not encrypted. It vanishes when the feed has
+    /// caught up, and when the process ends in any way. A change takes its key, its values and about
+    /// 25 bytes there. Buffers and an index take up to 64 MiB of memory.
+    ///
+    /// If the file is full, fails or hangs, or the driver has no files, nothing is lost. The feed
+    /// logs a warning, and reads the remaining changes from the stores again.
+    ///
+    /// ```
+    /// # use tikv_core::{KeyRange, Result, Timestamp, TransactionClient};
+    /// # async fn example(client: TransactionClient, saved: Timestamp) -> Result<()> {
+    /// let orders = client.watch(KeyRange::prefix("order/")).after(saved);
+    /// let feed = orders.spill_to("/var/tmp", 20 << 30).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn spill_to(mut self, folder: impl Into<PathBuf>, limit: u64) -> Self {
+        self.spill = Some((folder.into(), limit));
+        self
+    }
+
+    /// Keeps the feed from splitting regions. By default it does so in two cases, and logs it:
+    ///
+    /// - Without a keyspace, writes of keys that begin with `r` keep interrupting all feeds of their
+    ///   region, until that is split at `r` and `s`. With this option, the feed ends with
+    ///   [`Error::InvalidArgument`].
+    /// - A store tracks a lock that is gone, and the feed can't find its key. With this option, the
+    ///   feed waits and logs a warning, until the region's leader is transferred.
     pub fn without_splits(mut self) -> Self {
         self.may_split = false;
         self
@@ -158,7 +198,7 @@ impl WatchRange {
     async fn start(self, call: &Call<'_>) -> Result<ChangeFeed> {
         let (handle, services) = (&self.client.handle, &self.client.shared.read_services);
         let pd = &handle.cluster.pd;
-        if self.max_bytes == 0 {
+        if self.max_bytes == Some(0) {
             return Err(Error::invalid_argument("`max_bytes` of a change feed is 0"));
         }
         if self
@@ -170,25 +210,31 @@ impl WatchRange {
                 "the barrier of a change feed needs a name, and a time to live above zero",
             ));
         }
+        let (folder, disk) = self.spill.unzip();
+        if disk == Some(0) || folder.as_ref().is_some_and(|it| it.as_os_str().is_empty()) {
+            return Err(Error::invalid_argument(
+                "`spill_to` of a change feed needs a folder, and a limit above zero",
+            ));
+        }
+        let limits = FeedLimits {
+            memory: self.max_bytes.unwrap_or(DEFAULT_MAX_BYTES),
+            commit: self.max_bytes.unwrap_or(DEFAULT_COMMIT_BYTES),
+            disk,
+        };
         let mut scope = FeedScope::new(self.range, pd.codec(), pd.cluster_id())?;
         (scope.old_values, scope.may_split) = (self.old_values, self.may_split);
-        let limit = self.client.shared.feed_limit.clone();
-        let lookups = FeedLookups::new(handle, services.clone(), scope.clone(), limit);
-        let (start, leaders) = lookups.start(call, self.after).await?;
+        scope.spill_folder = folder.map(Arc::from);
+        let feeds = self.client.shared.feeds.clone();
+        let lookups = FeedLookups::new(handle, services.clone(), scope.clone(), feeds);
+        let (start, leaders) = boxed(lookups.start(call, self.after)).await?;
         // Last, so that a failed start leaves the barrier of an earlier run as it is.
         let mut barrier = None;
         if let Some((name, ttl)) = self.barrier {
-            let gc = self.client.gc().for_feed(call.deadline());
-            barrier = Some(FeedBarrier {
-                barrier: Some(gc.barrier(&name, start, ttl).await?),
-                gc: gc.for_feed(None),
-                name,
-                ttl,
-            });
+            barrier = Some(boxed(FeedBarrier::set(&self.client, call, name, start, ttl)).await?);
         }
         let random = Random::new(call.options().random().draw());
         let backoff = (call.config().backoff_weight, random);
-        let machine = FeedMachine::new(scope, start, leaders, self.max_bytes, backoff, call.now());
+        let machine = FeedMachine::new(scope, start, leaders, limits, backoff, call.now());
         let (task, registration) = AbortHandle::new_pair();
         let feed = ChangeFeed {
             shared: Arc::new(SharedFeed::new(machine)),
@@ -271,8 +317,12 @@ impl fmt::Debug for WatchRange {
 ///   keys of each.
 /// - A change arrives up to a second after its commit, with API v2 after three to four.
 /// - A transaction that has prewritten or flushed a key of the range delays all later changes until
-///   it ends. So does a region without a leader. The feed removes expired locks. Waiting for an
-///   open transaction is no error: the feed logs its region and key every 30 s.
+///   it ends. So does a region without a leader. The feed removes expired locks.
+/// - Waiting is no error. A feed that is behind, and does not catch up, logs the
+///   [cause](crate::driver::Event::FeedBehind) every 30 s.
+/// - A rollback by another kind of client, such as client-go, delays the feed by about 6 s if its
+///   transaction began at the commit timestamp of one of its keys. **It can crash the store** if that
+///   key is locked again in the moment in which the first feed of its region starts.
 /// - The stores' `cdc.min-ts-interval` (default 1 s) must be below 10 s.
 /// - TiKV does not report [range deletions](crate::Gc::delete_range), transactions with a
 ///   [`txn_source`](crate::TransactionOptions::txn_source) of 256 or more, or imported SST files.
@@ -291,7 +341,8 @@ impl fmt::Debug for WatchRange {
 /// - [`Error::Protocol`]: a commit came after its checkpoint, so an earlier batch lacks it. Look
 ///   for a writer whose timestamps are not from this cluster's PD, and copy the range again.
 ///
-/// It ends without an error when the client is closed. Dropping it cancels its calls.
+/// It ends without an error when the client is closed. Dropping it ends its subscriptions. The feeds
+/// of a client share their calls, and one that is not read does not delay the others.
 #[must_use = "dropping the feed ends it"]
 pub struct ChangeFeed {
     shared: Arc<SharedFeed>,
@@ -382,34 +433,5 @@ impl FeedWork {
             }
         };
         select(pin!(self.background.closed()), pin!(join(read, barrier))).await;
-    }
-}
-
-/// The barrier of a feed. It is left in PD when this is dropped.
-struct FeedBarrier {
-    gc: Gc,
-    name: String,
-    ttl: Duration,
-    barrier: Option<Barrier>,
-}
-
-impl FeedBarrier {
-    /// Moves the barrier to the confirmed checkpoint, until the driver is closed.
-    async fn follow(&mut self, io: &Io<'_>, confirmed: &AtomicU64) {
-        while sleep(io, BARRIER_INTERVAL, Why::ChangeFeed).await.is_ok() {
-            let at = Timestamp::from(confirmed.load(Ordering::Relaxed));
-            // After a failure the barrier stays where it is, and reports if it is lost.
-            if self.barrier.as_ref().is_some_and(|it| it.timestamp() < at)
-                && let Ok(moved) = boxed(self.gc.barrier(&self.name, at, self.ttl)).await
-            {
-                self.barrier = Some(moved);
-            }
-        }
-    }
-}
-
-impl Drop for FeedBarrier {
-    fn drop(&mut self) {
-        self.barrier.take().into_iter().for_each(Barrier::leave);
     }
 }

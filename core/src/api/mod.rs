@@ -18,7 +18,7 @@
 //! | a raw call | `raw_client.rs`, `raw_batch_scan.rs`, with its request in `crate::raw` |
 //! | arbitrary requests to TiKV | `send.rs`, sent by `txn::send` |
 //! | garbage collection | `gc/`, with its protocol in `txn::gc` |
-//! | the change feed | `feed.rs`, with its protocol in `crate::feed` |
+//! | the change feed | `feed.rs` and `feed_barrier.rs`, with its protocol in `crate::feed` |
 //! | connecting, readiness, closing | `connect.rs`, `endpoints/` |
 //! | timers, tasks and backoff for applications | `runtime.rs`, `backoff.rs` |
 //! | the cost limits of a get | `hot_path_tests.rs` |
@@ -44,6 +44,7 @@ mod call_errors;
 mod connect;
 mod endpoints;
 mod feed;
+mod feed_barrier;
 mod gc;
 #[cfg(test)]
 mod hot_path_tests;

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use crate::base::Timestamp;
 use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
-use crate::feed::FeedLookups;
-use crate::task::ByteLimit;
+use crate::feed::ClientFeeds;
 use crate::txn::contention::{CommitTimes, KeyTurns, OverloadedKeys};
 use crate::txn::gc::barriers::Barriers;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
@@ -26,8 +25,7 @@ pub(super) struct Shared {
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Arc<Barriers>,
-    /// The limit of the requests of all change feeds, if they share one.
-    pub(super) feed_limit: Option<Arc<ByteLimit>>,
+    pub(super) feeds: Arc<ClientFeeds>,
 }
 
 impl Shared {
@@ -42,7 +40,7 @@ impl Shared {
             overloaded_keys: OverloadedKeys::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),
-            feed_limit: FeedLookups::shared_limit(&cluster.call_options.config),
+            feeds: Arc::default(),
             cluster,
         }
     }

@@ -40,6 +40,8 @@ pub(crate) struct CallOptions {
     pub(crate) heartbeats: bool,
     /// Whether calls are steps of another call, which is the only one that metrics count.
     pub(crate) is_step: bool,
+    /// Whether requests wait for the share of `stores.max_in_flight` that change feeds have.
+    pub(crate) is_of_feed: bool,
     /// The deadline of the `transact` call that these calls are part of.
     pub(crate) transact: Option<Arc<SharedDeadline>>,
     /// Options that only reads use.
@@ -101,6 +103,7 @@ impl CallOptions {
             commit_lock_timeout: None,
             heartbeats: true,
             is_step: false,
+            is_of_feed: false,
             transact: None,
             reads: ReadOptions::default(),
             source: None,

@@ -22,6 +22,7 @@ use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::removals::{Removals, Unlock};
+use crate::txn::rollback_records::record_rollback;
 use crate::txn::unattended;
 
 /// The remaining locks of a transaction.
@@ -34,6 +35,8 @@ pub(super) struct RemainingLocks {
     /// The locks of a pipelined transaction, instead of `keys`.
     pub(super) flushed: Option<FlushedLocks>,
     pub(super) outcome: TxnOutcome,
+    /// Whether another transaction may have committed at `start_ts`.
+    pub(super) may_share_start_ts: bool,
 }
 
 impl RemainingLocks {
@@ -115,7 +118,15 @@ impl RemainingLocks {
                 fan_out(cluster, &mut call, &work, all, policy).await
             }
         };
-        Ok(removed?)
+        removed?;
+        if self.outcome == TxnOutcome::RolledBack && self.may_share_start_ts {
+            let secondaries = self.keys.iter().filter(|key| **key != self.primary);
+            let secondaries = Vec::from_iter(secondaries.cloned());
+            let recorded = record_rollback(cluster, &mut call, self.start_ts, &secondaries);
+            // The locks are gone. If this fails, feeds free themselves.
+            let _ = boxed(recorded).await;
+        }
+        Ok(())
     }
 }
 

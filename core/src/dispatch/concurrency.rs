@@ -3,7 +3,10 @@
 //! Batches, requests over ranges, range tasks, splits, GC and the resolution of locks all use it.
 //! Calls that send one request to each store, or only to PD, are within any limit and need no rule.
 
-use crate::base::ProtocolConfig;
+use crate::base::{ProtocolConfig, Result, Why};
+use crate::call::Call;
+use crate::routing::store::StoreEntry;
+use crate::task::until;
 
 /// Returns the limit of requests in flight for a call that wants `wanted` at once.
 ///
@@ -12,6 +15,23 @@ use crate::base::ProtocolConfig;
 pub(crate) fn concurrency(config: &ProtocolConfig, wanted: usize) -> usize {
     let limit = config.stores.max_in_flight;
     wanted.clamp(1, limit.map_or(usize::MAX, |limit| limit.get() as usize))
+}
+
+/// Waits until change feeds may send another request to a store, if stores have a limit. The slot
+/// is for one attempt, so a region that is unavailable does not keep it during its backoffs. It is
+/// boxed, since the future of every request has room for it.
+pub(super) async fn feed_slot<'s>(
+    call: &Call<'_>,
+    store: &'s StoreEntry,
+) -> Result<Option<Box<impl Sized + use<'s>>>> {
+    let Some(limit) = call.config().stores.max_in_flight else {
+        return Ok(None);
+    };
+    let slot = Box::new(store.feed_slots(limit).enter(1));
+    // While the store hangs, the region may get another leader.
+    let deadline = call.request_deadline(call.now(), call.config().requests.timeout)?;
+    until(call.io(), Some(deadline), Why::Response, slot.wait()).await?;
+    Ok(Some(slot))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use smallvec::SmallVec;
 use tikv_proto::errorpb;
 
+use super::concurrency::feed_slot;
 use super::measure;
 use crate::base::error::limit;
 use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, TransportError, Why, boxed};
@@ -411,6 +412,11 @@ impl<'a> Attempts<'a> {
             let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
             let replicas = region.peers().len() + region.other_peers().len();
             units = boxed(groups.acquire(call, command, replicas)).await?;
+            now = call.now();
+        }
+        let mut _feed_slot = None;
+        if call.options().is_of_feed {
+            _feed_slot = boxed(feed_slot(call, target.store)).await?;
             now = call.now();
         }
         // After all other waits, so that the result still holds when the request is sent.

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::fmt;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,6 +13,7 @@ use futures_core::Stream;
 
 use super::endpoint_health::StoreHealth;
 use super::request_stream::RequestStream;
+use super::spill_file::SpillFile;
 use crate::base::{Advertiser, Error, Instant, RwLock, Timestamp, TransportError, Why};
 use crate::wire::batch_commands::frame::Answer;
 use crate::wire::context::RequestContext;
@@ -70,6 +72,9 @@ pub enum Action<'a> {
     /// wait for response headers**: the store sends them with its first message. Keep the request
     /// side open until the [`ResponseStream`] is dropped: closing it ends the call.
     ///
+    /// While a message takes long to arrive, yield an empty one every few seconds. A change feed
+    /// gives up a call that has yielded nothing for 10 s.
+    ///
     /// If the driver drops the responder, the change feed fails with [`Error::Unsupported`].
     Duplex {
         /// The first request. It has no context and is not forwarded.
@@ -77,6 +82,10 @@ pub enum Action<'a> {
         /// The requests that follow.
         more: &'a RequestStream,
     },
+    /// Creates a temporary file in this folder. Reply with [`Reply::SpillFile`].
+    ///
+    /// If the driver drops the responder, the change feed works without a disk.
+    CreateSpillFile(&'a Path),
 }
 
 /// One attempt of an HTTP request.
@@ -317,6 +326,8 @@ pub enum Reply {
     Woke,
     /// The response to an HTTP request, or the transport error. Boxed, so that replies stay small.
     Http(Result<Box<HttpResponse>, TransportError>),
+    /// A temporary file, or the reason why none was created.
+    SpillFile(std::io::Result<Box<dyn SpillFile>>),
 }
 
 impl Reply {

@@ -53,6 +53,16 @@ pub trait Driver: Send + Sync + 'static {
     /// must get different seeds; two runs of one simulation must get the same.
     fn seed(&self) -> u64;
 
+    /// Whether the driver takes two consecutive timestamps from PD for each request, and returns
+    /// the second, as a [spaced](crate::tso::TsoBatcher::spaced) batcher does. A driver that wraps
+    /// another one should pass this on.
+    ///
+    /// Without it, a transaction can start at the commit timestamp of another one. Its rollback then
+    /// needs one more request for each key, and can crash a store on which a change feed is starting.
+    fn spaces_timestamps(&self) -> bool {
+        false
+    }
+
     /// Closes the connections to an address at which another store has responded. The next request
     /// resolves the name again. Requests in flight fail.
     #[doc(alias = "CloseAddr")]

@@ -249,6 +249,11 @@ impl<'d> Io<'d> {
         self.with_driver(|driver| spawn(driver, label, work));
     }
 
+    /// See [`Driver::spaces_timestamps`].
+    pub(crate) fn spaces_timestamps(&self) -> bool {
+        self.with_driver(|driver| driver.spaces_timestamps()) == Some(true)
+    }
+
     /// See [`Driver::reconnect`].
     pub(crate) fn reconnect(&self, store: &Endpoint) {
         self.with_driver(|driver| driver.reconnect(store));

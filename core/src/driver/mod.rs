@@ -97,6 +97,7 @@
 // contract         the trait `Driver`
 // responder        delivers a reply to the waiting task
 // request_stream   the request side of a bidirectional call
+// spill_file       the temporary file of a change feed
 // io               `Io`: the core's side, which turns actions into futures
 // endpoint_health  the slowness signals of a store, which its `Endpoint` holds
 // expected_wait    whether a call waits for another transaction
@@ -110,6 +111,7 @@ mod expected_wait;
 pub(crate) mod io;
 mod request_stream;
 pub(crate) mod responder;
+mod spill_file;
 pub(crate) mod task_progress;
 #[cfg(test)]
 pub(crate) mod test_driver;
@@ -131,6 +133,7 @@ pub use contract::{Driver, Span, Task, Ticket};
 pub use io::Io;
 pub use request_stream::{RequestSender, RequestStream};
 pub use responder::{Responder, SlowCallWatch};
+pub use spill_file::SpillFile;
 
 /// Another name for [`Why`]: the reason for a wait.
 pub type WaitReason = Why;

@@ -3,61 +3,31 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use super::change::{Change, ChangeBatch, ChangeId, RowValues};
 use super::planted;
-use crate::base::{Error, Key, Timestamp, Value};
+use super::spill::{DiskJob, DiskOutcome, SpillIndex};
+use crate::base::{Error, Key, Timestamp};
 use crate::plant;
 
-/// The memory of a change or a prewrite beyond its key and values: its share of a half-full node of
-/// the map, and the headers of three allocations.
-const OVERHEAD_BYTES: usize = 384;
 /// A batch ends with the commit timestamp that takes it to this size. The feed fills its memory
 /// again while the application has the batch, so a large one would double the bound.
 const BATCH_BYTES: usize = 4 << 20;
+/// The most memory that is freed at a time by writing to disk. The encoding of two such portions can
+/// be in memory beside the limit.
+const PORTION_BYTES_MAX: usize = 16 << 20;
 
-/// One committed write to one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Change {
-    /// The key.
-    pub key: Key,
-    /// The new value; `None` for a deletion, also of a key that did not exist.
-    pub value: Option<Value>,
-    /// The value before the change. `None` without [`old_values`](crate::WatchRange::old_values),
-    /// if the key did not exist, **or if its value was empty**: TiKV reports these alike.
-    pub old_value: Option<Value>,
-    /// The start timestamp, which identifies the transaction.
-    pub start_ts: Timestamp,
-    /// The commit timestamp. Several transactions can share one.
-    pub commit_ts: Timestamp,
+/// The limits of a feed, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FeedLimits {
+    pub(crate) memory: usize,
+    /// The memory while the changes of one commit timestamp need more.
+    pub(crate) commit: usize,
+    pub(crate) disk: Option<u64>,
 }
 
-/// All changes of a range after the previous checkpoint, up to and including this one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ChangeBatch {
-    /// The changes, ordered by commit timestamp, start timestamp and key. It can be empty.
-    pub changes: Vec<Change>,
-    /// The timestamp [`after`](crate::WatchRange::after) which a feed resumes, once these changes
-    /// are applied. It is above the previous one. Save it together with the effect of the changes:
-    /// with `as_u64` and `from`, or `to_string` and `parse`.
-    pub checkpoint: Timestamp,
-}
-
-/// The commit timestamp, the start timestamp and the key of a change.
-pub(super) type ChangeId = (Timestamp, Timestamp, Key);
-
-/// The content of a change or a prewrite.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct RowValues {
-    pub(super) value: Option<Value>,
-    pub(super) old_value: Option<Value>,
-}
-
-impl RowValues {
-    /// The memory that is counted for them and their key.
-    pub(super) fn bytes(&self, key: &Key) -> usize {
-        let len = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.len());
-        OVERHEAD_BYTES + key.len() + len(&self.value) + len(&self.old_value)
+impl FeedLimits {
+    fn portion(self) -> usize {
+        (self.memory / 2).min(PORTION_BYTES_MAX)
     }
 }
 
@@ -69,7 +39,11 @@ pub(super) struct HeldChanges {
     bytes: usize,
     /// The memory of the prewrites of all registrations, which count against the same limit.
     pub(super) prewrite_bytes: usize,
-    pub(super) max_bytes: usize,
+    limits: FeedLimits,
+    /// The current limit of the memory, between those of `limits`.
+    max_bytes: usize,
+    /// The changes that are not in memory.
+    pub(super) disk: Option<Box<SpillIndex>>,
     /// The checkpoint of the last batch.
     taken: Timestamp,
     /// All changes up to it are here, or were taken.
@@ -79,17 +53,20 @@ pub(super) struct HeldChanges {
     /// Whether changes that must stay take more than half of the limit. No prewrite is then kept,
     /// since each would soon need memory to be freed.
     pub(super) is_crowded: bool,
-    /// A commit timestamp whose changes alone exceed `max_bytes`.
+    /// A commit timestamp whose changes alone exceed their limit.
     too_large: Option<Timestamp>,
 }
 
 impl HeldChanges {
-    pub(super) fn new(start: Timestamp, max_bytes: usize) -> Self {
+    pub(super) fn new(start: Timestamp, limits: FeedLimits) -> Self {
+        let index = |limit| Box::new(SpillIndex::new(limit, limits.portion()));
         HeldChanges {
             changes: BTreeMap::new(),
             bytes: 0,
             prewrite_bytes: 0,
-            max_bytes,
+            limits,
+            max_bytes: limits.memory,
+            disk: limits.disk.map(index),
             taken: start,
             complete: start,
             horizon: Timestamp::MAX,
@@ -111,7 +88,38 @@ impl HeldChanges {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.changes.is_empty()
+        self.changes.is_empty() && !self.uses_disk()
+    }
+
+    pub(super) fn uses_disk(&self) -> bool {
+        self.first_on_disk().is_some()
+    }
+
+    /// Whether the feed has to wait for its disk before it reads more.
+    pub(super) fn is_congested(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.is_congested())
+    }
+
+    pub(super) fn has_batch(&self) -> bool {
+        self.taken < self.ready()
+    }
+
+    fn first_on_disk(&self) -> Option<Timestamp> {
+        self.disk.as_ref()?.first()
+    }
+
+    fn first_in_memory(&self) -> Option<Timestamp> {
+        self.changes.keys().next().map(|id| id.0)
+    }
+
+    /// All changes up to it are in memory, or were taken.
+    fn ready(&self) -> Timestamp {
+        self.first_on_disk()
+            .map_or(self.complete, |first| self.complete.min(first.previous()))
+    }
+
+    fn can_spill(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.is_usable())
     }
 
     /// The memory that counts against `max_bytes`.
@@ -124,11 +132,21 @@ impl HeldChanges {
     }
 
     /// The bytes to free, so that half of the limit is free.
-    pub(super) fn excess(&self) -> usize {
+    fn excess(&self) -> usize {
         self.total_bytes().saturating_sub(self.max_bytes / 2)
     }
 
-    /// Holds a change above `complete`, unless it is above the horizon. A new registration repeats
+    /// The bytes of prewrites to drop before [`shrink`](Self::shrink). Their commits cause another
+    /// pass, so they stay while they take half of the limit at most, and changes can go to disk.
+    pub(super) fn prewrite_excess(&self) -> usize {
+        match self.can_spill() && !self.is_crowded {
+            true if self.prewrite_bytes <= self.max_bytes / 2 => 0,
+            true => self.prewrite_bytes - self.max_bytes / 4,
+            false => self.excess().min(self.prewrite_bytes),
+        }
+    }
+
+    /// Holds a change above `taken`, unless it is above the horizon. A new registration repeats
     /// changes, which replace themselves.
     pub(super) fn hold(&mut self, id: ChangeId, values: RowValues) {
         plant!(planted::second_copy(&id, &self.changes).map(|id| self.hold(id, values.clone())));
@@ -142,9 +160,13 @@ impl HeldChanges {
         }
     }
 
-    /// Gives up the changes from `commit_ts` on, which is above `complete`, until the next pass.
+    /// Gives up the changes from `commit_ts` on, which is above `taken`, until the next pass.
     pub(super) fn exclude_from(&mut self, commit_ts: Timestamp) {
         self.horizon = self.horizon.min(commit_ts.previous());
+        self.complete = self.complete.min(self.horizon);
+        self.disk
+            .iter_mut()
+            .for_each(|disk| disk.drop_from(commit_ts));
         while let Some(last) = self.changes.last_entry()
             && last.key().0 > self.horizon
         {
@@ -153,29 +175,95 @@ impl HeldChanges {
         }
     }
 
-    /// Lowers the horizon until half of the limit is free. The lowest incomplete commit timestamp
-    /// stays if it fits the limit, so that each pass delivers one.
-    pub(super) fn shrink(&mut self) {
-        let incomplete = (self.complete.next(), Timestamp::ZERO, Key::EMPTY)..;
-        if let Some((&(lowest, ..), _)) = self.changes.range(incomplete).next() {
-            self.shrink_to(lowest);
-        }
-        self.is_crowded |= self.excess() > 0;
+    /// Gives up the changes on disk, and all later ones.
+    pub(super) fn abandon_disk(&mut self) {
+        self.first_on_disk()
+            .into_iter()
+            .for_each(|first| self.exclude_from(first));
     }
 
-    fn shrink_to(&mut self, lowest: Timestamp) {
+    /// Frees memory: by writing the newest changes to disk, or else by lowering the horizon until
+    /// half of the limit is free. The lowest commit timestamp that could go stays if it fits the
+    /// limit, so that each pass delivers one.
+    pub(super) fn shrink(&mut self) {
+        let can_spill = self.can_spill();
+        // Complete changes stay, unless reading them from a disk has exceeded the limit.
+        let incomplete = (self.complete.next(), Timestamp::ZERO, Key::EMPTY)..;
+        let incomplete = self.changes.range(incomplete).next().map(|(id, _)| id.0);
+        let lowest = match incomplete.filter(|_| !can_spill) {
+            None if self.is_over_limit() => self.first_in_memory(),
+            lowest => lowest,
+        };
+        if let Some(lowest) = lowest {
+            match can_spill {
+                true => self.spill_above(lowest),
+                false => self.exclude_above(lowest),
+            }
+            if self.is_over_limit() && self.prewrite_bytes == 0 {
+                self.on_large_commit(lowest);
+            }
+        }
+        self.is_crowded |= self.is_over_limit() || !can_spill && self.excess() > 0;
+    }
+
+    fn exclude_above(&mut self, lowest: Timestamp) {
         while self.excess() > 0
             && let Some((&(highest, ..), _)) = self.changes.last_key_value()
             && highest > lowest
         {
             self.exclude_from(highest);
         }
-        if self.is_over_limit() {
-            let before = self.bytes;
-            self.exclude_from(lowest);
-            if before - self.bytes > self.max_bytes {
-                self.too_large = Some(lowest);
-            }
+    }
+
+    fn spill_above(&mut self, lowest: Timestamp) {
+        let (mut newest, target) = (Vec::new(), self.max_bytes - self.limits.portion());
+        while self.total_bytes() > target
+            && let Some(last) = self.changes.last_entry()
+            && last.key().0 > lowest
+        {
+            let (id, values) = last.remove_entry();
+            self.bytes -= values.bytes(&id.2);
+            newest.push((id, values));
+        }
+        if let Some(disk) = &mut self.disk {
+            disk.add(newest.into_iter().rev());
+        }
+    }
+
+    /// The limit is exceeded, and the memory has no later commit than this.
+    fn on_large_commit(&mut self, commit_ts: Timestamp) {
+        let before = self.bytes;
+        if self.first_in_memory() == Some(commit_ts) && before <= self.limits.commit {
+            self.max_bytes = self.limits.commit.min(before + self.limits.portion());
+            return;
+        }
+        self.exclude_from(commit_ts);
+        if before - self.bytes > self.limits.commit {
+            self.too_large = Some(commit_ts);
+        }
+    }
+
+    pub(super) fn next_disk_job(&mut self) -> Option<DiskJob> {
+        let has_changes = self.first_in_memory().is_some_and(|it| it <= self.ready());
+        // Reading ahead must not cause writes.
+        let room = has_changes.then(|| (self.max_bytes / 2).saturating_sub(self.total_bytes()));
+        let job = self.disk.as_mut()?.next_job(self.complete, room);
+        self.exclude_lost();
+        Some(job).filter(|job| !job.0.is_empty())
+    }
+
+    /// The memory can be over its limit afterwards.
+    pub(super) fn on_disk_job(&mut self, job: DiskJob, outcome: DiskOutcome) {
+        let read = self.disk.as_mut().map(|disk| disk.on_done(job, outcome));
+        self.exclude_lost();
+        for (id, values) in read.unwrap_or_default() {
+            self.hold(id, values);
+        }
+    }
+
+    fn exclude_lost(&mut self) {
+        if let Some(lost) = self.disk.as_mut().and_then(|disk| disk.lost_from.take()) {
+            self.exclude_from(lost);
         }
     }
 
@@ -194,16 +282,17 @@ impl HeldChanges {
     /// The error if the changes right after `complete` can't be delivered.
     pub(super) fn too_large(&self) -> Option<Error> {
         let commit_ts = self.too_large.filter(|ts| ts.previous() == self.complete)?;
-        let limit = self.max_bytes;
-        Some(Error::ChangesTooLarge { commit_ts, limit })
+        let limit = self.limits.commit;
+        // Earlier changes come first, and may yet be lost by the disk.
+        (!self.uses_disk()).then_some(Error::ChangesTooLarge { commit_ts, limit })
     }
 
     /// Removes the next batch, if the checkpoint can rise.
     pub(super) fn take(&mut self) -> Option<ChangeBatch> {
-        if self.taken == self.complete {
+        if !self.has_batch() {
             return None;
         }
-        let (mut changes, mut checkpoint, before) = (Vec::new(), self.complete, self.bytes);
+        let (mut changes, mut checkpoint, before) = (Vec::new(), self.ready(), self.bytes);
         while let Some(first) = self.changes.first_entry()
             && first.key().0 <= checkpoint
         {
@@ -221,6 +310,7 @@ impl HeldChanges {
             });
         }
         self.taken = checkpoint;
+        self.max_bytes = self.limits.memory.max(self.total_bytes());
         self.is_crowded &= self.excess() > 0;
         Some(ChangeBatch {
             changes,
@@ -232,12 +322,21 @@ impl HeldChanges {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::feed::change::OVERHEAD_BYTES;
 
     /// The size of each change.
     const UNIT: usize = 1 << 20;
 
     fn held(max_units: usize, commits: &[u64]) -> HeldChanges {
-        let mut held = HeldChanges::new(10.into(), max_units * UNIT);
+        let memory = max_units * UNIT;
+        let mut held = HeldChanges::new(
+            10.into(),
+            FeedLimits {
+                memory,
+                commit: memory,
+                disk: None,
+            },
+        );
         for (index, commit_ts) in commits.iter().enumerate() {
             let values = RowValues {
                 value: Some(vec![0; UNIT - OVERHEAD_BYTES - 1].into()),
@@ -268,6 +367,26 @@ mod tests {
         let expected = [(vec![11, 12, 13, 14, 14], 14), (vec![15, 16], 20)];
         assert_eq!(batches(&mut held), expected);
         assert_eq!(held.total_bytes(), UNIT);
+    }
+
+    #[test]
+    fn only_a_single_commit_may_take_the_higher_limit() {
+        for (commits, expected, is_too_large) in [
+            (&[12; 8][..], (vec![12; 8], 99), false),
+            (&[12; 9], (vec![], 11), true),
+            (&[11, 12, 12, 12, 12, 12], (vec![11], 11), false),
+        ] {
+            let mut held = held(4, commits);
+            held.limits.commit = 8 * UNIT;
+            held.shrink();
+            held.advance(99.into());
+            let found = batches(&mut held);
+            assert_eq!((found[0].0.clone(), held.taken().as_u64()), expected);
+            assert_eq!(
+                (held.too_large().is_some(), held.max_bytes),
+                (is_too_large, 4 * UNIT)
+            );
+        }
     }
 
     #[test]

@@ -1,32 +1,33 @@
-//! The ordinary requests of a feed: those that find leaders, raw data and locks, and those to PD.
+//! The ordinary requests of a feed: those that find leaders and raw data, and those to PD.
 
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tikv_proto::kvrpcpb::{GetRequest, Op, RawScanRequest};
+use tikv_proto::kvrpcpb::{GetRequest, RawScanRequest};
 
-use super::machine::{BlockingLock, Preparation, StalledPiece};
+use super::client_feeds::ClientFeeds;
+use super::machine::Preparation;
 use super::planted;
 use super::scope::{FeedScope, RAW_BOUNDS, RegionLeader, is_transactional};
 use crate::backoff::budget;
 use crate::base::error::refusal::Refusal;
 use crate::base::{
-    BackoffKind, Error, Feature, Key, KeyRange, ProtocolConfig, Result, Timestamp, Unsupported,
-    earliest,
+    BackoffKind, Error, Feature, Instant, Key, KeyRange, Result, Timestamp, Unsupported,
 };
 use crate::call::Call;
 use crate::cluster::LookupKey;
-use crate::dispatch::{ClientHandle, RequestKind, SendOptions, send_to, split_and_scatter};
+use crate::dispatch::{
+    ClientHandle, RequestKind, SendOptions, concurrency, send_to, split_and_scatter,
+};
 use crate::plant;
 use crate::routing::CachedRegion;
 use crate::task::ByteLimit;
 use crate::telemetry::event::Event;
 use crate::txn::key_error::KeyFailure;
-use crate::txn::lock_scan::LockScanner;
 use crate::txn::snapshot::ReadServices;
 
-/// The most regions that a feed sends requests to at once.
-const CONCURRENCY: usize = 16;
+/// The most regions that a feed looks up at once. Each takes up to three small reads.
+const CONCURRENCY: usize = 128;
 /// The number of keys of a region that are checked for raw data.
 const RAW_SAMPLE: u32 = 16;
 
@@ -34,38 +35,35 @@ const RAW_SAMPLE: u32 = 16;
 pub(crate) struct FeedLookups {
     /// With the options of background work, not those of the caller.
     pub(super) handle: ClientHandle,
-    services: Arc<ReadServices>,
+    pub(super) services: Arc<ReadServices>,
+    pub(super) feeds: Arc<ClientFeeds>,
     pub(super) scope: FeedScope,
     /// Counts regions, not bytes.
-    in_flight: Arc<ByteLimit>,
+    in_flight: ByteLimit,
 }
 
 impl FeedLookups {
-    /// The limit that all feeds of a client share, if stores have one. Other calls fail if they
-    /// find no slot, so most are left to them.
-    pub(crate) fn shared_limit(config: &ProtocolConfig) -> Option<Arc<ByteLimit>> {
-        let share = config.stores.max_in_flight?.get() as usize / 4;
-        Some(Arc::new(ByteLimit::new(share.max(1))))
-    }
-
     pub(crate) fn new(
         client: &ClientHandle,
         services: Arc<ReadServices>,
         scope: FeedScope,
-        shared_limit: Option<Arc<ByteLimit>>,
+        feeds: Arc<ClientFeeds>,
     ) -> Self {
         let mut handle = client.clone();
         handle.call_options = client.cluster.call_options.clone();
+        handle.options_mut().is_of_feed = true;
+        let at_once = concurrency(&handle.call_options.config, CONCURRENCY);
         FeedLookups {
             handle: handle.for_steps(),
             services,
             scope,
-            in_flight: shared_limit.unwrap_or_else(|| Arc::new(ByteLimit::new(CONCURRENCY))),
+            feeds,
+            in_flight: ByteLimit::new(at_once),
         }
     }
 
     /// Checks that a feed can start after a timestamp, by default a new one. Returns that, and the
-    /// leaders of the range.
+    /// leaders of the range: all, or as many as it finds in half of the caller's time.
     pub(crate) async fn start(
         &self,
         call: &Call<'_>,
@@ -80,7 +78,10 @@ impl FeedLookups {
         self.services.check_safe_point(call, start).await?;
         let lookup = call.step_with(options, budget::READ_MS);
         let mut leaders = Vec::new();
-        self.locate(&lookup, &self.scope.range, &mut leaders)
+        let enough_at = call
+            .deadline()
+            .map(|end| call.now() + end.since(call.now()) / 2);
+        self.locate(&lookup, &self.scope.range, enough_at, &mut leaders)
             .await?;
         Ok((start, leaders))
     }
@@ -91,8 +92,22 @@ impl FeedLookups {
         let cluster = &self.handle.cluster;
         cluster.pd.check_access(call).await?;
         let now = cluster.oracle.timestamp(call).await?;
-        let Some(group) = cluster.pd.other_keyspace_group() else {
-            return Ok(now);
+        self.check_clock().map(|()| now)
+    }
+
+    /// As [`check_keyspace`](Self::check_keyspace), with the requests of another feed if that has
+    /// just made them.
+    pub(super) async fn recheck_keyspace(&self, call: &mut Call<'_>) -> Result<()> {
+        if self.feeds.keyspace_checks.insert((), call.now()) {
+            return self.check_keyspace(call).await.map(drop);
+        }
+        self.handle.cluster.pd.check_access(call).await?;
+        self.check_clock()
+    }
+
+    fn check_clock(&self) -> Result<()> {
+        let Some(group) = self.handle.cluster.pd.other_keyspace_group() else {
+            return Ok(());
         };
         Err(Error::Unsupported(Box::new(Unsupported {
             feature: Feature::ChangeFeed,
@@ -107,7 +122,12 @@ impl FeedLookups {
         self.services.check_safe_point(call, from).await.map(drop)
     }
 
-    pub(super) async fn prepare(&self, call: &Call<'_>, preparation: Preparation) -> Result<()> {
+    /// Returns the region that it has split for a missing lock, if any.
+    pub(super) async fn prepare(
+        &self,
+        call: &Call<'_>,
+        preparation: Preparation,
+    ) -> Result<Option<u64>> {
         let cluster = &self.handle.cluster;
         match preparation {
             Preparation::ProbeStore(id) => {
@@ -118,15 +138,32 @@ impl FeedLookups {
                 split_and_scatter(cluster, call, &RAW_BOUNDS, None, None).await?;
                 call.io().report(&Event::FeedSplitRegion { region });
             }
+            Preparation::SplitForLock {
+                region,
+                store,
+                key,
+                resolved,
+            } => {
+                // After a failure the feed goes on, and tries again later.
+                if self.feeds.splits.insert((store, resolved), call.now())
+                    && split_and_scatter(cluster, call, &[key], None, None)
+                        .await
+                        .is_ok()
+                {
+                    return Ok(Some(region));
+                }
+            }
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// Finds the regions of a range, and adds their leaders to `found`, until the first error.
+    /// Finds the regions of a range, and adds their leaders to `found`, until the first error. From
+    /// `enough_at` on, it stops after the next leader.
     pub(super) async fn locate(
         &self,
         call: &Call<'_>,
         range: &KeyRange,
+        enough_at: Option<Instant>,
         found: &mut Vec<RegionLeader>,
     ) -> Result<()> {
         let (cluster, range) = (&self.handle.cluster, [looked_up(range)]);
@@ -140,6 +177,9 @@ impl FeedLookups {
         let mut leaders = leaders.buffer_unordered(CONCURRENCY);
         while let Some(leaders) = leaders.try_next().await? {
             found.extend(leaders);
+            if enough_at.is_some_and(|at| call.now() >= at) {
+                break;
+            }
         }
         Ok(())
     }
@@ -257,70 +297,6 @@ impl FeedLookups {
             }
         }
         Ok(())
-    }
-
-    /// Resolves the locks of transactions that have ended or expired. Returns the oldest lock.
-    pub(super) async fn resolve_locks(
-        &self,
-        call: &mut Call<'_>,
-        stalled: &[StalledPiece],
-    ) -> Result<Option<BlockingLock>> {
-        // While PD is down, resolved timestamps stand still without a lock, and this fails.
-        let now = self.handle.cluster.oracle.timestamp(call).await?;
-        let least = stalled.iter().map(|piece| piece.resolved).min();
-        // Not an older one: written late, it holds its region only at the time of that write.
-        let holds_all = |lock: &BlockingLock| lock.is_open && Some(lock.start_ts) == least;
-        let rounds = stream::iter(stalled.to_vec());
-        let rounds = rounds.map(|piece| self.resolve_piece(piece, now));
-        let mut rounds = rounds.buffer_unordered(CONCURRENCY);
-        let (mut oldest, mut failure) = (None, None);
-        while let Some(found) = rounds.next().await {
-            match found {
-                // Nothing else would help the feed, and the transaction may be in every region.
-                Ok(Some(lock)) if holds_all(&lock) => return Ok(Some(lock)),
-                Ok(lock) => oldest = earliest(oldest, lock),
-                // The other pieces go on.
-                Err(error) => failure = Some(error),
-            }
-        }
-        failure.map_or(Ok(oldest), Err)
-    }
-
-    async fn resolve_piece(
-        &self,
-        piece: StalledPiece,
-        now: Timestamp,
-    ) -> Result<Option<BlockingLock>> {
-        let permit = self.in_flight.enter(1);
-        permit.wait().await;
-        let (handle, resolver) = (self.handle.clone(), self.services.resolver.clone());
-        let mut scanner = LockScanner::new(handle, resolver, piece.range);
-        scanner.started_before = Some(now);
-        let mut oldest: Option<BlockingLock> = None;
-        while !oldest
-            .as_ref()
-            .is_some_and(|it| it.is_open && it.start_ts <= piece.resolved)
-            && let Some(mut locks) = scanner.next_page().await?
-        {
-            // Other locks hold back no resolved timestamp.
-            locks.retain(|lock| matches!(lock.op, Op::Put | Op::Del));
-            let Some(first) = locks.iter().min_by_key(|lock| lock.txn).cloned() else {
-                continue;
-            };
-            let removed = scanner.resolve(locks, false).await?;
-            let lock = BlockingLock {
-                start_ts: first.txn,
-                region: piece.region,
-                key: first.key,
-                is_open: removed.iter().all(|lock| lock.txn != first.txn),
-            };
-            if lock.is_open {
-                // Only older locks can matter now, so the store leaves out the rest of this one's.
-                scanner.started_before = Some(lock.start_ts);
-            }
-            oldest = earliest(oldest, Some(lock));
-        }
-        Ok(oldest)
     }
 }
 

@@ -6,35 +6,52 @@
 //! all pieces is the feed's checkpoint.
 //!
 //! A scan is not in commit order, so a backlog can't be streamed. When memory is full, the feed
-//! keeps only the changes up to a *horizon*. Once it has them all, and the application has taken
-//! them, it begins a new *pass* with new registrations.
+//! writes changes to disk. If it has none, or that is full too, it keeps only the changes up to a
+//! *horizon*. Once it has them all, and the application has taken them, it begins a new *pass* with
+//! new registrations.
 //!
 //! | file | holds |
 //! |---|---|
 //! | `scope` | the ranges that can be watched, and the requests for them |
+//! | `change` | a change, and a batch |
+//! | `spill` | the changes on disk |
 //! | `changes` | the changes that wait for the application, the horizon and the batches |
 //! | `rows` | the matching of one registration's prewrites and commits |
 //! | `pieces` | the division of the range |
 //! | `store_call` | the registrations of one store |
 //! | `verdict` | the meaning of each error |
+//! | `activity` | the times of a call's last messages |
+//! | `missing_lock` | the remedies for a lock that a store tracks although it is gone |
 //! | `machine` | the state of a feed, which turns inputs into steps |
-//! | `lookups` | the requests that find leaders, raw data and locks |
+//! | `shared_call` | one call to a store for many feeds |
+//! | `client_feeds` | the state that the feeds of a client share |
+//! | `lookups` | the requests that find leaders and raw data |
+//! | `lock_round` | the requests that find and remove locks |
 //! | `task` | the background task that performs the steps and reads the calls |
 //!
-//! Only the last two have I/O.
+//! Only `spill::job` and the files after `machine` have I/O.
 
+mod activity;
+mod change;
 mod changes;
+mod client_feeds;
+mod lock_round;
 mod lookups;
 mod machine;
+mod missing_lock;
 mod pieces;
 mod planted;
 mod rows;
 mod scope;
+mod shared_call;
+mod spill;
 mod store_call;
 mod task;
 mod verdict;
 
-pub use changes::{Change, ChangeBatch};
+pub use change::{Change, ChangeBatch};
+pub(crate) use changes::FeedLimits;
+pub(crate) use client_feeds::ClientFeeds;
 pub(crate) use lookups::FeedLookups;
 pub(crate) use machine::FeedMachine;
 pub(crate) use scope::FeedScope;

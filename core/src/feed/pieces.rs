@@ -28,7 +28,8 @@ impl<S> Piece<S> {
 /// The pieces of a range, by their start keys. There are none between two passes.
 #[derive(Debug)]
 pub(super) struct Pieces<S> {
-    by_start: BTreeMap<Key, Piece<S>>,
+    /// Boxed, since a node has room for eleven, and many feeds have only one.
+    by_start: BTreeMap<Key, Box<Piece<S>>>,
     /// The number of pieces with each resolved timestamp.
     counts: BTreeMap<Timestamp, usize>,
 }
@@ -53,15 +54,15 @@ impl<S> Pieces<S> {
     }
 
     pub(super) fn get_mut(&mut self, start: &Key) -> Option<&mut Piece<S>> {
-        self.by_start.get_mut(start)
+        self.by_start.get_mut(start).map(Box::as_mut)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Piece<S>> {
-        self.by_start.values()
+        self.by_start.values().map(Box::as_ref)
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Piece<S>> {
-        self.by_start.values_mut()
+        self.by_start.values_mut().map(Box::as_mut)
     }
 
     /// The pieces with keys of a range that is not empty, from the last to the first.
@@ -69,7 +70,10 @@ impl<S> Pieces<S> {
         let end = range.end().map_or(Bound::Unbounded, Bound::Excluded);
         let before_end = self.by_start.range::<Key, _>((Bound::Unbounded, end));
         let reaches = |piece: &&Piece<S>| piece.range.end().is_none_or(|end| end > range.start());
-        before_end.rev().map(|(_, piece)| piece).take_while(reaches)
+        before_end
+            .rev()
+            .map(|(_, piece)| &**piece)
+            .take_while(reaches)
     }
 
     /// Raises the resolved timestamp of a piece. A store's can be below the one that it was
@@ -87,7 +91,7 @@ impl<S> Pieces<S> {
     /// remaining parts get a `copy` of their state, which must exist.
     pub(super) fn cut_out(&mut self, range: &KeyRange, copy: impl Fn(&S) -> Option<S>) {
         let starts = self.overlapping(range).map(|it| it.range.start().clone());
-        let mut least: Option<Piece<S>> = None;
+        let mut least: Option<Box<Piece<S>>> = None;
         for start in Vec::from_iter(starts) {
             let Some(old) = self.by_start.remove(&start) else {
                 continue;
@@ -117,7 +121,8 @@ impl<S> Pieces<S> {
                 resolved,
                 state,
             };
-            self.by_start.insert(piece.range.start().clone(), piece);
+            self.by_start
+                .insert(piece.range.start().clone(), Box::new(piece));
         }
     }
 

@@ -11,11 +11,17 @@ use bytes::Bytes;
 use tikv_proto::cdcpb::event::row::OpType;
 use tikv_proto::cdcpb::event::{LogType, Row};
 
-use super::changes::{HeldChanges, RowValues};
+use super::change::RowValues;
+use super::changes::HeldChanges;
 use super::planted;
 use super::scope::FeedScope;
 use crate::base::{Error, Key, KeyRange, Result, Timestamp, Value};
 use crate::plant;
+
+/// The most locks of a piece that a round checks for a missing rollback record.
+const SUSPECTS_MAX: usize = 1_024;
+/// The most keys that a search keeps. Async and one-phase commits have fewer.
+const SEARCHED_MAX: usize = 16_384;
 
 /// The progress of a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +48,8 @@ pub(super) struct RowMatcher {
     /// Whether entries were dropped. A later prewrite of the scan could then be older than a
     /// dropped one.
     has_dropped: bool,
+    /// The start timestamp of a missing lock, and the keys that were committed at it.
+    search: Option<(Timestamp, BTreeSet<Key>)>,
 }
 
 /// The rows of one lock.
@@ -78,7 +86,7 @@ impl LockEntry {
 }
 
 impl RowMatcher {
-    pub(super) fn new(range: KeyRange, from: Timestamp) -> Self {
+    pub(super) fn new(range: KeyRange, from: Timestamp, searched: Option<Timestamp>) -> Self {
         RowMatcher {
             range,
             from,
@@ -86,6 +94,7 @@ impl RowMatcher {
             resolved: Timestamp::ZERO,
             entries: BTreeMap::new(),
             has_dropped: false,
+            search: searched.map(|ts| (ts, BTreeSet::new())),
         }
     }
 
@@ -99,6 +108,13 @@ impl RowMatcher {
         if row.r#type() == LogType::Initialized {
             self.on_initialized(held);
             return Ok(());
+        }
+        // Also outside the range: a store ignores bounds without an end.
+        if let Some((searched, found)) = &mut self.search
+            && row.commit_ts == searched.as_u64()
+            && found.len() < SEARCHED_MAX
+        {
+            found.extend(scope.own_key(&row.key).map(|it| Key::from(it.to_vec())));
         }
         let Some(key) = scope.own_key(&row.key).filter(|it| self.range.contains(it)) else {
             return Ok(());
@@ -122,6 +138,18 @@ impl RowMatcher {
             }
         }
         Ok(())
+    }
+
+    /// The locks that the store may be tracking: the sorted keys of each transaction.
+    pub(super) fn suspects(&self) -> BTreeMap<Timestamp, Vec<Key>> {
+        let search = self.search.iter().filter(|(ts, _)| *ts == self.resolved);
+        let found = search.flat_map(|(ts, keys)| keys.iter().map(|key| (*ts, key.clone())));
+        let locks = self.entries.keys().take(SUSPECTS_MAX).cloned().chain(found);
+        let mut suspects = BTreeMap::<_, Vec<_>>::new();
+        for (start_ts, key) in BTreeSet::from_iter(locks) {
+            suspects.entry(start_ts).or_default().push(key);
+        }
+        suspects
     }
 
     /// Records that GC has removed nothing from the scan.
@@ -254,15 +282,15 @@ impl RowMatcher {
     }
 }
 
-/// Frees half of the limit: drops prewrites, the largest transaction first, and then changes.
-pub(super) fn free_memory(mut matchers: Vec<&mut RowMatcher>, held: &mut HeldChanges) {
+/// Drops the excess of prewrites, the largest transaction first.
+pub(super) fn drop_prewrites(mut matchers: Vec<&mut RowMatcher>, held: &mut HeldChanges) {
     let mut sizes = BTreeMap::<Timestamp, usize>::new();
     for ((start_ts, key), entry) in matchers.iter().flat_map(|it| &it.entries) {
         *sizes.entry(*start_ts).or_default() += entry.bytes(key);
     }
     let mut sizes = Vec::from_iter(sizes);
     sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
-    let (mut dropped, mut excess) = (BTreeSet::new(), held.excess());
+    let (mut dropped, mut excess) = (BTreeSet::new(), held.prewrite_excess());
     for (start_ts, bytes) in sizes {
         if excess > 0 {
             dropped.insert(start_ts);
@@ -272,7 +300,6 @@ pub(super) fn free_memory(mut matchers: Vec<&mut RowMatcher>, held: &mut HeldCha
     for matcher in &mut matchers {
         matcher.drop_transactions(&dropped, held);
     }
-    held.shrink();
 }
 
 fn known(prewrite: PrewriteState) -> Option<RowValues> {

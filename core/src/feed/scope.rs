@@ -1,5 +1,6 @@
 //! The range of a feed, and its requests. Wrong bounds crash a store, so they are built only here.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use tikv_proto::cdcpb::change_data_request::{Deregister, Register, Request};
@@ -22,8 +23,9 @@ pub(crate) struct FeedScope {
     codec: KeyCodec,
     cluster_id: u64,
     pub(crate) old_values: bool,
-    /// Whether a region with keys that begin with `r` may be split.
+    /// Whether a region may be split, for keys that begin with `r` or for a missing lock.
     pub(crate) may_split: bool,
+    pub(crate) spill_folder: Option<Arc<Path>>,
 }
 
 /// A region, and the store that has just served a request as its leader.
@@ -45,6 +47,7 @@ impl FeedScope {
             cluster_id,
             old_values: false,
             may_split: true,
+            spill_folder: None,
         };
         if scope.range.is_empty() {
             return Err(Error::invalid_argument(

@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::activity::CallActivity;
 use crate::base::{Instant, Key};
 use crate::driver::Endpoint;
 
 /// The most registrations that have not finished their scan. A store runs six scans at a time, for
 /// all its subscribers.
 const SCANS_MAX: usize = 8;
+/// The request ids from this one on are each used once. All fit 32 bits.
+const UNIQUE_IDS: u64 = 1 << 31;
 
 /// The region id and the request id of a registration.
 pub(super) type RegistrationId = (u64, u64);
@@ -24,8 +27,11 @@ pub(super) struct StoreCall {
     /// The number of registrations of each region so far, which is its last request id. A store
     /// batches resolved timestamps by request id, so most regions should have the same.
     counts: BTreeMap<u64, u64>,
-    /// The time of the last message.
-    pub(super) last_message_at: Instant,
+    unique_count: u64,
+    /// As of the last tick.
+    pub(super) activity: CallActivity,
+    /// Whether any resolved timestamp has arrived between the last two ticks.
+    pub(super) is_resolving: bool,
     /// The time of the last row of any scan, or of the start of the only one.
     pub(super) last_scan_row_at: Instant,
 }
@@ -38,7 +44,9 @@ impl StoreCall {
             registered: BTreeMap::new(),
             scanning: BTreeSet::new(),
             counts: BTreeMap::new(),
-            last_message_at: now,
+            unique_count: 0,
+            activity: CallActivity::new(now),
+            is_resolving: false,
             last_scan_row_at: now,
         }
     }
@@ -53,16 +61,27 @@ impl StoreCall {
         has_room.then(|| self.queued.pop_first()).flatten()
     }
 
-    /// Records a registration, and returns its request id.
-    pub(super) fn register(&mut self, region: u64, start: Key, now: Instant) -> u64 {
-        let count = self.counts.entry(region).or_default();
+    /// Records a registration, and returns its request id. With a unique one, its resolved timestamp
+    /// does not depend on other regions.
+    pub(super) fn register(
+        &mut self,
+        region: u64,
+        start: Key,
+        is_unique: bool,
+        now: Instant,
+    ) -> u64 {
+        let (count, first) = match is_unique {
+            true => (&mut self.unique_count, UNIQUE_IDS),
+            false => (self.counts.entry(region).or_default(), 0),
+        };
         *count += 1;
+        let request_id = first + *count % UNIQUE_IDS;
         if self.scanning.is_empty() {
             self.last_scan_row_at = now;
         }
-        self.scanning.insert((region, *count));
-        self.registered.insert((region, *count), start);
-        *count
+        self.scanning.insert((region, request_id));
+        self.registered.insert((region, request_id), start);
+        request_id
     }
 
     /// The piece of a registration; `None` if that has ended.

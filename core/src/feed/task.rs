@@ -1,34 +1,34 @@
 //! The background task of a feed: performs the machine's steps, and passes it their results.
 //!
-//! It never waits for the application or for a job before it reads the calls again. Unread rows
-//! would fill a quota that all subscribers of a store share.
+//! It never waits for the application or for a request before it reads the calls again. Unread rows
+//! would delay the other feeds of a call, and fill a quota that all subscribers of a store share. It
+//! waits only for its disk, and has private calls for that.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use futures_util::future::{BoxFuture, select};
-use futures_util::stream::{BoxStream, FuturesUnordered};
-use futures_util::{StreamExt, TryFutureExt};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use tikv_proto::cdcpb::ChangeDataRequest;
 
-use super::changes::ChangeBatch;
+use super::change::ChangeBatch;
+use super::client_feeds::KEYSPACE_INTERVAL;
 use super::lookups::FeedLookups;
-use super::machine::{FeedMachine, FeedStep, LocateJob, SafePointJob, StalledPiece, TICK};
+use super::machine::{DiskUse, FeedMachine, FeedStep, LocateJob, LockRound, SafePointJob, TICK};
+use super::shared_call::Subscription;
 use crate::backoff::budget;
-use crate::base::{Error, Feature, Mutex, OnDrop, Result, TransportError, Unsupported, Why, boxed};
+use crate::base::{Counted, Error, Mutex, OnDrop, Result, Timestamp, Why, boxed};
 use crate::call::Call;
-use crate::driver::{Action, Endpoint, Io, Reply, RequestSender, RequestStream, Rpc};
+use crate::driver::{Endpoint, Io, SpillFile};
 use crate::task::sleep;
 use crate::telemetry::metrics::{FeedMeasure, Measure};
-use crate::wire::{Command, Response};
 
-/// The interval between the checks of a keyspace's state and clock.
-const KEYSPACE_INTERVAL: Duration = Duration::from_secs(10);
+/// The most feeds of a client that have private calls because they may use a disk. Further ones
+/// leave the shared calls once they do, and repeat the scans that are running then.
+const PRIVATE_FEEDS_MAX: usize = 16;
 
 /// The machine of a feed, which its task and the application share.
 pub(crate) struct SharedFeed(Mutex<FeedAndWakers>);
@@ -56,16 +56,17 @@ impl SharedFeed {
             Poll::Pending => shared.application.replace(cx.waker().clone()),
             Poll::Ready(_) => None,
         };
-        let has_steps = shared.machine.has_steps();
-        let task = shared.task.take_if(|_| has_steps);
+        let may_read_disk = polled.is_ready() && shared.machine.disk_use() != DiskUse::Idle;
+        let has_work = shared.machine.has_steps() || may_read_disk;
+        let task = shared.task.take_if(|_| has_work);
         drop((shared, replaced));
         task.into_iter().for_each(Waker::wake);
         polled
     }
 
-    /// Ends the feed after the batches that are ready, unless it has ended.
+    /// Ends the feed after the batches that are in memory, unless it has ended.
     pub(crate) fn end(&self, error: Error) {
-        self.update(|machine| machine.end(error));
+        self.update(|machine| machine.abort(error));
     }
 
     fn update<T>(&self, input: impl FnOnce(&mut FeedMachine) -> T) -> T {
@@ -80,54 +81,73 @@ impl SharedFeed {
 
     /// Runs the feed until it has ended.
     pub(crate) async fn run(&self, io: &Io<'_>, lookups: &FeedLookups) {
+        let has_disk = lookups.scope.spill_folder.as_ref();
         let mut task = FeedTask {
             shared: self,
             io,
             lookups,
             calls: BTreeMap::new(),
+            private: has_disk.and_then(|_| lookups.feeds.private.try_increment(PRIVATE_FEEDS_MAX)),
             jobs: FuturesUnordered::new(),
+            next_tick: boxed(async { Ok(()) }),
+            file: None,
+            disk_job: None,
         };
-        let mut timers = pin!(task.timers());
-        poll_fn(|cx| task.poll(cx, timers.as_mut())).await;
+        let _ended = OnDrop(|| io.measure(&Measure::Feed(FeedMeasure::Ended { feed: self.id() })));
+        let mut checks = lookups
+            .scope
+            .has_keyspace()
+            .then(|| boxed(task.keep_checking_keyspace()));
+        poll_fn(|cx| {
+            checks.take_if(|checks| checks.poll_unpin(cx).is_ready());
+            task.poll(cx)
+        })
+        .await;
     }
-}
 
-/// The two directions of the call to one store.
-struct DuplexCall<'a> {
-    // Dropped first, which cancels the call.
-    responses: BoxStream<'a, Result<Response, TransportError>>,
-    requests: RequestSender,
-    address: Arc<str>,
+    /// Distinguishes the feed in metrics.
+    fn id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
 }
 
 struct FeedTask<'a> {
     shared: &'a SharedFeed,
     io: &'a Io<'a>,
     lookups: &'a FeedLookups,
-    calls: BTreeMap<u64, DuplexCall<'a>>,
+    /// By store id.
+    calls: BTreeMap<u64, Subscription<'a>>,
+    /// Set if all its calls are private.
+    private: Option<Counted>,
     /// Each passes its result to the machine.
     jobs: FuturesUnordered<BoxFuture<'a, ()>>,
+    next_tick: BoxFuture<'a, Result<()>>,
+    file: Option<Box<dyn SpillFile>>,
+    /// It has the file meanwhile.
+    disk_job: Option<BoxFuture<'a, Option<Box<dyn SpillFile>>>>,
 }
 
 impl<'a> FeedTask<'a> {
     /// Reads one message of each call, and takes one result of a job.
-    fn poll(&mut self, cx: &mut Context<'_>, timers: Pin<&mut impl Future>) -> Poll<()> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // First, so that a batch that the application takes meanwhile wakes the task again.
+        let _replaced = self.shared.0.lock().task.replace(cx.waker().clone());
         let mut has_worked = false;
+        let is_congested = self.disk_use() == DiskUse::Congested;
         for store in Vec::from_iter(self.calls.keys().copied()) {
-            // First, since a step can close a call, whose messages must not reach the machine.
+            // Before each read: a step can close a call, whose messages must not reach the machine.
             has_worked |= self.perform_steps();
-            has_worked |= self.read(store, cx);
+            has_worked |= self.leave_if_shared(store) || !is_congested && self.read(store, cx);
         }
-        let _ = timers.poll(cx);
+        has_worked |= self.poll_tick(cx);
+        has_worked |= self.poll_disk(cx);
         has_worked |= self.perform_steps();
         has_worked |= matches!(self.jobs.poll_next_unpin(cx), Poll::Ready(Some(())));
-        let mut shared = self.shared.0.lock();
-        if shared.machine.has_ended() {
+        has_worked |= is_congested && self.disk_use() != DiskUse::Congested;
+        if self.shared.0.lock().machine.has_ended() {
             return Poll::Ready(());
         }
-        let replaced = shared.task.replace(cx.waker().clone());
-        has_worked |= shared.machine.has_steps();
-        drop((shared, replaced));
+        has_worked |= self.shared.0.lock().machine.has_steps();
         // Not a loop, so that other tasks run between the messages of a long scan.
         if has_worked {
             cx.waker().wake_by_ref();
@@ -135,35 +155,97 @@ impl<'a> FeedTask<'a> {
         Poll::Pending
     }
 
+    fn disk_use(&self) -> DiskUse {
+        self.shared.0.lock().machine.disk_use()
+    }
+
+    /// Leaves a call with other feeds if this one uses its disk. Returns whether it has.
+    fn leave_if_shared(&mut self, store: u64) -> bool {
+        let call = self.calls.get(&store);
+        let must_leave =
+            self.disk_use() != DiskUse::Idle && call.is_some_and(|it| !it.make_private());
+        if must_leave {
+            self.calls.remove(&store);
+            self.shared.update(|machine| machine.on_call_shared(store));
+        }
+        must_leave
+    }
+
     /// Returns whether the call had a message, or has ended.
-    fn read(&mut self, store: u64, cx: &mut Context<'_>) -> bool {
-        let Some(call) = self.calls.get_mut(&store) else {
+    fn read(&mut self, store: u64, cx: &Context<'_>) -> bool {
+        let polled = self.calls.get_mut(&store).map(|call| call.poll_message(cx));
+        let Some(Poll::Ready(message)) = polled else {
             return false;
-        };
-        let Poll::Ready(next) = call.responses.poll_next_unpin(cx) else {
-            return false;
-        };
-        let (address, now) = (call.address.clone(), self.io.now());
-        let message = match next {
-            Some(Ok(Response::ChangeData(message))) => Ok(message),
-            Some(Err(error)) => Err(error),
-            Some(Ok(other)) => {
-                let message = format!("{} is no change event", other.label()).into();
-                Err(TransportError::Decode { address, message })
-            }
-            None => Err(TransportError::Broken {
-                address,
-                message: "the store ended the change feed".into(),
-                sent: true,
-            }),
         };
         if message.is_err() {
             self.calls.remove(&store);
         }
+        let now = self.io.now();
         self.shared.update(|machine| match message {
             Ok(message) => machine.on_message(store, message, now),
             Err(error) => machine.on_call_ended(store, error, now),
         });
+        true
+    }
+
+    /// Passes the time to the machine, and its state to the metrics. Returns whether that was due.
+    fn poll_tick(&mut self, cx: &mut Context<'_>) -> bool {
+        let Poll::Ready(slept) = self.next_tick.poll_unpin(cx) else {
+            return false;
+        };
+        self.next_tick = boxed(sleep(self.io, TICK, Why::ChangeFeed));
+        if let Err(closed) = slept {
+            self.shared.end(closed);
+            return true;
+        }
+        let (oracle, now) = (&self.lookups.handle.cluster.oracle, self.io.now());
+        let present = Timestamp::new(oracle.age_of(Timestamp::ZERO, now).as_millis() as u64, 0);
+        let (checkpoint, held_bytes, on_disk) = self.shared.update(|machine| {
+            for (store, call) in &self.calls {
+                machine.on_activity(*store, call.activity());
+            }
+            machine.on_tick(present, now);
+            machine.progress()
+        });
+        let (feed, lag) = (self.shared.id(), oracle.age_of(checkpoint, now));
+        self.io.measure(&Measure::Feed(FeedMeasure::Reading {
+            feed,
+            lag,
+            held_bytes,
+        }));
+        if let Some(bytes) = on_disk {
+            self.io
+                .measure(&Measure::Feed(FeedMeasure::Spilled { feed, bytes }));
+        }
+        true
+    }
+
+    /// Returns whether a job of the disk has begun or ended.
+    fn poll_disk(&mut self, cx: &mut Context<'_>) -> bool {
+        let (shared, io) = (self.shared, self.io);
+        let Some(folder) = &self.lookups.scope.spill_folder else {
+            return false;
+        };
+        let has_ended = match self.disk_job.as_mut().map(|job| job.poll_unpin(cx)) {
+            Some(Poll::Pending) => return false,
+            Some(Poll::Ready(file)) => {
+                (self.file, self.disk_job) = (file, None);
+                true
+            }
+            None => false,
+        };
+        let Some(job) = shared.update(FeedMachine::next_disk_job) else {
+            if self.disk_use() == DiskUse::Idle {
+                self.file = None;
+            }
+            return has_ended;
+        };
+        let mut file = self.file.take();
+        self.disk_job = Some(boxed(async move {
+            let (outcome, now) = (job.run(io, folder, &mut file).await, io.now());
+            shared.update(|machine| machine.on_disk_job(job, outcome, now));
+            file
+        }));
         true
     }
 
@@ -175,11 +257,8 @@ impl<'a> FeedTask<'a> {
             match step {
                 FeedStep::Locate(job) => self.jobs.push(boxed(self.locate(job))),
                 FeedStep::CheckSafePoint(job) => self.jobs.push(boxed(self.check(job))),
-                FeedStep::ResolveLocks(pieces) => self.jobs.push(boxed(self.resolve(pieces))),
-                FeedStep::Send(store, to, request) => match self.calls.get(&store) {
-                    Some(call) => call.requests.send(Command::ChangeData(request)),
-                    None => drop(self.calls.insert(store, self.open(to, request))),
-                },
+                FeedStep::ResolveLocks(round) => self.jobs.push(boxed(self.resolve(round))),
+                FeedStep::Send(store, to, request) => self.send(store, to, request),
                 FeedStep::Close(store) => drop(self.calls.remove(&store)),
                 FeedStep::CancelAll => {
                     self.calls.clear();
@@ -192,24 +271,22 @@ impl<'a> FeedTask<'a> {
         has_steps
     }
 
-    /// A call that is opened when it is first polled.
-    fn open(&self, to: Arc<Endpoint>, first: ChangeDataRequest) -> DuplexCall<'a> {
-        let (io, address) = (self.io, to.address().clone());
-        let timeout = self.lookups.handle.call_options.config.requests.timeout;
-        let (requests, more) = RequestStream::new();
-        let opened = async move {
-            let command = Command::ChangeData(first);
-            let rpc = Rpc::new(&to, &command, io.now() + timeout);
-            match io.perform(Action::Duplex { rpc, more: &more }).await {
-                Some(Reply::Stream(responses)) => responses,
-                _ => Err(TransportError::Refused(Box::new(unsupported_by_driver()))),
-            }
-        };
-        DuplexCall {
-            responses: opened.try_flatten_stream().boxed(),
-            requests,
-            address,
+    fn send(&mut self, store: u64, to: Arc<Endpoint>, request: ChangeDataRequest) {
+        if let Some(call) = self.calls.get_mut(&store) {
+            return call.send(request);
         }
+        let FeedLookups {
+            handle,
+            feeds,
+            scope,
+            ..
+        } = self.lookups;
+        let is_private = self.private.is_some() || self.disk_use() != DiskUse::Idle;
+        let timeout = handle.call_options.config.requests.timeout;
+        let call = feeds
+            .calls
+            .subscribe(self.io, scope, (to, request), is_private, timeout);
+        self.calls.insert(store, call);
     }
 
     fn call(&self) -> Call<'a> {
@@ -222,11 +299,13 @@ impl<'a> FeedTask<'a> {
             let mut leaders = Vec::new();
             let located = async {
                 sleep(call.io(), job.delay, Why::ChangeFeed).await?;
-                if let Some(preparation) = job.preparation {
-                    boxed(lookups.prepare(&call, preparation)).await?;
+                if let Some(preparation) = job.preparation.clone()
+                    && let Some(region) = boxed(lookups.prepare(&call, preparation)).await?
+                {
+                    shared.update(|machine| machine.on_split_for_lock(region));
                 }
                 // Boxed, since many jobs can wait for their backoff.
-                boxed(lookups.locate(&call, &job.range, &mut leaders)).await
+                boxed(lookups.locate(&call, &job.range, None, &mut leaders)).await
             };
             let (error, now) = (located.await.err(), call.now());
             shared.update(|machine| machine.on_located(&job, leaders, error, now));
@@ -243,63 +322,29 @@ impl<'a> FeedTask<'a> {
         }
     }
 
-    fn resolve(&self, pieces: Vec<StalledPiece>) -> impl Future<Output = ()> + use<'a> {
+    fn resolve(&self, round: LockRound) -> impl Future<Output = ()> + use<'a> {
         let (shared, lookups, mut call) = (self.shared, self.lookups, self.call());
         async move {
-            let (oldest, now) = (lookups.resolve_locks(&mut call, &pieces).await, call.now());
-            shared.update(|machine| machine.on_locks_resolved(&pieces, oldest, now));
+            let (found, now) = (lookups.run_lock_round(&mut call, &round).await, call.now());
+            shared.update(|machine| machine.on_locks_resolved(&round, found, now));
         }
     }
 
-    /// The periodic work. If it ends, it has ended the feed.
-    fn timers(&self) -> impl Future<Output = ()> + use<'a> {
-        let (shared, lookups, io) = (self.shared, self.lookups, self.io);
-        let call = self.call();
+    /// Ends the feed once the keyspace is disabled or has another clock. The stores notice neither.
+    fn keep_checking_keyspace(&self) -> impl Future<Output = ()> + use<'a> {
+        let (shared, lookups, call) = (self.shared, self.lookups, self.call());
         async move {
-            let ticks = pin!(tick(shared, io, lookups));
-            let checks = pin!(keep_checking_keyspace(&call, lookups));
-            let (Err(error), _) = select(ticks, checks).await.factor_first();
-            shared.end(error);
+            while sleep(call.io(), KEYSPACE_INTERVAL, Why::ChangeFeed)
+                .await
+                .is_ok()
+            {
+                match boxed(lookups.recheck_keyspace(&mut call.step(budget::TSO_MS))).await {
+                    Err(error) if !error.is_temporary() => {
+                        return shared.update(|machine| machine.end(error));
+                    }
+                    _ => {}
+                }
+            }
         }
     }
-}
-
-/// Passes the time to the machine, and its state to the metrics.
-async fn tick(shared: &SharedFeed, io: &Io<'_>, lookups: &FeedLookups) -> Result<Infallible> {
-    let feed = std::ptr::from_ref(shared).addr();
-    let _ended = OnDrop(|| io.measure(&Measure::Feed(FeedMeasure::Ended { feed })));
-    loop {
-        let now = io.now();
-        let (checkpoint, held_bytes) = shared.update(|machine| {
-            machine.on_tick(now);
-            machine.progress()
-        });
-        io.measure(&Measure::Feed(FeedMeasure::Reading {
-            feed,
-            lag: lookups.handle.cluster.oracle.age_of(checkpoint, now),
-            held_bytes,
-        }));
-        sleep(io, TICK, Why::ChangeFeed).await?;
-    }
-}
-
-/// Fails once the keyspace is disabled or has another clock. The stores notice neither.
-async fn keep_checking_keyspace(call: &Call<'_>, lookups: &FeedLookups) -> Result<Infallible> {
-    while lookups.scope.has_keyspace() {
-        sleep(call.io(), KEYSPACE_INTERVAL, Why::ChangeFeed).await?;
-        match boxed(lookups.check_keyspace(&mut call.step(budget::TSO_MS))).await {
-            Err(error) if !error.is_temporary() => return Err(error),
-            _ => {}
-        }
-    }
-    std::future::pending().await
-}
-
-fn unsupported_by_driver() -> Error {
-    Error::Unsupported(Box::new(Unsupported {
-        feature: Feature::ChangeFeed,
-        server: "the client's driver".into(),
-        version: None,
-        needed: "a driver that performs `Action::Duplex`",
-    }))
 }

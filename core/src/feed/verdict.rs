@@ -25,6 +25,8 @@ pub(super) enum FeedCause {
     /// The lookup of another piece has found a newer region.
     Replaced,
     LookupFailed,
+    /// The feed needs a private call, because it uses its disk.
+    Backlog,
 }
 
 impl FeedCause {
@@ -44,6 +46,7 @@ impl FeedCause {
             FeedCause::Stall => ("stall", RegionMiss),
             FeedCause::Replaced => ("replaced", RegionMiss),
             FeedCause::LookupFailed => ("lookup_failed", RegionMiss),
+            FeedCause::Backlog => ("backlog", RegionMiss),
         }
     }
 }

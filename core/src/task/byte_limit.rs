@@ -7,12 +7,13 @@ use std::task::{Poll, Waker};
 use crate::base::Mutex;
 
 /// Admits users while fewer than `max` bytes are in use, so the last one may exceed that.
+#[derive(Debug)]
 pub(crate) struct ByteLimit {
     pub(crate) max: usize,
     state: Mutex<ByteUsers>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct ByteUsers {
     used: usize,
     next_number: u64,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::trace::TraceEvent;
-use crate::base::{BackoffKind, Error, Key, Timestamp};
+use crate::base::{BackoffKind, Error, Key, KeyRange, Timestamp};
 
 /// An event for the application's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -187,6 +187,20 @@ pub enum Event {
     TimestampRejected {
         /// The error, which names the timestamps.
         cause: Error,
+    },
+    /// A [`ChangeFeed`](crate::ChangeFeed) is 30 s or more behind, and its lag has not fallen in
+    /// the last 30 s. Also reported when its disk fails or is full, and when it has split a region
+    /// to free itself from a lock. Level: warning.
+    #[non_exhaustive]
+    FeedBehind {
+        /// The range of the feed.
+        range: KeyRange,
+        /// The age of the last checkpoint that the application has taken.
+        lag: Duration,
+        /// `region`, `store`, `pd`, `lock`, `backlog`, `disk` or `consumer`.
+        cause: &'static str,
+        /// A description for the operator: the region, store or lock, and what to do.
+        advice: String,
     },
 }
 

@@ -18,6 +18,7 @@
 //! | `send` | requests that the application has built |
 //! | `timestamps` | the start timestamps of transactions, snapshots and GC rounds |
 //! | `removals` | the removal of the locks that a transaction has given up |
+//! | `rollback_records` | the rollback records that change feeds need |
 //! | `unattended` | limits for work without a caller |
 
 pub mod buffer;
@@ -30,6 +31,7 @@ pub(crate) mod lock_scan;
 pub(crate) mod pessimistic;
 pub(crate) mod removals;
 pub(crate) mod resolver;
+pub(crate) mod rollback_records;
 pub(crate) mod safe_point;
 pub(crate) mod send;
 pub(crate) mod snapshot;

@@ -197,8 +197,8 @@ pub(crate) fn has_shared_lock(mutations: &[Mutation]) -> bool {
     mutations.iter().any(is_shared)
 }
 
-/// The methods that PD's leader has rejected as unimplemented. Only reads rely on this, and newer
-/// members still serve the older methods, so an outdated entry is harmless.
+/// The methods that PD's leader has rejected as unimplemented. Only reads and the barriers of change
+/// feeds rely on this. Newer members still serve the older methods, so an outdated entry is harmless.
 #[derive(Debug, Default)]
 pub(crate) struct PdSupport {
     lacks_gc_state: AtomicBool,
@@ -207,7 +207,7 @@ pub(crate) struct PdSupport {
 impl PdSupport {
     /// Records that the leader has rejected a request as unimplemented.
     pub(crate) fn on_unimplemented(&self, method: &str) {
-        if method == "GetGCState" {
+        if matches!(method, "GetGCState" | "SetGCBarrier") {
             self.lacks_gc_state.store(true, Ordering::Relaxed);
         }
     }

@@ -134,7 +134,7 @@ impl ClusterState {
     ) {
         let locked = self.waited_for(store, region_id, &changes);
         let released = changes.released.clone();
-        self.apply(region_id, changes);
+        self.apply(now_ms, region_id, changes);
         self.update_waiters_for_new_locks(now_ms, store, locked);
         self.wake(now_ms, store, released);
     }
@@ -165,7 +165,7 @@ impl ClusterState {
     }
 
     /// Applies changes to one region.
-    pub(super) fn apply(&mut self, region_id: RegionId, changes: WriteBatch) {
+    pub(super) fn apply(&mut self, now_ms: u64, region_id: RegionId, changes: WriteBatch) {
         let in_memory = self.config.in_memory_pessimistic_locks
             && !changes.stores_locks
             && changes
@@ -175,7 +175,7 @@ impl ClusterState {
             && self.fits_in_memory(region_id, &changes);
         if !in_memory && !changes.list.is_empty() {
             self.count_log_entry(region_id);
-            self.capture_write(region_id, &changes);
+            self.capture_write(now_ms, region_id, &changes);
         }
         let Some(region) = self.regions.get_mut(region_id) else {
             return;

@@ -10,7 +10,7 @@ use tikv_core::driver::{Action, Driver, Instant, Reply, Responder, Task, Ticket}
 use super::timer_thread::TimerThread;
 use super::{Shared, feed_call};
 use crate::cluster::lock_wait::WaiterId;
-use crate::request::{self, pd_http, watch};
+use crate::request::{self, pd_http, spill_file, watch};
 
 /// Drives one client of a [`Cluster`](crate::Cluster), on any runtime or none.
 ///
@@ -95,6 +95,13 @@ impl Driver for LocalDriver {
             }
             Action::Duplex { rpc, more } => {
                 reply.complete(Reply::Stream(feed_call::open(shared, rpc, more)));
+                Ticket::default()
+            }
+            Action::CreateSpillFile(_) => {
+                let shared = shared.clone();
+                let settings =
+                    move || shared.change(|it, _| it.cluster.change_data().settings.disk);
+                reply.complete(spill_file::create(Arc::new(self.clone()), settings));
                 Ticket::default()
             }
             Action::Http(call) => {

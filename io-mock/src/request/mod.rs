@@ -6,6 +6,7 @@
 pub(crate) mod feed;
 pub(crate) mod pd_http;
 mod planted;
+pub(crate) mod spill_file;
 pub(crate) mod watch;
 
 use std::sync::Arc;

@@ -33,7 +33,7 @@
 //! and clients crash.
 //!
 //! The seed also draws the versions of the servers, and rolling upgrades. A client may refuse
-//! only a call that uses a feature, and only while a server lacks that. Except in `feed`, it
+//! only a call that uses a feature, and only while a server lacks that. It
 //! draws the timing and the limits of real servers, too (`sim::timing`).
 //!
 //! # Runs without faults
@@ -283,7 +283,7 @@ impl Workload {
             _ => run,
         };
         let timing = match (self, server_timing) {
-            (_, Some(false)) | (Workload::Feed, None) => Timing::default(),
+            (_, Some(false)) => Timing::default(),
             (Workload::Progress, _) => Timing::full(run.config()),
             _ => Timing::draw(run.config()),
         };

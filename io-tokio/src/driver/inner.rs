@@ -1,6 +1,7 @@
 //! The state of a driver: starts each action on the right connection, cancels it, and closes.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tikv_core::wire::{Command, Response, encode_request};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
+use super::spill_file::FileThreads;
 use super::ticket::Started;
 use crate::batch::pool::{Pool, Submission};
 use crate::batch::shards::Shards;
@@ -55,6 +57,7 @@ pub(super) struct DriverInner {
     pd_timeout: Duration,
     dialer: Arc<Dialer>,
     http: Arc<HttpClient>,
+    files: FileThreads,
     runtime: Handle,
     pub(super) clock: Clock,
     /// Distinguishes its connections from those of other drivers that have used the same endpoint.
@@ -115,6 +118,7 @@ impl DriverInner {
             pd_timeout: config.pd.timeout,
             background: io.child().counted_apart(),
             io,
+            files: FileThreads::new(runtime.clone()),
             runtime,
             timers: Arc::new(Timers::new(clock)),
             clock,
@@ -268,6 +272,13 @@ impl DriverInner {
                 ResponseStream::new(io.until_stopped(responses, closed))
             });
             reply.complete(Reply::Stream(responses));
+        })
+    }
+
+    pub(super) fn create_spill_file(self: &Arc<Self>, folder: &Path, reply: Responder) -> Ticket {
+        let created = self.files.clone().create(folder.to_owned());
+        self.run_call(None, None, async move {
+            reply.complete(Reply::SpillFile(created.await));
         })
     }
 

@@ -17,6 +17,7 @@
 //! ```
 
 mod inner;
+mod spill_file;
 mod ticket;
 
 use std::sync::Arc;
@@ -150,6 +151,7 @@ impl Driver for TokioDriver {
             Action::Send(rpc) => inner.send(rpc, reply),
             Action::Open(rpc) => inner.open(rpc, reply),
             Action::Duplex { rpc, more } => inner.duplex(rpc, more, reply),
+            Action::CreateSpillFile(folder) => inner.create_spill_file(folder, reply),
             Action::Http(call) => inner.http(call, reply),
             Action::Timestamp(request) => inner.timestamp(request, &request.url, reply),
             Action::ForwardedTimestamp { request, via } => inner.timestamp(request, via, reply),
@@ -180,6 +182,10 @@ impl Driver for TokioDriver {
 
     fn seed(&self) -> u64 {
         random_seed()
+    }
+
+    fn spaces_timestamps(&self) -> bool {
+        true
     }
 
     fn reconnect(&self, store: &Endpoint) {

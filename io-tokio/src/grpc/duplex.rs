@@ -2,6 +2,8 @@
 //! own, since HTTP/2 gives all streams of a connection the same window.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataValue;
 
-use super::connection::Connection;
+use super::connection::{Connection, DataArrived};
 use super::raw_codec::RawCodec;
 use super::unary::{UnaryChannel, UnaryRequest};
 use crate::net::status;
@@ -22,12 +24,18 @@ use crate::runtime::tasks::catch_panic;
 /// The most that a store may send on a call before it is read. A store scans faster than a change
 /// feed sorts the rows, and the unread ones are in memory beside the feed's limit.
 pub(crate) const WINDOW_BYTES_MAX: u32 = 2 << 20;
-/// If a call is given up after this time without a message, the next one gets a new connection. A
-/// store sends one every second.
+/// After this time without data for the calls of a connection, the next call gets a new one. A store
+/// sends a message every second. No other request would notice that a proxy only responds to the
+/// pings of this connection.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The most calls on a connection. Those beyond a store's `server.grpc-concurrent-stream`, by
+/// default 1,024, would wait until others end. Proxies often allow only 100.
+const CALLS_MAX: u64 = 90;
+/// The interval of empty messages while a large one arrives.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Hands `first` to a connection before the deadline, and returns the responses without waiting for
-/// their headers. The call holds its connection, so the channel's idle timer does not end it.
+/// their headers.
 pub(crate) async fn open(
     channel: Arc<UnaryChannel>,
     first: UnaryRequest,
@@ -39,7 +47,7 @@ pub(crate) async fn open(
         address: address.clone(),
         sent: false,
     };
-    let connection = timeout_at(deadline, channel.connection()).await;
+    let connection = timeout_at(deadline, usable_connection(&channel)).await;
     let connection = connection.map_err(unsent)??;
     let mut headers = channel.dialer().metadata(&connection, first.path, None)?;
     for (name, value) in first.metadata {
@@ -49,7 +57,9 @@ pub(crate) async fn open(
     let (cancel, cancelled) = oneshot::channel::<()>();
     let requests = stream::iter([first.body]).chain(more);
     let requests = requests.take_until(cancelled);
-    let request = tonic::Request::from_parts(headers, Default::default(), requests);
+    let mut request = tonic::Request::from_parts(headers, Default::default(), requests);
+    let arrived = DataArrived::default();
+    request.extensions_mut().insert(arrived.clone());
     let mut grpc = channel.dialer().store_client(&connection);
     let path = PathAndQuery::from_static(first.path);
     let call = async move {
@@ -58,8 +68,7 @@ pub(crate) async fn open(
     };
     let mut guard = DuplexGuard {
         _cancel: cancel,
-        channel: channel.clone(),
-        connection,
+        arrived,
         last_message_at: Instant::now(),
     };
     let mut call = Box::pin(maybe_done(catch_panic(call)));
@@ -75,30 +84,44 @@ pub(crate) async fn open(
             None => Err(TransportError::Closed { sent: true }),
         }
     };
-    let responses = responses.into_stream().try_flatten();
-    Ok(responses.inspect(move |_| guard.on_message()))
+    let mut responses = Box::pin(responses.into_stream().try_flatten());
+    Ok(stream::poll_fn(move |cx| {
+        guard.with_progress(responses.poll_next_unpin(cx))
+    }))
+}
+
+async fn usable_connection(channel: &Arc<UnaryChannel>) -> Result<Connection, TransportError> {
+    let mut connection = channel.connection().await?;
+    // Only once: the time to connect counts as silence.
+    let mut is_silent = connection.silence() >= SILENCE_MAX;
+    while std::mem::take(&mut is_silent) || connection.open_calls() >= CALLS_MAX {
+        channel.discard(&connection);
+        connection = channel.connection().await?;
+    }
+    Ok(connection)
 }
 
 /// Lives as long as the responses of a call are read.
 struct DuplexGuard {
     /// Ends the request side.
     _cancel: oneshot::Sender<()>,
-    channel: Arc<UnaryChannel>,
-    connection: Connection,
+    arrived: DataArrived,
     last_message_at: Instant,
 }
 
 impl DuplexGuard {
-    fn on_message(&mut self) {
-        self.last_message_at = Instant::now();
-    }
-}
-
-impl Drop for DuplexGuard {
-    /// No other request would notice that a proxy only responds to the pings of this connection.
-    fn drop(&mut self) {
-        if self.last_message_at.elapsed() >= SILENCE_MAX {
-            self.channel.discard(&self.connection);
+    /// Returns an empty message instead of `Pending` if one is due, and data is arriving.
+    fn with_progress<E>(
+        &mut self,
+        mut polled: Poll<Option<Result<Bytes, E>>>,
+    ) -> Poll<Option<Result<Bytes, E>>> {
+        let has_data = self.arrived.0.swap(false, Ordering::Relaxed);
+        if polled.is_pending() && has_data && self.last_message_at.elapsed() >= PROGRESS_INTERVAL {
+            polled = Poll::Ready(Some(Ok(Bytes::new())));
         }
+        if polled.is_ready() {
+            self.last_message_at = Instant::now();
+        }
+        polled
     }
 }

@@ -85,7 +85,7 @@ impl TsoStream {
         Arc::new(TsoStream {
             id,
             state: Mutex::new(TsoState {
-                batcher: TsoBatcher::paced(channel.address().clone(), config),
+                batcher: TsoBatcher::paced(channel.address().clone(), config).spaced(),
                 deadlines: Deadlines::new(),
                 wake_at: Instant::FAR_FUTURE,
                 streaming: false,

@@ -230,16 +230,18 @@ impl UnaryChannel {
         .boxed()
     }
 
-    /// Closes the connection once it has not been used for as long as connections are kept. Calls
-    /// and streams that use it then end by themselves.
+    /// Closes the connection once it has not been used for as long as connections are kept, and
+    /// has no open call.
     async fn close_when_idle(channel: Weak<Self>) {
         while let Some(this) = channel.upgrade() {
             let idle_at = {
                 let mut state = lock(&this.state);
                 let idle_timeout = this.dialer.config().idle_timeout;
                 let idle_at = state.used_at.map(|used_at| used_at + idle_timeout);
+                let open_calls = state.connection.as_ref().map_or(0, Connection::open_calls);
                 match idle_at.filter(|at| *at > Instant::now()) {
                     Some(idle_at) => idle_at,
+                    None if open_calls > 0 => Instant::now() + idle_timeout.max(CONNECT_BACKOFF),
                     None => {
                         state.connection = None;
                         state.is_watched = false;

@@ -4,19 +4,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tikv_core::driver::{Event, Instant};
 
-/// Allows one warning per second of a kind that an outage causes for each transaction.
+/// Allows one warning per second of a kind that an outage causes for each transaction, or for each
+/// change feed.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
-    next_second: AtomicU64,
+    /// For each kind.
+    next_seconds: [AtomicU64; 3],
 }
 
 impl Throttle {
     /// Whether an event repeats one of the same second.
     pub(crate) fn is_repeated(&self, event: &Event, now: impl FnOnce() -> Instant) -> bool {
-        matches!(event, Event::LocksLeft { .. }) && {
-            let second = now().as_nanos() / 1_000_000_000;
-            self.next_second.fetch_max(second + 1, Ordering::Relaxed) > second
-        }
+        let kind = match event {
+            Event::LocksLeft { .. } => 0,
+            Event::FeedBlocked { .. } => 1,
+            Event::FeedBehind { .. } => 2,
+            _ => return false,
+        };
+        let second = now().as_nanos() / 1_000_000_000;
+        self.next_seconds[kind].fetch_max(second + 1, Ordering::Relaxed) > second
     }
 }
 
@@ -144,6 +150,19 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
         }
         Event::BarrierLost { name, cause } => {
             warn!(target: "tikv", barrier = text(name), %cause, "GC barrier has expired");
+        }
+        Event::FeedBlocked { .. } | Event::FeedBehind { .. } if is_repeated => {
+            debug!(target: "tikv", ?event);
+        }
+        Event::FeedBehind {
+            range,
+            lag,
+            cause,
+            advice,
+            ..
+        } => {
+            let advice = text(advice);
+            warn!(target: "tikv", ?range, ?lag, cause, advice, "change feed is behind");
         }
         Event::FeedBlocked {
             region,

@@ -178,3 +178,73 @@ async fn a_connection_on_which_only_pings_get_a_response_is_replaced() {
     setup.assert_follows(&mut feed, "a").await;
     assert!(began.elapsed() < secs(15));
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_transaction_starts_at_the_timestamp_of_a_commit() {
+    let setup = Setup::new().await;
+    // Within one interval of PD's clock.
+    setup
+        .cluster
+        .with(|cluster, now_ms| cluster.pd_mut().jump_tso(now_ms + 10_000));
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    for _ in 0..10 {
+        let commit_ts = client.put("a", "1").await.unwrap().commit_ts.unwrap();
+        assert_eq!(
+            client.begin().await.unwrap().start_timestamp(),
+            commit_ts.next()
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_takes_a_minute_is_no_silence() {
+    let setup = Setup::with(GrpcCluster::builder().regions(["b"])).await;
+    setup
+        .network
+        .set_link(&setup.store, Link::default().bytes_per_second(50_000));
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    let mut feed = setup.feed(&client).await;
+    setup.cluster.cluster().put("a", vec![1; 3_000_000]);
+    assert_eq!(next_keys(&mut feed).await, ["a"]);
+    assert_eq!(setup.service().stats().scans, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_calls_of_many_clients_fill_one_connection_after_the_other() {
+    let setup = Setup::new().await;
+    let mut config = setup.config();
+    config.grpc.idle_timeout = secs(1) / 10;
+    let (driver, mut feeds) = (Arc::new(TokioDriver::new(&config).unwrap()), Vec::new());
+    for _ in 0..100 {
+        let client = TransactionClient::connect_on(driver.clone(), &setup.pd, Default::default());
+        feeds.push(client.await.unwrap().watch("a".."c").await.unwrap());
+        sleep(secs(1) / 5).await;
+    }
+    setup.assert_follows(&mut feeds[99], "a").await;
+    let open = setup
+        .store_connections()
+        .into_iter()
+        .filter(Connection::is_open);
+    assert_eq!((setup.service().stats().open_calls, open.count()), (100, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_hangs_does_not_take_the_slots_of_other_stores() {
+    let network = Network::new();
+    let starts = (1..30).map(|index| format!("k/{index:02}"));
+    let builder = GrpcCluster::builder()
+        .network(&network)
+        .stores(3)
+        .regions(starts);
+    let (cluster, mut config) = (builder.start().await.unwrap(), config_on(&network));
+    config.stores.max_in_flight = 8.try_into().ok();
+    let client = config.connect(cluster.pd_endpoints()).await.unwrap();
+    let mut all = client.watch("k/".."l").await.unwrap();
+    all.try_next().await.unwrap();
+    cluster.pause_store(1);
+    sleep(secs(15)).await;
+    let began = Instant::now();
+    let mut one = client.watch("k/01".."k/02").await.unwrap();
+    one.try_next().await.unwrap();
+    assert!(began.elapsed() < secs(2));
+}

@@ -11,6 +11,7 @@ use crate::logs::logged_by;
 scenarios!(
     lag_and_memory_follow_the_application,
     registrations_and_passes_are_counted,
+    a_feed_that_is_not_read_fills_its_disk_and_is_counted,
 );
 
 /// The memory that is counted for a key and a value of one byte each.
@@ -80,6 +81,21 @@ async fn registrations_and_passes_are_counted(exporter: Exporter) {
     exporter.expect(&[(r#"feed_errors_total{type="final"}"#, 1)]);
 }
 
+async fn a_feed_that_is_not_read_fills_its_disk_and_is_counted(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let watch = scene.client().await.watch("a".."b").max_bytes(8 << 10);
+    let mut feed = watch.spill_to(std::env::temp_dir(), 1 << 20).await.unwrap();
+    sleep_ms(1500).await;
+    (0..50).for_each(|_| scene.cluster.put("a", vec![0; 1_000]));
+    sleep_ms(35_000).await;
+    exporter.expect(&[(r#"feed_behind_total{cause="consumer"}"#, 1)]);
+    let spilled = exporter.sum("feed_spilled_bytes");
+    assert!((44_000.0..52_000.0).contains(&spilled), "{spilled}");
+    take(&mut feed, 50).await;
+    sleep_ms(1500).await;
+    exporter.expect(&[("feed_spilled_bytes", 0)]);
+}
+
 /// The fields of the log while a feed of `s..t` runs for `seconds` after `prepare`.
 fn log_of_feed(prepare: impl FnOnce(&Scene), seconds: u64) -> Vec<String> {
     let scenario = async |_| {
@@ -103,6 +119,7 @@ fn a_blocked_feed_is_logged_every_30_seconds() {
     let log = log_of_feed(|scene| scene.cluster.leave_lock("stock", hour), 80);
     let events = fields_of(&log, "change feed waits for a transaction", 4);
     assert_eq!(events.len(), 2, "{log:?}");
+    assert_eq!(fields_of(&log, "change feed is behind", 3)[0][2], "lock");
     let [region, key, start_ts, waited] = events[0] else {
         unreachable!("four fields");
     };

@@ -35,6 +35,7 @@ use crate::dispatch::{PartTask, RangeTimeout};
 use crate::routing::Engine;
 use crate::telemetry::metrics::AdminMeasure;
 use crate::txn::gc::Collector;
+use crate::txn::gc::barriers::BarrierOwner;
 
 /// The timeout for a store to destroy a range (client-go: `UnsafeDestroyRangeTimeout`).
 const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -80,7 +81,7 @@ impl TransactionClient {
             handle: client.handle,
             services: self.shared.read_services.clone(),
             barriers: self.shared.barriers.clone(),
-            guards_moves: true,
+            owner: BarrierOwner::Application,
         };
         Gc { collector }
     }
@@ -88,12 +89,9 @@ impl TransactionClient {
 
 impl Gc {
     /// A clone for the barrier of a change feed, whose calls are steps with only this deadline.
-    ///
-    /// A feed never needs the timestamp that it moves from. A second barrier there would outlast a
-    /// program that stops during a move, and hold back GC for its whole time to live.
-    pub(super) fn for_feed(&self, deadline: Option<Instant>) -> Gc {
+    pub(super) fn for_feed(&self, owner: BarrierOwner, deadline: Option<Instant>) -> Gc {
         let mut collector = self.collector.for_steps().without_deadline();
-        collector.guards_moves = false;
+        collector.owner = owner;
         collector.handle.options_mut().until = deadline;
         Gc { collector }
     }

@@ -49,6 +49,7 @@ use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::pessimistic::HandedOver;
 use crate::txn::removals::Removals;
 use crate::txn::resolver::LockResolver;
+use crate::txn::rollback_records::may_be_commit_ts;
 use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::SnapshotReader;
 use crate::txn::unattended::{self, Abandoned};
@@ -62,6 +63,8 @@ pub(crate) struct CommitInput {
     pub(crate) safe_point: Arc<SafePoint>,
     pub(crate) removals: Arc<Removals>,
     pub(crate) start_ts: Timestamp,
+    /// Whether the application has chosen `start_ts`.
+    pub(crate) has_given_start_ts: bool,
     pub(crate) call_options: Arc<CallOptions>,
     /// The mutations to commit; only the primary if all were flushed.
     pub(crate) mutations: Mutations,
@@ -694,6 +697,8 @@ impl Committer {
             keys,
             flushed: self.input.flushed.clone(),
             outcome,
+            may_share_start_ts: self.input.has_given_start_ts
+                || may_be_commit_ts(self.start_ts) && !io.spaces_timestamps(),
         };
         let (input, permit) = (&self.input, self.input.late_rollback_permit.lock().take());
         cleanup.spawn(

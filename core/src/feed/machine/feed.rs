@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use super::planted;
 use super::state::{
-    FeedStep, LocateJob, PieceFailures, PieceStage, PieceState, Preparation, Registration,
+    FeedStep, LocateJob, LockFindings, PieceFailures, PieceStage, PieceState, Preparation,
+    Registration, ReportTimes,
 };
 use crate::backoff::{Backoffer, budget};
-use crate::base::{Error, Instant, Key, Random, Result, Timestamp};
-use crate::feed::changes::{ChangeBatch, HeldChanges};
+use crate::base::{Error, Instant, Key, KeyRange, Random, Result, Timestamp};
+use crate::feed::change::ChangeBatch;
+use crate::feed::changes::{FeedLimits, HeldChanges};
 use crate::feed::pieces::Pieces;
 use crate::feed::rows::RowMatcher;
 use crate::feed::scope::{FeedScope, RegionLeader};
@@ -37,12 +39,19 @@ pub(crate) struct FeedMachine {
     pub(super) temporary: Option<Error>,
     /// The time of the last progress, or of the start of the pass.
     pub(super) advanced_at: Instant,
-    /// The time from which a blocked feed is reported again.
-    pub(super) next_report: Instant,
+    pub(super) reports: ReportTimes,
+    /// The result of the last round of lock resolution.
+    pub(super) locks: Option<LockFindings>,
     /// The time from which locks are resolved again; far in the future during a round.
     pub(super) next_round: Instant,
     /// The number of times that scans were given up since the last progress.
     pub(super) slow_scans: u32,
+    /// The ticks of this pass at which the feed was waiting for its disk.
+    pub(super) congested_ticks: u32,
+    /// The time from which a disk that has failed is tried again.
+    pub(super) disk_retry_at: Option<Instant>,
+    /// The estimate of PD's clock at the last tick.
+    pub(super) present: Timestamp,
     /// The time of the current input.
     pub(super) now: Instant,
     last_serial: u64,
@@ -61,25 +70,30 @@ enum FeedPhase {
 }
 
 impl FeedMachine {
-    /// Begins a feed of the changes after `start`, in the regions of `leaders`.
+    /// Begins a feed of the changes after `start`, in the regions of `leaders`. It locates the rest
+    /// of the range.
     pub(crate) fn new(
         scope: FeedScope,
         start: Timestamp,
         leaders: Vec<RegionLeader>,
-        max_bytes: usize,
+        limits: FeedLimits,
         (backoff_weight, random): (NonZeroU32, Random),
         now: Instant,
     ) -> Self {
         let mut feed = FeedMachine {
             scope,
-            held: HeldChanges::new(start, max_bytes),
+            held: HeldChanges::new(start, limits),
             pieces: Pieces::none(),
             calls: BTreeMap::new(),
             steps: VecDeque::new(),
             phase: FeedPhase::Reading(start),
             temporary: None,
             advanced_at: now,
-            next_report: now,
+            reports: ReportTimes::default(),
+            locks: None,
+            congested_ticks: 0,
+            disk_retry_at: None,
+            present: start,
             next_round: now,
             slow_scans: 0,
             now,
@@ -88,7 +102,14 @@ impl FeedMachine {
             random,
         };
         let job = feed.begin_pass(FeedCause::Start, Duration::ZERO);
-        feed.on_located(&job, leaders, None, now);
+        leaders.into_iter().for_each(|leader| feed.assign(leader));
+        for range in feed.left_by(&job) {
+            feed.steps.push_back(FeedStep::Locate(LocateJob {
+                range,
+                ..job.clone()
+            }));
+        }
+        feed.settle();
         feed
     }
 
@@ -99,6 +120,7 @@ impl FeedMachine {
             return Poll::Ready(Some(Ok(batch)));
         }
         match (&mut self.phase, self.temporary.take()) {
+            (FeedPhase::Ended(_), _) if self.held.uses_disk() => Poll::Pending,
             (FeedPhase::Ended(error), _) => Poll::Ready(error.take().map(Err)),
             (_, Some(error)) => Poll::Ready(Some(Err(error))),
             (_, None) => Poll::Pending,
@@ -107,7 +129,7 @@ impl FeedMachine {
 
     /// Whether [`poll_batch`](Self::poll_batch) is ready.
     pub(in crate::feed) fn has_output(&self) -> bool {
-        self.held.taken() < self.held.complete() || self.temporary.is_some() || self.has_ended()
+        self.held.has_batch() || self.temporary.is_some() || self.has_ended()
     }
 
     pub(in crate::feed) fn take_steps(&mut self) -> VecDeque<FeedStep> {
@@ -118,20 +140,29 @@ impl FeedMachine {
         !self.steps.is_empty()
     }
 
+    /// Whether its task has no more work.
     pub(in crate::feed) fn has_ended(&self) -> bool {
-        matches!(self.phase, FeedPhase::Ended(_))
+        matches!(self.phase, FeedPhase::Ended(_)) && !self.held.uses_disk()
     }
 
-    /// The checkpoint of the last batch, and the memory that counts against the limit.
-    pub(in crate::feed) fn progress(&self) -> (Timestamp, usize) {
-        (self.held.taken(), self.held.total_bytes())
+    /// The checkpoint of the last batch, the memory that counts against the limit, and the bytes on
+    /// disk.
+    pub(in crate::feed) fn progress(&self) -> (Timestamp, usize, Option<u64>) {
+        let on_disk = self.held.disk.as_ref().map(|disk| disk.stored_bytes);
+        (self.held.taken(), self.held.total_bytes(), on_disk)
     }
 
-    /// Ends the feed after the batches that are ready. The first error is kept.
+    /// Ends the feed after the changes that are complete. The first error is kept.
     pub(in crate::feed) fn end(&mut self, error: Error) {
-        if !self.has_ended() {
+        if !matches!(self.phase, FeedPhase::Ended(_)) {
             self.stop_reading(FeedPhase::Ended(Some(error)));
         }
+    }
+
+    /// As [`end`](Self::end), without the changes that its task would have to read from disk.
+    pub(in crate::feed) fn abort(&mut self, error: Error) {
+        self.end(error);
+        self.held.abandon_disk();
     }
 
     /// Passes a temporary error on to the application, and ends the feed after any other.
@@ -149,11 +180,13 @@ impl FeedMachine {
             cause,
             failures: self.no_failures(),
             advanced: (Timestamp::ZERO, self.now),
+            remedies: Default::default(),
         };
         self.held.lift_horizon();
         self.pieces = Pieces::whole(self.scope.range.clone(), from, state);
         self.phase = FeedPhase::Reading(from);
         (self.advanced_at, self.next_round) = (self.now, self.now);
+        (self.locks, self.congested_ticks) = (None, 0);
         LocateJob {
             serial,
             range: self.scope.range.clone(),
@@ -171,10 +204,13 @@ impl FeedMachine {
         self.steps.push_back(FeedStep::CancelAll);
     }
 
-    fn resume_if_drained(&mut self) {
+    pub(super) fn resume_if_drained(&mut self) {
         if let FeedPhase::Draining(delay) = self.phase
             && self.held.is_empty()
         {
+            if let Some(error) = self.held.too_large() {
+                return self.end(error);
+            }
             let job = self.begin_pass(FeedCause::Pass, delay);
             self.steps.push_back(FeedStep::Locate(job));
             self.steps.push_back(FeedStep::Measure(FeedMeasure::Pass));
@@ -227,18 +263,23 @@ impl FeedMachine {
             None => {}
         }
         leaders.into_iter().for_each(|leader| self.assign(leader));
-        let left = self.pieces.overlapping(&job.range);
-        let left = left.filter(|piece| piece.state.job() == Some(job.serial));
-        for start in Vec::from_iter(left.map(|piece| piece.range().start().clone())) {
+        for range in self.left_by(job) {
             let outdated =
                 || Error::pd("BatchScanRegions", "a region has changed during its lookup");
             let interruption = Interruption {
                 cause: FeedCause::LookupFailed,
                 error: error.clone().unwrap_or_else(outdated),
             };
-            self.retry(&start, interruption, None);
+            self.retry(range.start(), interruption, None);
         }
         self.settle();
+    }
+
+    /// The pieces that still wait for a job.
+    fn left_by(&self, job: &LocateJob) -> Vec<KeyRange> {
+        let left = self.pieces.overlapping(&job.range);
+        let left = left.filter(|piece| piece.state.job() == Some(job.serial));
+        left.map(|piece| piece.range().clone()).collect()
     }
 
     /// Makes a region's part of the range one piece, and queues its registration.
@@ -267,7 +308,12 @@ impl FeedMachine {
             }
         }
         for (start, old) in replaced {
-            self.deregister_and_retry(&start, Interruption::at(&old, FeedCause::Replaced, ""));
+            self.deregister(&start);
+            self.retry(
+                &start,
+                Interruption::at(&old, FeedCause::Replaced, ""),
+                None,
+            );
         }
         self.pieces.cut_out(&range, PieceState::for_part);
         if let Some(piece) = self.pieces.get_mut(range.start()) {
@@ -285,8 +331,12 @@ impl FeedMachine {
             && let Some(leader) = piece.state.leader().cloned()
         {
             let (from, cause) = (piece.resolved(), piece.state.cause.spec().0);
-            let request_id = call.register(leader.region.id, start, self.now);
-            let request = self.scope.register(leader.region, request_id, from);
+            let remedies = piece.state.remedies;
+            let request_id = call.register(leader.region.id, start, remedies.has_begun(), self.now);
+            let scan_from = remedies
+                .searched()
+                .map_or(from, |ts| from.min(ts.previous()));
+            let request = self.scope.register(leader.region, request_id, scan_from);
             self.steps.extend([
                 FeedStep::Send(store, call.endpoint.clone(), request),
                 FeedStep::Measure(FeedMeasure::Registration { cause }),
@@ -296,15 +346,17 @@ impl FeedMachine {
                 serial: self.last_serial,
                 leader,
                 request_id,
-                rows: RowMatcher::new(piece.range().clone(), from),
+                rows: RowMatcher::new(piece.range().clone(), from, remedies.searched()),
                 last_message_at: self.now,
-                unexplained: 0,
+                left_out: Duration::ZERO,
+                has_rows: false,
+                unexplained: Default::default(),
             }));
         }
     }
 
-    /// Deregisters a piece that the store still serves, and locates it again.
-    pub(super) fn deregister_and_retry(&mut self, start: &Key, interruption: Interruption) {
+    /// Deregisters a piece that the store still serves, before its [`retry`](Self::retry).
+    pub(super) fn deregister(&mut self, start: &Key) {
         let piece = self.pieces.get_mut(start);
         if let Some(old) = piece.and_then(|piece| piece.state.registration())
             && let Some(call) = self.calls.get(&old.leader.store)
@@ -313,7 +365,6 @@ impl FeedMachine {
             let step = FeedStep::Send(old.leader.store, call.endpoint.clone(), request);
             self.steps.push_back(step);
         }
-        self.retry(start, interruption, None);
     }
 
     /// Ends the registration of a piece, and locates it again after a backoff. It keeps its
@@ -333,7 +384,14 @@ impl FeedMachine {
             call.remove(start, piece.state.registration().map(Registration::id));
         }
         let old = std::mem::replace(&mut piece.state.stage, PieceStage::Locating(serial));
+        let mut least_delay = Duration::ZERO;
         if let PieceStage::Registered(registration) = old {
+            let was_in_vain = registration.has_rows && registration.rows.resolved.is_zero();
+            piece.state.failures.scans += u32::from(was_in_vain);
+            // A silent registration has waited instead.
+            if was_in_vain && interruption.cause != FeedCause::Silence {
+                least_delay = piece.state.failures.rescan_delay();
+            }
             registration.rows.release(&mut self.held);
         }
         let (range, failures) = (piece.range().clone(), &mut piece.state.failures);
@@ -341,7 +399,7 @@ impl FeedMachine {
         piece.state.cause = interruption.cause;
         let delay = match backoff.next(kind, interruption.error, None, self.now, &self.random) {
             Ok(delay) => {
-                backoff.slept(kind, delay);
+                backoff.slept(kind, delay.max(least_delay));
                 delay
             }
             Err(exhausted) => {
@@ -353,7 +411,7 @@ impl FeedMachine {
         self.steps.push_back(FeedStep::Locate(LocateJob {
             serial,
             range,
-            delay,
+            delay: delay.max(least_delay),
             preparation,
         }));
     }
@@ -362,6 +420,7 @@ impl FeedMachine {
         PieceFailures {
             backoff: Backoffer::new(budget::READ_MS, self.backoff_weight),
             not_found: Default::default(),
+            scans: 0,
         }
     }
 

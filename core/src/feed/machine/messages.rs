@@ -8,7 +8,7 @@ use tikv_proto::cdcpb::{self, ChangeDataEvent, ResolvedTs};
 use super::feed::{FeedMachine, RETRY_DELAY};
 use super::state::{FeedStep, Preparation, SafePointJob};
 use crate::base::{Instant, Key, Result, Timestamp, TransportError};
-use crate::feed::rows::{ScanPhase, free_memory};
+use crate::feed::rows::{ScanPhase, drop_prewrites};
 use crate::feed::store_call::RegistrationId;
 use crate::feed::verdict::{FeedCause, Interruption, on_call_ended, on_error_event};
 
@@ -21,9 +21,6 @@ impl FeedMachine {
         now: Instant,
     ) {
         self.now = now;
-        if let Some(call) = self.calls.get_mut(&store) {
-            call.last_message_at = now;
-        }
         for event in message.events {
             let id = (event.region_id, event.request_id);
             let applied = match (self.piece_of(store, id), event.event) {
@@ -110,6 +107,7 @@ impl FeedMachine {
             && let Some(piece) = self.pieces.get_mut(start)
             && let Some(registration) = piece.state.registration_mut()
         {
+            registration.has_rows = true;
             let was_scanning = registration.rows.phase == ScanPhase::Scanning;
             while !self.held.is_over_limit()
                 && let Some(row) = rows.next()
@@ -120,7 +118,8 @@ impl FeedMachine {
                 call.last_scan_row_at = self.now;
                 if registration.rows.phase != ScanPhase::Scanning {
                     call.on_scanned(registration.id());
-                    registration.last_message_at = self.now;
+                    (registration.last_message_at, registration.left_out) =
+                        (self.now, Duration::ZERO);
                     // A store scans what GC has left, without an error.
                     self.steps.push_back(FeedStep::CheckSafePoint(SafePointJob {
                         piece: start.clone(),
@@ -130,15 +129,20 @@ impl FeedMachine {
                     }));
                 }
             }
-            if self.held.is_over_limit() && self.held.prewrite_bytes == 0 {
-                self.held.shrink();
-            } else if self.held.is_over_limit() {
-                let all = self.pieces.iter_mut();
-                let all = all.filter_map(|piece| piece.state.registration_mut());
-                free_memory(all.map(|it| &mut it.rows).collect(), &mut self.held);
-            }
+            self.free_memory();
         }
         Ok(())
+    }
+
+    pub(super) fn free_memory(&mut self) {
+        while self.held.is_over_limit() {
+            if self.held.prewrite_excess() > 0 {
+                let all = self.pieces.iter_mut();
+                let all = all.filter_map(|piece| piece.state.registration_mut());
+                drop_prewrites(all.map(|it| &mut it.rows).collect(), &mut self.held);
+            }
+            self.held.shrink();
+        }
     }
 
     fn on_resolved(&mut self, store: u64, message: ResolvedTs) {
@@ -147,9 +151,9 @@ impl FeedMachine {
                 && let Some(piece) = self.pieces.get_mut(&start)
                 && let Some(registration) = piece.state.registration_mut()
             {
-                registration.last_message_at = self.now;
+                (registration.last_message_at, registration.left_out) = (self.now, Duration::ZERO);
                 if registration.rows.on_resolved(message.ts.into()) {
-                    registration.unexplained = 0;
+                    registration.unexplained = Default::default();
                 }
                 let (highest, phase) = (registration.rows.resolved, registration.rows.phase);
                 if highest > piece.state.advanced.0 {
@@ -166,6 +170,7 @@ impl FeedMachine {
         let none = self.no_failures();
         if let Some(piece) = self.pieces.get_mut(start).filter(|_| !resolved.is_zero()) {
             piece.state.failures = none;
+            piece.state.remedies.on_resolved(resolved);
             self.pieces.raise(start, resolved);
         }
     }

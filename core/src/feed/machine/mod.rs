@@ -16,18 +16,27 @@
 //! | `state` | the state of a piece, and the steps |
 //! | `feed` | passes, registrations and their ends |
 //! | `messages` | the responses of stores |
-//! | `timers` | silence, and locks that hold the feed back |
+//! | `timers` | the ticks, and silence |
+//! | `stalls` | locks that hold the feed back |
+//! | `disk` | the jobs for the backlog's file |
+//! | `reports` | the warnings of a feed that is behind |
 
+mod disk;
 mod feed;
 mod messages;
 mod planted;
+mod reports;
+mod stalls;
 mod state;
 #[cfg(test)]
 mod tests;
 mod timers;
 
+pub(super) use disk::DiskUse;
 pub(crate) use feed::FeedMachine;
+pub(super) use stalls::STALL_MAX;
 pub(super) use state::{
-    BlockingLock, FeedStep, LocateJob, Preparation, SafePointJob, StalledPiece,
+    BlockingLock, FeedStep, LocateJob, LockFindings, LockRound, Preparation, SafePointJob,
+    StalledPiece,
 };
 pub(super) use timers::TICK;

@@ -1,5 +1,6 @@
 //! The state of a piece, and the steps that the machine asks its task to perform.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +9,18 @@ use tikv_proto::cdcpb::ChangeDataRequest;
 use crate::backoff::Backoffer;
 use crate::base::{Instant, Key, KeyRange, Timestamp};
 use crate::driver::Endpoint;
+use crate::feed::missing_lock::RemedyHistory;
 use crate::feed::rows::RowMatcher;
 use crate::feed::scope::RegionLeader;
 use crate::feed::store_call::RegistrationId;
 use crate::feed::verdict::{FeedCause, NotFoundCount};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::FeedMeasure;
+
+/// The lag from which a feed is reported, and the interval between its reports.
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// The longest backoff before a piece is scanned again.
+const RESCAN_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Work for the task of a feed.
 #[derive(Debug)]
@@ -27,8 +34,8 @@ pub(in crate::feed) enum FeedStep {
     /// Checks that GC has not passed the start of a scan, for `on_checked`.
     CheckSafePoint(SafePointJob),
     /// Resolves the locks of pieces that do not advance, for `on_locks_resolved`.
-    ResolveLocks(Vec<StalledPiece>),
-    /// Cancels all calls and jobs.
+    ResolveLocks(LockRound),
+    /// Cancels all calls and jobs, except those of the disk.
     CancelAll,
     Report(Event),
     Measure(FeedMeasure),
@@ -44,12 +51,19 @@ pub(in crate::feed) struct LocateJob {
 }
 
 /// The work before a lookup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(in crate::feed) enum Preparation {
     /// Checks the health of a store, so that the lookup does not wait for one that hangs.
     ProbeStore(u64),
     /// Splits a region at `r` and `s`.
     Split(u64),
+    /// Splits a region that a missing lock holds at `resolved`.
+    SplitForLock {
+        region: u64,
+        store: u64,
+        key: Key,
+        resolved: Timestamp,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -69,6 +83,47 @@ pub(in crate::feed) struct StalledPiece {
     /// The keys whose locks can cause that.
     pub(in crate::feed) range: KeyRange,
     pub(in crate::feed) resolved: Timestamp,
+    /// The locks that may be missing: the sorted keys of each transaction.
+    pub(in crate::feed) suspects: BTreeMap<Timestamp, Vec<Key>>,
+    pub(super) failed_remedies: u32,
+}
+
+/// A round of lock resolution.
+#[derive(Debug)]
+pub(in crate::feed) struct LockRound {
+    pub(in crate::feed) pieces: Vec<StalledPiece>,
+    /// The least resolved timestamp of the pieces.
+    pub(in crate::feed) least: Timestamp,
+    /// The result of the last round. It holds while all its holders are open.
+    pub(in crate::feed) known: Option<LockFindings>,
+}
+
+/// The result of a [`LockRound`].
+#[derive(Clone, Debug)]
+pub(in crate::feed) struct LockFindings {
+    /// A timestamp from before the locks were read.
+    pub(in crate::feed) at: Timestamp,
+    pub(in crate::feed) least: Timestamp,
+    pub(in crate::feed) oldest: Option<BlockingLock>,
+    /// One lock of each open transaction that can hold the feed at `least`.
+    pub(in crate::feed) holders: Vec<BlockingLock>,
+}
+
+impl LockFindings {
+    /// The lock to report.
+    pub(super) fn blocking(&self) -> Option<&BlockingLock> {
+        let oldest = self.oldest.as_ref().filter(|it| it.start_ts <= self.least);
+        self.holders.last().or(oldest)
+    }
+}
+
+/// The times of a feed's reports.
+#[derive(Debug, Default)]
+pub(super) struct ReportTimes {
+    pub(super) next_blocked: Instant,
+    pub(super) next_disk: Instant,
+    /// The time of the last comparison, and the lag then.
+    pub(super) last_lag: Option<(Instant, Duration)>,
 }
 
 /// The oldest lock that a round has found.
@@ -90,6 +145,7 @@ pub(super) struct PieceState {
     /// The highest resolved timestamp of its registrations, and the time of its arrival. A lock
     /// must be noticed even if no registration lasts long.
     pub(super) advanced: (Timestamp, Instant),
+    pub(super) remedies: RemedyHistory,
 }
 
 #[derive(Debug)]
@@ -106,6 +162,18 @@ pub(super) enum PieceStage {
 pub(super) struct PieceFailures {
     pub(super) backoff: Backoffer,
     pub(super) not_found: NotFoundCount,
+    /// The registrations for which a store has scanned in vain.
+    pub(super) scans: u32,
+}
+
+impl PieceFailures {
+    /// The least backoff after such a scan. A store that ends one after the other is overloaded.
+    pub(super) fn rescan_delay(&self) -> Duration {
+        match self.scans.checked_sub(4) {
+            Some(doublings) => Duration::from_secs(1 << doublings.min(6)).min(RESCAN_DELAY_MAX),
+            None => Duration::ZERO,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -117,8 +185,12 @@ pub(super) struct Registration {
     pub(super) rows: RowMatcher,
     /// The time of the last resolved timestamp, or of the end of the scan.
     pub(super) last_message_at: Instant,
-    /// The rounds that have found no lock to explain its resolved timestamp.
-    pub(super) unexplained: u32,
+    /// The time since then in which its call has had other resolved timestamps.
+    pub(super) left_out: Duration,
+    pub(super) has_rows: bool,
+    /// The rounds that have found no lock to explain its resolved timestamp, and the time of the
+    /// last.
+    pub(super) unexplained: (u32, Timestamp),
 }
 
 impl Registration {
@@ -168,6 +240,7 @@ impl PieceState {
                 ..self.failures
             },
             advanced: self.advanced,
+            remedies: self.remedies,
         })
     }
 }

@@ -12,6 +12,8 @@ use tikv_proto::cdcpb::{self, ChangeDataEvent, ChangeDataRequest, ResolvedTs};
 use super::{FeedMachine, FeedStep, LocateJob, SafePointJob};
 use crate::base::{Error, Instant, KeyCodec, KeyMode, KeyRange, Random};
 use crate::driver::Endpoint;
+use crate::feed::FeedLimits;
+use crate::feed::activity::CallActivity;
 use crate::feed::scope::{FeedScope, RegionLeader};
 use crate::routing::RegionVerId;
 
@@ -22,6 +24,7 @@ const STORE: u64 = 1;
 struct Script {
     feed: FeedMachine,
     now: Instant,
+    activity: CallActivity,
     /// The regions that lookups find.
     regions: Vec<RegionLeader>,
     registrations: Vec<ChangeDataRequest>,
@@ -50,9 +53,15 @@ impl Script {
         scope.old_values = true;
         let (now, backoff) = (Instant::ZERO, (NonZeroU32::MIN, Random::new(1)));
         let leaders = regions.clone();
+        let limits = FeedLimits {
+            memory: max_bytes,
+            commit: max_bytes,
+            disk: None,
+        };
         let mut script = Script {
-            feed: FeedMachine::new(scope, START.into(), leaders, max_bytes, backoff, now),
+            feed: FeedMachine::new(scope, START.into(), leaders, limits, backoff, now),
             now,
+            activity: CallActivity::new(now),
             regions,
             registrations: Vec::new(),
             lookups: Vec::new(),
@@ -104,6 +113,7 @@ impl Script {
             events: vec![event],
             resolved_ts: None,
         };
+        self.activity.on_message(&message, self.now);
         self.feed.on_message(STORE, message, self.now);
     }
 
@@ -129,6 +139,7 @@ impl Script {
                         events,
                         resolved_ts,
                     };
+                    self.activity.on_message(&message, self.now);
                     self.feed.on_message(STORE, message, self.now);
                 }
                 "error" => self.send(id, event::Event::Error(Default::default())),
@@ -151,7 +162,8 @@ impl Script {
                 }
                 "wait" => {
                     self.now = self.now + Duration::from_secs(number(1));
-                    self.feed.on_tick(self.now);
+                    self.feed.on_activity(STORE, self.activity);
+                    self.feed.on_tick(START.into(), self.now);
                 }
                 _ => {
                     let entries = vec![row(&words)];
@@ -285,8 +297,10 @@ fn silence_ends_a_registration_or_its_call() {
     check(1 << 20, &[
         ("not before 10 s", "live; wait 9; resolved 20; wait 9", "|20"),
         ("a silent call is closed", "live; wait 10", "close"),
-        ("rows do not replace resolved timestamps", "live; wait 9; prewrite c=1 11; wait 1", "deregister"),
-        ("nor does a resolved timestamp of zero", "live; wait 9; resolved 0; wait 1", "deregister"),
+        ("resolved timestamps may be queued behind rows", "live; wait 9; prewrite c=1 11; wait 9", ""),
+        ("one of zero does not count", &format!("live{}", "; wait 1; resolved 0".repeat(11)), "deregister"),
+        ("the third scan in vain waits twice as long",
+         "live; wait 10; located; live; wait 10; located; live; wait 19", "close Unavailable close"),
         ("a scan has a minute for each row", "wait 59; committed c=1 11 12; wait 59", ""),
         ("and twice as long each time", "wait 60; located; wait 119", "Unavailable close"),
     ]);

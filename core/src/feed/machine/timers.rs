@@ -1,36 +1,37 @@
-//! Detects registrations that are silent, and resolved timestamps that do not rise.
+//! The ticks of a feed, and the detection of silent registrations.
 
 use std::time::Duration;
 
 use super::feed::FeedMachine;
-use super::state::{BlockingLock, FeedStep, PieceState, StalledPiece};
-use crate::base::{BackoffKind, Error, Instant, Key, Result, Unavailable};
+use super::state::{FeedStep, PieceState};
+use crate::base::{Instant, Key, Timestamp};
+use crate::feed::activity::CallActivity;
 use crate::feed::pieces::Piece;
 use crate::feed::rows::ScanPhase;
 use crate::feed::verdict::{FeedCause, Interruption};
-use crate::telemetry::event::Event;
 
 /// The interval between the calls of `on_tick`.
 pub(in crate::feed) const TICK: Duration = Duration::from_secs(1);
 /// The time without a resolved timestamp after which a piece is located again. A leader without a
-/// quorum sends none, and no error.
+/// quorum sends none, and no error. Nor does an overloaded store, which a new scan only loads more.
+/// So from the third scan on, the time doubles up to 80 s.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The same for scans, which wait for those of other subscribers. It doubles each time, up to
 /// 32 minutes.
 const SCAN_SILENCE_MAX: Duration = Duration::from_secs(60);
-/// The time for which a resolved timestamp may stand still before locks are resolved, and the
-/// interval between these rounds.
-const STALL_MAX: Duration = Duration::from_secs(5);
-/// The rounds without a lock after which the store is taken to track one that is gone. A new
-/// registration makes it read the locks again.
-const UNEXPLAINED_MAX: u32 = 2;
-/// The interval between the reports of a blocked feed.
-const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 impl FeedMachine {
-    /// Checks all timeouts.
-    pub(in crate::feed) fn on_tick(&mut self, now: Instant) {
-        self.now = now;
+    /// Takes the activity of the call to a store, before each tick.
+    pub(in crate::feed) fn on_activity(&mut self, store: u64, activity: CallActivity) {
+        if let Some(call) = self.calls.get_mut(&store) {
+            call.is_resolving = activity.resolved_at > call.activity.resolved_at;
+            call.activity = activity;
+        }
+    }
+
+    /// Checks all timeouts. `present` is an estimate of PD's clock.
+    pub(in crate::feed) fn on_tick(&mut self, present: Timestamp, now: Instant) {
+        (self.now, self.present) = (now, present);
         // Only now: on the same call, a store sees a deregistration before the next registration.
         let unused = self
             .calls
@@ -40,84 +41,53 @@ impl FeedMachine {
             self.calls.remove(&store);
             self.steps.push_back(FeedStep::Close(store));
         }
-        let silent = self
+        self.check_lag();
+        match self.held.is_congested() {
+            // The calls are not read, so they seem silent.
+            true => self.on_congested_tick(),
+            false => self.check_silence(),
+        }
+        self.check_stalls();
+        self.settle();
+    }
+
+    fn check_silence(&mut self) {
+        for registration in self
             .pieces
-            .iter()
-            .filter_map(|piece| self.silence_of(piece));
-        let silent = Vec::from_iter(silent);
-        self.slow_scans += u32::from(silent.iter().any(|(_, time)| *time >= SCAN_SILENCE_MAX));
-        for (start, silence) in silent {
+            .iter_mut()
+            .filter_map(|it| it.state.registration_mut())
+        {
+            let call = self.calls.get(&registration.leader.store);
+            if call.is_some_and(|call| call.is_resolving) {
+                registration.left_out += TICK;
+            }
+        }
+        let silent = Vec::from_iter(self.pieces.iter().filter_map(|it| self.silence_of(it)));
+        self.slow_scans += u32::from(silent.iter().any(|(.., is_scan)| *is_scan));
+        for (start, silence, _) in silent {
             self.on_silent(&start, silence);
         }
-        if now >= self.next_round {
-            let stalled = Vec::from_iter(self.pieces.iter().filter_map(|it| self.stall_of(it)));
-            if !stalled.is_empty() {
-                self.next_round = Instant::FAR_FUTURE;
-                self.steps.push_back(FeedStep::ResolveLocks(stalled));
-            }
-        }
-        self.settle();
     }
 
-    /// Takes the result of a [`FeedStep::ResolveLocks`].
-    pub(in crate::feed) fn on_locks_resolved(
-        &mut self,
-        stalled: &[StalledPiece],
-        oldest: Result<Option<BlockingLock>>,
-        now: Instant,
-    ) {
-        (self.now, self.next_round) = (now, now + STALL_MAX);
-        let oldest = match oldest {
-            Ok(oldest) => oldest,
-            Err(error) if error.is_temporary() || error == Error::Closed => {
-                return self.on_error(error);
-            }
-            // The lock may still be removed by its transaction, or by the next round.
-            Err(error) => {
-                let failed = Unavailable::new(BackoffKind::TxnLock, 1, TICK, error, Vec::new());
-                return self.on_error(Error::Unavailable(Box::new(failed)));
-            }
-        };
-        // A store sends the least resolved timestamp of several regions, so the lock of one piece
-        // also explains the others.
-        for piece in stalled {
-            if oldest
-                .as_ref()
-                .is_none_or(|it| it.start_ts > piece.resolved)
-            {
-                self.on_unexplained(piece);
-            }
-        }
-        let waited = now.since(self.advanced_at);
-        if let Some(first) = stalled.iter().min_by_key(|piece| piece.resolved)
-            && waited >= REPORT_INTERVAL
-            && now >= self.next_report
-        {
-            self.next_report = now + REPORT_INTERVAL;
-            let oldest = oldest.filter(|lock| lock.start_ts <= first.resolved);
-            self.steps.push_back(FeedStep::Report(Event::FeedBlocked {
-                region: oldest.as_ref().map_or(first.region, |lock| lock.region),
-                lock: oldest.map(|lock| (lock.key, lock.start_ts)),
-                waited,
-            }));
-        }
-        self.settle();
-    }
-
-    /// The start of a piece and the length of its silence, if that is too long.
-    fn silence_of(&self, piece: &Piece<PieceState>) -> Option<(Key, Duration)> {
+    /// If a piece has been silent for too long: its start, that time, and whether it is in its scan.
+    /// Messages queue behind the rows of all registrations, so the time for those does not count.
+    fn silence_of(&self, piece: &Piece<PieceState>) -> Option<(Key, Duration, bool)> {
         let registration = piece.state.registration()?;
-        let (silence, limit) = match registration.rows.phase {
-            ScanPhase::Scanning => {
-                let call = self.calls.get(&registration.leader.store)?;
-                let factor = 1 << self.slow_scans.min(5);
-                (call.scan_silence(self.now), SCAN_SILENCE_MAX * factor)
-            }
-            ScanPhase::Checking | ScanPhase::Live => {
-                (self.now.since(registration.last_message_at), SILENCE_MAX)
+        let call = self.calls.get(&registration.leader.store)?;
+        let is_scan = registration.rows.phase == ScanPhase::Scanning;
+        let (silence, limit) = match is_scan {
+            true if call.activity.is_saturated(self.now) => return None,
+            true => (
+                call.scan_silence(self.now),
+                SCAN_SILENCE_MAX * (1 << self.slow_scans.min(5)),
+            ),
+            false => {
+                let silence = call.activity.silence(self.now).max(registration.left_out);
+                let doublings = piece.state.failures.scans.saturating_sub(1).min(3);
+                (silence, SILENCE_MAX * (1 << doublings))
             }
         };
-        (silence >= limit).then(|| (piece.range().start().clone(), silence))
+        (silence >= limit).then(|| (piece.range().start().clone(), silence, is_scan))
     }
 
     fn on_silent(&mut self, start: &Key, silence: Duration) {
@@ -139,39 +109,10 @@ impl FeedMachine {
             Interruption::at(leader, FeedCause::Silence, &message),
         );
         let call = self.calls.get(&store);
-        match call.is_some_and(|call| self.now.since(call.last_message_at) >= SILENCE_MAX) {
-            true => self.drop_call(store, &silent),
-            false => self.deregister_and_retry(start, silent),
+        if call.is_some_and(|call| call.activity.silence(self.now) >= SILENCE_MAX) {
+            return self.drop_call(store, &silent);
         }
-    }
-
-    fn stall_of(&self, piece: &Piece<PieceState>) -> Option<StalledPiece> {
-        let registration = piece.state.registration()?;
-        // Without messages it is silent instead.
-        let stall = registration.last_message_at.since(piece.state.advanced.1);
-        let is_needed = piece.resolved() < self.held.horizon();
-        let has_resolved = !registration.rows.resolved.is_zero();
-        (has_resolved && is_needed && stall >= STALL_MAX).then(|| StalledPiece {
-            piece: piece.range().start().clone(),
-            serial: registration.serial,
-            region: registration.leader.region.id,
-            range: self.scope.locks_in(&registration.leader),
-            resolved: registration.rows.resolved,
-        })
-    }
-
-    fn on_unexplained(&mut self, stalled: &StalledPiece) {
-        let piece = self.pieces.get_mut(&stalled.piece);
-        if let Some(registration) = piece.and_then(|piece| piece.state.registration_mut())
-            && (registration.serial, registration.rows.resolved)
-                == (stalled.serial, stalled.resolved)
-        {
-            registration.unexplained += 1;
-            if registration.unexplained >= UNEXPLAINED_MAX {
-                let message = "its resolved timestamp does not rise, and it has no lock";
-                let cause = Interruption::at(&registration.leader, FeedCause::Stall, message);
-                self.deregister_and_retry(&stalled.piece, cause);
-            }
-        }
+        self.deregister(start);
+        self.retry(start, silent, None);
     }
 }

@@ -233,6 +233,28 @@ impl PdClient {
             .set_barrier_at(call, &leader, &id, at, ttl))
     }
 
+    /// As [`set_gc_barrier`](Self::set_gc_barrier) for a barrier that exists, normally with one
+    /// request. It does not notice a collector that ignores service safe points.
+    pub(crate) async fn update_gc_barrier(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        name: &str,
+        at: Timestamp,
+        ttl: Duration,
+    ) -> Result<()> {
+        // A PD that has been upgraded meanwhile takes it for a barrier of the cluster.
+        if self.lacks_gc_state() && !self.has_own_gc() {
+            let (id, ttl) = (&self.barrier_id(name), whole_seconds(ttl));
+            let lowest = retry_on_leader!(self, call, |leader| self
+                .service_safe_points(&leader)
+                .update(call, id, at.previous(), ttl));
+            if lowest?.min_safe_point < at.as_u64() {
+                return Ok(());
+            }
+        }
+        self.set_gc_barrier(call, name, at, ttl).await
+    }
+
     async fn set_barrier_at(
         self: &Arc<Self>,
         call: &mut Call<'_>,

@@ -207,7 +207,7 @@ impl ServiceSafePoints<'_> {
     }
 
     /// Sets a service safe point, or deletes it if `ttl` is 0. The response has the lowest one.
-    async fn update(
+    pub(super) async fn update(
         &self,
         call: &mut Call<'_>,
         id: &str,

@@ -18,6 +18,7 @@ use crate::base::{Counted, Error, Feature, Gauge, Instant, Mutex, Result, RwLock
 use crate::driver::endpoint_health::StoreHealth;
 use crate::driver::{Endpoint, endpoint_health};
 use crate::plant;
+use crate::task::ByteLimit;
 use crate::wire::support::{AtomicMissing, Missing, has_safe_latest_reads, unsupported};
 
 /// One store. (client-go: `Store`)
@@ -29,6 +30,8 @@ pub(crate) struct StoreEntry {
     health: Arc<StoreHealth>,
     /// The requests in flight, counted only if there is a limit.
     in_flight: Gauge,
+    /// The share of that limit for the requests of change feeds. It counts requests, not bytes.
+    feed_slots: OnceLock<ByteLimit>,
     /// The time at which the store expects an empty queue, in nanoseconds on the driver's clock.
     busy_until: AtomicU64,
     /// The endpoint that PD named first. Few stores ever move, so requests can borrow it without
@@ -157,6 +160,7 @@ impl StoreEntry {
             liveness: AtomicU8::new(Liveness::Reachable as u8),
             health: Arc::default(),
             in_flight: Gauge::default(),
+            feed_slots: OnceLock::new(),
             busy_until: AtomicU64::new(0),
             first_endpoint: OnceLock::new(),
             has_moved: AtomicBool::new(false),
@@ -376,6 +380,13 @@ impl StoreEntry {
         let (store, limit) = (self.id, limit.get());
         let counted = self.in_flight.try_increment(limit as usize);
         counted.ok_or(Error::TooManyRequests { store, limit })
+    }
+
+    /// The slots that all change feeds share. Other calls fail if they find no slot, so three
+    /// quarters of the limit are left to them.
+    pub(crate) fn feed_slots(&self, limit: NonZeroU32) -> &ByteLimit {
+        let share = (limit.get() as usize / 4).max(1);
+        self.feed_slots.get_or_init(|| ByteLimit::new(share))
     }
 
     /// Records the queueing time that the store reported.

@@ -32,4 +32,16 @@ pub enum FeedMeasure {
         /// Whether the feed goes on.
         is_temporary: bool,
     },
+    /// A feed has reported [`Event::FeedBehind`](crate::driver::Event::FeedBehind).
+    Behind {
+        /// The cause in that event.
+        cause: &'static str,
+    },
+    /// Follows each [`Reading`](Self::Reading) of a feed that may use a disk.
+    Spilled {
+        /// As in [`Reading`](Self::Reading).
+        feed: usize,
+        /// The size of its changes on disk.
+        bytes: u64,
+    },
 }

@@ -26,6 +26,18 @@ pub(crate) struct Barriers {
     renewals: Mutex<BTreeMap<String, Renewal>>,
 }
 
+/// The user of a barrier, which decides the requests for it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BarrierOwner {
+    /// A second barrier keeps the old timestamp until a move has succeeded.
+    Application,
+    /// A change feed never needs the timestamp that it moves from. A second barrier there would
+    /// outlast a program that stops during a move, and hold back GC for its whole time to live.
+    NewFeed,
+    /// It also compares each of its scans with the safe point, so a move does not read that.
+    RunningFeed,
+}
+
 #[derive(Clone)]
 struct Renewal {
     task: AbortHandle,
@@ -58,6 +70,11 @@ fn stored_ttl(ttl: Duration) -> Duration {
 }
 
 impl Barriers {
+    /// The number of barriers that the client renews.
+    pub(crate) fn count(&self) -> usize {
+        self.renewals.lock().len()
+    }
+
     /// Records a barrier that was set, and aborts the renewals of the one that it replaces. Returns
     /// the name of that one's guard, if any, which the caller has to remove.
     pub(crate) fn register(
@@ -117,6 +134,9 @@ impl Collector {
         let pd = &self.handle.cluster.pd;
         let waited = call.wait(Why::Response, turn.wait()).await;
         waited.map_err(|error| error.or_last(|| pd.loss()))?;
+        if self.owner == BarrierOwner::RunningFeed {
+            return self.store_barrier(name, at, ttl).await.map(|()| turn);
+        }
         // No version of PD compares a barrier with the GC safe point, which another collector
         // may have advanced alone.
         let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;
@@ -126,7 +146,7 @@ impl Collector {
                 safe_point,
             });
         }
-        if self.guards_moves
+        if self.owner == BarrierOwner::Application
             && let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at)
         {
             match pd
@@ -174,9 +194,13 @@ impl Collector {
     async fn store_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<()> {
         let io = self.handle.begin_step("set_gc_barrier")?;
         let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
-        let pd = &self.handle.cluster.pd;
-        pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
-            .await
+        let (pd, ttl) = (&self.handle.cluster.pd, stored_ttl(ttl));
+        match self.owner {
+            BarrierOwner::Application => pd.set_gc_barrier(&mut call, name, at, ttl).await,
+            BarrierOwner::NewFeed | BarrierOwner::RunningFeed => {
+                pd.update_gc_barrier(&mut call, name, at, ttl).await
+            }
+        }
     }
 
     /// Ends the renewals of a barrier, and removes it unless it is left. Does nothing if another

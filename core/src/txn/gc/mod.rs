@@ -48,8 +48,7 @@ pub(crate) struct Collector {
     pub(crate) handle: ClientHandle,
     pub(crate) services: Arc<ReadServices>,
     pub(crate) barriers: Arc<Barriers>,
-    /// Whether a second barrier keeps the old timestamp until a move has succeeded.
-    pub(crate) guards_moves: bool,
+    pub(crate) owner: barriers::BarrierOwner,
 }
 
 impl Collector {

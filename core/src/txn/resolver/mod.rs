@@ -46,6 +46,7 @@ use crate::txn::lock::verdict::{
     LockAction, LockCaller, LockCleanup, LowResolution, TxnOutcome, judge,
 };
 use crate::txn::lock::{LockKind, TxnLock, locked};
+use crate::txn::rollback_records::{may_be_commit_ts, record_rollback};
 use crate::txn::unattended::{self, copy_key};
 use crate::wire::{RegionResponse, TikvRequest};
 
@@ -497,7 +498,12 @@ impl LockResolver {
                     check_outcome_applied(io, txn, ending, reply.error)
                 };
                 self.for_each_region(&mut call, &keys, request, on_response)
-                    .await
+                    .await?;
+                if ending == TxnOutcome::RolledBack && may_be_commit_ts(txn) && !is_txn_file {
+                    // The locks are gone. If this fails, feeds free themselves.
+                    let _ = record_rollback(&self.cluster, &mut call, txn, &keys).await;
+                }
+                Ok(())
             }));
         }
         for ((txn, for_update_ts), mut keys) in cleanups.pessimistic_keys {

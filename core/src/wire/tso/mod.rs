@@ -43,6 +43,8 @@ pub struct TsoBatcher<T> {
     config: TsoConfig,
     /// `None` if `config.outstanding_max` is the only limit.
     pace: Option<Pace>,
+    /// The number of timestamps for each request, which gets the last of them.
+    spacing: u32,
     waiting: VecDeque<TsoWaiter<T>>,
     outstanding: VecDeque<SentBatch<T>>,
     /// The buffer of a completed batch, for reuse.
@@ -172,6 +174,7 @@ impl<T> TsoBatcher<T> {
             waiting: VecDeque::new(),
             outstanding: VecDeque::new(),
             spare: VecDeque::new(),
+            spacing: 1,
             next_ticket: 0,
             largest: Timestamp::ZERO,
             is_closed: false,
@@ -196,6 +199,24 @@ impl<T> TsoBatcher<T> {
             pace: Some(Pace::default()),
             ..Self::new(address, config)
         }
+    }
+
+    /// Takes two timestamps for each request, and leaves the first one unused. Async and one-phase
+    /// commits are at one above a timestamp that is in use, so the second is no commit timestamp.
+    /// See [`Driver::spaces_timestamps`](crate::driver::Driver::spaces_timestamps).
+    ///
+    /// ```
+    /// use tikv_core::driver::Instant;
+    /// use tikv_core::tso::{TsoBatcher, TsoConfig};
+    ///
+    /// let mut batcher = TsoBatcher::new("pd0:2379".into(), TsoConfig::default()).spaced();
+    /// batcher.push(Instant::FAR_FUTURE, ()).expect("it is open");
+    /// let batch = batcher.poll_batch(Instant::ZERO, &mut Vec::new());
+    /// assert_eq!(batch.map(|batch| batch.count), Some(2));
+    /// ```
+    #[must_use]
+    pub fn spaced(self) -> Self {
+        TsoBatcher { spacing: 2, ..self }
     }
 
     /// Queues a request.
@@ -261,8 +282,8 @@ impl<T> TsoBatcher<T> {
             return None;
         }
         let waiters = self.take_waiters(now, done);
-        let count = u32::try_from(waiters.len()).ok().filter(|count| *count > 0);
-        let Some(count) = count else {
+        let count = u32::try_from(waiters.len() * self.spacing as usize);
+        let Ok(count @ 1..) = count else {
             self.spare = waiters;
             return None;
         };
@@ -299,8 +320,9 @@ impl<T> TsoBatcher<T> {
         };
         let mut waiters = batch.waiters;
         done.reserve(waiters.len());
-        let step = 1 << grant.suffix_bits;
-        let mut timestamp = first.as_u64();
+        let spacing = u64::from(batch.count) / waiters.len() as u64;
+        let step = spacing << grant.suffix_bits;
+        let mut timestamp = first.as_u64() + ((spacing - 1) << grant.suffix_bits);
         for waiter in waiters.drain(..) {
             self.largest = self.largest.max(Timestamp::from_u64(timestamp));
             if let Some(completion) = waiter.completion {
@@ -387,7 +409,7 @@ impl<T> TsoBatcher<T> {
 
     fn take_waiters(&mut self, now: Instant, done: &mut Vec<TsoDone<T>>) -> VecDeque<TsoWaiter<T>> {
         let mut waiters = std::mem::take(&mut self.spare);
-        let batch_max = self.config.batch_max.max(1) as usize;
+        let batch_max = (self.config.batch_max / self.spacing).max(1) as usize;
         waiters.reserve(self.waiting.len().min(batch_max));
         while waiters.len() < batch_max
             && let Some(waiter) = self.waiting.pop_front()

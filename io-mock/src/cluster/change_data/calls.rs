@@ -43,6 +43,7 @@ impl ClusterState {
             registrations: Default::default(),
             queue: Default::default(),
             is_silent: false,
+            busy_until_ms: 0,
             end: error.map(CallEnd::Failed),
         };
         self.change_data.calls.insert(id, call);
@@ -100,7 +101,19 @@ impl ClusterState {
         if let Some(end) = &call.end {
             return Some(Err(end.clone()));
         }
-        let sent = self.change_data.pop(id)?;
+        if now_ms < call.busy_until_ms {
+            return None;
+        }
+        let service = &mut self.change_data;
+        let sent = service.pop(id)?;
+        if let Some((speed, call)) = service
+            .settings
+            .bytes_per_second
+            .zip(service.calls.get_mut(&id))
+        {
+            call.busy_until_ms = now_ms + sent.bytes as u64 * 1_000 / speed;
+            service.timers.insert((call.busy_until_ms, Timer::Send(id)));
+        }
         if let Some(scan) = sent.scan {
             self.continue_scan(now_ms, scan);
         }
@@ -169,6 +182,7 @@ impl ClusterState {
             match timer {
                 Timer::StartScans(store) => self.start_scans(now_ms, store),
                 Timer::Scan(id) => self.change_data.queue_scan_message(id),
+                Timer::Send(call) => _ = self.change_data.ready.insert(call),
                 Timer::Resolve(store) => self.send_resolved_ts(now_ms, store),
             }
         }

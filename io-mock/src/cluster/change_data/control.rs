@@ -88,6 +88,14 @@ impl ClusterState {
         true
     }
 
+    /// Whether the leader of a key has read the locks of its region for a change feed.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn tracks_locks_at(&self, key: &[u8]) -> bool {
+        let region = self.regions.find(Key::encode(key).encoded());
+        let watched = region.and_then(|it| self.change_data.regions.get(&it.meta.id));
+        watched.is_some_and(|it| !it.is_reading_locks)
+    }
+
     /// Removes the remembered locks that do not exist.
     pub(crate) fn clear_missing_locks(&mut self, store: Option<StoreId>) {
         let regions = self.change_data.regions.values_mut();

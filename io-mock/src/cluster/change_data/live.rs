@@ -37,7 +37,12 @@ struct KeyChange {
 
 impl ClusterState {
     /// Sends the rows of a write that is about to be applied.
-    pub(in crate::cluster) fn capture_write(&mut self, id: RegionId, changes: &WriteBatch) {
+    pub(in crate::cluster) fn capture_write(
+        &mut self,
+        now_ms: u64,
+        id: RegionId,
+        changes: &WriteBatch,
+    ) {
         let Some(watched) = self.change_data.regions.get_mut(&id) else {
             return;
         };
@@ -56,7 +61,13 @@ impl ClusterState {
                     let Some(lock) = row::changing_lock(lock) else {
                         continue;
                     };
-                    watched.locks.insert(key.clone(), lock.start_ts);
+                    let replaced = watched.locks.insert(key.clone(), lock.start_ts);
+                    if watched.is_reading_locks && replaced.is_some_and(|ts| ts != lock.start_ts) {
+                        let cause = "a key is locked again after a rollback without a record, \
+                                     while the first change feed of its region starts";
+                        let store = watched.store;
+                        return self.panic_in_change_data(now_ms, store, "Prewrite", cause);
+                    }
                     let change = by_key.entry(key).or_default();
                     change.row = row::prewrite(key, lock, self.engine.history(key));
                     change.needs_long_value =

@@ -32,3 +32,4 @@ pub use self::control::{ChangeDataStats, RegistrationInfo};
 pub use self::error::RegistrationError;
 pub(crate) use self::state::ChangeData;
 pub use self::state::{CallEnd, FeedCallId, ScanPace};
+pub(crate) use state::DiskSettings;

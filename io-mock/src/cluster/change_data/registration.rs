@@ -118,6 +118,7 @@ impl ClusterState {
                 term: region.term,
                 version: region.epoch().version,
                 registrations: Default::default(),
+                is_reading_locks: true,
                 locks: locks
                     .filter_map(|(key, lock)| Some((key.clone(), changing_lock(lock)?.start_ts)))
                     .collect(),

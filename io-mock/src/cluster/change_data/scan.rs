@@ -82,6 +82,9 @@ impl ChangeData {
         if *is_held {
             return;
         }
+        if let Some(region) = self.regions.get_mut(&registration.request.region_id) {
+            region.is_reading_locks = false;
+        }
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while taken.len() < rows_max
             && bytes <= MESSAGE_BYTES

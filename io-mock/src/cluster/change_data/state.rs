@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
+use std::time::Duration;
 
 use tikv_proto::cdcpb::event::Row;
 use tikv_proto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
@@ -44,6 +45,20 @@ pub(crate) struct Settings {
     pub(crate) scan_pace: Option<ScanPace>,
     /// Raw scans with API v1 return the long values of transactions.
     pub(crate) raw_scans_see_transactions: bool,
+    /// The speed at which each call sends, if it is limited.
+    pub(crate) bytes_per_second: Option<u64>,
+    pub(crate) disk: DiskSettings,
+}
+
+/// The disks on which clients keep their backlogs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DiskSettings {
+    /// The size of a file at most.
+    pub(crate) capacity: u64,
+    /// The time of each read and write.
+    pub(crate) delay: Duration,
+    /// Each read returns a wrong bit.
+    pub(crate) is_damaged: bool,
 }
 
 /// The speed of a scan.
@@ -124,6 +139,8 @@ pub(super) struct Call {
     pub(super) queue: VecDeque<Queued>,
     /// Its messages stay in the queue.
     pub(super) is_silent: bool,
+    /// The time until which a slow link is busy with the last message.
+    pub(super) busy_until_ms: u64,
     pub(super) end: Option<CallEnd>,
 }
 
@@ -185,6 +202,8 @@ pub(super) struct WatchedRegion {
     /// The start timestamps of the put and delete locks. Only a write record removes an entry, so
     /// an entry can outlast its lock.
     pub(super) locks: BTreeMap<Key, u64>,
+    /// The store is still reading these locks, which it does before the first message of a scan.
+    pub(super) is_reading_locks: bool,
 }
 
 /// The timers of the service.
@@ -196,6 +215,8 @@ pub(super) enum Timer {
     Scan(RegistrationId),
     /// When to send the resolved timestamps of a store.
     Resolve(StoreId),
+    /// When a slow link takes the next message.
+    Send(FeedCallId),
 }
 
 impl ChangeData {
@@ -232,6 +253,12 @@ impl Default for Settings {
             pending_scans_max: 10_000,
             scan_pace: None,
             raw_scans_see_transactions: false,
+            bytes_per_second: None,
+            disk: DiskSettings {
+                capacity: u64::MAX,
+                delay: Duration::ZERO,
+                is_damaged: false,
+            },
         }
     }
 }

@@ -9,7 +9,7 @@ use tikv_core::driver::{
     Ticket,
 };
 
-use crate::request::watch;
+use crate::request::{spill_file, watch};
 use crate::sim::client_id::ClientId;
 use crate::sim::real_driver::RealDriver;
 use crate::sim::runtime::feed_call;
@@ -155,6 +155,13 @@ impl Driver for SimDriver {
         if let Some(tally) = &mut *self.tally() {
             tally.count(&action);
         }
+        // Also with a real driver, whose files would not be deterministic.
+        if let Action::CreateSpillFile(_) = action {
+            let shared = self.client.shared.clone();
+            let settings = move || shared.lock().cluster.change_data().settings.disk;
+            reply.complete(spill_file::create(Arc::new(self.clone()), settings));
+            return Ticket::default();
+        }
         if let Some(real) = self.real() {
             return real.start(action, reply);
         }
@@ -217,6 +224,12 @@ impl Driver for SimDriver {
             Some(real) => real.now(),
             None => self.client.shared.lock().now,
         }
+    }
+
+    fn spaces_timestamps(&self) -> bool {
+        let simulated = || self.client.shared.lock().tso_streams.is_spaced;
+        self.real()
+            .map_or_else(simulated, Driver::spaces_timestamps)
     }
 
     fn reconnect(&self, store: &Endpoint) {

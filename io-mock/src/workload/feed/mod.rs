@@ -3,7 +3,7 @@
 //!
 //! Each batch must have exactly the committed changes of its range and its time, and a feed may
 //! fail only for a documented cause. After the faults, each feed must pass the last commit. No
-//! other client removes the abandoned locks for it.
+//! other client removes the abandoned locks for it, and nothing repairs the stores.
 //!
 //! A feed must also keep the order and the old values of its changes, and stay within `max_bytes`.
 //! GC must not pass a feed that has a barrier, and a dropped feed must leave no call open.
@@ -14,9 +14,11 @@
 //! | `writers` | the transactions |
 //! | `watcher` | the applications with feeds, and the checks of errors |
 //! | `service_faults` | the faults of the change data service |
+//! | `downtime` | a consumer with a large backlog, after the faults |
 //! | `collector` | GC |
 
 mod collector;
+mod downtime;
 mod keys;
 mod service_faults;
 mod watcher;
@@ -39,7 +41,6 @@ use super::{owners_remove_all_locks, resolve_twice, write_first};
 use crate::ServerVersion;
 use crate::check::{self, CheckResult, GroundTruth, Violation};
 use crate::sim::state::faults::keyspace::ENABLING_NOTICED;
-use crate::sim::timing::Timing;
 use crate::sim::{Fault, Faults, SeededRun, Sim, SimConfig, SimRng};
 
 const KEYSPACE: &str = "tenant";
@@ -51,8 +52,6 @@ const GC_RUN: Duration = Duration::from_secs(300);
 const BARRIER_TTL: Duration = Duration::from_secs(240);
 /// The same beside [`Fault::Gc`], which moves the cluster's clock by ten minutes each time.
 const LONG_BARRIER_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// The interval between the removals of missing locks that feeds do not remove.
-const MISSING_LOCKS_INTERVAL: Duration = Duration::from_secs(15);
 /// The most attempts to resolve the last locks, and the pause between them.
 const RESOLVE_ATTEMPTS: (u32, Duration) = (30, Duration::from_secs(5));
 
@@ -65,6 +64,8 @@ struct Plan {
     keys_per_txn: u64,
     pipelined_percent: u64,
     has_barriers: bool,
+    /// Whether all feeds may split regions.
+    may_all_split: bool,
     barrier_ttl: Duration,
     /// Timestamps before and after the first write.
     starts: [Timestamp; 2],
@@ -126,6 +127,8 @@ pub(super) fn configure(config: &mut SimConfig) {
 ///
 /// The first violation.
 pub async fn run(sim: Sim) -> CheckResult {
+    // Otherwise writers can crash a store. `service_faults` has the rollbacks of other clients.
+    sim.shared.lock().tso_streams.is_spaced = true;
     let rng = &mut sim.rng("feed");
     let (watchers, writers) = (rng.range(1..=3) as u32, rng.range(1..=3) as u32);
     let clients = sim.limit_clients(watchers + writers);
@@ -144,8 +147,7 @@ pub async fn run(sim: Sim) -> CheckResult {
     {
         let feeds = try_join_all(watchers.iter_mut().map(Watcher::run));
         let work = pin!(try_join(write(&sim, &plan, writers), feeds));
-        let (collect, clear) = (pin!(collect(&sim, keep)), pin!(clear_missing_locks(&sim)));
-        let Either::Left((ended, _)) = select(work, select(collect, clear)).await;
+        let Either::Left((ended, _)) = select(work, pin!(collect(&sim, keep))).await;
         ended?;
     }
 
@@ -162,7 +164,11 @@ pub async fn run(sim: Sim) -> CheckResult {
     for feed in watchers.iter().flat_map(|watcher| &watcher.feeds) {
         check::feed::exact_batches(feed, &truth)?;
     }
-    check::transactions(&sim.history().lock(), &truth)
+    check::transactions(&sim.history().lock(), &truth)?;
+    match rng.below(4) {
+        0 => downtime::run(&sim, clients + 2, rng).await,
+        _ => Ok(()),
+    }
 }
 
 /// Sets the cluster up and writes the first values.
@@ -202,6 +208,7 @@ async fn prepare(sim: &Sim, rng: &mut SimRng) -> Result<Plan, Violation> {
         keys_per_txn: rng.range(1..=8),
         pipelined_percent: [0, 20, 60][rng.index(3)],
         has_barriers: rng.bool(),
+        may_all_split: rng.bool(),
         barrier_ttl: match config.faults.faults().contains(Fault::Gc) {
             true => LONG_BARRIER_TTL,
             false => BARRIER_TTL,
@@ -251,17 +258,6 @@ async fn collect(sim: &Sim, keep: Duration) -> Infallible {
     match has_collector(sim.config().seed) {
         true => collector::run(sim, keep).await,
         false => std::future::pending().await,
-    }
-}
-
-/// Repairs the stores for the feeds, except with the timing of real servers.
-async fn clear_missing_locks(sim: &Sim) -> Infallible {
-    if sim.timing() != Timing::default() {
-        return std::future::pending().await;
-    }
-    loop {
-        sim.sleep(MISSING_LOCKS_INTERVAL).await;
-        service_faults::clear_shared_missing_locks(sim);
     }
 }
 

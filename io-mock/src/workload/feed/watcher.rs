@@ -33,6 +33,9 @@ pub(super) struct Watcher {
     old_values: bool,
     max_bytes: Option<usize>,
     may_split: bool,
+    disk_bytes: Option<u64>,
+    /// Whether its client has a second feed, which is never read, and shares the calls.
+    has_companion: bool,
     barrier: Option<BarrierState>,
     /// The percentage of batches after which it pauses.
     pause_percent: u64,
@@ -81,7 +84,9 @@ impl Watcher {
             range: plan.keys.draw_range(rng),
             old_values: rng.bool(),
             max_bytes: rng.bool().then_some(few_changes),
-            may_split: rng.below(3) > 0,
+            may_split: rng.below(3) == 0 || plan.may_all_split,
+            disk_bytes: rng.bool().then(|| rng.log_uniform(100..=1_000_000)),
+            has_companion: rng.below(3) == 0,
             barrier: (plan.has_barriers && rng.below(4) > 0).then(BarrierState::default),
             pause_percent: [0, 5, 30][rng.index(3)],
             feed_lifetime: sim.config().fault_duration * 4 / rng.log_uniform(1..=32) as u32,
@@ -98,6 +103,7 @@ impl Watcher {
         loop {
             self.check_progress()?;
             let had_faults = self.sim.faults_active();
+            let _companion = self.start_companion().await;
             let (driver, started) = self.start_feed().await;
             match started {
                 Some(Ok(feed)) => match self.follow(feed, &driver).await? {
@@ -119,6 +125,22 @@ impl Watcher {
         }
     }
 
+    async fn start_companion(&mut self) -> Option<ChangeFeed> {
+        if !self.has_companion {
+            return None;
+        }
+        let (driver, client) = self.client.connected().await;
+        let caller = Caller::new(&self.sim, &driver, None);
+        // The driver has one maximum of the memory for both feeds.
+        let max_bytes = self.max_bytes.unwrap_or(DEFAULT_MAX_BYTES);
+        let watch = client
+            .watch(self.range.clone())
+            .max_bytes(max_bytes)
+            .without_splits();
+        // `call!` checks the error.
+        call!(caller, watch.into_future()).await.ok()
+    }
+
     /// Returns no result if the call was dropped.
     async fn start_feed(&mut self) -> (SimDriver, Option<Result<ChangeFeed>>) {
         let sim = self.sim.clone();
@@ -136,6 +158,9 @@ impl Watcher {
         }
         if let Some(bytes) = self.max_bytes {
             watch = set!(sim, watch.max_bytes(bytes));
+        }
+        if let Some(limit) = self.disk_bytes {
+            watch = set!(sim, watch.spill_to("backlogs", limit));
         }
         if !self.may_split {
             watch = set!(sim, watch.without_splits());
@@ -341,7 +366,7 @@ impl Watcher {
     /// Ends a run in which no feed can catch up.
     fn check_progress(&self) -> CheckResult {
         if self.sim.cluster().change_data().stats().store_panics > 0 {
-            let detail = "a registration has stopped a store; the event log shows it";
+            let detail = "a request has stopped a store; the event log shows it";
             return Err(Violation::new("request that would panic TiKV", detail));
         }
         match self.plan.last_write.get() {

@@ -37,6 +37,8 @@ pub(super) async fn run(client: RecordedClient, plan: Plan) {
             break;
         } else if writer.plan.keys.has_raw_prefix && writer.client.rng.below(8) == 0 {
             let _ = writer.write_raw_prefix().await;
+        } else if writer.client.rng.below(4) == 0 {
+            let _ = writer.commit_and_fail().await;
         }
     }
 }
@@ -74,6 +76,23 @@ impl Writer {
         driver.crash();
         sim.hit(CoveragePoint::ClientCrashed);
         sim.log(|| format!("{} crashes ({ended:?})", driver.client_id()));
+        Ok(())
+    }
+
+    /// Commits two keys, and at once tries to insert the first and to write the second again. That
+    /// rolls back a secondary key which has a commit just before the start timestamp.
+    async fn commit_and_fail(&mut self) -> Result<()> {
+        let mut keys = [(); 2].map(|()| self.plan.keys.pick(&mut self.client.rng));
+        keys.sort();
+        for must_fail in [false, true] {
+            let txn = self.client.begin_any().await?;
+            match must_fail {
+                true => txn.insert(&keys[0], self.value(&txn)).await?,
+                false => txn.put(&keys[0], self.value(&txn)).await?,
+            }
+            txn.put(&keys[1], self.value(&txn)).await?;
+            txn.commit().await?;
+        }
         Ok(())
     }
 

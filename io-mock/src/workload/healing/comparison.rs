@@ -134,6 +134,7 @@ pub(super) async fn check(sim: &Sim, survivor: &Connected) -> CheckResult {
     }
 
     let (mut open, mut pause) = (Probe::all_for(&survivor.client), PAUSE.0);
+    let mut rng = sim.rng("pauses of probes");
     for attempt in 1.. {
         for probe in std::mem::take(&mut open) {
             let found = outcome(sim, probe, survivor, &keys).await;
@@ -171,7 +172,8 @@ pub(super) async fn check(sim: &Sim, survivor: &Connected) -> CheckResult {
         if open.is_empty() {
             break;
         }
-        sim.sleep(pause).await;
+        // With a fixed one, each attempt could coincide with the same periodic request.
+        sim.sleep(rng.duration(pause / 2..=pause)).await;
         pause = (pause * 2).min(PAUSE.1);
     }
     sim.hit(CoveragePoint::ClientHealed);

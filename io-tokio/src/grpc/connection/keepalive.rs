@@ -47,7 +47,11 @@ impl Calls {
         self.consumed_at.store(nanos, Ordering::Relaxed);
     }
 
-    fn consumed_at(&self) -> Instant {
+    pub(super) fn open(&self) -> u64 {
+        self.open.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn consumed_at(&self) -> Instant {
         self.created_at + Duration::from_nanos(self.consumed_at.load(Ordering::Relaxed))
     }
 

@@ -12,6 +12,7 @@ mod transport;
 use std::error::Error as StdError;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{fmt, io};
@@ -59,6 +60,10 @@ pub(crate) struct Connection {
     shared: Arc<ConnectionShared>,
 }
 
+/// An extension of a request, which is set whenever a part of its response arrives.
+#[derive(Clone, Default)]
+pub(crate) struct DataArrived(pub(crate) Arc<AtomicBool>);
+
 struct ConnectionShared {
     /// The scheme and the authority of all requests.
     origin: Uri,
@@ -93,7 +98,8 @@ impl Connection {
             .timer(TokioTimer::new())
             .keep_alive_interval(config.keepalive_interval)
             .keep_alive_timeout(PING_TIMEOUT)
-            .max_frame_size(FRAME_BYTES_MAX)
+            // Only whole frames show a call's progress, which matters on a slow link.
+            .max_frame_size((window_bytes / 32).clamp(16 << 10, FRAME_BYTES_MAX))
             .initial_stream_window_size(window_bytes)
             .initial_connection_window_size(WINDOW_BYTES_MAX)
             .handshake(TokioIo::new(transport))
@@ -130,6 +136,15 @@ impl Connection {
         self.shared.calls.age()
     }
 
+    pub(crate) fn open_calls(&self) -> u64 {
+        self.shared.calls.open()
+    }
+
+    /// The time since any call has received data, or else the age.
+    pub(crate) fn silence(&self) -> Duration {
+        self.shared.calls.consumed_at().elapsed()
+    }
+
     /// Whether it accepts no more calls.
     pub(crate) fn is_closed(&self) -> bool {
         self.sender.is_closed()
@@ -164,6 +179,7 @@ impl Service<Request<Body>> for Connection {
             *request.uri_mut() = Uri::from_parts(uri)?;
             let agent = request.headers_mut().entry(USER_AGENT);
             agent.or_insert(HeaderValue::from_static(AGENT));
+            let arrived = request.extensions_mut().remove();
             match call.0.sender.try_send_request(request).await {
                 Ok(mut response) => {
                     remove_details(response.headers_mut());
@@ -172,7 +188,13 @@ impl Service<Request<Body>> for Connection {
                         return Ok(response.map(|_| Body::empty()));
                     }
                     check_content_type(response.headers())?;
-                    Ok(response.map(|body| Body::new(ResponseBody { body, call })))
+                    Ok(response.map(|body| {
+                        Body::new(ResponseBody {
+                            body,
+                            call,
+                            arrived,
+                        })
+                    }))
                 }
                 // hyper returns a request that it has not begun to send.
                 Err(error) if error.message().is_some() => Err(NotSent.into()),
@@ -201,6 +223,7 @@ impl Drop for OpenCall {
 struct ResponseBody {
     body: Incoming,
     call: OpenCall,
+    arrived: Option<DataArrived>,
 }
 
 impl http_body::Body for ResponseBody {
@@ -213,6 +236,9 @@ impl http_body::Body for ResponseBody {
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         let mut frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         self.call.0.shared.calls.on_consumed();
+        if let Some(DataArrived(arrived)) = &self.arrived {
+            arrived.store(true, Ordering::Relaxed);
+        }
         if let Some(Ok(frame)) = &mut frame
             && let Some(trailers) = frame.trailers_mut()
         {

@@ -1,6 +1,6 @@
 //! The metrics of change feeds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -14,6 +14,10 @@ metrics! {
         "Age of the last checkpoint that the application has taken, of the running feed that is furthest behind.";
     HELD: Gauge "feed_held_bytes" [] Bytes
         "Memory of running change feeds that counts against their `max_bytes`.";
+    SPILLED: Gauge "feed_spilled_bytes" [] Bytes
+        "Changes that running feeds keep on disk.";
+    BEHIND: Counter "feed_behind_total" ["cause"] Count
+        "Warnings of feeds that do not catch up: region, store, pd, lock, backlog, disk or consumer.";
     REGISTRATIONS: Counter "feed_registrations_total" ["cause"] Count
         "Subscriptions to regions, each with a scan: start, pass, or the end of the one before.";
     ERRORS: Counter "feed_errors_total" ["type"] Count
@@ -22,9 +26,44 @@ metrics! {
         "Times that a feed has read its range again, for changes that it could not keep.";
 }
 
-/// The last lag and memory of each running feed.
+/// The last readings of the running feeds.
 #[derive(Debug, Default)]
-pub(super) struct Feeds(Mutex<BTreeMap<usize, (Duration, usize)>>);
+pub(super) struct Feeds(Mutex<FeedReadings>);
+
+/// Each feed reports every second, so the maximum and the sums are not calculated anew.
+#[derive(Debug, Default)]
+struct FeedReadings {
+    by_feed: BTreeMap<usize, FeedReading>,
+    lags: BTreeSet<(Duration, usize)>,
+    held_bytes: usize,
+    spilled_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+struct FeedReading {
+    lag: Duration,
+    held_bytes: usize,
+    spilled_bytes: u64,
+}
+
+impl FeedReadings {
+    fn remove(&mut self, feed: usize) -> FeedReading {
+        let reading = self.by_feed.remove(&feed).unwrap_or_default();
+        self.lags.remove(&(reading.lag, feed));
+        self.held_bytes -= reading.held_bytes;
+        self.spilled_bytes -= reading.spilled_bytes;
+        reading
+    }
+
+    fn change(&mut self, feed: usize, change: impl FnOnce(&mut FeedReading)) {
+        let mut reading = self.remove(feed);
+        change(&mut reading);
+        self.lags.insert((reading.lag, feed));
+        self.held_bytes += reading.held_bytes;
+        self.spilled_bytes += reading.spilled_bytes;
+        self.by_feed.insert(feed, reading);
+    }
+}
 
 impl Feeds {
     pub(super) fn record(&self, series: &Series, measure: FeedMeasure) {
@@ -33,8 +72,14 @@ impl Feeds {
                 feed,
                 lag,
                 held_bytes,
-            } => self.update(series, |feeds| _ = feeds.insert(feed, (lag, held_bytes))),
-            FeedMeasure::Ended { feed } => self.update(series, |feeds| _ = feeds.remove(&feed)),
+            } => self.update(series, |feeds| {
+                feeds.change(feed, |it| (it.lag, it.held_bytes) = (lag, held_bytes));
+            }),
+            FeedMeasure::Spilled { feed, bytes } => self.update(series, |feeds| {
+                feeds.change(feed, |it| it.spilled_bytes = bytes);
+            }),
+            FeedMeasure::Behind { cause } => series.count(&BEHIND, [cause], 1),
+            FeedMeasure::Ended { feed } => self.update(series, |feeds| _ = feeds.remove(feed)),
             FeedMeasure::Registration { cause } => series.count(&REGISTRATIONS, [cause], 1),
             FeedMeasure::Error { is_temporary } => {
                 series.count(
@@ -50,22 +95,18 @@ impl Feeds {
 
     pub(super) fn clear(&self, series: &Series) {
         // A program without feeds has none of these series.
-        if !lock(&self.0).is_empty() {
-            self.update(series, BTreeMap::clear);
+        if !lock(&self.0).by_feed.is_empty() {
+            self.update(series, |feeds| *feeds = FeedReadings::default());
         }
     }
 
-    fn update(
-        &self,
-        series: &Series,
-        change: impl FnOnce(&mut BTreeMap<usize, (Duration, usize)>),
-    ) {
+    fn update(&self, series: &Series, change: impl FnOnce(&mut FeedReadings)) {
         let mut feeds = lock(&self.0);
         change(&mut feeds);
-        let lag = feeds.values().map(|(lag, _)| *lag).max();
-        let held: usize = feeds.values().map(|(_, bytes)| bytes).sum();
+        let lag = feeds.lags.last().map(|(lag, _)| *lag);
         series.set(&LAG, [], lag.unwrap_or_default().as_secs_f64());
-        series.set(&HELD, [], held as f64);
+        series.set(&HELD, [], feeds.held_bytes as f64);
+        series.set(&SPILLED, [], feeds.spilled_bytes as f64);
         // `increase` misses the first error of a series that does not exist before it.
         series.count(&ERRORS, ["final"], 0);
     }

@@ -101,6 +101,8 @@ fn wrong_options_are_refused() {
         for (watch, words) in [
             (client.watch("a".."b").after(Timestamp::MAX), "future"),
             (client.watch("a".."b").max_bytes(0), "max_bytes"),
+            (client.watch("a".."b").spill_to("", 1), "a folder"),
+            (client.watch("a".."b").spill_to("backlogs", 0), "a limit"),
             (client.watch("a".."b").barrier("", MINUTE), "a name"),
             (
                 client.watch("a".."b").barrier("index", Duration::ZERO),

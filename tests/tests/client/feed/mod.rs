@@ -1,10 +1,14 @@
 //! The change feed.
 
+mod cost;
+mod disk;
 mod following;
 mod gc;
 mod hazards;
 mod memory;
+mod missing_locks;
 mod recorded;
+mod reports;
 mod stalls;
 
 use std::sync::{Arc, Mutex};
@@ -48,6 +52,19 @@ async fn until(feed: &mut ChangeFeed, last: Timestamp) -> Result<String> {
     Ok(Vec::from_iter(changes.iter().map(text)).join(" "))
 }
 
+/// The time until the checkpoint has reached a new timestamp.
+async fn time_to_present(
+    sim: &Sim,
+    client: &TransactionClient,
+    feed: &mut ChangeFeed,
+) -> Result<Duration> {
+    let (began, now) = (sim.now(), client.current_timestamp().await?);
+    sim.within(10 * MINUTE, changes_until(feed, now))
+        .await
+        .expect("the feed advances")?;
+    Ok(sim.now().since(began))
+}
+
 /// The next error, after empty batches only.
 async fn next_error(feed: &mut ChangeFeed) -> Error {
     loop {
@@ -68,6 +85,8 @@ struct Observer {
     events: Mutex<Vec<Event>>,
     measures: Mutex<Vec<FeedMeasure>>,
     tasks: Mutex<usize>,
+    requests: Mutex<usize>,
+    behind: Mutex<Vec<&'static str>>,
 }
 
 impl Observer {
@@ -81,6 +100,8 @@ impl Observer {
             events: Mutex::default(),
             measures: Mutex::default(),
             tasks: Mutex::default(),
+            requests: Mutex::default(),
+            behind: Mutex::default(),
         });
         let config = sim.cluster().client_config();
         let client = TransactionClient::connect_on(observer.clone(), sim.pd_endpoints(), config);
@@ -96,6 +117,30 @@ impl Observer {
         Vec::from_iter(self.measures.lock().unwrap().iter().filter_map(cause))
     }
 
+    /// The causes of all [`Event::FeedBehind`] so far.
+    fn reported_causes(&self) -> Vec<&'static str> {
+        self.behind.lock().unwrap().clone()
+    }
+
+    fn most_held_bytes(&self) -> usize {
+        let held = |measure: &FeedMeasure| match measure {
+            FeedMeasure::Reading { held_bytes, .. } => *held_bytes,
+            _ => 0,
+        };
+        self.measures
+            .lock()
+            .unwrap()
+            .iter()
+            .map(held)
+            .max()
+            .unwrap()
+    }
+
+    /// The number of requests to PD and the stores, with those for timestamps.
+    fn requests(&self) -> usize {
+        *self.requests.lock().unwrap()
+    }
+
     fn events(&self) -> Vec<Event> {
         self.events.lock().unwrap().clone()
     }
@@ -105,6 +150,8 @@ impl Driver for Observer {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
         use futures_util::{StreamExt, stream};
 
+        let is_request = matches!(action, Action::Send(_) | Action::Timestamp(_));
+        *self.requests.lock().unwrap() += usize::from(is_request);
         let (Action::Duplex { rpc, .. }, Some(recording)) = (action, &self.recording) else {
             return self.inner.start(action, reply);
         };
@@ -136,6 +183,9 @@ impl Driver for Observer {
     }
 
     fn report(&self, event: &Event) {
+        if let Event::FeedBehind { cause, .. } = event {
+            self.behind.lock().unwrap().push(cause);
+        }
         if matches!(
             event,
             Event::FeedBlocked { .. } | Event::FeedSplitRegion { .. }

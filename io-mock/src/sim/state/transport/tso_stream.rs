@@ -26,6 +26,9 @@ use crate::sim::trace::coverage::CoveragePoint;
 /// All TSO streams.
 pub(crate) struct TsoStreams {
     config: TsoConfig,
+    /// Whether clients space their timestamps, as those on tokio do. Without that, simulations also
+    /// cover the equal timestamps that other clients have.
+    pub(crate) is_spaced: bool,
     by_link: BTreeMap<Link, usize>,
     /// `None` if the client is closed.
     tso_streams: Vec<Option<TsoStream>>,
@@ -129,6 +132,7 @@ impl TsoStreams {
         };
         TsoStreams {
             config,
+            is_spaced: false,
             by_link: BTreeMap::new(),
             tso_streams: Vec::new(),
             places: BTreeMap::new(),
@@ -150,10 +154,15 @@ impl TsoStreams {
                 2..=4 => TsoBatcher::paced,
                 _ => TsoBatcher::new,
             };
+            let batcher = batcher(request.url.clone(), self.config.clone());
             self.tso_streams.push(Some(TsoStream {
                 client,
                 node,
-                batcher: batcher(request.url.clone(), self.config.clone()),
+                batcher: if self.is_spaced {
+                    batcher.spaced()
+                } else {
+                    batcher
+                },
                 request: request.clone(),
                 forward_to,
                 state: State::Down,

@@ -1,0 +1,79 @@
+//! The GC barrier that follows a change feed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::gc::{Barrier, Gc};
+use super::transaction_client::TransactionClient;
+use crate::base::{Result, Timestamp, Why, boxed};
+use crate::call::Call;
+use crate::driver::Io;
+use crate::task::sleep;
+use crate::txn::gc::barriers::{BarrierOwner, Barriers};
+
+/// The least time between two moves of a barrier.
+const INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// The time that each barrier of the client adds to that interval. PD 8.5 reads all barriers for
+/// each move.
+const INTERVAL_PER_BARRIER: Duration = Duration::from_millis(200);
+
+/// The barrier of a feed. It is left in PD when this is dropped.
+pub(super) struct FeedBarrier {
+    gc: Gc,
+    all: Arc<Barriers>,
+    name: String,
+    ttl: Duration,
+    /// Shortens its intervals, so that feeds that have started together do not move together.
+    percent: u32,
+    barrier: Option<Barrier>,
+}
+
+impl FeedBarrier {
+    pub(super) async fn set(
+        client: &TransactionClient,
+        call: &Call<'_>,
+        name: String,
+        at: Timestamp,
+        ttl: Duration,
+    ) -> Result<Self> {
+        let gc = client.gc().for_feed(BarrierOwner::NewFeed, call.deadline());
+        Ok(FeedBarrier {
+            barrier: Some(gc.barrier(&name, at, ttl).await?),
+            gc: gc.for_feed(BarrierOwner::RunningFeed, None),
+            all: client.shared.barriers.clone(),
+            percent: 100 - call.options().random().below(50) as u32,
+            name,
+            ttl,
+        })
+    }
+
+    /// Moves the barrier to the confirmed checkpoint, until the driver is closed.
+    pub(super) async fn follow(&mut self, io: &Io<'_>, confirmed: &AtomicU64) {
+        // The interval is read after its first part, when more feeds may have started.
+        while sleep(io, INTERVAL_MIN, Why::ChangeFeed).await.is_ok()
+            && let rest = self.interval().saturating_sub(INTERVAL_MIN)
+            && sleep(io, rest, Why::ChangeFeed).await.is_ok()
+        {
+            let at = Timestamp::from(confirmed.load(Ordering::Relaxed));
+            // After a failure the barrier stays where it is, and reports if it is lost.
+            if self.barrier.as_ref().is_some_and(|it| it.timestamp() < at)
+                && let Ok(moved) = boxed(self.gc.barrier(&self.name, at, self.ttl)).await
+            {
+                self.barrier = Some(moved);
+            }
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        let count = u32::try_from(self.all.count()).unwrap_or(u32::MAX);
+        // A move replaces the renewal that is due after a third of the time to live.
+        (INTERVAL_PER_BARRIER * count * self.percent / 100).min(self.ttl / 4)
+    }
+}
+
+impl Drop for FeedBarrier {
+    fn drop(&mut self) {
+        self.barrier.take().into_iter().for_each(Barrier::leave);
+    }
+}

@@ -1,0 +1,154 @@
+//! The requests for the locks that hold a feed back. A round removes those of transactions that
+//! have ended or expired, and records the rollbacks of missing locks.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, stream};
+use tikv_proto::kvrpcpb::Op;
+
+use super::lookups::FeedLookups;
+use super::machine::{BlockingLock, LockFindings, LockRound, STALL_MAX, StalledPiece};
+use crate::base::{Key, KeyRange, Result, Timestamp, Why, earliest};
+use crate::call::Call;
+use crate::task::until;
+use crate::txn::lock_scan::LockScanner;
+use crate::txn::rollback_records::record_rollback;
+
+/// The most regions, and the most transactions of each, that a round works on at once.
+const CONCURRENCY: usize = 16;
+
+impl FeedLookups {
+    pub(super) async fn run_lock_round(
+        &self,
+        call: &mut Call<'_>,
+        round: &LockRound,
+    ) -> Result<LockFindings> {
+        if let Some(known) = &round.known
+            && self.are_still_open(call, known).await?
+        {
+            return Ok(known.clone());
+        }
+        // While PD is down, resolved timestamps stand still without a lock, and this fails.
+        let at = self.handle.cluster.oracle.timestamp(call).await?;
+        let (least, call) = (round.least, &*call);
+        let pieces = stream::iter(round.pieces.clone());
+        let pieces = pieces.map(|piece| self.resolve_piece(call, piece, at));
+        let mut pieces = pieces.buffer_unordered(CONCURRENCY);
+        let (mut oldest, mut holders, mut failure) = (None, BTreeMap::new(), None);
+        while let Some(found) = pieces.next().await {
+            // After a failure, the other pieces go on.
+            let Ok(Some(lock)) = found.map_err(|error| failure = Some(error)) else {
+                continue;
+            };
+            oldest = earliest(oldest, Some(lock.clone()));
+            if lock.is_open && lock.start_ts <= least {
+                holders.insert(lock.start_ts, lock);
+            }
+            // Nothing else would help the feed, and the transaction may be in every region. An older
+            // one is written late, and may hold its region only at the time of that write.
+            if holders.contains_key(&least) {
+                failure = None;
+                break;
+            }
+        }
+        let holders = holders.into_values().collect();
+        failure.map_or(
+            Ok(LockFindings {
+                at,
+                least,
+                oldest,
+                holders,
+            }),
+            Err,
+        )
+    }
+
+    /// Checks one lock of each transaction, unless another feed has just done so.
+    async fn are_still_open(&self, call: &Call<'_>, known: &LockFindings) -> Result<bool> {
+        let turn = self.feeds.recheck_turn.enter(1);
+        // The check of another feed may wait for a region that this one does not need.
+        let _ = until(
+            call.io(),
+            Some(call.now() + STALL_MAX),
+            Why::ChangeFeed,
+            turn.wait(),
+        )
+        .await;
+        for lock in &known.holders {
+            if self
+                .feeds
+                .open_transactions
+                .contains(lock.start_ts, call.now())
+            {
+                continue;
+            }
+            let mut scanner = self.scanner(KeyRange::new(lock.key.clone(), Some(lock.key.next())));
+            scanner.started_before = Some(known.at);
+            let mut locks = scanner.next_page().await?.unwrap_or_default();
+            locks.retain(|it| it.txn == lock.start_ts);
+            if locks.is_empty() || !scanner.resolve(locks, false).await?.is_empty() {
+                return Ok(false);
+            }
+            self.feeds
+                .open_transactions
+                .insert(lock.start_ts, call.now());
+        }
+        Ok(true)
+    }
+
+    /// Returns the oldest lock of the piece.
+    async fn resolve_piece(
+        &self,
+        call: &Call<'_>,
+        mut piece: StalledPiece,
+        now: Timestamp,
+    ) -> Result<Option<BlockingLock>> {
+        let mut scanner = self.scanner(piece.range);
+        scanner.started_before = Some(now);
+        let mut oldest: Option<BlockingLock> = None;
+        while let Some(mut locks) = scanner.next_page().await? {
+            for lock in &locks {
+                piece.suspects.remove(&lock.txn);
+            }
+            // Other locks hold back no resolved timestamp.
+            locks.retain(|lock| matches!(lock.op, Op::Put | Op::Del));
+            let Some(first) = locks.iter().min_by_key(|lock| lock.txn).cloned() else {
+                continue;
+            };
+            let removed = scanner.resolve(locks, false).await?;
+            let lock = BlockingLock {
+                start_ts: first.txn,
+                region: piece.region,
+                key: first.key,
+                is_open: removed.iter().all(|lock| lock.txn != first.txn),
+            };
+            if lock.is_open && lock.start_ts <= piece.resolved {
+                return Ok(earliest(oldest, Some(lock)));
+            } else if lock.is_open {
+                // Only older locks can matter now, so the store leaves out the rest of this one's.
+                scanner.started_before = Some(lock.start_ts);
+            }
+            oldest = earliest(oldest, Some(lock));
+        }
+        self.record_rollbacks(call, piece.suspects).await?;
+        Ok(oldest)
+    }
+
+    /// This changes nothing for a key that is still locked, or that is committed by now.
+    async fn record_rollbacks(
+        &self,
+        call: &Call<'_>,
+        suspects: BTreeMap<Timestamp, Vec<Key>>,
+    ) -> Result<()> {
+        let records = stream::iter(suspects).map(|(start_ts, keys)| async move {
+            record_rollback(&self.handle.cluster, &mut call.split(), start_ts, &keys).await
+        });
+        let mut records = records.buffer_unordered(CONCURRENCY);
+        while records.next().await.transpose()?.is_some() {}
+        Ok(())
+    }
+
+    fn scanner(&self, range: KeyRange) -> LockScanner {
+        LockScanner::new(self.handle.clone(), self.services.resolver.clone(), range)
+    }
+}

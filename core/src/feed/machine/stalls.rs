@@ -1,0 +1,157 @@
+//! Detects resolved timestamps that do not rise, and acts on the rounds of lock resolution.
+
+use std::time::Duration;
+
+use super::feed::FeedMachine;
+use super::state::{FeedStep, LockFindings, LockRound, PieceState, Preparation, StalledPiece};
+use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, Unavailable};
+use crate::feed::missing_lock::LockRemedy;
+use crate::feed::pieces::Piece;
+use crate::feed::verdict::{FeedCause, Interruption};
+
+/// The time for which a resolved timestamp may stand still before locks are resolved, and the
+/// shortest interval between these rounds.
+pub(in crate::feed) const STALL_MAX: Duration = Duration::from_secs(5);
+/// The longest interval, while the rounds change nothing.
+const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+impl FeedMachine {
+    /// Starts a round if one is due.
+    pub(super) fn check_stalls(&mut self) {
+        let stalled = self
+            .pieces
+            .iter()
+            .filter_map(|piece| self.stalled_at(piece));
+        let least = stalled.min();
+        let Some(least) = least.filter(|_| self.next_round != Instant::FAR_FUTURE) else {
+            return;
+        };
+        // The interval is for the same locks.
+        let is_new = self.locks.take_if(|it| it.least < least).is_some();
+        if is_new || self.now >= self.next_round {
+            let pieces = self
+                .pieces
+                .iter()
+                .filter_map(|it| self.stall_of(it))
+                .collect();
+            let known = self.locks.clone().filter(|it| !it.holders.is_empty());
+            self.next_round = Instant::FAR_FUTURE;
+            self.steps.push_back(FeedStep::ResolveLocks(LockRound {
+                pieces,
+                least,
+                known,
+            }));
+        }
+    }
+
+    /// Takes the result of a [`FeedStep::ResolveLocks`].
+    pub(in crate::feed) fn on_locks_resolved(
+        &mut self,
+        round: &LockRound,
+        found: Result<LockFindings>,
+        now: Instant,
+    ) {
+        (self.now, self.next_round, self.locks) = (now, now + STALL_MAX, None);
+        let found = match found {
+            Ok(found) => found,
+            Err(error) if error.is_temporary() || error == Error::Closed => {
+                return self.on_error(error);
+            }
+            // The lock may still be removed by its transaction, or by the next round.
+            Err(error) => {
+                let failed =
+                    Unavailable::new(BackoffKind::TxnLock, 1, STALL_MAX, error, Vec::new());
+                return self.on_error(Error::Unavailable(Box::new(failed)));
+            }
+        };
+        // A store sends the least resolved timestamp of several regions, so the lock of one piece
+        // also explains the others.
+        for piece in &round.pieces {
+            if found
+                .oldest
+                .as_ref()
+                .is_none_or(|it| it.start_ts > piece.resolved)
+            {
+                self.on_unexplained(piece, found.at);
+            }
+        }
+        let interval = if found.holders.is_empty() {
+            let failures = round.pieces.iter().map(|piece| piece.failed_remedies).min();
+            STALL_MAX * failures.unwrap_or(0).saturating_sub(1)
+        } else {
+            // The store reports a commit or a rollback by itself. Rounds only find an expiry.
+            now.since(self.advanced_at) / 4
+        };
+        self.next_round = now + interval.clamp(STALL_MAX, ROUND_INTERVAL_MAX);
+        self.locks = Some(found);
+        self.settle();
+    }
+
+    /// The resolved timestamp of a piece, if that stands still.
+    pub(super) fn stalled_at(&self, piece: &Piece<PieceState>) -> Option<Timestamp> {
+        let registration = piece.state.registration()?;
+        // Without messages it is silent instead.
+        let stall = registration.last_message_at.since(piece.state.advanced.1);
+        let is_needed = piece.resolved() < self.held.horizon();
+        let resolved = registration.rows.resolved;
+        (!resolved.is_zero() && is_needed && stall >= STALL_MAX).then_some(resolved)
+    }
+
+    fn stall_of(&self, piece: &Piece<PieceState>) -> Option<StalledPiece> {
+        let (resolved, registration) = (self.stalled_at(piece)?, piece.state.registration()?);
+        let range = self.scope.locks_in(&registration.leader);
+        let mut suspects = registration.rows.suspects();
+        if piece.state.remedies.has_begun() && range.end() == Some(&range.start().next()) {
+            suspects.insert(resolved, vec![range.start().clone()]);
+        }
+        Some(StalledPiece {
+            piece: piece.range().start().clone(),
+            serial: registration.serial,
+            region: registration.leader.region.id,
+            failed_remedies: piece.state.remedies.failures(resolved),
+            range,
+            resolved,
+            suspects,
+        })
+    }
+
+    /// A round has found no lock that holds a piece back at the timestamp `at`.
+    fn on_unexplained(&mut self, stalled: &StalledPiece, at: Timestamp) -> Option<()> {
+        let (state, resolved) = (
+            &mut self.pieces.get_mut(&stalled.piece)?.state,
+            stalled.resolved,
+        );
+        let needed = state.remedies.rounds_needed(resolved);
+        let registration = state.registration_mut();
+        let registration = registration
+            .filter(|it| (it.serial, it.rows.resolved) == (stalled.serial, resolved))?;
+        let (leader, (rounds, last_at)) = (registration.leader.clone(), registration.unexplained);
+        // On a slow link, the commit or the rollback may still be on its way.
+        let activity = self.calls.get(&leader.store)?.activity;
+        activity.has_passed(last_at, self.now).then_some(())?;
+        registration.unexplained = (rounds + 1, at);
+        (rounds + 1 >= needed).then_some(())?;
+
+        let key = leader.range.start().next();
+        let can_split = self.scope.may_split && leader.range.contains(&key);
+        let remedy = state
+            .remedies
+            .next(resolved, can_split.then_some(leader.region.ver), at);
+        let (region, store) = (leader.region.id, leader.store);
+        let split = Preparation::SplitForLock {
+            region,
+            store,
+            key,
+            resolved,
+        };
+        let message = "its resolved timestamp does not rise, and it has no lock";
+        let cause = Interruption::at(&leader, FeedCause::Stall, message);
+        self.deregister(&stalled.piece);
+        self.retry(
+            &stalled.piece,
+            cause,
+            (remedy == LockRemedy::Split).then_some(split),
+        );
+        Some(())
+    }
+}

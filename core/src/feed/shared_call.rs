@@ -1,0 +1,330 @@
+//! One call to a store for all feeds of a client.
+//!
+//! Each feed has a [`Subscription`], which it uses like a call of its own. Its number is the upper
+//! half of its request ids. A task reads the call, and passes each message to its feed. It stops
+//! while too much is unread, so a feed that may stop reading must have a private call.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use futures_core::Stream;
+use futures_util::TryFutureExt;
+use tikv_proto::cdcpb::change_data_request::Request;
+use tikv_proto::cdcpb::event::Event;
+use tikv_proto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
+
+use super::activity::{CallActivity, rows_of};
+use super::scope::FeedScope;
+use super::store_call::RegistrationId;
+use crate::base::{Error, Feature, Instant, Mutex, OnDrop, TransportError, Unsupported};
+use crate::driver::{Action, Endpoint, Io, Reply, RequestSender, RequestStream, Rpc};
+use crate::wire::{Command, Response};
+
+/// The size of unread messages at which the call is not read any further.
+const UNREAD_BYTES_MAX: usize = 1 << 20;
+/// The memory of a message or a row, beyond its keys and values.
+const OVERHEAD_BYTES: usize = 256;
+/// A call that has been silent for this time may be dead, and gets no more feeds.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The messages after which the reading task lets other tasks run.
+const MESSAGES_PER_POLL: usize = 64;
+
+/// The latest shared call to each store.
+#[derive(Default)]
+pub(super) struct SharedCalls(Mutex<BTreeMap<Option<u64>, Weak<SharedCall>>>);
+
+struct SharedCall {
+    to: Arc<Endpoint>,
+    requests: RequestSender,
+    state: Mutex<Subscribers>,
+}
+
+struct Subscribers {
+    /// By the number of the subscription. The call ends with the last one.
+    inboxes: BTreeMap<u32, Inbox>,
+    /// `None` if no feed may join.
+    next_number: Option<u32>,
+    unread_bytes: usize,
+    reader: Option<Waker>,
+    activity: CallActivity,
+    end: Option<TransportError>,
+}
+
+#[derive(Default)]
+struct Inbox {
+    /// Each with its size.
+    messages: VecDeque<(ChangeDataEvent, usize)>,
+    waker: Option<Waker>,
+}
+
+/// One feed's part of a call. Dropping it ends its registrations.
+pub(super) struct Subscription<'a> {
+    call: Arc<SharedCall>,
+    number: u32,
+    scope: &'a FeedScope,
+    registrations: BTreeSet<RegistrationId>,
+}
+
+impl SharedCalls {
+    /// Sends a feed's first request to a store, on a call that is open if that is possible.
+    pub(super) fn subscribe<'a>(
+        &self,
+        io: &Io<'_>,
+        scope: &'a FeedScope,
+        (to, first): (Arc<Endpoint>, ChangeDataRequest),
+        is_private: bool,
+        timeout: Duration,
+    ) -> Subscription<'a> {
+        let (now, mut calls) = (io.now(), self.0.lock());
+        let registrations = BTreeSet::from([(first.region_id, first.request_id)]);
+        let open = calls.get(&to.store_id()).and_then(Weak::upgrade);
+        if let Some(call) = open.filter(|it| !is_private && it.to.address() == to.address())
+            && let Some(number) = call.join(now)
+        {
+            drop(calls);
+            let mut joined = Subscription {
+                call,
+                number,
+                scope,
+                registrations,
+            };
+            joined.send(first);
+            return joined;
+        }
+        let (requests, more) = RequestStream::new();
+        let state = Mutex::new(Subscribers {
+            inboxes: BTreeMap::from([(0, Inbox::default())]),
+            next_number: Some(1),
+            unread_bytes: 0,
+            reader: None,
+            activity: CallActivity::new(now),
+            end: None,
+        });
+        let call = Arc::new(SharedCall {
+            to,
+            requests,
+            state,
+        });
+        if !is_private {
+            calls.insert(call.to.store_id(), Arc::downgrade(&call));
+        }
+        drop(calls);
+        call.start(io, first, more, now + timeout);
+        Subscription {
+            call,
+            number: 0,
+            scope,
+            registrations,
+        }
+    }
+}
+
+impl SharedCall {
+    /// The number of a new subscription, if the call takes one.
+    fn join(&self, now: Instant) -> Option<u32> {
+        let mut state = self.state.lock();
+        let is_alive = state.end.is_none() && state.activity.silence(now) < SILENCE_MAX;
+        let number = state
+            .next_number
+            .filter(|_| is_alive && !state.inboxes.is_empty())?;
+        state.next_number = number.checked_add(1);
+        state.inboxes.insert(number, Inbox::default());
+        Some(number)
+    }
+
+    /// Starts the task that opens and reads the call.
+    fn start(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        first: ChangeDataRequest,
+        more: RequestStream,
+        deadline: Instant,
+    ) {
+        let (call, stopped) = (self.clone(), self.clone());
+        let stopped = OnDrop(move || stopped.end(stopped.broken("its task has stopped")));
+        io.spawn("change_feed_call", async move |io| {
+            let (_stopped, command) = (stopped, Command::ChangeData(first));
+            let opened = async {
+                let rpc = Rpc::new(&call.to, &command, deadline);
+                match io.perform(Action::Duplex { rpc, more: &more }).await {
+                    Some(Reply::Stream(responses)) => responses,
+                    _ => Err(TransportError::Refused(Box::new(unsupported_by_driver()))),
+                }
+            };
+            let mut responses = pin!(opened.try_flatten_stream());
+            if let Err(error) = poll_fn(|cx| call.poll_read(cx, &io, responses.as_mut())).await {
+                call.end(error);
+            }
+        });
+    }
+
+    /// Distributes messages until the call fails, or has no feed left.
+    fn poll_read(
+        &self,
+        cx: &mut Context<'_>,
+        io: &Io<'_>,
+        mut responses: Pin<&mut impl Stream<Item = Result<Response, TransportError>>>,
+    ) -> Poll<Result<(), TransportError>> {
+        let _replaced = self.state.lock().reader.replace(cx.waker().clone());
+        for _ in 0..MESSAGES_PER_POLL {
+            match &*self.state.lock() {
+                state if state.inboxes.is_empty() => return Poll::Ready(Ok(())),
+                state if state.unread_bytes >= UNREAD_BYTES_MAX => return Poll::Pending,
+                _ => {}
+            }
+            let next = ready!(responses.as_mut().poll_next(cx));
+            match next.ok_or_else(|| self.broken("the store ended the change feed"))?? {
+                Response::ChangeData(message) => self.distribute(message, io.now()),
+                other => {
+                    let address = self.to.address().clone();
+                    let message = format!("{} is no change event", other.label()).into();
+                    return Poll::Ready(Err(TransportError::Decode { address, message }));
+                }
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    fn distribute(&self, message: ChangeDataEvent, now: Instant) {
+        let (mut guard, mut wakers) = (self.state.lock(), Vec::new());
+        let state = &mut *guard;
+        state.activity.on_message(&message, now);
+        for (number, part) in by_subscription(message) {
+            if let Some(inbox) = state.inboxes.get_mut(&number) {
+                let rows =
+                    rows_of(&part).map(|it| it.key.len() + it.value.len() + it.old_value.len());
+                let bytes = OVERHEAD_BYTES + rows.map(|len| OVERHEAD_BYTES + len).sum::<usize>();
+                state.unread_bytes += bytes;
+                inbox.messages.push_back((part, bytes));
+                wakers.extend(inbox.waker.take());
+            }
+        }
+        drop(guard);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// The first error is kept.
+    fn end(&self, error: TransportError) {
+        let mut state = self.state.lock();
+        state.end.get_or_insert(error);
+        let wakers = Vec::from_iter(state.inboxes.values_mut().filter_map(|it| it.waker.take()));
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    fn broken(&self, message: &str) -> TransportError {
+        let (address, message) = (self.to.address().clone(), message.into());
+        TransportError::Broken {
+            address,
+            message,
+            sent: true,
+        }
+    }
+}
+
+impl Subscribers {
+    /// Counts messages as read. Returns the waker of the call's task if that has to go on.
+    fn release(&mut self, bytes: usize) -> Option<Waker> {
+        let was_full = self.unread_bytes >= UNREAD_BYTES_MAX;
+        self.unread_bytes -= bytes;
+        let must_wake = was_full && self.unread_bytes < UNREAD_BYTES_MAX || self.inboxes.is_empty();
+        self.reader.take_if(|_| must_wake)
+    }
+}
+
+impl Subscription<'_> {
+    pub(super) fn send(&mut self, mut request: ChangeDataRequest) {
+        let id = (request.region_id, request.request_id);
+        match request.request {
+            Some(Request::Deregister(_)) => self.registrations.remove(&id),
+            Some(Request::Register(_)) | None => self.registrations.insert(id),
+        };
+        request.request_id |= u64::from(self.number) << u32::BITS;
+        self.call.requests.send(Command::ChangeData(request));
+    }
+
+    /// The next message, or the error that has ended the call.
+    pub(super) fn poll_message(
+        &mut self,
+        cx: &Context<'_>,
+    ) -> Poll<Result<ChangeDataEvent, TransportError>> {
+        let mut state = self.call.state.lock();
+        let inbox = state.inboxes.entry(self.number).or_default();
+        let Some((message, bytes)) = inbox.messages.pop_front() else {
+            inbox.waker = Some(cx.waker().clone());
+            return state
+                .end
+                .clone()
+                .map_or(Poll::Pending, |end| Poll::Ready(Err(end)));
+        };
+        let reader = state.release(bytes);
+        drop(state);
+        reader.into_iter().for_each(Waker::wake);
+        for event in &message.events {
+            if let Some(Event::Error(_)) = event.event {
+                self.registrations
+                    .remove(&(event.region_id, event.request_id));
+            }
+        }
+        Poll::Ready(Ok(message))
+    }
+
+    pub(super) fn activity(&self) -> CallActivity {
+        self.call.state.lock().activity
+    }
+
+    /// Keeps other feeds from joining the call. Returns `false` if it has some already.
+    pub(super) fn make_private(&self) -> bool {
+        let mut state = self.call.state.lock();
+        let is_alone = state.inboxes.len() == 1;
+        state.next_number.take_if(|_| is_alone);
+        is_alone
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        let mut state = self.call.state.lock();
+        let inbox = state.inboxes.remove(&self.number).unwrap_or_default();
+        let reader = state.release(inbox.messages.iter().map(|(_, bytes)| bytes).sum());
+        let stays_open = state.end.is_none() && !state.inboxes.is_empty();
+        drop(state);
+        reader.into_iter().for_each(Waker::wake);
+        while stays_open && let Some((region, request_id)) = self.registrations.pop_first() {
+            self.send(self.scope.deregister(region, request_id));
+        }
+    }
+}
+
+/// Divides a message, and restores the request ids of the feeds.
+fn by_subscription(message: ChangeDataEvent) -> BTreeMap<u32, ChangeDataEvent> {
+    let take_number = |id: &mut u64| {
+        let number = (*id >> u32::BITS) as u32;
+        *id &= u64::from(u32::MAX);
+        number
+    };
+    let mut parts = BTreeMap::<u32, ChangeDataEvent>::new();
+    for mut event in message.events {
+        let part = parts.entry(take_number(&mut event.request_id));
+        part.or_default().events.push(event);
+    }
+    if let Some(mut resolved) = message.resolved_ts {
+        let part = parts.entry(take_number(&mut resolved.request_id));
+        part.or_default().resolved_ts = Some(resolved);
+    }
+    parts
+}
+
+fn unsupported_by_driver() -> Error {
+    Error::Unsupported(Box::new(Unsupported {
+        feature: Feature::ChangeFeed,
+        server: "the client's driver".into(),
+        version: None,
+        needed: "a driver that performs `Action::Duplex`",
+    }))
+}

@@ -1,0 +1,63 @@
+//! Adds the rollback records that TiKV leaves out, without which change feeds stop.
+//!
+//! A rollback record has the start timestamp of its transaction. If another transaction has
+//! committed a secondary key at exactly that timestamp, TiKV removes the lock and writes nothing.
+//! Its change data service sees only writes, so it goes on tracking the lock: the *missing lock*
+//! holds back the resolved timestamp of all subscribers. If the key is also locked again while the
+//! first subscriber of its region registers, the store panics.
+//!
+//! Async and one-phase commits cause such equal timestamps: they commit at one above a timestamp
+//! that is in use, which is the next one that PD grants.
+//!
+//! | transaction | remedy |
+//! |---|---|
+//! | its start is [spaced](crate::driver::Driver::spaces_timestamps) | none is needed |
+//! | any other, if this client rolls back its keys | [`record_rollback`] follows |
+//! | rolled back by another client, or in a whole region | feeds free themselves |
+
+use std::sync::Arc;
+
+use tikv_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
+
+use super::key_error::check_key_error;
+use crate::base::{Key, Result, Timestamp};
+use crate::call::Call;
+use crate::cluster::Cluster;
+use crate::dispatch::{
+    FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes,
+};
+
+/// The most requests in flight.
+const CONCURRENCY: usize = 16;
+
+/// Whether a timestamp from PD can also be a calculated commit timestamp. PD's counter begins at 1
+/// in each of its intervals, so the timestamp before that one is not in use.
+pub(crate) fn may_be_commit_ts(start_ts: Timestamp) -> bool {
+    start_ts.logical() > 1
+}
+
+/// Writes a rollback record on each of the sorted keys that has neither a prewrite nor a record of
+/// the transaction. For the other keys, the store only reads.
+pub(crate) async fn record_rollback(
+    cluster: &Arc<Cluster>,
+    call: &mut Call<'_>,
+    start_ts: Timestamp,
+    keys: &[Key],
+) -> Result<()> {
+    let work = KeyWork {
+        items: keys,
+        key: key_of,
+        weight: |_: &Key| 1,
+        options: SendOptions::new(RequestKind::Write),
+        request: |keys: Vec<&Key>| CheckSecondaryLocksRequest {
+            keys: to_bytes(keys),
+            start_version: start_ts.as_u64(),
+            ..Default::default()
+        },
+        on_response: |_, reply: CheckSecondaryLocksResponse| check_key_error(reply.error),
+    };
+    // One key in each request, since the store stops at the first one without a lock.
+    let mut policy = FanOutPolicy::new(1, CONCURRENCY);
+    policy.metrics = FanOutMetrics::Off;
+    Ok(fan_out(cluster, call, &work, (0..keys.len()).collect(), policy).await?)
+}
