@@ -9,7 +9,7 @@ use tikv::driver::{
 // Events come from the client's tasks, which must not block.
 use crate::background::warn;
 
-/// A driver that prints a warning when a server is lost, or a feed waits for long or splits a region.
+/// A driver that prints a warning when a server is lost, or a feed is behind or splits a region.
 /// Its text begins each warning about a server.
 pub(crate) struct WarningDriver(pub(crate) TokioDriver, pub(crate) &'static str);
 
@@ -38,6 +38,10 @@ impl Driver for WarningDriver {
         self.0.seed()
     }
 
+    fn spaces_timestamps(&self) -> bool {
+        self.0.spaces_timestamps()
+    }
+
     fn reconnect(&self, store: &Endpoint) {
         self.0.reconnect(store);
     }
@@ -57,6 +61,16 @@ impl Driver for WarningDriver {
                     ),
                 };
                 warn(format_args!("no progress for {waited}: {cause}"));
+            }
+            Event::FeedBehind {
+                lag, cause, advice, ..
+            } => {
+                let lag = humantime::format_duration(Duration::from_secs(lag.as_secs()));
+                let flags = match *cause {
+                    "backlog" | "disk" => " (`--spill-dir`, `--spill-max-bytes`, `--max-bytes`)",
+                    _ => "",
+                };
+                warn(format_args!("{lag} behind: {advice}{flags}"));
             }
             Event::FeedSplitRegion { region } => warn(format_args!(
                 "split region {region} at `r` and `s`, since writes of keys that begin with `r` \

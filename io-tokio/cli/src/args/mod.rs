@@ -1,6 +1,7 @@
 //! What can be written on the command line.
 
 mod copy;
+mod feed;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,10 +12,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 use tikv::driver::{ProtocolConfig, TokioDriver};
 use tikv::error::Escaped;
-use tikv::feed::WatchRange;
 use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Tls, TransactionClient};
 
 pub(crate) use self::copy::{ExportArgs, ImportArgs, MirrorArgs, TargetArgs};
+use self::feed::FeedArgs;
 use crate::failure::{note, warn};
 use crate::feed_events::WarningDriver;
 use crate::key::{ESCAPES, parse};
@@ -346,28 +347,6 @@ pub(crate) struct WatchArgs {
     pub(crate) feed: FeedArgs,
 }
 
-/// The options of every change feed.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct FeedArgs {
-    /// The memory for changes that are not printed or written yet. Those of one commit must fit.
-    #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = size)]
-    max_bytes: usize,
-    /// Fail instead of splitting a region in which writes of keys that begin with `r` keep interrupting the feed.
-    ///
-    /// Without this option, such a region is split at `r` and `s`.
-    #[arg(long)]
-    no_split: bool,
-}
-
-impl FeedArgs {
-    pub(crate) fn apply(self, watch: WatchRange) -> WatchRange {
-        match self.no_split {
-            true => watch.max_bytes(self.max_bytes).without_splits(),
-            false => watch.max_bytes(self.max_bytes),
-        }
-    }
-}
-
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct BenchArgs {
     /// How many callers there are at the same time.
@@ -521,13 +500,11 @@ impl Args {
             Command::Watch(watch) if watch.barrier_ttl.is_zero() => {
                 return Err("`--barrier-ttl` must be longer than zero");
             }
-            Command::Watch(watch) => Some(watch.feed),
-            Command::Mirror(mirror) => Some(mirror.feed),
+            Command::Watch(watch) => Some(&watch.feed),
+            Command::Mirror(mirror) => Some(&mirror.feed),
             _ => None,
         };
-        if feed.is_some_and(|feed| feed.max_bytes == 0) {
-            return Err("`--max-bytes` must be more than zero");
-        }
+        feed.map_or(Ok(()), FeedArgs::check)?;
         let is_import = matches!(self.command, Command::Import(_));
         if self.max_value_bytes.is_some() && !self.raw && !is_import {
             return Err("`--max-value-bytes` needs `--raw`");

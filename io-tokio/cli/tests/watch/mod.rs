@@ -251,6 +251,59 @@ fn a_commit_above_the_limit_names_both_ways_to_go_on() {
 }
 
 #[test]
+fn a_backlog_goes_to_disk_unless_that_is_off_or_missing() {
+    let setup = Setup::new();
+    let (start, service) = (setup.now(), setup.cluster.change_data());
+    (0..100).for_each(|index| setup.cluster.put(format!("a/{index}"), "v"));
+    for (flags, is_read_once) in [
+        ("", true),
+        ("--spill-max-bytes 0", false),
+        ("--spill-dir missing", false),
+    ] {
+        let before = service.stats().rows;
+        let mut watch = setup.watch(&format!(
+            "--prefix a --max-bytes 8KiB --after {start} {flags}"
+        ));
+        assert_eq!(watch.changes(100).0.len(), 100);
+        assert_eq!(service.stats().rows - before < 130, is_read_once, "{flags}");
+        watch.child.kill().unwrap();
+        assert_eq!(
+            watch.end().2.contains("`--spill-dir`"),
+            flags.contains("missing")
+        );
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_file_of_a_backlog_is_private_and_has_no_name() {
+    use std::fs;
+    use std::os::unix::fs::MetadataExt;
+
+    let (setup, folder) = (Setup::new(), tempfile::tempdir().unwrap());
+    let (start, path) = (setup.now(), folder.path().canonicalize().unwrap());
+    setup.cluster.change_data().withhold_resolved_ts(true);
+    (0..100).for_each(|index| setup.cluster.put(format!("a/{index}"), "v"));
+    let flags = format!(
+        "--prefix a --max-bytes 8KiB --after {start} --spill-dir {}",
+        path.display()
+    );
+    let watch = setup.watch(&flags);
+    let file = || {
+        let open = fs::read_dir(format!("/proc/{}/fd", watch.child.id())).unwrap();
+        let mut open = open.flatten().map(|it| it.path());
+        let found = open.find(|it| it.read_link().is_ok_and(|to| to.starts_with(&path)));
+        fs::metadata(found?).ok().filter(|it| it.len() > 0)
+    };
+    eventually(|| file().is_some());
+    assert_eq!(
+        file().map(|it| (it.mode() & 0o777, it.nlink())),
+        Some((0o600, 0))
+    );
+    assert_eq!(fs::read_dir(&path).unwrap().count(), 0);
+}
+
+#[test]
 fn a_split_is_reported_or_refused() {
     let setup = Setup::new();
     let service = setup.cluster.change_data();
