@@ -82,7 +82,7 @@ compare *args:
 
 # The workloads on three real stores under faults; the folder has pd-server and tikv-server; needs a Go toolchain
 chaos folder *args:
-    go -C tests/peers/go build -o ../target/linearizable ./linearizable
+    go -C tests/peers/go build -o ../target/ ./linearizable ./failing
     cargo build --locked --workspace --example chaos
     "${CARGO_TARGET_DIR:-target}/debug/examples/chaos" --porcupine tests/peers/target/linearizable {{ quote(folder) }} {{ args }}
 

@@ -1,9 +1,9 @@
-//! The change feed over gRPC: its delay, the time and memory for backlogs, and its requests while
-//! it is idle. Linux only.
+//! The change feed over gRPC: its delay, the time and memory for backlogs, and the cost of
+//! many feeds and regions. Linux only.
 //!
 //! ```text
-//! cargo bench -p tikv --bench feed               # needs 2 GiB
-//! cargo bench -p tikv --bench feed -- backlog    # or `delay`, `idle`
+//! cargo bench -p tikv --bench feed               # needs 4 GiB
+//! cargo bench -p tikv --bench feed -- backlog    # or `delay`, `bulk`, `idle`, `many`
 //! ```
 //!
 //! This process is the cluster and the writer. Delays and backlogs are read by a new child process
@@ -14,7 +14,8 @@
 //!   TiKV are 3 s old, which comes on top.
 //! - Each change of a backlog is checked. The time includes the server's scans, and in each pass
 //!   the wait for a resolved timestamp. Memory is the peak resident size of the client's process.
-//!   10⁶ changes count as 481 MiB against `max_bytes`.
+//!   10⁶ changes count as 481 MiB against `max_bytes`. All rows have the same size, so the rows
+//!   that the stores send, divided by the changes, are also the ratio of the bytes.
 //! - For an idle feed, both ordinary requests and those on the feed's calls are counted.
 
 #[path = "../examples/support/numbers.rs"]
@@ -23,13 +24,17 @@ mod numbers;
 
 use std::error::Error;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Parser, Subcommand};
+use futures_util::future::try_join_all;
 use numbers::{Latencies, processor_time};
 use tikv::feed::{ChangeBatch, ChangeFeed};
-use tikv::{KeyRange, Timestamp, TransactionClient};
+use tikv::{Config, Connector, KeyRange, Timestamp, TransactionClient, TransactionOptions};
 use tikv_mock::Cluster;
+use tikv_mock::network::{Link, Network};
 use tikv_mock::server::GrpcCluster;
 use tokio::task::spawn_blocking;
 
@@ -65,6 +70,12 @@ enum Part {
     Backlog,
     /// The requests of an idle feed.
     Idle,
+    /// One transaction of a million rows, with the default limits.
+    Bulk,
+    /// The memory of 10,000 feeds, the start over 10,000 regions, and the requests for barriers.
+    Many,
+    #[command(hide = true)]
+    ReadMany { pd: String },
     #[command(hide = true)]
     ReadLive { pd: String, seconds: u64 },
     #[command(hide = true)]
@@ -72,7 +83,9 @@ enum Part {
         pd: String,
         after: u64,
         changes: u64,
-        max_bytes: usize,
+        max_bytes: Option<usize>,
+        #[arg(long)]
+        disk: bool,
     },
 }
 
@@ -82,18 +95,24 @@ async fn main() -> Result {
         None => {
             delay().await?;
             backlog().await?;
+            bulk().await?;
+            many().await?;
             idle().await
         }
         Some(Part::Delay) => delay().await,
         Some(Part::Backlog) => backlog().await,
         Some(Part::Idle) => idle().await,
+        Some(Part::Bulk) => bulk().await,
+        Some(Part::Many) => many().await,
+        Some(Part::ReadMany { pd }) => read_many(&pd).await,
         Some(Part::ReadLive { pd, seconds }) => read_live(&pd, seconds).await,
         Some(Part::ReadBacklog {
             pd,
             after,
             changes,
             max_bytes,
-        }) => read_backlog(&pd, after.into(), changes, max_bytes).await,
+            disk,
+        }) => read_backlog(&pd, after.into(), changes, max_bytes, disk).await,
     }
 }
 
@@ -161,47 +180,73 @@ async fn read_live(pd: &str, seconds: u64) -> Result {
 
 async fn backlog() -> Result {
     println!(
-        "\n| changes | counted, MiB | `max_bytes`, MiB | resolved every | passes | time, s | client's CPU, s | peak memory, MiB |"
+        "\n| changes | `max_bytes`, MiB | times that | disk | times sent | time, s | client's CPU, s | peak memory, MiB |"
     );
     println!("|--:|--:|--:|---|--:|--:|--:|--:|");
-    let (short, fifth) = (SECOND / 100, 1_000_000 * CHANGE_BYTES / 5);
-    let small = [(512 * MIB, short)];
-    let large = [
-        (512 * MIB, short),
-        (256 * MIB, short),
-        (fifth, short),
-        (fifth, SECOND),
-    ];
-    for (changes, cases) in [(100_000, &small[..]), (1_000_000, &large)] {
+    let small = [(8, ""), (8, "--disk")];
+    let large = [(8, "--disk"), (80, "--disk"), (256, "--disk"), (256, "")];
+    for (mib, cases) in [(80, &small[..]), (800, &large)] {
+        let changes = (mib * MIB / CHANGE_BYTES) as u64;
         let (served, client) = serve(3, REGIONS).await?;
         let (cluster, after) = (served.cluster(), client.current_timestamp().await?);
         (0..changes).for_each(|number| cluster.put(key(number), value(number)));
         let (service, pd) = (cluster.change_data(), served.pd_address());
-        for &(max_bytes, interval) in cases {
-            service.set_resolved_ts_interval(interval);
-            let scans = service.stats().scans;
-            let figures = child(format!("read-backlog {pd} {after} {changes} {max_bytes}")).await?;
+        service.set_resolved_ts_interval(SECOND / 100);
+        for &(limit, disk) in cases {
+            let (rows, max_bytes) = (service.stats().rows, limit * MIB);
+            let line = format!("read-backlog {pd} {after} {changes} {max_bytes} {disk}");
+            let (figures, has_disk) = (child(line).await?, !disk.is_empty());
+            let sent = (service.stats().rows - rows) as f64 / changes as f64;
             println!(
-                "| {changes} | {} | {} | {interval:?} | {} | {figures} |",
-                changes as usize * CHANGE_BYTES / MIB,
-                max_bytes / MIB,
-                (service.stats().scans - scans) / REGIONS,
+                "| {changes} | {limit} | {} | {has_disk} | {sent:.2} | {figures} |",
+                mib / limit
             );
         }
     }
     Ok(())
 }
 
+async fn bulk() -> Result {
+    let (served, client) = serve(3, REGIONS).await?;
+    let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+    let (after, pd, changes) = (txn.start_timestamp(), served.pd_address(), 1_000_000);
+    for number in 0..changes {
+        txn.put(key(number), value(number)).await?;
+    }
+    txn.commit().await?;
+    for disk in ["", "--disk"] {
+        let figures = child(format!("read-backlog {pd} {after} {changes} {disk}")).await?;
+        println!("one commit of {changes} rows {disk}: s, CPU s, MiB: {figures}");
+    }
+    Ok(())
+}
+
 /// Checks each change. The time includes the wait for a resolved timestamp in each pass, and the
 /// memory is that of the whole process.
-async fn read_backlog(pd: &str, after: Timestamp, changes: u64, max_bytes: usize) -> Result {
+async fn read_backlog(
+    pd: &str,
+    after: Timestamp,
+    changes: u64,
+    max_bytes: Option<usize>,
+    disk: bool,
+) -> Result {
     let client = tikv::connect(pd).await?;
     let (began, end) = (Instant::now(), client.current_timestamp().await?);
-    let watch = client.watch(KeyRange::prefix(PREFIX)).after(after);
-    let mut feed = watch.max_bytes(max_bytes).await?;
-    let mut number = 0;
+    let mut watch = client.watch(KeyRange::prefix(PREFIX)).after(after);
+    if let Some(bytes) = max_bytes {
+        watch = watch.max_bytes(bytes);
+    }
+    if disk {
+        watch = watch.spill_to(env!("CARGO_TARGET_TMPDIR"), 4 << 30);
+    }
+    let (mut feed, mut number) = (watch.await?, 0);
     while feed.checkpoint() < end {
-        for change in next(&mut feed).await?.changes {
+        let mut changes = next(&mut feed).await?.changes;
+        // The changes of one commit come in the order of their keys.
+        for commit in changes.chunk_by_mut(|a, b| a.commit_ts == b.commit_ts) {
+            commit.sort_unstable_by(|a, b| a.value.as_deref().cmp(&b.value.as_deref()));
+        }
+        for change in changes {
             assert_eq!(change.key, key(number).into());
             assert_eq!(change.value, Some(value(number).into()));
             number += 1;
@@ -241,10 +286,92 @@ async fn idle() -> Result {
     Ok(())
 }
 
+async fn many() -> Result {
+    let (served, _) = serve(1, REGIONS).await?;
+    let figures = child(format!("read-many {}", served.pd_address())).await?;
+    let calls = served.cluster().change_data().stats().calls;
+    println!("\n10,000 feeds of one key on {calls} calls: {figures}");
+    many_regions().await?;
+    many_barriers().await
+}
+
+async fn read_many(pd: &str) -> Result {
+    let (client, began) = (tikv::connect(pd).await?, Instant::now());
+    let watch = |number| client.watch(key(number)..=key(number)).into_future();
+    let mut feeds = try_join_all((0..10_000).map(watch)).await?;
+    client
+        .batch_put((0..10_000).map(|number| (key(number), value(number))))
+        .await?;
+    for feed in &mut feeds {
+        while next(feed).await?.changes.is_empty() {}
+    }
+    let (delivered, cpu) = (began.elapsed(), processor_time().unwrap_or_default());
+    tokio::time::sleep(10 * SECOND).await;
+    let cores = (processor_time().unwrap_or_default() - cpu).as_secs_f64() / 10.0;
+    let memory = peak_memory()? / MIB;
+    println!(
+        "all have delivered after {delivered:.1?}; peak {memory} MiB; {cores:.2} cores when idle"
+    );
+    Ok(())
+}
+
+async fn many_regions() -> Result {
+    let network = Network::new();
+    network.set_default_link(Link::default().latency(SECOND / 500));
+    let served = GrpcCluster::builder().network(&network).stores(3);
+    let served = served.regions(region_starts(10_000)).start().await?;
+    let connector = Connector::new(move |to| network.connect(to.address(), None));
+    let client = Config::default()
+        .with_connector(connector)
+        .connect(served.pd_endpoints())
+        .await?;
+    let began = Instant::now();
+    let mut feed = client
+        .with_timeout(5 * SECOND)
+        .watch(KeyRange::prefix(PREFIX))
+        .await?;
+    let started = began.elapsed();
+    next(&mut feed).await?;
+    let first = began.elapsed();
+    println!("10,000 regions, round trips of 4 ms: start {started:.1?}, first batch {first:.1?}");
+    Ok(())
+}
+
+async fn many_barriers() -> Result {
+    let served = GrpcCluster::builder()
+        .server_version("8.5.7")
+        .start()
+        .await?;
+    let client = tikv::connect(served.pd_endpoints()).await?;
+    for key in (0..300).map(key) {
+        let mut feed = client
+            .watch(KeyRange::prefix(&key))
+            .barrier(&key, 3_600 * SECOND)
+            .await?;
+        tokio::spawn(async move { while next(&mut feed).await.is_ok() {} });
+    }
+    // In the first minute, few barriers are due.
+    tokio::time::sleep(45 * SECOND).await;
+    let requests = Arc::new(AtomicU64::new(0));
+    let counted = requests.clone();
+    served.cluster().on_request(move |request| {
+        counted.fetch_add(request.store.is_none().into(), Ordering::Relaxed);
+        None
+    });
+    tokio::time::sleep(60 * SECOND).await;
+    println!("300 idle feeds with barriers: {requests:?} requests to PD in a minute");
+    Ok(())
+}
+
+fn region_starts(regions: u64) -> impl Iterator<Item = String> {
+    (1..regions).map(move |n| format!("{PREFIX}{:016x}", u64::MAX / regions * n))
+}
+
 /// A cluster in which the keys of `PREFIX` are spread evenly over regions, and its client.
 async fn serve(stores: u64, regions: u64) -> Result<(GrpcCluster, TransactionClient)> {
-    let starts = (1..regions).map(|n| format!("{PREFIX}{:016x}", u64::MAX / regions * n));
-    let served = GrpcCluster::builder().stores(stores).regions(starts);
+    let served = GrpcCluster::builder()
+        .stores(stores)
+        .regions(region_starts(regions));
     let served = served.start().await?;
     let client = tikv::connect(served.pd_endpoints()).await?;
     Ok((served, client))
@@ -253,7 +380,7 @@ async fn serve(stores: u64, regions: u64) -> Result<(GrpcCluster, TransactionCli
 /// Runs this program with arguments, and returns its output.
 async fn child(line: String) -> Result<String> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(line.split(' '));
+    command.args(line.split_whitespace());
     let ended = spawn_blocking(move || command.output()).await??;
     match ended.status.success() {
         true => Ok(String::from_utf8(ended.stdout)?.trim().to_owned()),

@@ -3,6 +3,8 @@
 //! ```text
 //! just chaos FOLDER                                 30 minutes with API v1
 //! just chaos FOLDER --minutes 10 --keyspace         with API v2
+//! just chaos FOLDER --feeds                         one round of change feeds
+//! just chaos FOLDER --feeds --go-writer             with a writer of client-go
 //! just chaos FOLDER --mutate ignore-write-conflict  must fail
 //! ```
 //!
@@ -25,9 +27,11 @@
 //! | `truth` | the versions and locks that the stores have |
 //! | `registers` | the checks of single keys, by the simulator's checker and by Porcupine |
 //! | `round` | one round, and its files |
+//! | `feeds` | the round of `--feeds` |
 //! | `tally` | the counts of calls and faults |
 
 mod faults;
+mod feeds;
 mod registers;
 mod round;
 mod servers;
@@ -63,6 +67,13 @@ struct Args {
     /// Use API v2, and a keyspace.
     #[arg(long)]
     keyspace: bool,
+    /// Instead of the workloads, run three change feeds beside writers whose transactions often fail.
+    #[arg(long, conflicts_with = "mutate")]
+    feeds: bool,
+    /// Add the program built from `tests/peers/go/failing` to these writers. `just chaos` builds it.
+    #[arg(long, requires = "feeds", conflicts_with = "keyspace", num_args = 0..=1)]
+    #[arg(default_missing_value = "tests/peers/target/failing")]
+    go_writer: Option<PathBuf>,
     /// The seed of the first round. It repeats the choices, but not the timing. Default: the time.
     #[arg(long)]
     seed: Option<u32>,
@@ -121,7 +132,14 @@ async fn run(args: &Args, dir: &std::path::Path, first_seed: u64) -> Result {
     let target = Target::connect(&mut servers, keyspace.clone()).await?;
     println!("TiKV {} is up, in {}", target.version, dir.display());
     let (began, mut total) = (Instant::now(), Tally::default());
-    for (seed, workload) in (first_seed..).zip(WORKLOADS.into_iter().cycle()) {
+    let mut workloads = &WORKLOADS[..];
+    if args.feeds {
+        let mut config = tikv::Config::default();
+        config.keyspace = keyspace.clone().map(Into::into);
+        total = feeds::run(&mut servers, &config, args, (dir, first_seed)).await?;
+        workloads = &[];
+    }
+    for (seed, &workload) in (first_seed..).zip(workloads.iter().cycle()) {
         let round = Round {
             workload,
             seed,

@@ -29,7 +29,7 @@ use crate::tally::Tally;
 use crate::{Args, Result, registers, truth};
 
 /// The timeout of a call that causes a fault, or looks at the cluster's health.
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(100);
 
 /// The running cluster.
