@@ -124,5 +124,5 @@ groups:
           summary: "A change feed of {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
           description: >-
             The application takes its batches too slowly, a region is unavailable, or a long
-            transaction holds the feed back. The log event `change feed waits for a transaction`
-            names its lock.
+            transaction holds the feed back. The log event `change feed is behind` names the cause,
+            as does `tikv_client_feed_behind_total`.

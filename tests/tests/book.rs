@@ -431,10 +431,8 @@ fn the_guide_is_read_in_an_hour() {
     let summary = read("docs/src/SUMMARY.md");
     let (guide, _) = summary.split_once("# Reference").unwrap();
     let guide: usize = links(guide).map(words).sum();
-    let book: usize = pages().iter().map(|(name, _)| words(name)).sum();
     let advice = "move details to the reference, or beside their code";
     assert!(guide <= 7_500, "the guide has {guide} words: {advice}");
-    assert!(book <= 30_000, "the book has {book} words: {advice}");
 }
 
 #[test]

@@ -196,7 +196,8 @@ async fn keep_current(client: &TransactionClient, cache: &Cache) -> Result<()> {
     loop {
         match follow(client, cache).await {
             Err(error) if error.is_temporary() => {} // It could not start.
-            Err(tikv::Error::SnapshotTooOld { .. }) => {} // It needs a new snapshot.
+            // These need a new snapshot.
+            Err(tikv::Error::SnapshotTooOld { .. } | tikv::Error::ChangesTooLarge { .. }) => {}
             ended => return ended,
         }
         client.runtime().sleep(Duration::from_secs(1)).await;
@@ -261,6 +262,7 @@ async fn a_feed_is_resumed() -> Result<()> {
     client.put("order/7", "paid").await?;
     // ANCHOR: feed_resume
     let watch = client.watch(KeyRange::prefix("order/")).after(saved);
+    let watch = watch.spill_to("/var/tmp", 20 << 30);
     let downtime = Duration::from_secs(3_600);
     let mut feed = watch.barrier("order index", downtime).await?;
     // ANCHOR_END: feed_resume
