@@ -210,8 +210,9 @@ impl ChangeDataControl {
             .with(|cluster, _| cluster.set_raw_scans_see_transactions(see));
     }
 
-    /// Sets the size that the file of a feed's [backlog](tikv_core::WatchRange::spill_to) can reach,
-    /// and the time of each read and write. In process and in simulations, these files are in memory.
+    /// Sets the size that the file of a feed's [backlog](tikv_core::WatchRange::spill_to) can
+    /// reach, and the time of each read and write. In process and in simulations, these files are
+    /// in memory.
     ///
     /// The default is no limit and no delay.
     pub fn set_disk(&self, capacity: u64, delay: Duration) {

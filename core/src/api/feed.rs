@@ -145,14 +145,15 @@ impl WatchRange {
     /// see [`Error::ChangesTooLarge`]. Default: 256 MiB, and up to 1 GiB while one commit needs
     /// that, which is about 2.5 million small rows.
     ///
-    /// Two messages of each store come on top, and the driver's buffer (2 MiB with tokio). Most have
-    /// up to 10 MB. But a message has all rows of a write request **with their old values**, also
-    /// without [`old_values`](Self::old_values): deleting 200 values of 1 MB at once takes 200 MB.
+    /// Two messages of each store come on top, and the driver's buffer (2 MiB with tokio). Most
+    /// have up to 10 MB. But a message has all rows of a write request **with their old values**,
+    /// also without [`old_values`](Self::old_values): deleting 200 values of 1 MB at once takes 200
+    /// MB.
     ///
     /// At the limit, a feed without [`spill_to`](Self::spill_to) drops its newest changes and ends
     /// its subscriptions. Once you have taken the batches, it scans the range again from the
-    /// checkpoint. A backlog of *n* times the limit takes about 2*n* such scans, and the stores send
-    /// the rest of the backlog in each one. So beyond some backlog, it never catches up.
+    /// checkpoint. A backlog of *n* times the limit takes about 2*n* such scans, and the stores
+    /// send the rest of the backlog in each one. So beyond some backlog, it never catches up.
     pub fn max_bytes(mut self, bytes: usize) -> Self {
         self.max_bytes = Some(bytes);
         self
@@ -162,12 +163,12 @@ impl WatchRange {
     /// up to `limit` bytes. So the stores send a backlog only once. Use it, and a
     /// [`barrier`](Self::barrier), for every feed that can fall behind.
     ///
-    /// The folder must exist, and should be on a disk: `/tmp` is often in memory. The file has no
-    /// name, only its owner can read it, and it is not encrypted. It vanishes when the feed has
-    /// caught up, and when the process ends in any way. A change takes its key, its values and about
-    /// 25 bytes there. Buffers and an index take up to 64 MiB of memory.
+    /// The folder is not created, and should be on a disk: `/tmp` is often in memory. The file has
+    /// no name, only its owner can read it, and it is not encrypted. It vanishes when the feed has
+    /// caught up, and when the process ends in any way. A change takes its key, its values and
+    /// about 25 bytes there. Buffers and an index take up to 64 MiB of memory.
     ///
-    /// If the file is full, fails or hangs, or the driver has no files, nothing is lost. The feed
+    /// If the file can't be created, or is full, fails or hangs, nothing is lost. The feed
     /// logs a warning, and reads the remaining changes from the stores again.
     ///
     /// ```
@@ -185,8 +186,8 @@ impl WatchRange {
 
     /// Keeps the feed from splitting regions. By default it does so in two cases, and logs it:
     ///
-    /// - Without a keyspace, writes of keys that begin with `r` keep interrupting all feeds of their
-    ///   region, until that is split at `r` and `s`. With this option, the feed ends with
+    /// - Without a keyspace, writes of keys that begin with `r` keep interrupting all feeds of
+    ///   their region, until that is split at `r` and `s`. With this option, the feed ends with
     ///   [`Error::InvalidArgument`].
     /// - A store tracks a lock that is gone, and the feed can't find its key. With this option, the
     ///   feed waits and logs a warning, until the region's leader is transferred.
@@ -320,9 +321,10 @@ impl fmt::Debug for WatchRange {
 ///   it ends. So does a region without a leader. The feed removes expired locks.
 /// - Waiting is no error. A feed that is behind, and does not catch up, logs the
 ///   [cause](crate::driver::Event::FeedBehind) every 30 s.
-/// - A rollback by another kind of client, such as client-go, delays the feed by about 6 s if its
-///   transaction began at the commit timestamp of one of its keys. **It can crash the store** if that
-///   key is locked again in the moment in which the first feed of its region starts.
+/// - A rollback delays the feed by about 6 s if its transaction began at the commit timestamp of
+///   one of its keys, which is common with client-go, and rare with this client. **It can crash the
+///   store** if that key is locked again in the moment in which the first feed of its region
+///   starts.
 /// - The stores' `cdc.min-ts-interval` (default 1 s) must be below 10 s.
 /// - TiKV does not report [range deletions](crate::Gc::delete_range), transactions with a
 ///   [`txn_source`](crate::TransactionOptions::txn_source) of 256 or more, or imported SST files.
@@ -341,8 +343,10 @@ impl fmt::Debug for WatchRange {
 /// - [`Error::Protocol`]: a commit came after its checkpoint, so an earlier batch lacks it. Look
 ///   for a writer whose timestamps are not from this cluster's PD, and copy the range again.
 ///
-/// It ends without an error when the client is closed. Dropping it ends its subscriptions. The feeds
-/// of a client share their calls, and one that is not read does not delay the others.
+/// It ends without an error when the client is closed. Dropping it ends its subscriptions. The
+/// feeds of a client share one stream to each store, but those with a disk can have their own. A
+/// feed that is not read does not delay the others. If one fills a slow link, the others move to a
+/// new stream.
 #[must_use = "dropping the feed ends it"]
 pub struct ChangeFeed {
     shared: Arc<SharedFeed>,

@@ -25,7 +25,7 @@ pub(super) struct FeedBarrier {
     name: String,
     ttl: Duration,
     /// Shortens its intervals, so that feeds that have started together do not move together.
-    percent: u32,
+    jitter_percent: u32,
     barrier: Option<Barrier>,
 }
 
@@ -42,7 +42,7 @@ impl FeedBarrier {
             barrier: Some(gc.barrier(&name, at, ttl).await?),
             gc: gc.for_feed(BarrierOwner::RunningFeed, None),
             all: client.shared.barriers.clone(),
-            percent: 100 - call.options().random().below(50) as u32,
+            jitter_percent: 100 - call.options().random().below(50) as u32,
             name,
             ttl,
         })
@@ -50,11 +50,7 @@ impl FeedBarrier {
 
     /// Moves the barrier to the confirmed checkpoint, until the driver is closed.
     pub(super) async fn follow(&mut self, io: &Io<'_>, confirmed: &AtomicU64) {
-        // The interval is read after its first part, when more feeds may have started.
-        while sleep(io, INTERVAL_MIN, Why::ChangeFeed).await.is_ok()
-            && let rest = self.interval().saturating_sub(INTERVAL_MIN)
-            && sleep(io, rest, Why::ChangeFeed).await.is_ok()
-        {
+        while self.wait(io).await.is_ok() {
             let at = Timestamp::from(confirmed.load(Ordering::Relaxed));
             // After a failure the barrier stays where it is, and reports if it is lost.
             if self.barrier.as_ref().is_some_and(|it| it.timestamp() < at)
@@ -65,10 +61,17 @@ impl FeedBarrier {
         }
     }
 
+    async fn wait(&self, io: &Io<'_>) -> Result<()> {
+        sleep(io, INTERVAL_MIN, Why::ChangeFeed).await?;
+        // Only now, since more feeds may have started meanwhile.
+        let rest = self.interval().saturating_sub(INTERVAL_MIN);
+        sleep(io, rest, Why::ChangeFeed).await
+    }
+
     fn interval(&self) -> Duration {
         let count = u32::try_from(self.all.count()).unwrap_or(u32::MAX);
         // A move replaces the renewal that is due after a third of the time to live.
-        (INTERVAL_PER_BARRIER * count * self.percent / 100).min(self.ttl / 4)
+        (INTERVAL_PER_BARRIER * count * self.jitter_percent / 100).min(self.ttl / 4)
     }
 }
 

@@ -22,7 +22,7 @@ use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::removals::{Removals, Unlock};
-use crate::txn::rollback_records::record_rollback;
+use crate::txn::rollback_records::complete_rollback;
 use crate::txn::unattended;
 
 /// The remaining locks of a transaction.
@@ -122,9 +122,7 @@ impl RemainingLocks {
         if self.outcome == TxnOutcome::RolledBack && self.may_share_start_ts {
             let secondaries = self.keys.iter().filter(|key| **key != self.primary);
             let secondaries = Vec::from_iter(secondaries.cloned());
-            let recorded = record_rollback(cluster, &mut call, self.start_ts, &secondaries);
-            // The locks are gone. If this fails, feeds free themselves.
-            let _ = boxed(recorded).await;
+            boxed(complete_rollback(cluster, call, self.start_ts, secondaries)).await;
         }
         Ok(())
     }

@@ -57,8 +57,9 @@ pub trait Driver: Send + Sync + 'static {
     /// the second, as a [spaced](crate::tso::TsoBatcher::spaced) batcher does. A driver that wraps
     /// another one should pass this on.
     ///
-    /// Without it, a transaction can start at the commit timestamp of another one. Its rollback then
-    /// needs one more request for each key, and can crash a store on which a change feed is starting.
+    /// Without it, a transaction can start at the commit timestamp of another one. Its rollback
+    /// then needs one more request for each key, and can crash a store on which a change feed is
+    /// starting.
     fn spaces_timestamps(&self) -> bool {
         false
     }

@@ -8,7 +8,8 @@ use futures_core::future::BoxFuture;
 /// A temporary file, from [`Action::CreateSpillFile`](super::Action::CreateSpillFile).
 ///
 /// It holds the keys and values of the application, so other users must not be able to read it. It
-/// must vanish when it is dropped, and when the process ends in any way. Writes need not be durable.
+/// must vanish when it is dropped, and when the process ends in any way. Writes need not be
+/// durable.
 ///
 /// Several operations can run at once, on ranges that do not overlap. The core reads only what it
 /// has written, limits the time of each operation, and detects damaged data. No error loses a

@@ -146,6 +146,7 @@ impl Driver for TestDriver {
                 // Drops the responder.
                 Action::Open(_)
                 | Action::Duplex { .. }
+                | Action::CreateSpillFile(_)
                 | Action::ForwardedTimestamp { .. }
                 | Action::Http(_) => {
                     return Ticket::default();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tikv_proto::cdcpb::ChangeDataEvent;
-use tikv_proto::cdcpb::event::{Event, Row};
+use tikv_proto::cdcpb::event::{Event, LogType, Row};
 
 use crate::base::{Instant, Timestamp};
 
@@ -13,10 +13,12 @@ const ROWS_GAP: Duration = Duration::from_secs(4);
 /// The times of the last messages. Each begins at the start of the call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CallActivity {
-    /// Of a resolved timestamp.
+    /// The arrival of the last resolved timestamp.
     pub(super) resolved_at: Instant,
-    /// Of any other message, or a part of one.
+    /// The arrival of any other message, or a part of one.
     rows_at: Instant,
+    /// The end of the last scan.
+    pub(super) scanned_at: Instant,
     /// The highest timestamp in a message.
     newest: Timestamp,
 }
@@ -26,6 +28,7 @@ impl CallActivity {
         CallActivity {
             resolved_at: now,
             rows_at: now,
+            scanned_at: now,
             newest: Timestamp::ZERO,
         }
     }
@@ -34,6 +37,9 @@ impl CallActivity {
         match message.resolved_ts {
             Some(_) => self.resolved_at = now,
             None => self.rows_at = now,
+        }
+        if rows_of(message).any(|row| row.r#type() == LogType::Initialized) {
+            self.scanned_at = now;
         }
         let of_rows = rows_of(message).map(|row| row.start_ts.max(row.commit_ts));
         let all = of_rows.chain(message.resolved_ts.as_ref().map(|it| it.ts));

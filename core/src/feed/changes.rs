@@ -12,8 +12,8 @@ use crate::plant;
 /// A batch ends with the commit timestamp that takes it to this size. The feed fills its memory
 /// again while the application has the batch, so a large one would double the bound.
 const BATCH_BYTES: usize = 4 << 20;
-/// The most memory that is freed at a time by writing to disk. The encoding of two such portions can
-/// be in memory beside the limit.
+/// The most memory that is freed at a time by writing to disk. The encoding of two such portions
+/// can be in memory beside the limit.
 const PORTION_BYTES_MAX: usize = 16 << 20;
 
 /// The limits of a feed, in bytes.
@@ -96,8 +96,10 @@ impl HeldChanges {
     }
 
     /// Whether the feed has to wait for its disk before it reads more.
-    pub(super) fn is_congested(&self) -> bool {
-        self.disk.as_ref().is_some_and(|disk| disk.is_congested())
+    pub(super) fn has_backpressure(&self) -> bool {
+        self.disk
+            .as_ref()
+            .is_some_and(|disk| disk.has_backpressure())
     }
 
     pub(super) fn has_batch(&self) -> bool {

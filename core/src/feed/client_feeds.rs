@@ -17,8 +17,8 @@ const SPLIT_INTERVAL: Duration = Duration::from_secs(60);
 /// The feeds of one client and its clones.
 pub(crate) struct ClientFeeds {
     pub(super) calls: SharedCalls,
-    /// The feeds that have had private calls from their start.
-    pub(super) private: Gauge,
+    /// The feeds that have had dedicated calls from their start.
+    pub(super) dedicated: Gauge,
     /// The start timestamps of the transactions that a feed has found open.
     pub(super) open_transactions: RecentItems<Timestamp>,
     /// Lets one feed at a time check that a transaction is still open.
@@ -32,7 +32,7 @@ impl Default for ClientFeeds {
     fn default() -> Self {
         ClientFeeds {
             calls: SharedCalls::default(),
-            private: Gauge::default(),
+            dedicated: Gauge::default(),
             open_transactions: RecentItems::new(STALL_MAX),
             recheck_turn: ByteLimit::new(1),
             keyspace_checks: RecentItems::new(KEYSPACE_INTERVAL),

@@ -1,7 +1,7 @@
 //! The requests for the locks that hold a feed back. A round removes those of transactions that
 //! have ended or expired, and records the rollbacks of missing locks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
 use tikv_proto::kvrpcpb::Op;
@@ -37,15 +37,17 @@ impl FeedLookups {
         let (mut oldest, mut holders, mut failure) = (None, BTreeMap::new(), None);
         while let Some(found) = pieces.next().await {
             // After a failure, the other pieces go on.
-            let Ok(Some(lock)) = found.map_err(|error| failure = Some(error)) else {
+            failure = found.as_ref().err().cloned().or(failure);
+            let Ok(Some(lock)) = found else {
                 continue;
             };
             oldest = earliest(oldest, Some(lock.clone()));
             if lock.is_open && lock.start_ts <= least {
                 holders.insert(lock.start_ts, lock);
             }
-            // Nothing else would help the feed, and the transaction may be in every region. An older
-            // one is written late, and may hold its region only at the time of that write.
+            // Nothing else would help the feed, and the transaction may be in every region. That is
+            // not certain for an older one: its region stops at the time of its write, not at its
+            // start.
             if holders.contains_key(&least) {
                 failure = None;
                 break;
@@ -108,7 +110,10 @@ impl FeedLookups {
         let mut oldest: Option<BlockingLock> = None;
         while let Some(mut locks) = scanner.next_page().await? {
             for lock in &locks {
-                piece.suspects.remove(&lock.txn);
+                piece
+                    .suspects
+                    .entry(lock.txn)
+                    .and_modify(|keys| _ = keys.remove(&lock.key));
             }
             // Other locks hold back no resolved timestamp.
             locks.retain(|lock| matches!(lock.op, Op::Put | Op::Del));
@@ -127,6 +132,7 @@ impl FeedLookups {
             } else if lock.is_open {
                 // Only older locks can matter now, so the store leaves out the rest of this one's.
                 scanner.started_before = Some(lock.start_ts);
+                piece.suspects.remove(&lock.start_ts);
             }
             oldest = earliest(oldest, Some(lock));
         }
@@ -138,9 +144,10 @@ impl FeedLookups {
     async fn record_rollbacks(
         &self,
         call: &Call<'_>,
-        suspects: BTreeMap<Timestamp, Vec<Key>>,
+        suspects: BTreeMap<Timestamp, BTreeSet<Key>>,
     ) -> Result<()> {
         let records = stream::iter(suspects).map(|(start_ts, keys)| async move {
+            let keys = Vec::from_iter(keys);
             record_rollback(&self.handle.cluster, &mut call.split(), start_ts, &keys).await
         });
         let mut records = records.buffer_unordered(CONCURRENCY);

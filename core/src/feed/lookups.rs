@@ -122,12 +122,7 @@ impl FeedLookups {
         self.services.check_safe_point(call, from).await.map(drop)
     }
 
-    /// Returns the region that it has split for a missing lock, if any.
-    pub(super) async fn prepare(
-        &self,
-        call: &Call<'_>,
-        preparation: Preparation,
-    ) -> Result<Option<u64>> {
+    pub(super) async fn prepare(&self, call: &Call<'_>, preparation: Preparation) -> Result<()> {
         let cluster = &self.handle.cluster;
         match preparation {
             Preparation::ProbeStore(id) => {
@@ -150,11 +145,11 @@ impl FeedLookups {
                         .await
                         .is_ok()
                 {
-                    return Ok(Some(region));
+                    call.io().report(&Event::FeedSplitForLock { region });
                 }
             }
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Finds the regions of a range, and adds their leaders to `found`, until the first error. From
@@ -167,6 +162,11 @@ impl FeedLookups {
         found: &mut Vec<RegionLeader>,
     ) -> Result<()> {
         let (cluster, range) = (&self.handle.cluster, [looked_up(range)]);
+        // Unlike the lookup of a range, this one is shared by feeds that start together.
+        cluster
+            .regions
+            .locate(&mut call.split(), LookupKey::At(range[0].start()))
+            .await?;
         let regions = cluster
             .regions
             .locate_ranges(&mut call.split(), &range)

@@ -1,7 +1,7 @@
 //! Chooses the remedy for a lock that a store tracks although it is gone. No I/O, no clock.
 //!
-//! `txn::rollback_records` has the usual cause; a range deletion is another. If the feed has seen the
-//! prewrite, it knows the key, and the first round of lock resolution records the rollback. The
+//! `txn::rollback_records` has the usual cause; a range deletion is another. If the feed has seen
+//! the prewrite, it knows the key, and the first round of lock resolution records the rollback. The
 //! remedies here are for other locks, such as one from before the feed's start.
 
 use crate::base::Timestamp;

@@ -21,6 +21,7 @@
 //! | `store_call` | the registrations of one store |
 //! | `verdict` | the meaning of each error |
 //! | `activity` | the times of a call's last messages |
+//! | `crowding` | the rule for leaving a call on which other feeds are busy |
 //! | `missing_lock` | the remedies for a lock that a store tracks although it is gone |
 //! | `machine` | the state of a feed, which turns inputs into steps |
 //! | `shared_call` | one call to a store for many feeds |
@@ -35,6 +36,7 @@ mod activity;
 mod change;
 mod changes;
 mod client_feeds;
+mod crowding;
 mod lock_round;
 mod lookups;
 mod machine;

@@ -140,14 +140,14 @@ impl RowMatcher {
         Ok(())
     }
 
-    /// The locks that the store may be tracking: the sorted keys of each transaction.
-    pub(super) fn suspects(&self) -> BTreeMap<Timestamp, Vec<Key>> {
+    /// The locks that the store may be tracking: the keys of each transaction.
+    pub(super) fn suspects(&self) -> BTreeMap<Timestamp, BTreeSet<Key>> {
         let search = self.search.iter().filter(|(ts, _)| *ts == self.resolved);
         let found = search.flat_map(|(ts, keys)| keys.iter().map(|key| (*ts, key.clone())));
         let locks = self.entries.keys().take(SUSPECTS_MAX).cloned().chain(found);
-        let mut suspects = BTreeMap::<_, Vec<_>>::new();
-        for (start_ts, key) in BTreeSet::from_iter(locks) {
-            suspects.entry(start_ts).or_default().push(key);
+        let mut suspects = BTreeMap::<_, BTreeSet<_>>::new();
+        for (start_ts, key) in locks {
+            suspects.entry(start_ts).or_default().insert(key);
         }
         suspects
     }

@@ -2,7 +2,7 @@
 //!
 //! Each feed has a [`Subscription`], which it uses like a call of its own. Its number is the upper
 //! half of its request ids. A task reads the call, and passes each message to its feed. It stops
-//! while too much is unread, so a feed that may stop reading must have a private call.
+//! while too much is unread, so a feed that may stop reading must have a dedicated call.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -18,9 +18,10 @@ use tikv_proto::cdcpb::event::Event;
 use tikv_proto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 
 use super::activity::{CallActivity, rows_of};
+use super::crowding::{CarriedBytes, Crowding};
 use super::scope::FeedScope;
 use super::store_call::RegistrationId;
-use crate::base::{Error, Feature, Instant, Mutex, OnDrop, TransportError, Unsupported};
+use crate::base::{Error, Feature, Instant, Mutex, OnDrop, Timestamp, TransportError, Unsupported};
 use crate::driver::{Action, Endpoint, Io, Reply, RequestSender, RequestStream, Rpc};
 use crate::wire::{Command, Response};
 
@@ -30,6 +31,8 @@ const UNREAD_BYTES_MAX: usize = 1 << 20;
 const OVERHEAD_BYTES: usize = 256;
 /// A call that has been silent for this time may be dead, and gets no more feeds.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The age of its messages from which a call is behind. With API v2, they are up to 4 s old anyway.
+const BEHIND_MS: u64 = 5_000;
 /// The messages after which the reading task lets other tasks run.
 const MESSAGES_PER_POLL: usize = 64;
 
@@ -49,6 +52,8 @@ struct Subscribers {
     /// `None` if no feed may join.
     next_number: Option<u32>,
     unread_bytes: usize,
+    /// The keys and values of all messages so far.
+    carried_bytes: u64,
     reader: Option<Waker>,
     activity: CallActivity,
     end: Option<TransportError>,
@@ -59,6 +64,8 @@ struct Inbox {
     /// Each with its size.
     messages: VecDeque<(ChangeDataEvent, usize)>,
     waker: Option<Waker>,
+    carried_bytes: u64,
+    crowding: Crowding,
 }
 
 /// One feed's part of a call. Dropping it ends its registrations.
@@ -76,13 +83,13 @@ impl SharedCalls {
         io: &Io<'_>,
         scope: &'a FeedScope,
         (to, first): (Arc<Endpoint>, ChangeDataRequest),
-        is_private: bool,
+        is_dedicated: bool,
         timeout: Duration,
     ) -> Subscription<'a> {
         let (now, mut calls) = (io.now(), self.0.lock());
         let registrations = BTreeSet::from([(first.region_id, first.request_id)]);
         let open = calls.get(&to.store_id()).and_then(Weak::upgrade);
-        if let Some(call) = open.filter(|it| !is_private && it.to.address() == to.address())
+        if let Some(call) = open.filter(|it| !is_dedicated && it.to.address() == to.address())
             && let Some(number) = call.join(now)
         {
             drop(calls);
@@ -100,6 +107,7 @@ impl SharedCalls {
             inboxes: BTreeMap::from([(0, Inbox::default())]),
             next_number: Some(1),
             unread_bytes: 0,
+            carried_bytes: 0,
             reader: None,
             activity: CallActivity::new(now),
             end: None,
@@ -109,7 +117,7 @@ impl SharedCalls {
             requests,
             state,
         });
-        if !is_private {
+        if !is_dedicated {
             calls.insert(call.to.store_id(), Arc::downgrade(&call));
         }
         drop(calls);
@@ -195,10 +203,12 @@ impl SharedCall {
         let state = &mut *guard;
         state.activity.on_message(&message, now);
         for (number, part) in by_subscription(message) {
+            let rows = rows_of(&part).map(|it| it.key.len() + it.value.len() + it.old_value.len());
+            let carried: usize = rows.sum();
+            state.carried_bytes += carried as u64;
             if let Some(inbox) = state.inboxes.get_mut(&number) {
-                let rows =
-                    rows_of(&part).map(|it| it.key.len() + it.value.len() + it.old_value.len());
-                let bytes = OVERHEAD_BYTES + rows.map(|len| OVERHEAD_BYTES + len).sum::<usize>();
+                let bytes = carried + (1 + rows_of(&part).count()) * OVERHEAD_BYTES;
+                inbox.carried_bytes += carried as u64;
                 state.unread_bytes += bytes;
                 inbox.messages.push_back((part, bytes));
                 wakers.extend(inbox.waker.take());
@@ -278,8 +288,23 @@ impl Subscription<'_> {
         self.call.state.lock().activity
     }
 
+    /// Returns whether the rows of other feeds delay this one. The call then takes no more feeds.
+    pub(super) fn on_tick(&self, present: Timestamp, now: Instant) -> bool {
+        let state = &mut *self.call.state.lock();
+        let recent = Timestamp::new(present.physical_ms().saturating_sub(BEHIND_MS), 0);
+        let (is_behind, feeds) = (!state.activity.has_passed(recent, now), state.inboxes.len());
+        let inbox = state.inboxes.entry(self.number).or_default();
+        let bytes = CarriedBytes {
+            own: inbox.carried_bytes,
+            all: state.carried_bytes,
+        };
+        let is_delayed = inbox.crowding.on_tick(is_behind, bytes, feeds);
+        state.next_number.take_if(|_| is_delayed);
+        is_delayed
+    }
+
     /// Keeps other feeds from joining the call. Returns `false` if it has some already.
-    pub(super) fn make_private(&self) -> bool {
+    pub(super) fn make_dedicated(&self) -> bool {
         let mut state = self.call.state.lock();
         let is_alone = state.inboxes.len() == 1;
         state.next_number.take_if(|_| is_alone);

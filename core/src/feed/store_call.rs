@@ -11,6 +11,8 @@ use crate::driver::Endpoint;
 /// The most registrations that have not finished their scan. A store runs six scans at a time, for
 /// all its subscribers.
 const SCANS_MAX: usize = 8;
+/// The same for a feed with a disk, whose scans can wait for that. It leaves room for others.
+const SCANS_MAX_WITH_DISK: usize = 3;
 /// The request ids from this one on are each used once. All fit 32 bits.
 const UNIQUE_IDS: u64 = 1 << 31;
 
@@ -56,13 +58,18 @@ impl StoreCall {
     }
 
     /// The next piece to register, if there is room for its scan.
-    pub(super) fn dequeue(&mut self) -> Option<Key> {
-        let has_room = self.scanning.len() < SCANS_MAX;
+    pub(super) fn dequeue(&mut self, has_disk: bool) -> Option<Key> {
+        let scans_max = if has_disk {
+            SCANS_MAX_WITH_DISK
+        } else {
+            SCANS_MAX
+        };
+        let has_room = self.scanning.len() < scans_max;
         has_room.then(|| self.queued.pop_first()).flatten()
     }
 
-    /// Records a registration, and returns its request id. With a unique one, its resolved timestamp
-    /// does not depend on other regions.
+    /// Records a registration, and returns its request id. With a unique one, its resolved
+    /// timestamp does not depend on other regions.
     pub(super) fn register(
         &mut self,
         region: u64,
@@ -106,11 +113,12 @@ impl StoreCall {
         self.registered.values().chain(&self.queued)
     }
 
-    /// The time for which scans have been waiting for a row.
+    /// The time for which scans have been waiting for a row, or for the scan of another feed to
+    /// end.
     pub(super) fn scan_silence(&self, now: Instant) -> Duration {
         match self.scanning.is_empty() {
             true => Duration::ZERO,
-            false => now.since(self.last_scan_row_at),
+            false => now.since(self.last_scan_row_at.max(self.activity.scanned_at)),
         }
     }
 }

@@ -1,13 +1,14 @@
 //! The background task of a feed: performs the machine's steps, and passes it their results.
 //!
 //! It never waits for the application or for a request before it reads the calls again. Unread rows
-//! would delay the other feeds of a call, and fill a quota that all subscribers of a store share. It
-//! waits only for its disk, and has private calls for that.
+//! would delay the other feeds of a call, and fill a quota that all subscribers of a store share.
+//! It waits only for its disk, and has dedicated calls for that.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -19,16 +20,20 @@ use super::client_feeds::KEYSPACE_INTERVAL;
 use super::lookups::FeedLookups;
 use super::machine::{DiskUse, FeedMachine, FeedStep, LocateJob, LockRound, SafePointJob, TICK};
 use super::shared_call::Subscription;
+use super::spill::DiskJob;
 use crate::backoff::budget;
-use crate::base::{Counted, Error, Mutex, OnDrop, Result, Timestamp, Why, boxed};
+use crate::base::{Counted, Error, Instant, Mutex, OnDrop, Result, Timestamp, Why, boxed};
 use crate::call::Call;
 use crate::driver::{Endpoint, Io, SpillFile};
 use crate::task::sleep;
 use crate::telemetry::metrics::{FeedMeasure, Measure};
 
-/// The most feeds of a client that have private calls because they may use a disk. Further ones
+/// The most feeds of a client that have dedicated calls because they may use a disk. Further ones
 /// leave the shared calls once they do, and repeat the scans that are running then.
-const PRIVATE_FEEDS_MAX: usize = 16;
+const DEDICATED_FEEDS_MAX: usize = 16;
+/// The least time between two moves to a new call of a store. They do not help if the link is too
+/// slow even for the quiet feeds.
+const MOVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The machine of a feed, which its task and the application share.
 pub(crate) struct SharedFeed(Mutex<FeedAndWakers>);
@@ -81,18 +86,25 @@ impl SharedFeed {
 
     /// Runs the feed until it has ended.
     pub(crate) async fn run(&self, io: &Io<'_>, lookups: &FeedLookups) {
-        let has_disk = lookups.scope.spill_folder.as_ref();
+        let spill_folder = lookups.scope.spill_folder.as_ref();
         let mut task = FeedTask {
             shared: self,
             io,
             lookups,
             calls: BTreeMap::new(),
-            private: has_disk.and_then(|_| lookups.feeds.private.try_increment(PRIVATE_FEEDS_MAX)),
+            left_crowded_at: Vec::new(),
+            dedicated: spill_folder
+                .and_then(|_| lookups.feeds.dedicated.try_increment(DEDICATED_FEEDS_MAX)),
             jobs: FuturesUnordered::new(),
             next_tick: boxed(async { Ok(()) }),
             file: None,
             disk_job: None,
         };
+        // This reports a wrong folder before a backlog needs it. Thousands of feeds need not try
+        // it.
+        if task.dedicated.is_some() {
+            task.start_disk_job(DiskJob(Vec::new()));
+        }
         let _ended = OnDrop(|| io.measure(&Measure::Feed(FeedMeasure::Ended { feed: self.id() })));
         let mut checks = lookups
             .scope
@@ -117,13 +129,15 @@ struct FeedTask<'a> {
     lookups: &'a FeedLookups,
     /// By store id.
     calls: BTreeMap<u64, Subscription<'a>>,
-    /// Set if all its calls are private.
-    private: Option<Counted>,
+    /// The stores whose calls it has left lately because of other feeds, and the times.
+    left_crowded_at: Vec<(u64, Instant)>,
+    /// Set if all its calls are dedicated.
+    dedicated: Option<Counted>,
     /// Each passes its result to the machine.
     jobs: FuturesUnordered<BoxFuture<'a, ()>>,
     next_tick: BoxFuture<'a, Result<()>>,
     file: Option<Box<dyn SpillFile>>,
-    /// It has the file meanwhile.
+    /// It owns the file while it runs, and returns it.
     disk_job: Option<BoxFuture<'a, Option<Box<dyn SpillFile>>>>,
 }
 
@@ -133,17 +147,20 @@ impl<'a> FeedTask<'a> {
         // First, so that a batch that the application takes meanwhile wakes the task again.
         let _replaced = self.shared.0.lock().task.replace(cx.waker().clone());
         let mut has_worked = false;
-        let is_congested = self.disk_use() == DiskUse::Congested;
+        let has_backpressure = self.disk_use() == DiskUse::Backpressure;
         for store in Vec::from_iter(self.calls.keys().copied()) {
             // Before each read: a step can close a call, whose messages must not reach the machine.
             has_worked |= self.perform_steps();
-            has_worked |= self.leave_if_shared(store) || !is_congested && self.read(store, cx);
+            has_worked |= self.leave_if_shared(store);
+            if !has_backpressure {
+                has_worked |= self.read(store, cx);
+            }
         }
         has_worked |= self.poll_tick(cx);
         has_worked |= self.poll_disk(cx);
         has_worked |= self.perform_steps();
         has_worked |= matches!(self.jobs.poll_next_unpin(cx), Poll::Ready(Some(())));
-        has_worked |= is_congested && self.disk_use() != DiskUse::Congested;
+        has_worked |= has_backpressure && self.disk_use() != DiskUse::Backpressure;
         if self.shared.0.lock().machine.has_ended() {
             return Poll::Ready(());
         }
@@ -163,12 +180,30 @@ impl<'a> FeedTask<'a> {
     fn leave_if_shared(&mut self, store: u64) -> bool {
         let call = self.calls.get(&store);
         let must_leave =
-            self.disk_use() != DiskUse::Idle && call.is_some_and(|it| !it.make_private());
+            self.disk_use() != DiskUse::Idle && call.is_some_and(|it| !it.make_dedicated());
         if must_leave {
-            self.calls.remove(&store);
-            self.shared.update(|machine| machine.on_call_shared(store));
+            self.leave(store);
         }
         must_leave
+    }
+
+    fn leave_crowded_calls(&mut self, present: Timestamp, now: Instant) {
+        self.left_crowded_at
+            .retain(|(_, at)| now.since(*at) < MOVE_INTERVAL);
+        let may_move = |store: &u64| self.left_crowded_at.iter().all(|it| it.0 != *store);
+        let crowded = self
+            .calls
+            .iter()
+            .filter(|(store, call)| may_move(store) && call.on_tick(present, now));
+        for store in Vec::from_iter(crowded.map(|(store, _)| *store)) {
+            self.left_crowded_at.push((store, now));
+            self.leave(store);
+        }
+    }
+
+    fn leave(&mut self, store: u64) {
+        self.calls.remove(&store);
+        self.shared.update(|machine| machine.on_call_left(store));
     }
 
     /// Returns whether the call had a message, or has ended.
@@ -207,6 +242,8 @@ impl<'a> FeedTask<'a> {
             machine.on_tick(present, now);
             machine.progress()
         });
+        self.perform_steps();
+        self.leave_crowded_calls(present, now);
         let (feed, lag) = (self.shared.id(), oracle.age_of(checkpoint, now));
         self.io.measure(&Measure::Feed(FeedMeasure::Reading {
             feed,
@@ -222,10 +259,6 @@ impl<'a> FeedTask<'a> {
 
     /// Returns whether a job of the disk has begun or ended.
     fn poll_disk(&mut self, cx: &mut Context<'_>) -> bool {
-        let (shared, io) = (self.shared, self.io);
-        let Some(folder) = &self.lookups.scope.spill_folder else {
-            return false;
-        };
         let has_ended = match self.disk_job.as_mut().map(|job| job.poll_unpin(cx)) {
             Some(Poll::Pending) => return false,
             Some(Poll::Ready(file)) => {
@@ -234,19 +267,26 @@ impl<'a> FeedTask<'a> {
             }
             None => false,
         };
-        let Some(job) = shared.update(FeedMachine::next_disk_job) else {
+        let Some(job) = self.shared.update(FeedMachine::next_disk_job) else {
             if self.disk_use() == DiskUse::Idle {
                 self.file = None;
             }
             return has_ended;
         };
-        let mut file = self.file.take();
+        self.start_disk_job(job);
+        true
+    }
+
+    fn start_disk_job(&mut self, job: DiskJob) {
+        let Some(folder) = &self.lookups.scope.spill_folder else {
+            return;
+        };
+        let (shared, io, mut file) = (self.shared, self.io, self.file.take());
         self.disk_job = Some(boxed(async move {
             let (outcome, now) = (job.run(io, folder, &mut file).await, io.now());
             shared.update(|machine| machine.on_disk_job(job, outcome, now));
             file
         }));
-        true
     }
 
     /// Returns whether there were any.
@@ -281,11 +321,11 @@ impl<'a> FeedTask<'a> {
             scope,
             ..
         } = self.lookups;
-        let is_private = self.private.is_some() || self.disk_use() != DiskUse::Idle;
+        let is_dedicated = self.dedicated.is_some() || self.disk_use() != DiskUse::Idle;
         let timeout = handle.call_options.config.requests.timeout;
         let call = feeds
             .calls
-            .subscribe(self.io, scope, (to, request), is_private, timeout);
+            .subscribe(self.io, scope, (to, request), is_dedicated, timeout);
         self.calls.insert(store, call);
     }
 
@@ -299,10 +339,8 @@ impl<'a> FeedTask<'a> {
             let mut leaders = Vec::new();
             let located = async {
                 sleep(call.io(), job.delay, Why::ChangeFeed).await?;
-                if let Some(preparation) = job.preparation.clone()
-                    && let Some(region) = boxed(lookups.prepare(&call, preparation)).await?
-                {
-                    shared.update(|machine| machine.on_split_for_lock(region));
+                if let Some(preparation) = job.preparation.clone() {
+                    boxed(lookups.prepare(&call, preparation)).await?;
                 }
                 // Boxed, since many jobs can wait for their backoff.
                 boxed(lookups.locate(&call, &job.range, None, &mut leaders)).await

@@ -25,8 +25,8 @@ pub(super) enum FeedCause {
     /// The lookup of another piece has found a newer region.
     Replaced,
     LookupFailed,
-    /// The feed needs a private call, because it uses its disk.
-    Backlog,
+    /// The feed has left a shared call, because of its own backlog or that of another feed.
+    LeftSharedCall,
 }
 
 impl FeedCause {
@@ -46,7 +46,7 @@ impl FeedCause {
             FeedCause::Stall => ("stall", RegionMiss),
             FeedCause::Replaced => ("replaced", RegionMiss),
             FeedCause::LookupFailed => ("lookup_failed", RegionMiss),
-            FeedCause::Backlog => ("backlog", RegionMiss),
+            FeedCause::LeftSharedCall => ("left_shared_call", RegionMiss),
         }
     }
 }

@@ -189,8 +189,7 @@ pub enum Event {
         cause: Error,
     },
     /// A [`ChangeFeed`](crate::ChangeFeed) is 30 s or more behind, and its lag has not fallen in
-    /// the last 30 s. Also reported when its disk fails or is full, and when it has split a region
-    /// to free itself from a lock. Level: warning.
+    /// the last 30 s. Also reported when its disk fails or is full. Level: warning.
     #[non_exhaustive]
     FeedBehind {
         /// The range of the feed.
@@ -201,6 +200,12 @@ pub enum Event {
         cause: &'static str,
         /// A description for the operator: the region, store or lock, and what to do.
         advice: String,
+    },
+    /// A [`ChangeFeed`](crate::ChangeFeed) has split a region, because its store tracked a lock
+    /// that is gone. Level: warning.
+    FeedSplitForLock {
+        /// The region.
+        region: u64,
     },
 }
 

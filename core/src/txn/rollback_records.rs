@@ -11,9 +11,12 @@
 //!
 //! | transaction | remedy |
 //! |---|---|
-//! | its start is [spaced](crate::driver::Driver::spaces_timestamps) | none is needed |
-//! | any other, if this client rolls back its keys | [`record_rollback`] follows |
-//! | rolled back by another client, or in a whole region | feeds free themselves |
+//! | its start is [spaced](crate::driver::Driver::spaces_timestamps) | none is needed, as a rule |
+//! | any other, if this client rolls it back | [`complete_rollback`] for the keys that it knows |
+//! | all remaining cases | feeds free themselves |
+//!
+//! The exception to the first row follows a read at such a commit timestamp: a commit that is in
+//! flight can then be one higher still.
 
 use std::sync::Arc;
 
@@ -28,12 +31,27 @@ use crate::dispatch::{
 };
 
 /// The most requests in flight.
-const CONCURRENCY: usize = 16;
+const CONCURRENCY: usize = 64;
+/// The most keys of a rollback that is completed, since each takes a request. An async commit has
+/// no more.
+const KEYS_MAX: usize = 256;
 
 /// Whether a timestamp from PD can also be a calculated commit timestamp. PD's counter begins at 1
 /// in each of its intervals, so the timestamp before that one is not in use.
 pub(crate) fn may_be_commit_ts(start_ts: Timestamp) -> bool {
     start_ts.logical() > 1
+}
+
+/// Follows the rollback of sorted keys. Their locks are gone, so a failure is no error.
+pub(crate) async fn complete_rollback(
+    cluster: &Arc<Cluster>,
+    mut call: Call<'_>,
+    start_ts: Timestamp,
+    keys: Vec<Key>,
+) {
+    if keys.len() <= KEYS_MAX {
+        let _ = record_rollback(cluster, &mut call, start_ts, &keys).await;
+    }
 }
 
 /// Writes a rollback record on each of the sorted keys that has neither a prewrite nor a record of

@@ -197,8 +197,9 @@ pub(crate) fn has_shared_lock(mutations: &[Mutation]) -> bool {
     mutations.iter().any(is_shared)
 }
 
-/// The methods that PD's leader has rejected as unimplemented. Only reads and the barriers of change
-/// feeds rely on this. Newer members still serve the older methods, so an outdated entry is harmless.
+/// The methods that PD's leader has rejected as unimplemented. Only reads and the barriers of
+/// change feeds rely on this. Newer members still serve the older methods, so an outdated entry is
+/// harmless.
 #[derive(Debug, Default)]
 pub(crate) struct PdSupport {
     lacks_gc_state: AtomicBool,

@@ -66,12 +66,16 @@ impl Driver for WarningDriver {
                 lag, cause, advice, ..
             } => {
                 let lag = humantime::format_duration(Duration::from_secs(lag.as_secs()));
-                let flags = match *cause {
-                    "backlog" | "disk" => " (`--spill-dir`, `--spill-max-bytes`, `--max-bytes`)",
-                    _ => "",
+                let advice = match *cause {
+                    "backlog" | "disk" => &format!("{advice} (`--spill-dir`, `--spill-max-bytes`)"),
+                    "consumer" => "the output or the mirror's target takes the changes too slowly",
+                    _ => advice,
                 };
-                warn(format_args!("{lag} behind: {advice}{flags}"));
+                warn(format_args!("{lag} behind: {advice}"));
             }
+            Event::FeedSplitForLock { region } => warn(format_args!(
+                "split region {region}, since its store tracked a lock that is gone (`--no-split`)"
+            )),
             Event::FeedSplitRegion { region } => warn(format_args!(
                 "split region {region} at `r` and `s`, since writes of keys that begin with `r` \
                  kept interrupting the feed (`--no-split`)"

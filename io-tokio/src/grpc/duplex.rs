@@ -24,9 +24,9 @@ use crate::runtime::tasks::catch_panic;
 /// The most that a store may send on a call before it is read. A store scans faster than a change
 /// feed sorts the rows, and the unread ones are in memory beside the feed's limit.
 pub(crate) const WINDOW_BYTES_MAX: u32 = 2 << 20;
-/// After this time without data for the calls of a connection, the next call gets a new one. A store
-/// sends a message every second. No other request would notice that a proxy only responds to the
-/// pings of this connection.
+/// After this time without data for the calls of a connection, the next call gets a new one. A
+/// store sends a message every second. No other request would notice that a proxy only responds to
+/// the pings of this connection.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The most calls on a connection. Those beyond a store's `server.grpc-concurrent-stream`, by
 /// default 1,024, would wait until others end. Proxies often allow only 100.

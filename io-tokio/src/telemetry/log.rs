@@ -8,21 +8,23 @@ use tikv_core::driver::{Event, Instant};
 /// change feed.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
-    /// For each kind.
-    next_seconds: [AtomicU64; 3],
+    // Each is the first second in which its kind is a warning again.
+    locks_left: AtomicU64,
+    feed_blocked: AtomicU64,
+    feed_behind: AtomicU64,
 }
 
 impl Throttle {
     /// Whether an event repeats one of the same second.
     pub(crate) fn is_repeated(&self, event: &Event, now: impl FnOnce() -> Instant) -> bool {
-        let kind = match event {
-            Event::LocksLeft { .. } => 0,
-            Event::FeedBlocked { .. } => 1,
-            Event::FeedBehind { .. } => 2,
+        let next_second = match event {
+            Event::LocksLeft { .. } => &self.locks_left,
+            Event::FeedBlocked { .. } => &self.feed_blocked,
+            Event::FeedBehind { .. } => &self.feed_behind,
             _ => return false,
         };
         let second = now().as_nanos() / 1_000_000_000;
-        self.next_seconds[kind].fetch_max(second + 1, Ordering::Relaxed) > second
+        next_second.fetch_max(second + 1, Ordering::Relaxed) > second
     }
 }
 
@@ -176,6 +178,9 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
             target: "tikv", region, ?waited,
             "change feed waits for a lock that is gone; transfer the region's leader"
         ),
+        Event::FeedSplitForLock { region } => {
+            warn!(target: "tikv", region, "change feed has split a region for a lock that is gone");
+        }
         Event::FeedSplitRegion { region } => {
             warn!(target: "tikv", region, "change feed has split a region at r and s");
         }

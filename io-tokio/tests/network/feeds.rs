@@ -248,3 +248,26 @@ async fn a_store_that_hangs_does_not_take_the_slots_of_other_stores() {
     one.try_next().await.unwrap();
     assert!(began.elapsed() < secs(2));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_feed_does_not_wait_for_the_rows_of_a_busy_one() {
+    for is_dropped in [false, true] {
+        let setup = Setup::new().await;
+        setup
+            .network
+            .set_link(&setup.store, Link::default().bytes_per_second(1_000_000));
+        let client = setup.config().connect(&setup.pd).await.unwrap();
+        let busy = client.watch("k".."l").await.unwrap();
+        let mut quiet = setup.feed(&client).await;
+        // A minute on this link.
+        (0..1_200).for_each(|index| {
+            setup
+                .cluster
+                .cluster()
+                .put(format!("k{index}"), vec![1; 50_000])
+        });
+        let (_busy, began) = (Some(busy).filter(|_| !is_dropped), Instant::now());
+        setup.assert_follows(&mut quiet, "a").await;
+        assert!(began.elapsed() < secs(15), "{:?}", began.elapsed());
+    }
+}

@@ -1,8 +1,8 @@
 //! One long round of three change feeds of a range, beside writers whose transactions often fail.
 //!
-//! Two feeds share a client. The third has little memory and a disk, and is away for the middle third
-//! of the round. Each keeps a copy of the range, which is compared with a snapshot about once a
-//! minute, and when it has reached the end of the writes.
+//! Two feeds share a client. The third has little memory and a disk, and is away for the middle
+//! third of the round. Each keeps a copy of the range, which is compared with a snapshot about once
+//! a minute, and when it has reached the end of the writes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -151,6 +151,8 @@ fn a_wait_for_a_lock_that_is_gone_is_logged() {
     let log = logged_by(|| drop(run(scenario)));
     let message = "change feed waits for a lock that is gone; transfer the region's leader";
     assert_eq!(fields_of(&log, message, 2).len(), 1, "{log:?}");
+    let split = "change feed has split a region for a lock that is gone";
+    assert_eq!(fields_of(&log, split, 1).len(), 1, "{log:?}");
 }
 
 #[test]

@@ -6,12 +6,11 @@ use super::feed::FeedMachine;
 use super::state::REPORT_INTERVAL;
 use crate::base::Instant;
 use crate::feed::spill::{DiskJob, DiskOutcome};
-use crate::feed::verdict::{FeedCause, Interruption};
 
-/// The ticks of a pass at which the feed may be waiting for its disk. Unread scans only wait, but
-/// new writes fill a quota that all subscribers of a store share. So it then leaves those to the
-/// next pass, which lets it read them at any speed.
-const CONGESTED_TICKS_MAX: u32 = 5;
+/// The number of ticks in a pass that may find the feed waiting for its disk. Meanwhile, the rows
+/// of new writes fill a quota that all subscribers of a store share. After that the feed sets its
+/// horizon to the present, so that new rows need no disk, and it reads them in the next pass.
+const BACKPRESSURE_TICKS_MAX: u32 = 5;
 /// The time after a problem of the disk in which it is not tried again.
 const DISK_RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -20,16 +19,16 @@ const DISK_RETRY_DELAY: Duration = Duration::from_secs(60);
 pub(in crate::feed) enum DiskUse {
     /// It needs no file.
     Idle,
-    /// It needs private calls, since it may have to stop reading them.
+    /// It needs dedicated calls, since it may have to stop reading them.
     Active,
     /// It must not read its calls.
-    Congested,
+    Backpressure,
 }
 
 impl FeedMachine {
     pub(in crate::feed) fn disk_use(&self) -> DiskUse {
-        match (self.held.is_congested(), self.held.uses_disk()) {
-            (true, _) => DiskUse::Congested,
+        match (self.held.has_backpressure(), self.held.uses_disk()) {
+            (true, _) => DiskUse::Backpressure,
             (false, true) => DiskUse::Active,
             (false, false) => DiskUse::Idle,
         }
@@ -60,21 +59,9 @@ impl FeedMachine {
         self.after_disk_change();
     }
 
-    /// Registers again at a store, after the feed has left a call that it shared with others.
-    pub(in crate::feed) fn on_call_shared(&mut self, store: u64) {
-        let leaders = self.pieces.iter().filter_map(|piece| piece.state.leader());
-        let leader = { leaders }.find(|leader| leader.store == store).cloned();
-        match leader {
-            Some(leader) => {
-                self.drop_call(store, &Interruption::at(&leader, FeedCause::Backlog, ""))
-            }
-            None => drop(self.calls.remove(&store)),
-        }
-    }
-
-    pub(super) fn on_congested_tick(&mut self) {
-        self.congested_ticks += 1;
-        if self.congested_ticks == CONGESTED_TICKS_MAX {
+    pub(super) fn on_backpressure_tick(&mut self) {
+        self.backpressure_ticks += 1;
+        if self.backpressure_ticks == BACKPRESSURE_TICKS_MAX {
             self.held
                 .exclude_from(self.present.max(self.held.complete()).next());
         }
@@ -88,7 +75,7 @@ impl FeedMachine {
             if self.now >= self.reports.next_disk {
                 self.reports.next_disk = self.now + REPORT_INTERVAL;
                 let advice = format!(
-                    "a part of the backlog has to be read again, since its file in {folder:?} {problem}"
+                    "the file for a backlog in {folder:?} {problem}, or the stores send it several times"
                 );
                 self.report(("disk", advice));
             }

@@ -47,7 +47,7 @@ pub(crate) struct FeedMachine {
     /// The number of times that scans were given up since the last progress.
     pub(super) slow_scans: u32,
     /// The ticks of this pass at which the feed was waiting for its disk.
-    pub(super) congested_ticks: u32,
+    pub(super) backpressure_ticks: u32,
     /// The time from which a disk that has failed is tried again.
     pub(super) disk_retry_at: Option<Instant>,
     /// The estimate of PD's clock at the last tick.
@@ -91,7 +91,7 @@ impl FeedMachine {
             advanced_at: now,
             reports: ReportTimes::default(),
             locks: None,
-            congested_ticks: 0,
+            backpressure_ticks: 0,
             disk_retry_at: None,
             present: start,
             next_round: now,
@@ -186,7 +186,7 @@ impl FeedMachine {
         self.pieces = Pieces::whole(self.scope.range.clone(), from, state);
         self.phase = FeedPhase::Reading(from);
         (self.advanced_at, self.next_round) = (self.now, self.now);
-        (self.locks, self.congested_ticks) = (None, 0);
+        (self.locks, self.backpressure_ticks) = (None, 0);
         LocateJob {
             serial,
             range: self.scope.range.clone(),
@@ -326,7 +326,7 @@ impl FeedMachine {
 
     fn register_queued(&mut self, store: u64) {
         while let Some(call) = self.calls.get_mut(&store)
-            && let Some(start) = call.dequeue()
+            && let Some(start) = call.dequeue(self.held.disk.is_some())
             && let Some(piece) = self.pieces.get_mut(&start)
             && let Some(leader) = piece.state.leader().cloned()
         {
@@ -397,13 +397,16 @@ impl FeedMachine {
         let (range, failures) = (piece.range().clone(), &mut piece.state.failures);
         let (kind, backoff) = (interruption.cause.spec().1, &mut failures.backoff);
         piece.state.cause = interruption.cause;
-        let delay = match backoff.next(kind, interruption.error, None, self.now, &self.random) {
+        let error = interruption.error;
+        let delay = match backoff.next(kind, error.clone(), None, self.now, &self.random) {
             Ok(delay) => {
                 backoff.slept(kind, delay.max(least_delay));
                 delay
             }
             Err(exhausted) => {
                 *backoff = fresh.backoff;
+                // For the reports.
+                backoff.remember(error, self.now);
                 self.on_error(exhausted);
                 RETRY_DELAY
             }

@@ -56,6 +56,21 @@ impl FeedMachine {
         self.settle();
     }
 
+    /// Registers again at a store, after the feed has left a call that it shared with others.
+    pub(in crate::feed) fn on_call_left(&mut self, store: u64) {
+        let leader = self
+            .pieces
+            .iter()
+            .find_map(|piece| piece.state.leader().filter(|it| it.store == store));
+        match leader.cloned() {
+            Some(leader) => self.drop_call(
+                store,
+                &Interruption::at(&leader, FeedCause::LeftSharedCall, ""),
+            ),
+            None => drop(self.calls.remove(&store)),
+        }
+    }
+
     /// Takes the result of a [`FeedStep::CheckSafePoint`].
     pub(in crate::feed) fn on_checked(
         &mut self,

@@ -36,15 +36,6 @@ impl FeedMachine {
         }
     }
 
-    /// Takes the success of a split for a missing lock.
-    pub(in crate::feed) fn on_split_for_lock(&mut self, region: u64) {
-        let advice = format!(
-            "the leader of region {region} tracked a lock that is gone, so the feed has split the \
-             region; nothing needs to be done"
-        );
-        self.report(("lock", advice));
-    }
-
     pub(super) fn report(&mut self, (cause, advice): Diagnosis) {
         let (range, lag) = (self.scope.range.clone(), self.age_of(self.held.taken()));
         self.steps.extend([
@@ -85,7 +76,7 @@ impl FeedMachine {
             let advice = "the application takes the batches too slowly; speed it up, or divide \
                           the range among several feeds";
             return ("consumer", advice.to_owned());
-        } else if least.is_none() && self.held.uses_disk() || self.held.is_congested() {
+        } else if least.is_none() && self.held.uses_disk() || self.held.has_backpressure() {
             return (
                 "disk",
                 "the disk for the backlog is too slow; use a faster one".to_owned(),
@@ -96,9 +87,9 @@ impl FeedMachine {
             .iter()
             .filter(|piece| Some(piece.resolved()) == least);
         last.find_map(|piece| self.fault_of(piece)).unwrap_or_else(|| {
-            let advice = if self.held.horizon() < Timestamp::MAX {
+            let advice = if self.held.horizon() < Timestamp::MAX || self.disk_retry_at.is_some() {
                 "the backlog exceeds the feed's limits, so it is read again and again; let the \
-                 feed spill to a disk with enough room, or give it more memory"
+                 feed spill to a working disk with room, or give it more memory"
             } else {
                 "the stores are still sending the backlog; if this lasts, check the network and \
                  their `cdc.incremental-scan-speed-limit`"
@@ -120,7 +111,7 @@ impl FeedMachine {
             ScanPhase::Scanning if call.scan_silence(self.now) < 2 * STALL_MAX => {
                 // It is probably about to be refused once more.
                 let is_refused =
-                    !registration.has_rows && piece.state.failures.backoff.failures() > 1;
+                    !registration.has_rows && piece.state.failures.backoff.failures() > 0;
                 is_refused.then(|| fault_before_registration(piece))?
             }
             ScanPhase::Scanning => (
@@ -173,15 +164,25 @@ impl FeedMachine {
 fn fault_before_registration(piece: &Piece<PieceState>) -> Diagnosis {
     use FeedCause::{CallEnded, Congested, ServerIsBusy, Silence, Stall};
     let error = piece.state.failures.backoff.last_cause();
+    let is_of_store = error.is_some_and(is_store_unreachable);
     let error = error.map_or("its leader is not found".to_owned(), Error::to_string);
     let (cause, remedy) = match piece.state.cause {
         CallEnded | Congested | ServerIsBusy | Silence => ("store", "check the store and its load"),
+        _ if is_of_store => ("store", "check the store and the network"),
         Stall => ("lock", "if this lasts, transfer the region's leader"),
         _ => ("region", "check PD, and that the region has a leader"),
     };
     let start = piece.range().start();
     (
         cause,
-        format!("the region of the key {start} can't be watched: {error}; {remedy}"),
+        format!("the region of the key {start} is not available: {error}; {remedy}"),
     )
+}
+
+fn is_store_unreachable(error: &Error) -> bool {
+    match error {
+        Error::Unavailable(retries) => is_store_unreachable(&retries.last),
+        Error::Transport(failure) => failure.store.is_some(),
+        _ => false,
+    }
 }

@@ -102,7 +102,7 @@ impl FeedMachine {
         let range = self.scope.locks_in(&registration.leader);
         let mut suspects = registration.rows.suspects();
         if piece.state.remedies.has_begun() && range.end() == Some(&range.start().next()) {
-            suspects.insert(resolved, vec![range.start().clone()]);
+            suspects.insert(resolved, [range.start().clone()].into());
         }
         Some(StalledPiece {
             piece: piece.range().start().clone(),
@@ -115,8 +115,9 @@ impl FeedMachine {
         })
     }
 
-    /// A round has found no lock that holds a piece back at the timestamp `at`.
-    fn on_unexplained(&mut self, stalled: &StalledPiece, at: Timestamp) -> Option<()> {
+    /// A round has found no lock that holds a piece back at the timestamp `at`. Returns the remedy
+    /// that it has begun, if one was due.
+    fn on_unexplained(&mut self, stalled: &StalledPiece, at: Timestamp) -> Option<LockRemedy> {
         let (state, resolved) = (
             &mut self.pieces.get_mut(&stalled.piece)?.state,
             stalled.resolved,
@@ -128,9 +129,13 @@ impl FeedMachine {
         let (leader, (rounds, last_at)) = (registration.leader.clone(), registration.unexplained);
         // On a slow link, the commit or the rollback may still be on its way.
         let activity = self.calls.get(&leader.store)?.activity;
-        activity.has_passed(last_at, self.now).then_some(())?;
+        if !activity.has_passed(last_at, self.now) {
+            return None;
+        }
         registration.unexplained = (rounds + 1, at);
-        (rounds + 1 >= needed).then_some(())?;
+        if rounds + 1 < needed {
+            return None;
+        }
 
         let key = leader.range.start().next();
         let can_split = self.scope.may_split && leader.range.contains(&key);
@@ -152,6 +157,6 @@ impl FeedMachine {
             cause,
             (remedy == LockRemedy::Split).then_some(split),
         );
-        Some(())
+        Some(remedy)
     }
 }

@@ -1,6 +1,6 @@
 //! The state of a piece, and the steps that the machine asks its task to perform.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,8 +83,8 @@ pub(in crate::feed) struct StalledPiece {
     /// The keys whose locks can cause that.
     pub(in crate::feed) range: KeyRange,
     pub(in crate::feed) resolved: Timestamp,
-    /// The locks that may be missing: the sorted keys of each transaction.
-    pub(in crate::feed) suspects: BTreeMap<Timestamp, Vec<Key>>,
+    /// The locks that may be missing: the keys of each transaction.
+    pub(in crate::feed) suspects: BTreeMap<Timestamp, BTreeSet<Key>>,
     pub(super) failed_remedies: u32,
 }
 

@@ -42,9 +42,9 @@ impl FeedMachine {
             self.steps.push_back(FeedStep::Close(store));
         }
         self.check_lag();
-        match self.held.is_congested() {
+        match self.held.has_backpressure() {
             // The calls are not read, so they seem silent.
-            true => self.on_congested_tick(),
+            true => self.on_backpressure_tick(),
             false => self.check_silence(),
         }
         self.check_stalls();
@@ -69,8 +69,9 @@ impl FeedMachine {
         }
     }
 
-    /// If a piece has been silent for too long: its start, that time, and whether it is in its scan.
-    /// Messages queue behind the rows of all registrations, so the time for those does not count.
+    /// If a piece has been silent for too long: its start, that time, and whether it is in its
+    /// scan. Messages queue behind the rows of all registrations, so the time for those does not
+    /// count.
     fn silence_of(&self, piece: &Piece<PieceState>) -> Option<(Key, Duration, bool)> {
         let registration = piece.state.registration()?;
         let call = self.calls.get(&registration.leader.store)?;

@@ -73,7 +73,7 @@ impl SpillIndex {
     }
 
     /// Whether so much waits for the disk that the feed must not read its calls.
-    pub(in crate::feed) fn is_congested(&self) -> bool {
+    pub(in crate::feed) fn has_backpressure(&self) -> bool {
         self.unwritten_bytes > self.portion
     }
 
@@ -136,7 +136,7 @@ impl SpillIndex {
             }
         }
         // Reading more would cause more writes.
-        if !self.is_congested() {
+        if !self.has_backpressure() {
             transfers.extend(self.next_reads(complete, room));
         }
         DiskJob(transfers)

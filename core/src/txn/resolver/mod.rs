@@ -46,7 +46,7 @@ use crate::txn::lock::verdict::{
     LockAction, LockCaller, LockCleanup, LowResolution, TxnOutcome, judge,
 };
 use crate::txn::lock::{LockKind, TxnLock, locked};
-use crate::txn::rollback_records::{may_be_commit_ts, record_rollback};
+use crate::txn::rollback_records::{complete_rollback, may_be_commit_ts};
 use crate::txn::unattended::{self, copy_key};
 use crate::wire::{RegionResponse, TikvRequest};
 
@@ -153,6 +153,28 @@ const CLEANUP_CONCURRENCY: usize = 32;
 const IN_FLIGHT_MAX: usize = 10_000;
 
 impl Cleanups {
+    /// The known keys of each transaction whose rollback may write no record.
+    fn possibly_unrecorded(&self) -> BTreeMap<Timestamp, Vec<Key>> {
+        let by_key = self
+            .keys
+            .iter()
+            .map(|(txn, (ending, keys))| (txn, ending, &keys[..]));
+        let by_region = self
+            .regions
+            .iter()
+            .map(|(txn, ending, key)| (txn, ending, std::slice::from_ref(key)));
+        let mut found = BTreeMap::<_, Vec<_>>::new();
+        for (txn, ending, keys) in by_key.chain(by_region) {
+            if *ending == TxnOutcome::RolledBack
+                && may_be_commit_ts(*txn)
+                && !self.txn_files.contains(txn)
+            {
+                found.entry(*txn).or_default().extend_from_slice(keys);
+            }
+        }
+        found
+    }
+
     fn is_empty(&self) -> bool {
         self.keys.is_empty()
             && self.regions.is_empty()
@@ -484,6 +506,7 @@ impl LockResolver {
 
     /// Cleans everything up, all transactions and regions at once.
     async fn clean_up(self: &Arc<Self>, call: &mut Call<'_>, cleanups: Cleanups) -> Result<()> {
+        let unrecorded = cleanups.possibly_unrecorded();
         let mut work: Vec<BoxFuture<'_, Result<()>>> = Vec::new();
         for (txn, (ending, keys)) in cleanups.keys {
             let keys = sorted_keys(keys);
@@ -498,12 +521,7 @@ impl LockResolver {
                     check_outcome_applied(io, txn, ending, reply.error)
                 };
                 self.for_each_region(&mut call, &keys, request, on_response)
-                    .await?;
-                if ending == TxnOutcome::RolledBack && may_be_commit_ts(txn) && !is_txn_file {
-                    // The locks are gone. If this fails, feeds free themselves.
-                    let _ = record_rollback(&self.cluster, &mut call, txn, &keys).await;
-                }
-                Ok(())
+                    .await
             }));
         }
         for ((txn, for_update_ts), mut keys) in cleanups.pessimistic_keys {
@@ -553,6 +571,11 @@ impl LockResolver {
             ended?;
             io.advance();
         }
+        let complete =
+            |(txn, keys)| complete_rollback(&self.cluster, call.split(), txn, sorted_keys(keys));
+        stream::iter(unrecorded)
+            .for_each_concurrent(at_once, complete)
+            .await;
         Ok(())
     }
 

@@ -57,7 +57,7 @@ pub struct TsoBatcher<T> {
 /// The limits of a [`TsoBatcher`].
 #[derive(Clone, Debug)]
 pub struct TsoConfig {
-    /// Requests in one batch, at least 1. Default 20000.
+    /// Timestamps in one batch, at least 1. Default 20000.
     pub batch_max: u32,
     /// Batches in flight, at least 1. Default 1, so that batches grow with load (client-go:
     /// `tso-client-rpc-concurrency`; PD's client goes up to 64).
@@ -202,8 +202,8 @@ impl<T> TsoBatcher<T> {
     }
 
     /// Takes two timestamps for each request, and leaves the first one unused. Async and one-phase
-    /// commits are at one above a timestamp that is in use, so the second is no commit timestamp.
-    /// See [`Driver::spaces_timestamps`](crate::driver::Driver::spaces_timestamps).
+    /// commits are at one above a timestamp that is in use, so the second is normally no commit
+    /// timestamp. See [`Driver::spaces_timestamps`](crate::driver::Driver::spaces_timestamps).
     ///
     /// ```
     /// use tikv_core::driver::Instant;

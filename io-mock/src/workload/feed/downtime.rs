@@ -1,8 +1,8 @@
 //! A consumer that returns after a long downtime, once the faults have ended.
 //!
 //! Its backlog is many times its memory, its link and its disk are slow, and the writes go on. Its
-//! lag must shrink, and the stores must send the backlog about once. All rows have the same size, so
-//! their number stands for the bytes.
+//! lag must shrink, and the stores must send the backlog about once. All rows have the same size,
+//! so their number stands for the bytes.
 
 use std::time::Duration;
 
@@ -69,7 +69,8 @@ pub(super) async fn run(sim: &Sim, number: u32, rng: &mut SimRng) -> CheckResult
         }
     }
     service.set_link_speed(None);
-    // A new write is a prewrite and a commit, and can be left to the next scan. Each ends with a row.
+    // A new write is a prewrite and a commit, and can be left to the next scan. Each ends with a
+    // row.
     let after = service.stats();
     let (sent, needed) = (
         after.rows - before.rows,

@@ -130,3 +130,19 @@ fn scans_that_lead_to_nothing_become_rare() {
         });
     }
 }
+
+#[test]
+fn feeds_wait_for_the_scans_of_each_other() {
+    calm(&[]).run(async |sim| {
+        let (client, service) = (sim.client().await?, sim.cluster().change_data());
+        service.set_scan_pace(1, 20 * SECOND);
+        let watch = |index| client.watch(key(index)..=key(index)).into_future();
+        let _feeds = try_join_all((0..36).map(watch)).await?;
+        sim.sleep(3 * MINUTE).await;
+        assert_eq!(
+            (service.stats().requests, service.stats().pending_scans),
+            (36, 0)
+        );
+        Ok(())
+    });
+}

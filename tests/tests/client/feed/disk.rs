@@ -155,3 +155,20 @@ fn a_feed_that_waits_for_its_disk_does_not_delay_another() {
         Ok(())
     });
 }
+
+#[test]
+fn a_feed_that_waits_for_its_disk_leaves_scans_to_other_clients() {
+    calm(&[]).run(async |sim| {
+        (1..24).for_each(|index| sim.cluster().split_at(format!("k/{:04}", index * 400)));
+        let (client, service) = (sim.client().await?, sim.cluster().change_data());
+        service.hold_scans(true);
+        let _feed = Backlog::write(&sim, &client, 0)
+            .await?
+            .watch(&client, u64::MAX)
+            .await?;
+        sim.sleep(SECOND).await;
+        let scans = (1..=3).map(|store| service.on_store(store).stats().pending_scans);
+        assert_eq!(scans.max(), Some(3));
+        Ok(())
+    });
+}

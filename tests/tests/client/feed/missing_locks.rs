@@ -2,23 +2,28 @@
 
 use tikv_core::{Error, KeyRange, Result, Timestamp, TransactionClient, TransactionOptions};
 use tikv_mock::sim::Sim;
-use tikv_proto::kvrpcpb::{BatchRollbackRequest, Mutation, PrewriteRequest};
+use tikv_proto::kvrpcpb::{BatchRollbackRequest, Mutation, Op, PrewriteRequest};
 
 use super::{MINUTE, Observer, SECOND, time_to_present, write};
 use crate::{calm, lock_on};
 
 /// Locks a secondary key as another client does, whose primary is never written.
-async fn prewrite(client: &TransactionClient, key: &str, start_ts: Timestamp) -> Result<()> {
+async fn prewrite(
+    client: &TransactionClient,
+    (key, op): (&str, Op),
+    start_ts: Timestamp,
+    txn_size: u64,
+) -> Result<()> {
     let request = PrewriteRequest {
         mutations: vec![Mutation {
             key: key.to_owned().into(),
-            value: "x".into(),
+            op: op.into(),
             ..Default::default()
         }],
         primary_lock: "primary".into(),
         start_version: start_ts.as_u64(),
         lock_ttl: 1,
-        txn_size: 1,
+        txn_size,
         ..Default::default()
     };
     client
@@ -30,9 +35,9 @@ async fn prewrite(client: &TransactionClient, key: &str, start_ts: Timestamp) ->
 }
 
 /// Commits a key, and rolls back a transaction that began at that commit.
-async fn leave_missing_lock(client: &TransactionClient, key: &str) -> Result<()> {
+async fn leave_missing_lock(client: &TransactionClient, key: &str) -> Result<Timestamp> {
     let commit_ts = write(client, &[(key, "1")]).await?;
-    prewrite(client, key, commit_ts).await?;
+    prewrite(client, (key, Op::Del), commit_ts, 1).await?;
     let (start_version, keys) = (commit_ts.as_u64(), vec![key.to_owned().into()]);
     let request = BatchRollbackRequest {
         start_version,
@@ -44,7 +49,7 @@ async fn leave_missing_lock(client: &TransactionClient, key: &str) -> Result<()>
         .to_key(key)
         .await?
         .refusal
-        .map_or(Ok(()), Err)
+        .map_or(Ok(commit_ts), Err)
 }
 
 fn regions(sim: &Sim) -> usize {
@@ -78,11 +83,14 @@ fn a_lock_that_this_client_resolves_does_not_delay_a_feed() {
         let client = sim.client().await?;
         let mut feed = client.watch("b".."e").await?;
         feed.try_next().await?;
-        prewrite(&client, "b", write(&client, &[("b", "1")]).await?).await?;
-        client.locks().resolve("b".."e").await?;
-        sim.sleep(SECOND / 2).await;
-        assert_eq!(lock_on(&sim, "b"), None);
-        assert!(time_to_present(&sim, &client, &mut feed).await? < 2 * SECOND);
+        // By its key, and in its whole region.
+        for txn_size in [1, 10_000] {
+            let commit_ts = write(&client, &[("b", "1")]).await?;
+            prewrite(&client, ("b", Op::Del), commit_ts, txn_size).await?;
+            write(&client, &[("b", "2")]).await?;
+            assert_eq!(lock_on(&sim, "b"), None);
+            assert!(time_to_present(&sim, &client, &mut feed).await? < 2 * SECOND);
+        }
         Ok(())
     });
 }
@@ -99,6 +107,19 @@ fn one_round_frees_a_feed_from_the_rollbacks_of_another_client() {
         }
         assert!(time_to_present(&sim, &client, &mut feed).await? < 9 * SECOND);
         assert_eq!(observer.causes(), ["start"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lock_without_data_does_not_hide_a_rollback_of_its_transaction() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let (mut feed, _other) = (client.watch("b".."e").await?, client.watch("e".."g").await?);
+        feed.try_next().await?;
+        let start_ts = leave_missing_lock(&client, "b").await?;
+        prewrite(&client, ("c", Op::Lock), start_ts, 1).await?;
+        assert!(time_to_present(&sim, &client, &mut feed).await? < 9 * SECOND);
         Ok(())
     });
 }
@@ -135,7 +156,7 @@ fn only_the_region_of_a_lock_without_a_trace_is_split() {
         assert!(sim.cluster().change_data().remember_missing_lock("b"));
         assert!(time_to_present(&sim, &client, &mut feed).await? < MINUTE);
         assert_eq!(regions(&sim), 8);
-        assert!(observer.reported_causes().contains(&"lock"));
+        assert_eq!(observer.reported_causes(), ["lock"]);
         Ok(())
     });
 }

@@ -12,7 +12,7 @@ fn causes<T>(is_read: bool, fault: impl Fn(&Cluster) -> T) -> Vec<&'static str> 
         let (observer, client) = Observer::connect(&sim, None).await?;
         let mut feed = client.watch("a".."e").max_bytes(4 << 10).await?;
         feed.try_next().await?;
-        let _fault = fault(&sim.cluster());
+        let _fault = fault(sim.cluster());
         let read = async {
             while is_read && feed.try_next().await != Ok(None) {}
             std::future::pending::<()>().await;
