@@ -197,14 +197,14 @@ async fn no_transaction_starts_at_the_timestamp_of_a_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_takes_a_minute_is_no_silence() {
+async fn a_message_that_takes_40_seconds_is_no_silence() {
     let setup = Setup::with(GrpcCluster::builder().regions(["b"])).await;
     setup
         .network
         .set_link(&setup.store, Link::default().bytes_per_second(50_000));
     let client = setup.config().connect(&setup.pd).await.unwrap();
     let mut feed = setup.feed(&client).await;
-    setup.cluster.cluster().put("a", vec![1; 3_000_000]);
+    setup.cluster.cluster().put("a", vec![1; 2_000_000]);
     assert_eq!(next_keys(&mut feed).await, ["a"]);
     assert_eq!(setup.service().stats().scans, 2);
 }

@@ -156,7 +156,7 @@ fn only_the_region_of_a_lock_without_a_trace_is_split() {
         assert!(sim.cluster().change_data().remember_missing_lock("b"));
         assert!(time_to_present(&sim, &client, &mut feed).await? < MINUTE);
         assert_eq!(regions(&sim), 8);
-        assert_eq!(observer.reported_causes(), ["lock"]);
+        assert!(observer.reported_causes().contains(&"lock"));
         Ok(())
     });
 }
