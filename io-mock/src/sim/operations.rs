@@ -124,6 +124,10 @@ impl RunningOperations {
     ) -> RequestCount {
         let call = self.call(task, reply);
         let second = now.as_millis() / 1_000;
+        // A change feed has no end, so its total is that of the current minute.
+        if reply.label() == "change_feed" && call.second / 60 != second / 60 {
+            call.requests.total = 0;
+        }
         if std::mem::replace(&mut call.second, second) != second {
             call.requests.this_second = 0;
         }

@@ -129,6 +129,7 @@ pub(super) fn configure(config: &mut SimConfig) {
 pub async fn run(sim: Sim) -> CheckResult {
     // Otherwise writers can crash a store. `service_faults` has the rollbacks of other clients.
     sim.shared.lock().tso_streams.is_spaced = true;
+    sim.shared.lock().feed_calls.are_expected = true;
     let rng = &mut sim.rng("feed");
     let (watchers, writers) = (rng.range(1..=3) as u32, rng.range(1..=3) as u32);
     let clients = sim.limit_clients(watchers + writers);

@@ -97,6 +97,9 @@ impl SimState {
         while !rest.is_empty() {
             order.push(rest.swap_remove(rng.index(rest.len())));
         }
+        if self.tso_streams.is_spaced {
+            self.cluster.pd_mut().next_tso(now_ms);
+        }
         let start_ts = self.cluster.pd_mut().next_tso(now_ms);
         let number = self.faults.competing_txns.len();
         self.recorder.log(self.now, || {

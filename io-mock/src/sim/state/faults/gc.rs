@@ -50,7 +50,7 @@ impl SimState {
         let reached = pd.advance_safe_points(now_ms, safe_point).unwrap_or(0);
         // A scan of a change feed can't be refused as a read is. Feeds rely on the 100 s that GC
         // waits before it removes versions, and the leap skips those.
-        if self.cluster.change_data().stats(None).calls == 0 {
+        if !self.feed_calls.are_expected && self.cluster.change_data().stats(None).calls == 0 {
             self.cluster.run_gc();
         }
         self.recorder

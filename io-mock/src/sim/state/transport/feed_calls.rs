@@ -47,6 +47,8 @@ pub(crate) struct FeedCalls {
     /// The calls of each connection in the order of their start, if streams are limited.
     connections: BTreeMap<(ClientId, Node), Vec<FeedCallId>>,
     rng: Option<SimRng>,
+    /// Whether the run is known to have feeds, also before their first call.
+    pub(crate) are_expected: bool,
     /// Readers for the executor to wake.
     pub(crate) woken: Vec<Waker>,
     /// The tasks of gRPC servers that wait for a message. They run on tokio.
