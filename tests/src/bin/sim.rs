@@ -62,8 +62,8 @@ struct Options {
     /// upgrades; with --mutate, the default is the version that shows the mistake.
     #[arg(long, value_name = "VERSION")]
     server_version: Option<ServerVersion>,
-    /// Whether the seed draws the timing and the limits of real servers. By default it does
-    /// and with --mutate.
+    /// Whether the seed draws the timing and the limits of real servers. By default it does, except
+    /// with --mutate.
     #[arg(long, value_name = "BOOL")]
     server_timing: Option<bool>,
     /// Build in a mistake; `list` names them, `all` finds each.

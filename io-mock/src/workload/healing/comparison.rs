@@ -157,7 +157,7 @@ pub(super) async fn check(sim: &Sim, survivor: &Connected) -> CheckResult {
                 Difference::Speed(text) => (
                     "client stays slower",
                     format!("{id} sends {text}"),
-                    used > SAME_SPEED + extra && attempt >= ATTEMPTS_MIN,
+                    used > same_speed(probe) + extra && attempt >= ATTEMPTS_MIN,
                 ),
             };
             let (after, used) = (after.as_millis(), used.as_millis());
@@ -178,6 +178,15 @@ pub(super) async fn check(sim: &Sim, survivor: &Connected) -> CheckResult {
     }
     sim.hit(CoveragePoint::ClientHealed);
     Ok(())
+}
+
+/// Even without faults, a few late responses to the probes can mark a store as slow, and follower
+/// reads then avoid it for more than a minute.
+fn same_speed(probe: Probe) -> Duration {
+    match probe {
+        Probe::FollowerRead => 2 * SAME_SPEED,
+        _ => SAME_SPEED,
+    }
 }
 
 #[cfg(test)]
