@@ -92,6 +92,11 @@ fn workloads_survive_every_fault() {
     survive(seeds, &workloads);
 }
 
+#[test]
+fn feeds_survive_every_fault_and_catch_up() {
+    survive(0..8, &[Workload::Feed]);
+}
+
 fn survive(seeds: Range<u64>, workloads: &[Workload]) {
     let mut failures = Vec::new();
     for &workload in workloads {
