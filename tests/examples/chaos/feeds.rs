@@ -6,9 +6,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
@@ -71,15 +71,19 @@ pub(crate) async fn run(
         began: round.began,
         tally: &round.tally,
     };
-    let go = args
-        .go_writer
-        .as_ref()
-        .map(|it| Command::new(it).args(&pd).stdin(Stdio::piped()).spawn());
-    let go = go.transpose()?;
+    let go = async {
+        match &args.go_writer {
+            Some(program) => {
+                round
+                    .run_go_writer(Command::new(program).args(&pd), dir)
+                    .await
+            }
+            None => Ok(()),
+        }
+    };
     let writes = async {
         let writers = (0..2).map(|it| round.write(&writer, SimRng::stream(seed + it, "writer")));
-        tokio::try_join!(try_join_all(writers), faults.run(servers))?;
-        go.map_or(Ok(()), stop)?;
+        tokio::try_join!(try_join_all(writers), go, faults.run(servers))?;
         // An async commit can be one above the last timestamp.
         round.end.set(Some((
             writer.current_timestamp().await?.next(),
@@ -143,6 +147,29 @@ impl FeedRound {
         Ok(())
     }
 
+    /// Starts it again whenever it has ended: client-go exits if it meets a PD that is starting.
+    async fn run_go_writer(&self, command: &mut Command, dir: &Path) -> Result {
+        let log = dir.join("client-go.log");
+        command.stdin(Stdio::piped()).stdout(File::create(&log)?);
+        while self.began.elapsed() < self.duration {
+            let mut writer = command.spawn()?;
+            self.tally.borrow_mut().add("starts of client-go", 1);
+            while self.began.elapsed() < self.duration && writer.try_wait()?.is_none() {
+                sleep(SECOND).await;
+            }
+            // This closes its standard input, with which it ends.
+            writer.wait()?;
+        }
+        let count = fs::read_to_string(log)?
+            .matches("unrecorded rollback")
+            .count();
+        self.tally.borrow_mut().add("unrecorded rollbacks", count);
+        match count {
+            0 => Err("client-go has left no missing lock".into()),
+            _ => Ok(()),
+        }
+    }
+
     async fn follow(
         &self,
         name: &str,
@@ -202,14 +229,6 @@ async fn snapshot(client: &TransactionClient, at: Timestamp) -> tikv::Result<BTr
     let rows = client.snapshot_at(at).scan(range()).into_vec().await?;
     let rows = rows.into_iter().map(|row| row.into_parts());
     Ok(rows.map(|(key, value)| (key, value.into())).collect())
-}
-
-/// The writer ends with its standard input, which waiting closes.
-fn stop(mut writer: Child) -> Result {
-    match writer.wait()? {
-        status if status.success() => Ok(()),
-        status => Err(format!("the writer of client-go has ended with {status}").into()),
-    }
 }
 
 fn key(number: u64) -> Key {

@@ -94,7 +94,8 @@ fn workloads_survive_every_fault() {
 
 #[test]
 fn feeds_survive_every_fault_and_catch_up() {
-    survive(0..8, &[Workload::Feed]);
+    // Two of these seeds have a long downtime.
+    survive(20..26, &[Workload::Feed]);
 }
 
 fn survive(seeds: Range<u64>, workloads: &[Workload]) {

@@ -3,8 +3,8 @@
 //	failing PD...
 //
 // Each of those begins right after a commit of its secondary key, often at that commit's timestamp.
-// TiKV then writes no rollback record, and change feeds have to free themselves. The program ends
-// with its standard input, and fails if it has never caused that.
+// TiKV then writes no rollback record, and change feeds have to free themselves. The program prints
+// a line for each such rollback, and ends with its standard input.
 package main
 
 import (
@@ -13,7 +13,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
-	"sync/atomic"
 	"time"
 
 	"github.com/pingcap/log"
@@ -35,7 +34,6 @@ func main() {
 	if err != nil {
 		panic(err)
 	}
-	var failed, atCommit atomic.Int64
 	go func() {
 		for range time.Tick(300 * time.Millisecond) {
 			key := fmt.Appendf(nil, "f/%04d", rand.IntN(keys))
@@ -44,20 +42,13 @@ func main() {
 			if err != nil {
 				continue
 			}
-			if second, err := write(client, key, true); tikverr.IsErrKeyExist(err) {
-				failed.Add(1)
-				if second.StartTS() == first.CommitTS() {
-					atCommit.Add(1)
-				}
+			second, err := write(client, key, true)
+			if tikverr.IsErrKeyExist(err) && second.StartTS() == first.CommitTS() {
+				fmt.Println("unrecorded rollback")
 			}
 		}
 	}()
 	_, _ = io.Copy(io.Discard, os.Stdin)
-	fmt.Printf("client-go: %d failed inserts, %d of which began at a commit of their key\n",
-		failed.Load(), atCommit.Load())
-	if atCommit.Load() == 0 {
-		os.Exit(1)
-	}
 }
 
 // write commits a value, together with an insert of a key that exists if it must fail.
