@@ -94,7 +94,7 @@ mod tests {
             (20, CoveragePoint::FeedDelivered),
             (15, CoveragePoint::FeedTooOld),
             (32, CoveragePoint::FeedChangesTooLarge),
-            (5, CoveragePoint::FeedSplitRefused),
+            (154, CoveragePoint::FeedSplitRefused),
         ] {
             let coverage = run_all(Workload::Feed, seed..seed + 1);
             assert!(coverage.has(point), "seed {seed} never reached: {point}");
