@@ -48,7 +48,8 @@ pub(super) fn every_state_is_reached_under_every_fault() {
 
 pub(super) fn every_workload_survives_every_fault() {
     let reached = Workload::ALL.iter().map(|&it| run_all(it, 0..50));
-    let coverage = reached.fold(Coverage::default(), Coverage::union);
+    // Few runs have a feed that refuses a split.
+    let coverage = reached.fold(run_all(Workload::Feed, 50..200), Coverage::union);
     for point in [
         CoveragePoint::StoreUpgraded,
         CoveragePoint::PdUpgraded,
