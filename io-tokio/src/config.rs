@@ -273,6 +273,22 @@ pub struct GrpcConfig {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     #[doc(alias("DefGrpcInitialWindowSize", "GrpcInitialWindowSize"))]
     pub window_bytes: u32,
+    /// The largest response to a scan or `batch_get` that requests more than one row, in bytes.
+    /// Default 0: no limit.
+    ///
+    /// TiKV limits a page only by its rows, so one response can have gigabytes if large rows follow
+    /// small ones. With a limit, the client does not receive it, and the call fails with
+    /// [`Error::InvalidArgument`]. Read the [rest](tikv_core::Scan::remaining) with a smaller
+    /// [`page_size`](tikv_core::Scan::page_size). The store has still read those rows.
+    ///
+    /// These requests are then [not batched](Self::max_batch_size), and have their own connections.
+    ///
+    /// ```
+    /// let mut config = tikv::Config::default();
+    /// config.grpc.max_read_bytes = 16 << 20;
+    /// ```
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
+    pub max_read_bytes: usize,
     /// Replacements for addresses that PD advertises but the client can't reach, as with Docker or
     /// a forwarded port. They apply to the endpoints of PD, too. Default none.
     ///
@@ -340,6 +356,7 @@ impl Default for GrpcConfig {
             keepalive_timeout: Duration::from_secs(3),
             idle_timeout: Duration::from_secs(180),
             window_bytes: 128 << 20,
+            max_read_bytes: 0,
             address_map: BTreeMap::new(),
         }
     }

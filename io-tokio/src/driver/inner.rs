@@ -26,11 +26,11 @@ use crate::batch::pool::{Pool, Submission};
 use crate::batch::shards::Shards;
 use crate::config::Config;
 use crate::grpc::connect::Dialer;
-use crate::grpc::duplex;
 use crate::grpc::pd_http::HttpClient;
 use crate::grpc::tso::TsoStream;
 use crate::grpc::unary::{UnaryChannel, UnaryRequest};
 use crate::grpc::unbatched::{SendClaim, UnaryPool};
+use crate::grpc::{duplex, read_limit};
 use crate::net::status;
 use crate::runtime::clock::Clock;
 use crate::runtime::sync::{lock, read, write};
@@ -143,7 +143,11 @@ impl DriverInner {
     /// Sends a request on a BatchCommands stream if it can, else as a unary call.
     pub(super) fn send(self: &Arc<Self>, rpc: Rpc<'_>, reply: Responder) -> Ticket {
         let is_batched = rpc.to.accepts_batches();
-        if is_batched && self.dialer.config().max_batch_size == 0 {
+        let config = self.dialer.config();
+        // Only a call of its own can end at a large response without failing other requests.
+        if is_batched
+            && (config.max_batch_size == 0 || read_limit::of(rpc.command, config).is_some())
+        {
             return self.call(rpc, rpc.command.batch_arm().is_some(), reply);
         }
         let part = is_batched.then(|| frame::encode_part(rpc.context, rpc.command));
@@ -195,7 +199,8 @@ impl DriverInner {
                 return Ticket::default();
             }
         };
-        let (request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
+        let (mut request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
+        request.read_limit = read_limit::of(rpc.command, self.dialer.config());
         let (command, priority) = (rpc.command.clone(), rpc.priority);
         let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
@@ -639,6 +644,7 @@ fn request(rpc: Rpc<'_>) -> UnaryRequest {
         metadata: rpc.command.metadata(),
         to_store: rpc.to.store_id().is_some(),
         forward_to: rpc.via.map(|_| rpc.to.clone()),
+        read_limit: None,
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod connection;
 pub(crate) mod duplex;
 pub(crate) mod pd_http;
 pub(crate) mod raw_codec;
+pub(crate) mod read_limit;
 pub(crate) mod tso;
 pub(crate) mod unary;
 pub(crate) mod unbatched;

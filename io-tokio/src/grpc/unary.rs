@@ -20,6 +20,7 @@ use tonic::{Response, Status, Streaming};
 use super::connect::{Dialer, RECONNECT_INTERVAL};
 use super::connection::Connection;
 use super::raw_codec::RawCodec;
+use super::read_limit;
 use crate::net::status;
 use crate::runtime::sync::lock;
 use crate::runtime::tasks::{Tasks, catch_panic};
@@ -74,6 +75,8 @@ pub(crate) struct UnaryRequest {
     pub(crate) to_store: bool,
     /// The server for which the one at the other end forwards it.
     pub(crate) forward_to: Option<Arc<Endpoint>>,
+    /// The [limit](read_limit) of the response, in bytes.
+    pub(crate) read_limit: Option<usize>,
 }
 
 impl UnaryChannel {
@@ -155,10 +158,14 @@ impl UnaryChannel {
         // From here on the request may leave the process at any moment.
         let sent_at = Instant::now();
         let call = async {
-            let grpc = match request.to_store {
+            let mut grpc = match request.to_store {
                 true => self.dialer.store_client(&connection),
                 false => connection.client(),
             };
+            let limit = request.read_limit;
+            if let Some(limit) = limit {
+                grpc = grpc.max_decoding_message_size(limit);
+            }
             let forward_to = request.forward_to.as_deref();
             let mut metadata = self
                 .dialer
@@ -169,7 +176,10 @@ impl UnaryChannel {
             let path = PathAndQuery::from_static(request.path);
             let request = tonic::Request::from_parts(metadata, Default::default(), request.body);
             let response = send(grpc, request, path).await;
-            response.map_err(|status| status::call_failed(&self.address, &status))
+            response.map_err(|status| {
+                let exceeded = limit.and_then(|limit| read_limit::exceeded(limit, &status));
+                exceeded.unwrap_or_else(|| status::call_failed(&self.address, &status))
+            })
         };
         let error = match timeout_at(deadline, catch_panic(call)).await {
             Ok(Ok(Ok(response))) => return Ok(response.into_inner()),

@@ -55,3 +55,33 @@ async fn a_message_has_at_most_max_batch_size_requests() {
         assert_eq!(driver.stats().frames - before, frames, "{max_batch_size}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_of_several_rows_fails_above_max_read_bytes() {
+    let setup = Setup::new().await;
+    let mut config = setup.config();
+    config.grpc.max_read_bytes = 2500;
+    let raw = setup.raw(config).await;
+    let rows = [("a", 1000), ("b", 1000), ("c", 3000)];
+    raw.batch_put(rows.map(|(key, len)| (key, vec![7; len])))
+        .await
+        .unwrap();
+    let began = Instant::now();
+    let scan = async |to, rows| {
+        raw.scan("a"..to)
+            .page_size(rows)
+            .into_vec()
+            .await
+            .map(|it| it.len())
+    };
+    let get = async |keys: &[&str]| raw.batch_get(keys.iter().copied()).await.map(|it| it.len());
+    assert_eq!((scan("c", 9).await, get(&["a", "b"]).await), (Ok(2), Ok(2)));
+    for failed in [scan("d", 9).await, get(&["a", "c"]).await] {
+        assert!(
+            matches!(failed, Err(tikv::Error::InvalidArgument { .. })),
+            "{failed:?}"
+        );
+    }
+    assert_eq!((scan("d", 1).await, get(&["c"]).await), (Ok(3), Ok(1)));
+    assert!(began.elapsed() < secs(1), "the failed reads were retried");
+}

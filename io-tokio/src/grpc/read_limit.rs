@@ -1,0 +1,36 @@
+//! The requests to which `grpc.max_read_bytes` applies, and its error.
+
+use tikv_core::Error;
+use tikv_core::driver::TransportError;
+use tikv_core::wire::Command;
+use tonic::{Code, Status};
+
+use crate::config::GrpcConfig;
+
+/// The limit of the response to this request. A read of one row has none, since the caller could
+/// not make it smaller.
+pub(crate) fn of(command: &Command, config: &GrpcConfig) -> Option<usize> {
+    let limit = Some(config.max_read_bytes).filter(|limit| *limit > 0)?;
+    let rows = match command {
+        Command::Scan(scan) => scan.limit as usize,
+        Command::RawScan(scan) => scan.limit as usize,
+        Command::BatchGet(get) => get.keys.len(),
+        Command::RawBatchGet(get) => get.keys.len(),
+        _ => 0,
+    };
+    (rows > 1).then_some(limit)
+}
+
+/// The error of a call, if tonic has ended it at this limit. It is not retried, and does not count
+/// against the store.
+pub(crate) fn exceeded(limit: usize, status: &Status) -> Option<TransportError> {
+    // The second code is that of a compressed message.
+    let is_exceeded = matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted)
+        && status.message().contains(&format!(" {limit} bytes"));
+    is_exceeded.then(|| {
+        TransportError::Refused(Box::new(Error::invalid_argument(format!(
+            "the rows of one response exceed {limit} bytes (Config::grpc.max_read_bytes); read \
+             fewer at once"
+        ))))
+    })
+}
