@@ -1,8 +1,11 @@
-//! Compares `tikv export` with a bare scan, and `tikv import` with concurrent `batch_put`.
+//! Compares `tikv export` with a bare scan, and `tikv import` with concurrent `batch_put`. It also
+//! measures the memory for large rows after small ones, and the lag of a mirror to a distant
+//! target.
 //!
-//! `cargo bench -p tikv-cli --bench copy -- [ROWS]...` uses a simulated cluster in this process, or the cluster at
-//! `TEST_PD_ADDRS`, in which it destroys the keys that begin with `tikv-bench/copy/`.
-//! Memory is measured only on Linux.
+//! `cargo bench -p tikv-cli --bench copy -- [ROWS]...` uses a simulated cluster in this process, or
+//! the cluster at `TEST_PD_ADDRS`, in which it destroys the keys that begin with
+//! `tikv-bench/copy/`. The last two always use simulated clusters. Memory is measured only on
+//! Linux.
 
 use std::error::Error;
 use std::process::{Command, Stdio};
@@ -30,18 +33,23 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!(
         "| rows | values | scan | export | ratio | memory | `batch_put` | import | ratio | memory |"
     );
-    let cases = sizes.iter().map(|rows| (*rows, false));
-    for (rows, is_binary) in cases.chain([(sizes[0], true)]) {
+    let cases = sizes.iter().map(|rows| (*rows, false, None));
+    for (rows, is_binary, flag) in
+        cases.chain([(sizes[0], true, None), (sizes[0], true, Some("--base64"))])
+    {
         let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
-            rounds.push(round(rows, is_binary).await?);
+            rounds.push(round(rows, is_binary, flag).await?);
         }
         let sorted = |index: usize| {
             let mut all: Vec<f64> = rounds.iter().map(|round| round[index]).collect();
             all.sort_by(f64::total_cmp);
             all
         };
-        print!("| {rows} | {} |", if is_binary { "binary" } else { "text" });
+        print!(
+            "| {rows} | {} |",
+            flag.unwrap_or(if is_binary { "binary" } else { "text" })
+        );
         for first in [0, 3] {
             let (bare, command) = (sorted(first)[ROUNDS / 2], sorted(first + 1)[ROUNDS / 2]);
             let (ratio, memory) = (bare / command, sorted(first + 2)[ROUNDS - 1]);
@@ -49,11 +57,93 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         println!();
     }
+    large_after_small().await?;
+    distant_mirror(None).await?;
+    distant_mirror(Some("--rate=2MB")).await
+}
+
+async fn large_after_small() -> Result<(), Box<dyn Error>> {
+    let (source, target) = (
+        GrpcCluster::builder().start().await?,
+        GrpcCluster::builder().start().await?,
+    );
+    let [pd, to] = [&source, &target].map(|it| it.pd_address().to_string());
+    for (name, rows, bytes) in [("account", 5000, 20), ("photo", 900, 1_000_000)] {
+        let value = Value::from(vec![b'v'; bytes]);
+        (0..rows).for_each(|index| {
+            source
+                .cluster()
+                .put(format!("{PREFIX}{name}/{index:04}"), &value)
+        });
+    }
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("export.jsonl").display().to_string();
+    println!("5,000 small rows before 900 of 1 MB");
+    for args in [
+        &["export", "--output", &file][..],
+        &["import", "--verify", &file],
+        &["mirror", "--once", "--target", &to],
+        &["mirror", "--verify", "--target", &to],
+    ] {
+        let (time, memory) = command(&[args, &["--pd", &pd, "--prefix", PREFIX]].concat()).await?;
+        println!("  {}: {memory:.0} MiB, {time:.1} s", args[..2].join(" "));
+    }
     Ok(())
 }
 
+/// Writes 3,100 rows a second for a minute, while each request to the target's store takes 150 ms.
+async fn distant_mirror(flag: Option<&str>) -> Result<(), Box<dyn Error>> {
+    let start = || GrpcCluster::builder().stores(1).start();
+    let (source, target) = (start().await?, start().await?);
+    target.set_store_latency(1, Duration::from_millis(150));
+    let [pd, to] = [&source, &target].map(|it| it.pd_address().to_string());
+    let (client, value) = (
+        tikv::connect(&*pd).await?,
+        Value::from(vec![b'v'; VALUE_BYTES]),
+    );
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
+    command
+        .args(["mirror", "--pd", &pd, "--prefix", PREFIX, "--target", &to])
+        .args(flag);
+    let mut mirror = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let written = async {
+        let mut ticks = tokio::time::interval(Duration::from_millis(10));
+        for tick in 0..6000 {
+            ticks.tick().await;
+            client
+                .batch_put((0..31).map(|index| (format!("{PREFIX}{index}/{tick}"), &value)))
+                .await?;
+        }
+        Ok::<_, tikv::Error>(())
+    };
+    let (written, memory) = (written.await, peak_mib(mirror.id()).unwrap_or(f64::NAN));
+    mirror.kill()?;
+    let ended = mirror.wait_with_output()?;
+    let warnings = String::from_utf8(ended.stderr)?
+        .matches("falling behind")
+        .count();
+    println!(
+        "a mirror with 150 ms to its target, every ten seconds {}",
+        flag.unwrap_or_default()
+    );
+    String::from_utf8(ended.stdout)?
+        .lines()
+        .skip(7)
+        .step_by(10)
+        .for_each(|line| println!("  {line}"));
+    println!("  {warnings} warnings that it falls behind, {memory:.0} MiB");
+    Ok(written?)
+}
+
 /// The time of the library, and the time and memory of the command: for reading, then for writing.
-async fn round(rows: usize, is_binary: bool) -> Result<[f64; 6], Box<dyn Error>> {
+async fn round(
+    rows: usize,
+    is_binary: bool,
+    flag: Option<&str>,
+) -> Result<[f64; 6], Box<dyn Error>> {
     let served = GrpcCluster::builder().start().await?;
     let pd = std::env::var("TEST_PD_ADDRS").unwrap_or_else(|_| served.pd_address().to_string());
     let (client, folder) = (tikv::connect(&*pd).await?, tempfile::tempdir()?);
@@ -67,7 +157,8 @@ async fn round(rows: usize, is_binary: bool) -> Result<[f64; 6], Box<dyn Error>>
     destroy().await?;
     let put = put(&client, rows, is_binary).await?;
     let scan = scan(&client, rows).await?;
-    let export = command(&["export", "--pd", &pd, "--prefix", PREFIX, "--output", &file]).await?;
+    let export = ["export", "--pd", &pd, "--prefix", PREFIX, "--output", &file];
+    let export = command(&[&export, flag.as_slice()].concat()).await?;
     destroy().await?;
     let import = command(&["import", "--pd", &pd, &file]).await?;
     let imported = client.snapshot().await?.scan(KeyRange::prefix(PREFIX));

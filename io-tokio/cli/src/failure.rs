@@ -28,8 +28,12 @@ pub(crate) struct UnfinishedWrites;
 
 /// An error of a mirror's target, whose options have other names.
 #[derive(Debug, thiserror::Error)]
-#[error("at the target: {0}")]
+#[error("{AT_TARGET}{0}")]
 struct TargetError(tikv::Error);
+
+/// The beginnings of messages about one cluster of a mirror.
+pub(crate) const AT_SOURCE: &str = "at the source: ";
+pub(crate) const AT_TARGET: &str = "at the target: ";
 
 /// Marks an error of the client as one of a mirror's target.
 pub(crate) fn of_target(failure: impl Into<Failure>) -> Failure {
@@ -50,6 +54,15 @@ pub(crate) fn is_undetermined(failure: &Failure) -> bool {
     failure.is::<UndeterminedRawWrite>()
         || failure.is::<UnfinishedWrites>()
         || cause(failure).is_some_and(tikv::Error::is_undetermined)
+}
+
+/// Whether a step that is safe to repeat may succeed later.
+pub(crate) fn is_temporary(failure: &Failure) -> bool {
+    cause(failure).is_some_and(|error| match error {
+        // A copy needs that very snapshot.
+        tikv::Error::SnapshotTooOld { .. } if !failure.is::<TargetError>() => false,
+        _ => error.is_temporary() || error.is_undetermined() || error.is_retryable(),
+    })
 }
 
 /// Classifies the error of a raw write. The client repeats such a write after a lost response, and
@@ -82,12 +95,8 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
     let Err(failure) = ignore_closed_pipe(result) else {
         return ExitCode::SUCCESS;
     };
-    let message = failure.to_string();
-    let hint = match failure.is::<TargetError>() {
-        true => hint(&message, &TARGET_HINTS),
-        false => hint(&message, &HINTS),
-    };
-    print(format_args!("{ERROR}error:{ERROR:#} "), message + &hint);
+    let message = with_hint(&failure, failure.is::<TargetError>());
+    print(format_args!("{ERROR}error:{ERROR:#} "), message);
     match is_undetermined(&failure) {
         true => ExitCode::from(UNDETERMINED),
         false if failure.is::<Interrupted>() => ExitCode::from(INTERRUPTED),
@@ -135,14 +144,17 @@ const TARGET_HINTS: [Hint; 3] = [
     ),
 ];
 
-fn hint(message: &str, hints: &[Hint]) -> String {
+/// The message of an error, and the options that correspond to the library's names in it.
+pub(crate) fn with_hint(error: impl Display, is_of_target: bool) -> String {
+    let message = error.to_string();
+    let hints: &[Hint] = if is_of_target { &TARGET_HINTS } else { &HINTS };
     let hints = hints
         .iter()
         .filter(|(names, _)| names.iter().any(|name| message.contains(name)));
     let hints: Vec<&str> = hints.map(|(_, hint)| *hint).collect();
     match hints.is_empty() {
-        true => String::new(),
-        false => format!("; on the command line, {}", hints.join(", and ")),
+        true => message,
+        false => format!("{message}; on the command line, {}", hints.join(", and ")),
     }
 }
 

@@ -8,6 +8,7 @@ use tikv::driver::{
 
 // Events come from the client's tasks, which must not block.
 use crate::background::warn;
+use crate::failure::{AT_TARGET, with_hint};
 
 /// A driver that prints a warning when a server is lost, or a feed is behind or splits a region.
 /// Its text begins each warning about a server.
@@ -80,12 +81,9 @@ impl Driver for WarningDriver {
                 "split region {region} at `r` and `s`, since writes of keys that begin with `r` \
                  kept interrupting the feed (`--no-split`)"
             )),
-            Event::StoreUnreachable { cause, .. } | Event::PdUnavailable { cause } => {
-                warn(format_args!("{}{cause}", self.1))
-            }
-            Event::BarrierLost { name, cause } => {
-                warn(format_args!("the barrier {name:?} has expired: {cause}"));
-            }
+            Event::StoreUnreachable { cause, .. } | Event::PdUnavailable { cause } => warn(
+                format_args!("{}{}", self.1, with_hint(cause, self.1 == AT_TARGET)),
+            ),
             _ => {}
         }
     }

@@ -76,20 +76,38 @@ async fn confirm(client: &TransactionClient) -> Result<Duration, Failure> {
     Ok(Duration::from_millis(keep_ms))
 }
 
-/// Removes a barrier that another process has left, and closes the client. Returns whether there was one.
+/// Removes a barrier that another process has left, and closes the client. Returns whether there
+/// was one.
 pub(crate) async fn remove_barrier(client: TransactionClient, name: &str) -> Result<bool, Failure> {
-    const SHORT: Duration = Duration::from_secs(1);
     let status = client.gc().status().await?;
     let suffix = barrier_suffix(client.codec().keyspace_id());
     let name = name.strip_suffix(&suffix).unwrap_or(name);
-    let is_named = |it: &BarrierInfo| it.name.strip_suffix(&suffix) == Some(name) && !it.is_global;
-    let exists = status.barriers.iter().any(is_named);
+    let exists = find_barrier(&client, &status, name).is_some();
     if exists {
-        // It replaces the barrier, and expires soon if its removal fails.
-        drop(client.gc().barrier(name, status.now, SHORT).await?);
-        client.close(SHORT * 4).await;
+        drop_barrier(&client, name).await?;
+        client.close(Duration::from_secs(4)).await;
     }
     Ok(exists)
+}
+
+/// Begins to remove a barrier, which closing the client waits for.
+pub(crate) async fn drop_barrier(client: &TransactionClient, name: &str) -> tikv::Result<()> {
+    // It replaces the barrier, and expires soon if its removal fails.
+    let (now, ttl) = (client.current_timestamp().await?, Duration::from_secs(1));
+    client.gc().barrier(name, now, ttl).await.map(drop)
+}
+
+/// The barrier that this client would set under this name. It may have expired.
+pub(crate) fn find_barrier<'a>(
+    client: &TransactionClient,
+    status: &'a GcStatus,
+    name: &str,
+) -> Option<&'a BarrierInfo> {
+    let name = name.to_owned() + &barrier_suffix(client.codec().keyspace_id());
+    status
+        .barriers
+        .iter()
+        .find(|it| it.name == name && !it.is_global)
 }
 
 /// The text that a client in this keyspace appends to the names of its barriers.

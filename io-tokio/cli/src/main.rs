@@ -11,7 +11,9 @@
 //! | `signal` | Ctrl-C |
 //! | `value_limit` | the largest value of a write |
 //! | `data` | `get`, `put`, `delete`, `scan` |
-//! | `watch`, `start`, `feed_events` | `watch`, its `--after`, and its warnings |
+//! | `start` | points in time as text |
+//! | `lease` | a GC barrier that only progress renews |
+//! | `watch`, `feed_events` | `watch`, and its warnings |
 //! | `copy` | `export`, `import`, `mirror` |
 //! | `health` | `stores`, `regions` |
 //! | `cluster` | `locks` |
@@ -30,6 +32,7 @@ mod feed_events;
 mod gc;
 mod health;
 mod key;
+mod lease;
 mod output;
 mod signal;
 mod start;

@@ -1,4 +1,4 @@
-//! The start of `watch`, as it is written after `--after`.
+//! Points in time, as they are written after `watch --after` and `export --at`.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,7 +12,7 @@ const FORMS: &str =
 /// Seconds and milliseconds since 1970, taken for a timestamp, are before this time.
 const PLAUSIBLE_FROM_MS: u64 = 365 * 24 * 3600 * 1000;
 
-/// The point after which changes are printed.
+/// The point after which changes are printed, or at which a snapshot is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
     At(Timestamp),
@@ -44,6 +44,23 @@ impl Start {
         age.map(Start::Ago).map_err(|_| FORMS.into())
     }
 
+    /// As [`parse`](Self::parse), for a snapshot. An export prints its time, so a missing zone is
+    /// only a warning. A snapshot of 1970 would be an empty backup.
+    pub(crate) fn parse_snapshot(text: &str) -> Result<Start, String> {
+        let text = text.trim().trim_matches('"');
+        if text
+            .parse()
+            .is_ok_and(|it| Timestamp::from_u64(it).physical_ms() < PLAUSIBLE_FROM_MS)
+        {
+            return Err(format!("as a timestamp of TiKV, this is in 1970; {FORMS}"));
+        }
+        Start::parse(text).or_else(|error| {
+            let time = time(&format!("{text}Z")).ok_or(error)?;
+            warn(format_args!("{text} has no time zone, and is taken as UTC"));
+            Ok(Start::At(Timestamp::from_time(time)))
+        })
+    }
+
     /// The timestamp, by PD's clock.
     pub(crate) async fn timestamp(self, client: &TransactionClient) -> tikv::Result<Timestamp> {
         match self {
@@ -59,15 +76,20 @@ impl Start {
     }
 }
 
-/// Parses a time of RFC 3339. The zone is required, since a wrong guess would skip changes.
+/// Parses a time of RFC 3339, also without its seconds or its time of day. The zone is required,
+/// since a wrong guess would skip changes.
 fn time(text: &str) -> Option<SystemTime> {
-    let text = text.to_uppercase();
+    let text = text.to_uppercase().replace("UTC", "Z");
     let (local, zone) = text.split_at(text.rfind(['Z', '+', '-'])?);
-    let local = humantime::parse_rfc3339(&format!("{}Z", local.replace(' ', "T"))).ok()?;
+    let local = local.trim_end().replace(' ', "T");
+    let complete = |rest: &str| humantime::parse_rfc3339(&format!("{local}{rest}Z")).ok();
+    let local = ["", ":00", "T00:00:00"].into_iter().find_map(complete)?;
     if zone == "Z" {
         return Some(local);
     }
-    let (hours, minutes) = zone[1..].split_once(':')?;
+    let (hours, minutes) = zone[1..]
+        .split_once(':')
+        .or(zone[1..].split_at_checked(2))?;
     let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
     let offset = Duration::from_secs(u64::from(hours) * 3600 + u64::from(minutes) * 60);
     match zone.starts_with('+') {
@@ -79,6 +101,23 @@ fn time(text: &str) -> Option<SystemTime> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_snapshot_needs_no_zone_and_is_not_in_1970() {
+        for (text, same) in [
+            ("2026-01-31", "2026-01-31T00:00:00Z"),
+            ("2026-01-31 09:00", "2026-01-31T09:00:00Z"),
+            ("10m ago", "10m"),
+        ] {
+            assert_eq!(
+                Start::parse_snapshot(text).unwrap(),
+                Start::parse(same).unwrap()
+            );
+        }
+        for text in ["0", "600", "1769850000", "1769850000000", "2026-13-01", ""] {
+            assert!(Start::parse_snapshot(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn a_start_is_a_timestamp_a_time_or_an_age() {
@@ -93,6 +132,8 @@ mod tests {
             ("2026-01-31 09:00:00z", nine),
             ("2026-01-31T14:30:00+05:30", nine),
             ("2026-01-31T01:00:00-08:00", nine),
+            ("2026-01-31 10:00 +0100", nine),
+            ("2026-01-31 09:00:00 UTC", nine),
             ("now", Start::Ago(Duration::ZERO)),
             ("10m", ago),
             ("10 min ago", ago),

@@ -11,6 +11,7 @@ use tikv::{Error, Key, KeyRange, Timestamp, TransactionClient, Value};
 use crate::args::{Args, WatchArgs};
 use crate::failure::{Failure, warn};
 use crate::key::word;
+use crate::lease::Lease;
 use crate::output::{Output, with_strings};
 use crate::signal::stop_signal;
 
@@ -20,18 +21,31 @@ const LAST_BATCH_TIME: Duration = Duration::from_secs(2);
 pub(crate) async fn run(args: &Args, out: Output, watch: &WatchArgs) -> Result<(), Failure> {
     let range = watch.range.nonempty_range()?;
     let client = args.feed_client().await?;
-    let feed = start(&client, range, watch).await;
+    let lease = watch
+        .barrier
+        .clone()
+        .map(|name| Lease::new(&client, name, watch.barrier_ttl));
+    let feed = start(&client, range, watch, lease.as_ref()).await;
     let feed = feed.map_err(|error| with_flags(error, None))?;
     let stop = stop_signal(LAST_BATCH_TIME)?;
     let printer = Printer {
         out,
         old_values: watch.old_values,
     };
+    let printed = printer.follow(feed.checkpoint(), feed, lease.as_ref());
+    let followed = async {
+        let Some(lease) = &lease else {
+            return printed.await;
+        };
+        let ended = lease.during(printed).await;
+        client.clone().close(LAST_BATCH_TIME).await;
+        ended
+    };
     tokio::select! {
         // The signal is handled before the first line, and then only between batches.
         biased;
         () = stop => Ok(()),
-        ended = printer.follow(feed.checkpoint(), feed) => ended,
+        ended = followed => ended,
     }
 }
 
@@ -39,18 +53,21 @@ async fn start(
     client: &TransactionClient,
     range: KeyRange,
     watch: &WatchArgs,
+    lease: Option<&Lease>,
 ) -> tikv::Result<ChangeFeed> {
     let mut options = watch.feed.apply(client.watch(range));
     if let Some(after) = watch.after {
         options = options.after(after.timestamp(client).await?);
     }
-    if let Some(name) = &watch.barrier {
-        options = options.barrier(name, watch.barrier_ttl);
-    }
     if watch.old_values {
         options = options.old_values();
     }
-    options.await
+    let feed = options.await?;
+    // Last, so that a failed start leaves the barrier of an earlier run as it is.
+    if let Some(lease) = lease {
+        lease.resume(feed.checkpoint()).await?;
+    }
+    Ok(feed)
 }
 
 /// Adds the flags that avoid an error. `checkpoint` is the last one that was printed.
@@ -92,6 +109,7 @@ impl Printer {
         self,
         mut checkpoint: Timestamp,
         mut batches: impl Stream<Item = tikv::Result<ChangeBatch>> + Unpin,
+        lease: Option<&Lease>,
     ) -> Result<(), Failure> {
         self.checkpoint(checkpoint)?;
         while let Some(batch) = batches.next().await {
@@ -102,6 +120,9 @@ impl Printer {
                     }
                     checkpoint = batch.checkpoint;
                     self.checkpoint(checkpoint)?;
+                    if let Some(lease) = lease {
+                        lease.on_progress(checkpoint);
+                    }
                 }
                 Err(error) if error.is_temporary() => {
                     warn(format_args!("the feed goes on after an error: {error}"))
@@ -162,7 +183,7 @@ mod tests {
             out: Output { json: false },
             old_values: false,
         };
-        let ended = printer.follow(Timestamp::ZERO, stream::iter(errors.map(Err)));
+        let ended = printer.follow(Timestamp::ZERO, stream::iter(errors.map(Err)), None);
         let failure = ended.await.unwrap_err();
         assert_eq!(failure.downcast_ref(), Some(&Error::TransactionEnded));
     }

@@ -3,11 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tikv::Config;
 use tikv::config::PageSizing;
+use tikv::{Config, Key};
 
+use super::feed::SpillArgs;
 use super::{FeedArgs, RangeArgs, address_pair, tls};
+use crate::key::parse;
+use crate::start::Start;
 use crate::units::{duration, size};
+
+/// Four times the usual page of a scan.
+const READ_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ExportArgs {
@@ -19,7 +25,16 @@ pub(crate) struct ExportArgs {
     /// Replace FILE if it exists, once the export is complete.
     #[arg(long)]
     pub(crate) overwrite: bool,
-    /// How long an interrupted export can be resumed. It holds back garbage collection for up to a third longer.
+    /// Export an earlier state that GC still has: a timestamp, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m.
+    #[arg(long, value_name = "TIME", value_parser = Start::parse_snapshot)]
+    pub(crate) at: Option<Start>,
+    /// Fail, and keep an earlier FILE, if the range has fewer rows.
+    #[arg(long, value_name = "N")]
+    pub(crate) min_rows: Option<u64>,
+    /// Write binary values in Base64, which is smaller and faster than escapes. The file has version 2.
+    #[arg(long)]
+    pub(crate) base64: bool,
+    /// How long after its last progress an export can be resumed. It holds back garbage collection for up to a third longer.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = barrier_ttl)]
     pub(crate) barrier_ttl: Duration,
     #[command(flatten)]
@@ -37,7 +52,7 @@ pub(crate) struct ImportArgs {
     ///
     /// It prints up to 20. Expiry times may differ by a minute, so a missing raw value that has
     /// less time left is ignored.
-    #[arg(long, conflicts_with = "overwrite")]
+    #[arg(long, conflicts_with_all = ["overwrite", "dry_run"])]
     pub(crate) verify: bool,
     /// Read rows of `tikv scan --json`, or a part of an export. They have no range, so no other key is compared or deleted.
     ///
@@ -45,6 +60,19 @@ pub(crate) struct ImportArgs {
     /// rows of `scan` have no TTLs. If you edit a row, remove its `crc`.
     #[arg(long)]
     pub(crate) no_header: bool,
+    /// Only check that the file is complete and undamaged, and describe it. Needs no cluster.
+    #[arg(long, conflicts_with_all = ["overwrite", "verify", "dry_run", "max_deletes"])]
+    pub(crate) check: bool,
+    /// Import only the file's keys that begin like this, and change no others. The whole file is checked.
+    #[arg(long, value_parser = parse)]
+    pub(crate) prefix: Option<Key>,
+    /// Import only the file's keys that begin with OLD, with NEW in its place. Write `=` in a key as \x3d.
+    #[arg(long, value_name = "OLD=NEW", value_parser = rename)]
+    pub(crate) rename: Option<(Key, Key)>,
+    #[command(flatten)]
+    pub(crate) guard: GuardArgs,
+    #[command(flatten)]
+    pub(crate) spill: SpillArgs,
     #[command(flatten)]
     pub(crate) limit: LimitArgs,
 }
@@ -59,10 +87,24 @@ pub(crate) struct MirrorArgs {
     /// End when the target has everything that was committed before this command began.
     #[arg(long)]
     pub(crate) once: bool,
-    /// Remove the mirror's checkpoint from the target and its barrier from the source, and end. The data stays.
-    #[arg(long)]
+    /// End the mirror: remove its checkpoint from the target and its barrier from the source. The data stays.
+    ///
+    /// If the source does not respond within --timeout, it is taken as lost, and its barrier stays.
+    #[arg(long, conflicts_with = "dry_run")]
     pub(crate) forget: bool,
-    /// How long a stopped mirror can be resumed. It holds back the source's garbage collection for up to a third longer.
+    /// Write nothing. Compare the target with the source at the checkpoint, and fail if they differ. The mirror may be running.
+    #[arg(long, conflicts_with_all = ["forget", "dry_run", "status"])]
+    pub(crate) verify: bool,
+    /// Write nothing. Print the state and lag of the mirror, and fail unless it is following and can continue.
+    #[arg(long, conflicts_with_all = ["forget", "dry_run"])]
+    pub(crate) status: bool,
+    /// With --status, also fail if the checkpoint is older than this.
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "status")]
+    #[arg(conflicts_with_all = ["forget", "dry_run", "verify"])]
+    pub(crate) max_lag: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) guard: GuardArgs,
+    /// How long after its last progress a mirror can be resumed. It holds back the source's garbage collection for up to a third longer.
     ///
     /// A mirror also ends after errors if it has made no progress for this time.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = barrier_ttl)]
@@ -75,12 +117,25 @@ pub(crate) struct MirrorArgs {
     pub(crate) target: TargetArgs,
 }
 
+/// The guards against a mistaken `--overwrite`.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct GuardArgs {
+    /// Write nothing. Print how many keys would be added, deleted and replaced, and fail if the command would be refused.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Fail before the first write if --overwrite would delete more keys.
+    ///
+    /// It does not limit the deletions that a mirror follows after its first copy.
+    #[arg(long, value_name = "N")]
+    pub(crate) max_deletes: Option<u64>,
+}
+
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct LimitArgs {
     /// Copy at most so many bytes of keys and values per second, such as 20MiB.
     #[arg(long, value_name = "BYTES", value_parser = rate)]
     pub(crate) rate: Option<usize>,
-    /// Read so many rows at once, to limit the memory if very large rows follow small ones [default: about 4 MiB,
+    /// Read so many rows at once, to limit the memory of the stores if very large rows follow small ones [default: about 4 MiB,
     /// judging by the rows so far]
     #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) page_size: Option<u32>,
@@ -88,6 +143,7 @@ pub(crate) struct LimitArgs {
 
 impl LimitArgs {
     pub(super) fn apply(self, config: &mut Config) {
+        config.grpc.max_read_bytes = READ_BYTES_MAX;
         if let Some(rows) = self.page_size {
             (config.requests.page_size, config.requests.page_sizing) = (rows, PageSizing::Fixed);
         }
@@ -126,6 +182,15 @@ impl TargetArgs {
         // The source has accepted each entry and transaction, and `--max-bytes` bounds them.
         (config.txn.max_entry_bytes, config.txn.max_bytes) = (1 << 30, usize::MAX);
         config
+    }
+}
+
+fn rename(text: &str) -> Result<(Key, Key), String> {
+    match text.split_once('=').filter(|(_, new)| !new.contains('=')) {
+        // With `--overwrite`, a shell variable that is not set would delete all other keys.
+        Some((_, "")) => Err(r"NEW is missing; to remove the prefix, write 'OLD=\empty'".into()),
+        Some((old, new)) => Ok((parse(old)?, parse(new)?)),
+        None => Err(r"write OLD=NEW, such as shop/=restored/, and `=` in a key as \x3d".into()),
     }
 }
 

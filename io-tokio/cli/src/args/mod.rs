@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tikv::driver::{ProtocolConfig, TokioDriver};
 use tikv::error::Escaped;
 use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Tls, TransactionClient};
 
 pub(crate) use self::copy::{ExportArgs, ImportArgs, MirrorArgs, TargetArgs};
 use self::feed::FeedArgs;
-use crate::failure::{note, warn};
+use crate::failure::{AT_SOURCE, AT_TARGET, note, warn};
 use crate::feed_events::WarningDriver;
 use crate::key::{ESCAPES, parse};
 use crate::start::Start;
@@ -56,9 +57,11 @@ pub(crate) struct Args {
     address_map: Vec<(String, String)>,
     /// How long connecting may take, and each call with its retries.
     ///
-    /// It limits neither the writes of `mirror`, nor `watch` after its start.
+    /// It limits neither the writes of `mirror`, nor `watch` after its start. Without this option, `export` and `import` wait 10m for each call once they have started.
     #[arg(long, default_value = "30s", value_parser = duration, global = true)]
     pub(crate) timeout: Duration,
+    #[arg(skip)]
+    has_default_timeout: bool,
     /// The keyspace, for clusters with API version 2.
     #[arg(long, value_name = "NAME", global = true)]
     keyspace: Option<String>,
@@ -123,7 +126,7 @@ pub(crate) enum Command {
     /// It holds back garbage collection while it runs. The file is FILE.partial until it is complete, and repeating the
     /// command resumes it. With --raw, it writes raw data with its TTLs, which is no snapshot.
     ///
-    /// After --barrier-ttl, a repeated export warns and starts again. To start again earlier,
+    /// After --barrier-ttl without progress, a repeated export warns and starts again. To start again earlier,
     /// delete FILE.partial. Progress is shown on a terminal.
     ///
     /// With --raw on a cluster that has TTLs enabled, each row costs up to three more requests. A
@@ -132,15 +135,16 @@ pub(crate) enum Command {
     Export(ExportArgs),
     /// Write a file of `export` into the cluster, or compare the two.
     ///
-    /// The file is checked before anything is written, unless it is a pipe. The range must have no other rows than the
-    /// file's, so an interrupted import can be repeated; one from a pipe needs --overwrite for that.
+    /// The input is checked before anything is written. The range must have no other rows than the
+    /// file's, so an interrupted import can be repeated.
     ///
     /// It is not atomic: readers see the rows appear in batches of about 1 MiB, in any order.
     ///
     /// An error in the input names its line, and a failed import reports how many rows it has
-    /// written. An export from a pipe can't be compared with its range beforehand, so it needs
-    /// --overwrite if the range holds any data. A row above 6 MiB (raw: 64 MiB) needs
-    /// --max-value-bytes.
+    /// written. A row above 6 MiB (raw: 64 MiB) needs --max-value-bytes.
+    ///
+    /// A pipe is saved in --spill-dir for the check. One that does not fit is imported as it
+    /// arrives if its range is empty, or with --no-header; otherwise it is refused.
     ///
     /// The header says whether the data is raw. A raw value expires at its original time, by the
     /// clocks of the machines that ran the export and the import. An expired value is not written.
@@ -340,7 +344,7 @@ pub(crate) struct WatchArgs {
     /// `gc --remove-barrier` removes it.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) barrier: Option<String>,
-    /// How long the barrier stays, at least, after the command has ended.
+    /// How long the barrier stays, at least, after the last new checkpoint.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration, requires = "barrier")]
     pub(crate) barrier_ttl: Duration,
     #[command(flatten)]
@@ -477,7 +481,13 @@ fn with_escapes(mut error: clap::Error) -> clap::Error {
 impl Args {
     /// Parses the command line, or exits.
     pub(crate) fn from_command_line() -> Self {
-        Args::try_parse().unwrap_or_else(|error| {
+        let parsed = Args::command().try_get_matches().and_then(|matches| {
+            let mut args = Args::from_arg_matches(&matches)?;
+            args.has_default_timeout =
+                matches.value_source("timeout") == Some(ValueSource::DefaultValue);
+            Ok(args)
+        });
+        parsed.unwrap_or_else(|error| {
             // Clap takes PEM text for an unknown option and repeats it, but it may be a private key.
             if error.to_string().contains("-----BEGIN") {
                 let message = "an argument is PEM text; `--ca`, `--cert`, `--client-key` and `--value-file` take the \
@@ -492,6 +502,13 @@ impl Args {
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if matches!(self.command, Command::Put(PutArgs { ttl: Some(_), .. })) && !self.raw {
             return Err("`--ttl` needs `--raw`");
+        }
+        if matches!(
+            self.command,
+            Command::Export(ExportArgs { at: Some(_), .. })
+        ) && self.raw
+        {
+            return Err("raw data has no earlier states; leave out `--at` or `--raw`");
         }
         if self.timeout.is_zero() {
             return Err("`--timeout` must be longer than zero");
@@ -554,6 +571,14 @@ impl Args {
         (self.timeout / 2).clamp(Duration::from_millis(1), Duration::from_secs(2))
     }
 
+    /// The timeout of each call of an export or import that has started. The default outlasts the restart of a store, since a pipe can't be resumed.
+    pub(crate) fn copy_timeout(&self) -> Duration {
+        match self.has_default_timeout {
+            true => Duration::from_secs(600),
+            false => self.timeout,
+        }
+    }
+
     pub(crate) fn config(&self) -> Config {
         let mut config = Config::default();
         if matches!(
@@ -589,7 +614,7 @@ impl Args {
     /// A client of transactions that prints the warnings of its change feeds.
     pub(crate) async fn feed_client(&self) -> tikv::Result<TransactionClient> {
         let label = match self.command {
-            Command::Mirror(_) => "at the source: ",
+            Command::Mirror(_) => AT_SOURCE,
             _ => "",
         };
         warning_client(self.config(), &self.pd, "--pd", label).await
@@ -601,7 +626,7 @@ impl Args {
         target: &TargetArgs,
     ) -> tikv::Result<TransactionClient> {
         let config = target.config(self.config());
-        warning_client(config, &target.address, "--target", "at the target: ").await
+        warning_client(config, &target.address, "--target", AT_TARGET).await
     }
 
     /// A client of raw data.

@@ -3,58 +3,64 @@
 use std::mem::take;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use futures_util::stream::LocalBoxStream;
 use futures_util::{Stream, TryStreamExt};
 use tikv::{Key, KeyRange, Value};
 
-/// The keys of mirrors' checkpoints. They belong to their cluster, so no command copies or compares them.
-pub(super) const RESERVED: &[u8] = b"\xfftikv-mirror/";
+/// The keys of [records](super::records). They belong to their cluster, so no command copies or
+/// compares them.
+pub(crate) const RESERVED: &[u8] = b"\xfftikv-mirror/";
 /// Counted for each row of a batch, so that one limit bounds both rows and bytes.
-const ROW_OVERHEAD: usize = 256;
+pub(crate) const ROW_OVERHEAD: usize = 256;
+
+/// A key with its new value, or with `None` for a deletion.
+pub(crate) type Mutation = (Key, Option<Value>);
+pub(crate) type Rows = LocalBoxStream<'static, tikv::Result<Row>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Row {
-    pub(super) key: Key,
-    pub(super) value: Value,
+pub(crate) struct Row {
+    pub(crate) key: Key,
+    pub(crate) value: Value,
     /// The end of a raw value's TTL, in seconds since 1970.
-    pub(super) expires_at: Option<u64>,
+    pub(crate) expires_at: Option<u64>,
 }
 
 impl Row {
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.key.len() + self.value.len()
     }
 
-    pub(super) fn is_expired(&self, now: u64) -> bool {
+    pub(crate) fn is_expired(&self, now: u64) -> bool {
         self.expires_at.is_some_and(|at| at <= now)
     }
 }
 
 /// The seconds since 1970. A raw client has no clock of the cluster.
-pub(super) fn unix_time() -> u64 {
+pub(crate) fn unix_time() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_secs())
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(crate) struct Batch {
     /// In key order, without duplicates.
-    pub(super) rows: Vec<Row>,
+    pub(crate) rows: Vec<Row>,
     /// The range that has exactly these rows; `None` for rows without a range.
-    pub(super) span: Option<KeyRange>,
-    pub(super) is_last: bool,
+    pub(crate) span: Option<KeyRange>,
+    pub(crate) is_last: bool,
 }
 
 impl Batch {
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.rows.iter().map(Row::size).sum()
     }
 }
 
 /// Collects rows into batches, whose spans cover the range without a gap.
-pub(super) struct Batcher {
+pub(crate) struct Batcher {
     rest: Option<KeyRange>,
     limit: usize,
-    pub(super) rows_max: Option<u32>,
+    pub(crate) rows_max: Option<u32>,
     rows: Vec<Row>,
     bytes: usize,
     is_finished: bool,
@@ -62,7 +68,7 @@ pub(super) struct Batcher {
 
 impl Batcher {
     /// Rows of a range must come in key order. Without one, the last row of a key wins.
-    pub(super) fn new(range: Option<KeyRange>, limit: usize) -> Self {
+    pub(crate) fn new(range: Option<KeyRange>, limit: usize) -> Self {
         Batcher {
             rest: range,
             limit,
@@ -74,7 +80,7 @@ impl Batcher {
     }
 
     /// Adds a row, or `None` after the last one. Returns a batch if it is full or the last.
-    pub(super) fn push(&mut self, row: Option<Row>) -> Option<Batch> {
+    pub(crate) fn push(&mut self, row: Option<Row>) -> Option<Batch> {
         let Some(row) = row else {
             self.is_finished = true;
             let span = self.rest.take();
@@ -94,7 +100,7 @@ impl Batcher {
     }
 
     /// The next batch of a stream, or `None` after the last one.
-    pub(super) async fn next(
+    pub(crate) async fn next(
         &mut self,
         rows: &mut (impl Stream<Item = tikv::Result<Row>> + Unpin),
     ) -> tikv::Result<Option<Batch>> {

@@ -1,11 +1,12 @@
 //! Counts the rows of a copy, shows them on a terminal, and limits their rate.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::fmt::{self, Display};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::background;
 use crate::failure::warn;
@@ -15,12 +16,13 @@ use crate::output::counted;
 const BURST: Duration = Duration::from_secs(1);
 
 /// Prints as its number of rows.
-pub(super) struct Meter {
+pub(crate) struct Meter {
     bar: ProgressBar,
     /// In bytes per second.
     rate: Option<usize>,
     /// The time until which earlier batches have used the rate.
     used_until: Cell<Instant>,
+    progressed: Cell<Instant>,
     rows: Cell<u64>,
     bytes: Cell<u64>,
     is_visible: bool,
@@ -28,7 +30,7 @@ pub(super) struct Meter {
 
 impl Meter {
     /// The progress is visible only if standard error is a terminal.
-    pub(super) fn new(activity: &'static str, rate: Option<usize>, is_visible: bool) -> Self {
+    pub(crate) fn new(activity: &'static str, rate: Option<usize>, is_visible: bool) -> Self {
         let bar = match is_visible {
             true => ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear),
             false => ProgressBar::hidden(),
@@ -44,6 +46,7 @@ impl Meter {
             bar,
             rate,
             used_until: Cell::new(Instant::now()),
+            progressed: Cell::new(Instant::now()),
             rows: Cell::new(0),
             bytes: Cell::new(0),
             is_visible,
@@ -51,12 +54,12 @@ impl Meter {
     }
 
     /// The size of a batch: `bytes`, or less so that a low rate is even.
-    pub(super) fn batch_bytes(&self, bytes: usize) -> usize {
+    pub(crate) fn batch_bytes(&self, bytes: usize) -> usize {
         self.rate.map_or(bytes, |rate| bytes.min(rate / 4))
     }
 
     /// Waits until the rate allows so many more bytes.
-    pub(super) async fn pace(&self, bytes: usize) {
+    pub(crate) async fn pace(&self, bytes: usize) {
         if let Some(rate) = self.rate {
             let (now, used) = (Instant::now(), self.used_until.get());
             let start = used.max(now.checked_sub(BURST).unwrap_or(now));
@@ -66,7 +69,9 @@ impl Meter {
         }
     }
 
-    pub(super) fn add(&self, rows: usize, bytes: usize) {
+    /// Records progress, also without rows.
+    pub(crate) fn add(&self, rows: usize, bytes: usize) {
+        self.progressed.set(Instant::now());
         self.rows.set(self.rows() + rows as u64);
         self.bytes.set(self.bytes.get() + bytes as u64);
         if self.is_visible {
@@ -78,31 +83,47 @@ impl Meter {
         }
     }
 
-    pub(super) fn rows(&self) -> u64 {
+    pub(crate) fn rows(&self) -> u64 {
         self.rows.get()
     }
 
-    pub(super) fn is_visible(&self) -> bool {
+    pub(crate) fn is_visible(&self) -> bool {
         self.is_visible
     }
 
-    /// The time since the last wait for the rate has ended.
-    pub(super) fn since_pacing(&self) -> Duration {
-        self.used_until.get().elapsed()
+    /// Warns after each `timeout`, or half a minute, without progress, other than waits for the
+    /// rate.
+    pub(crate) async fn warn_of_stalls(&self, timeout: Duration) -> Infallible {
+        // An idle feed has a batch only about every second.
+        let (limit, mut warnings) = (timeout.as_secs().clamp(5, 30), 0);
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            let stalled = self
+                .progressed
+                .get()
+                .max(self.used_until.get())
+                .elapsed()
+                .as_secs();
+            if stalled / limit > std::mem::replace(&mut warnings, stalled / limit) {
+                self.warn(format!(
+                    "no progress for {stalled}s; `tikv stores` checks a cluster"
+                ));
+            }
+        }
     }
 
-    pub(super) fn set_activity(&self, activity: String) {
+    pub(crate) fn set_activity(&self, activity: String) {
         self.show(|bar| bar.set_prefix(activity));
     }
 
     /// Prints a warning above the progress.
-    pub(super) fn warn(&self, message: impl Display + Send + 'static) {
+    pub(crate) fn warn(&self, message: impl Display + Send + 'static) {
         let bar = self.bar.clone();
         background::print(move || bar.suspend(|| warn(message)));
     }
 
     /// Removes the progress from the terminal.
-    pub(super) fn finish(&self) {
+    pub(crate) fn finish(&self) {
         let bar = self.bar.clone();
         background::print(move || bar.finish_and_clear());
         background::flush();

@@ -4,29 +4,31 @@
 //! |---|---|
 //! | `batch` | rows, and their division into batches |
 //! | `text` | keys and large numbers in JSON |
-//! | `format` | the lines of an export file |
-//! | `input`, `destination`, `partial` | reading such a file, writing one, and resuming that |
-//! | `client` | the rows of a cluster, and their differences from a batch |
-//! | `meter` | progress and the rate limit |
-//! | `mirror_state` | the state of a mirror in its target |
-//! | `replicator` | the first copy of a mirror, its feed and its retries |
+//! | `blocking`, `file` | work on threads, and export files |
+//! | `paging`, `client` | reading and writing the rows of a cluster |
+//! | `comparison`, `tally` | their differences from the wanted rows, and the consent to write those |
+//! | `records` | the state of copies in their target |
+//! | `meter`, `warnings` | progress and the rate limit; states that will make a copy fail |
 //! | `export`, `import`, `mirror` | the commands |
+//!
+//! `docs/src/copies.md` states the four rules that all of them keep.
 
 mod batch;
+mod blocking;
 mod client;
-mod destination;
+mod comparison;
 pub(crate) mod export;
-mod format;
+mod file;
 pub(crate) mod import;
-mod input;
 mod meter;
 pub(crate) mod mirror;
-mod mirror_state;
-mod partial;
-mod replicator;
+mod paging;
+mod records;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod text;
+mod warnings;
 
 use std::time::Duration;
 
@@ -34,3 +36,5 @@ use std::time::Duration;
 const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The time for each step after Ctrl-C or a failure: finishing writes, and closing the client.
 const CLEAN_UP_TIME: Duration = Duration::from_secs(4);
+/// The backoff after a step has failed although the client has retried its requests.
+const RETRY_DELAY: Duration = Duration::from_secs(1);

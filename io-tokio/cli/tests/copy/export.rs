@@ -235,12 +235,12 @@ fn a_full_disk_leaves_a_barrier_only_with_rows_to_resume_from() {
 }
 
 #[test]
-fn an_export_that_is_empty_or_unread_warns() {
+fn an_export_warns_if_it_is_empty_and_fails_if_it_is_unread() {
     let site = Site::new();
     site.start("export")
         .ends(0, "warning: the range has no rows");
     let closed = Process::with_output(site.command("export"), Some(super::closed_pipe()));
-    closed.ends(0, "warning: the export is incomplete");
+    closed.ends(1, "the export is incomplete");
     assert_eq!(site.barriers(), [""; 0]);
 }
 

@@ -95,25 +95,24 @@ fn the_longest_key_is_that_of_the_client() {
 }
 
 #[test]
-fn a_pipe_says_how_much_was_written_and_deletes_nothing_beyond_its_end() {
+fn a_pipe_is_checked_before_anything_is_written() {
     let site = Site::new();
-    site.put("user/9", "other");
+    let cut: String = SAMPLE.split_inclusive('\n').take(4).collect();
+    for flags in ["", "--overwrite"] {
+        let before = site.rows("");
+        let import = site
+            .start(&format!("import - {flags} --rate 1000"))
+            .input(&cut);
+        import.ends(1, "standard input, line 5: the file is cut short");
+        assert_eq!(site.rows(""), before);
+        site.put("user/0", "other");
+        site.put("user/1", "other");
+    }
     site.start("import -")
         .input(SAMPLE)
-        .ends(1, "can't be compared with a pipe");
-    let cut: String = SAMPLE.split_inclusive('\n').take(4).collect();
-    let import = site.start("import - --overwrite --rate 1000").input(cut);
-    let import = import.exited();
-    assert!(
-        import
-            .printed("error")
-            .contains("3 rows written, 0 deleted; it can be repeated with `--overwrite`")
-    );
-    import.ends(1, "standard input, line 5: the file is cut short");
-    assert_eq!(
-        site.run("scan --keys-only"),
-        "user/1\nuser/2\nuser/3\nuser/9\n"
-    );
+        .ends(1, "would delete 1 key and replace 1 value");
+    site.start("import - --overwrite").input(SAMPLE).ends(0, "");
+    site.start("import -").input(SAMPLE).ends(0, "");
 }
 
 #[test]
@@ -277,12 +276,8 @@ fn ctrl_c_during_a_write_without_a_response_has_an_unknown_outcome() {
         WRITES.fetch_add(is_write.into(), Relaxed);
         is_write.then_some(tikv_mock::Failure::Delay(super::PATIENCE))
     });
-    // The error of the last line must not hide the writes before it.
-    let import = site
-        .start("import - --rate 1000")
-        .input(SAMPLE.replace("rows", "x"));
-    // Each of the five rows is a batch of its own, and that line follows the last one.
-    let import = import.until(|_| WRITES.load(Relaxed) >= 5);
+    let import = site.start("import -").input(SAMPLE);
+    let import = import.until(|_| WRITES.load(Relaxed) > 0);
     let import = import.interrupt().exited();
     assert!(
         import

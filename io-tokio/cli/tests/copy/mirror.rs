@@ -6,12 +6,12 @@ use tikv_mock::server::GrpcCluster;
 
 use super::{Process, Site};
 
-fn line(target: &Site, flags: &str) -> String {
+pub(super) fn line(target: &Site, flags: &str) -> String {
     format!("mirror --prefix k/ --target {} {flags}", target.pd)
 }
 
 /// Starts a mirror, and waits until the target has the source's rows.
-fn follow(source: &Site, target: &Site, flags: &str) -> Process {
+pub(super) fn follow(source: &Site, target: &Site, flags: &str) -> Process {
     let mirror = source.start(&line(target, flags));
     mirror.until(|it| {
         it.printed("out").contains("following") && source.rows("k/") == target.rows("k/")
@@ -223,6 +223,7 @@ fn a_barrier_that_forgetting_missed_can_be_removed() {
     let line = format!("mirror --target {} --target-keyspace b", site.pd);
     site.run(&format!("{line} --keyspace a --once"));
     site.run(&format!("{line} --keyspace a --forget"));
+    let lost = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     // The name as it is listed, with the keyspace's id, or as the mirror has chosen it.
     for (keyspace, is_listed) in [("", true), ("--keyspace a", true), ("--keyspace a", false)] {
         assert_eq!(site.barriers(), [""; 0]);
@@ -231,8 +232,14 @@ fn a_barrier_that_forgetting_missed_can_be_removed() {
         let name = listed.split_once('@').unwrap().0;
         site.fails(
             &format!("{line} --keyspace b --forget"),
-            &format!("`tikv gc --remove-barrier '{listed}'`"),
+            "do not name the source",
         );
+        site.fails(&format!("{line} --keyspace none --forget"), "none");
+        site.start(&format!(
+            "{line} --pd {} --timeout 2s --forget",
+            lost.local_addr().unwrap()
+        ))
+        .ends(0, &format!("`tikv gc --remove-barrier '{listed}'`"));
         for (status, part) in [(0, ""), (1, "there is no barrier")] {
             let mut remove = site.command(&format!("gc {keyspace} --remove-barrier"));
             remove.arg(if is_listed { &listed } else { name });

@@ -4,6 +4,8 @@ mod bank;
 mod export;
 mod import;
 mod mirror;
+mod safeguards;
+mod unattended;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -171,7 +173,8 @@ fn config(keyspace: Option<&str>) -> tikv::Config {
     config
 }
 
-/// A running command, which is killed when this is dropped. It prints to files, so that it never blocks.
+/// A running command, which is killed when this is dropped. It prints to files, so that it never
+/// blocks.
 struct Process {
     child: Child,
     folder: TempDir,
@@ -193,7 +196,8 @@ impl Process {
         Process { child, folder }
     }
 
-    /// Starts a command whose standard error is full, and perhaps its output. That lasts while the stream is kept.
+    /// Starts a command whose standard error is full, and perhaps its output. That lasts while the
+    /// stream is kept.
     #[cfg(unix)]
     fn blocked(
         mut command: Command,
@@ -241,7 +245,12 @@ impl Process {
 
     #[cfg(unix)]
     fn interrupt(self) -> Self {
-        let line = format!("kill -INT {}", self.child.id());
+        self.signal("INT")
+    }
+
+    #[cfg(unix)]
+    fn signal(self, name: &str) -> Self {
+        let line = format!("kill -{name} {}", self.child.id());
         assert!(
             Command::new("sh")
                 .args(["-c", &line])

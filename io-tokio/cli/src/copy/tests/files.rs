@@ -6,13 +6,14 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use super::row;
 use crate::copy::batch::Row;
-use crate::copy::destination::Destination;
-use crate::copy::format::{FileState, Kind};
-use crate::copy::input::{Input, Limits, read_line};
+use crate::copy::file::destination::Destination;
+use crate::copy::file::format::{FileState, Kind};
+use crate::copy::file::input::{Input, Limits, read_line};
 use crate::failure::Failure;
 
 const SAMPLE: &str = include_str!("../../../tests/copy/samples/v1-transactional.jsonl");
 const RAW_SAMPLE: &str = include_str!("../../../tests/copy/samples/v1-raw.jsonl");
+const BASE64_SAMPLE: &str = include_str!("../../../tests/copy/samples/v2-transactional.jsonl");
 const LIMITS: Limits = Limits {
     kind: Kind::Transactional,
     key_bytes: 20,
@@ -28,7 +29,7 @@ async fn read_as(
     let read = async {
         let batches =
             Input::open("f", Cursor::new(file.into()), has_header)?.batches(limits, 1, None);
-        batches.map_ok(|batch| batch.rows).try_concat().await
+        batches.map_ok(|(batch, _)| batch.rows).try_concat().await
     };
     read.await.map_err(|error: Failure| error.to_string())
 }
@@ -49,7 +50,7 @@ fn header(sample: &str) -> FileState {
 
 #[tokio::test]
 async fn the_samples_are_written_as_they_are() {
-    for sample in [SAMPLE, RAW_SAMPLE] {
+    for sample in [SAMPLE, RAW_SAMPLE, BASE64_SAMPLE] {
         let (mut state, mut text) = (header(sample), Vec::new());
         state.write_header(&mut text).unwrap();
         for row in read(sample).await.unwrap() {
@@ -76,6 +77,12 @@ async fn other_spellings_of_a_file_have_the_same_rows() {
     };
     for file in [
         SAMPLE.trim_end().into(),
+        BASE64_SAMPLE.into(),
+        BASE64_SAMPLE
+            .lines()
+            .map(sorted_fields)
+            .collect::<String>()
+            .into(),
         windows.clone().into_bytes(),
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
@@ -90,7 +97,7 @@ async fn other_spellings_of_a_file_have_the_same_rows() {
 
 #[tokio::test]
 async fn each_cut_and_each_changed_byte_is_an_error_at_its_line() {
-    for sample in [SAMPLE, RAW_SAMPLE] {
+    for sample in [SAMPLE, RAW_SAMPLE, BASE64_SAMPLE] {
         let (bytes, rows) = (sample.trim_end().as_bytes(), read(sample).await);
         for index in 0..bytes.len() {
             let line = 1 + bytes[..index].iter().filter(|byte| **byte == b'\n').count();
@@ -139,8 +146,8 @@ async fn damage_is_named() {
             "line 1: the header is missing; for rows of `tikv scan --json`, pass `--no-header`",
         ),
         (
-            SAMPLE.replace("\"version\":1", "\"version\":2"),
-            "line 1: the file has version 2",
+            SAMPLE.replace("\"version\":1", "\"version\":3"),
+            "line 1: the file has version 3",
         ),
         (
             SAMPLE.replace("\"user0\"", "null"),
@@ -317,5 +324,25 @@ async fn an_export_resumes_wherever_it_was_cut() {
             kept_before = kept;
         }
         assert_eq!(kept_before, 5);
+    }
+}
+
+#[test]
+fn a_partial_file_of_another_version_or_program_is_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    let later = SAMPLE.replace("\"version\":1", "\"version\":9");
+    for (text, part) in [
+        (&*later, "has version 9"),
+        ("my notes\n", "no export"),
+        ("\0\0data", "no export"),
+    ] {
+        for content in [text.into(), gzip(text.as_bytes())] {
+            std::fs::write(folder.path().join("f.partial"), &content).unwrap();
+            super::assert_fails(Destination::open(&folder.path().join("f"), true), part);
+            assert_eq!(
+                std::fs::read(folder.path().join("f.partial")).unwrap(),
+                content
+            );
+        }
     }
 }

@@ -1,255 +1,68 @@
-//! The mirror in virtual time: a workload under the simulator's faults, and the rules of checkpoints.
+//! The rules of mirrors and their checkpoints, in virtual time.
 
-use std::cell::{Cell, RefCell};
-use std::time::Duration;
-
-use clap::Parser;
-use tikv::{KeyRange, KvPair, Timestamp, TransactionClient};
-use tikv_mock::{Cluster, Fault, Faults, Sim, Simulation};
 use tokio::time::{sleep, timeout};
 
-use crate::args::{Args, Command, MirrorArgs};
+use super::*;
 use crate::copy::batch::RESERVED;
-use crate::copy::meter::Meter;
-use crate::copy::mirror_state::{self, Claim, Location, MirrorState, OwnershipLost};
-use crate::copy::replicator::Replicator;
-use crate::failure::{Failure, cause};
+use crate::copy::records::{Location, Record};
+use crate::gc::drop_barrier;
 
 /// A checkpoint of version 1, which all later releases must resume.
 const SAMPLE: &str = include_str!("../../../tests/copy/samples/v1-checkpoint.json");
 
-fn options(flags: &str) -> MirrorArgs {
-    let line = format!("tikv mirror --prefix k/ --target none {flags}");
-    match Args::parse_from(line.split_whitespace()).command {
-        Command::Mirror(options) => *options,
-        other => panic!("{other:?}"),
-    }
-}
-
-fn range() -> KeyRange {
-    KeyRange::prefix("k/")
-}
-
-async fn mirror(
-    source: &TransactionClient,
-    target: &TransactionClient,
-    flags: &str,
-) -> Result<(), Failure> {
-    let options = options(flags);
-    let meter = Meter::new("", options.limit.rate, false);
-    Replicator::new(source, target, &options, &meter)
-        .await?
-        .run()
-        .await
-}
-
-/// The target's rows and checkpoint in one snapshot; `None` before the first copy is complete.
-async fn observe(target: &TransactionClient) -> tikv::Result<Option<(Timestamp, Vec<KvPair>)>> {
-    let snapshot = target.snapshot().await?;
-    let stored = snapshot.get([RESERVED, b"k/"].concat()).await?;
-    let state = stored.map(|it| serde_json::from_slice::<MirrorState>(&it).unwrap());
-    match state.filter(|state| state.copy_from.is_none()) {
-        Some(state) => Ok(Some((
-            state.timestamp(),
-            snapshot.scan(range()).into_vec().await?,
-        ))),
-        None => Ok(None),
-    }
-}
-
-/// Two processes mirror a changing range over old data, and are killed at random. Every snapshot of the target must
-/// equal the source at its checkpoint.
-async fn workload(sim: Sim, is_source_faulty: bool) -> Result<(), Failure> {
-    let healthy = Cluster::builder().keyspace("other").start();
-    healthy.change_data().set_api_v2_lag(Duration::ZERO);
-    let connect = async || -> tikv::Result<_> {
-        let faulty = sim.client().await?.with_timeout(Duration::from_secs(30));
-        Ok(match is_source_faulty {
-            true => (faulty, healthy.client().await?),
-            false => (healthy.client().await?, faulty),
-        })
-    };
-    let (source, target) = connect().await?;
-    let key = |index: u64| format!("k/{index:02}");
-    source
-        .batch_put((0..12).map(|index| (key(index * 2), "new")))
-        .await?;
-    target
-        .batch_put((0..8).map(|index| (key(index * 3), "old")))
-        .await?;
-    let (seen, writes_left) = (RefCell::new(Vec::new()), Cell::new(30));
-    let roles = sim.race(4, async |role| {
-        let mut random = oorandom::Rand64::new(sim.rng(&format!("role {role}")).next_u64().into());
-        while writes_left.get() > 0 {
-            let mut draw = |limit| random.rand_range(0..limit);
-            match role {
-                0 => {
-                    let writes = [(); 4].map(|()| (key(draw(24)), draw(4)));
-                    let written = source.transact(async |txn| {
-                        for (key, value) in &writes {
-                            match value {
-                                0 => txn.delete(key).await?,
-                                1 => txn.put(key, "").await?,
-                                _ => txn.put(key, txn.start_timestamp().to_string()).await?,
-                            }
-                        }
-                        Ok::<_, tikv::Error>(())
-                    });
-                    // Whatever its result, the target must agree with the source.
-                    let _ = written.await;
-                    writes_left.set(writes_left.get() - 1);
-                }
-                1 => {
-                    let observed = observe(&target).await;
-                    seen.borrow_mut().extend(observed.ok().flatten());
-                }
-                _ => {
-                    sleep(Duration::from_millis(draw(6000))).await;
-                    // Both rates divide the first copy into batches. With the lower one, a process falls behind.
-                    let flags = format!("--overwrite --rate {}", [60, 3000][draw(2) as usize]);
-                    let process = mirror(&source, &target, &flags);
-                    if let Ok(ended) = timeout(Duration::from_millis(draw(9000)), process).await {
-                        let failure = ended.unwrap_err();
-                        // Only the checks at its start give up after a temporary error.
-                        let is_expected = cause(&failure).is_some_and(tikv::Error::is_temporary)
-                            || failure.downcast_ref() == Some(&OwnershipLost::TakenOver);
-                        assert!(is_expected, "{failure}");
-                    }
-                }
-            }
-            sleep(Duration::from_millis(draw(1000))).await;
-        }
-    });
-    roles.await;
-    sim.stop_faults().await;
-    mirror(&source, &target, "--overwrite --once").await?;
-    let (_, last) = observe(&target).await?.unwrap();
-    let mut seen = seen.into_inner();
-    seen.push((source.current_timestamp().await?, last));
-    seen.dedup();
-    for (at, rows) in seen {
-        assert_eq!(
-            rows,
-            source.snapshot_at(at).scan(range()).into_vec().await?,
-            "at {at}"
-        );
-    }
-    Ok(())
-}
-
-fn simulation(name: &str) -> Simulation {
-    // These two end a mirror, as they end any program.
-    let faults = Faults::all().without(Fault::Flashback).without(Fault::Gc);
-    Simulation::new(name).runs(12).faults(faults)
-}
-
-#[test]
-fn the_target_is_a_snapshot_of_a_faulty_source() {
-    simulation("the_target_is_a_snapshot_of_a_faulty_source")
-        .run_with_error(async |sim| workload(sim, true).await);
-}
-
-#[test]
-fn a_faulty_target_is_a_snapshot_of_the_source() {
-    simulation("a_faulty_target_is_a_snapshot_of_the_source")
-        .run_with_error(async |sim| workload(sim, false).await);
-}
-
 async fn clusters() -> (Cluster, TransactionClient, Cluster, TransactionClient) {
-    let (source, target) = (
-        Cluster::start(),
-        Cluster::builder().keyspace("other").start(),
-    );
-    source.put("k/1", "1");
-    let clients = (
-        source.client().await.unwrap(),
-        target.client().await.unwrap(),
-    );
-    (source, clients.0, target, clients.1)
+    let ((from, source), (to, target)) = (site(1).await, site(2).await);
+    from.put("k/1", "1");
+    (from, source, to, target)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_claim_continues_only_the_same_mirror() {
-    let (_source, source, _target, target) = clusters().await;
-    let (first, repeated) = (Claim::First { overwrite: false }, Claim::Repeated);
-    let state = |range: KeyRange, client, owner: u64| {
-        MirrorState::new(&range, Location::of(client), owner.into())
-    };
-    let running = mirror_state::claim(&target, &state(range(), &source, 1), first)
-        .await
-        .unwrap();
-    for (new, claim, expected) in [
-        (state(range(), &source, 1), repeated, None),
-        // It began another first copy, so its barrier is not the running mirror's.
-        (state(range(), &source, 2), repeated, Some("was removed")),
-        (
-            state(range(), &target, 2),
-            first,
-            Some("another range or source"),
-        ),
-        (
-            state(KeyRange::prefix("k/a"), &source, 2),
-            first,
-            Some("`--from 'k/' --to 'k0'` of cluster 1"),
-        ),
-        (
-            state(("k/".."z").into(), &source, 2),
-            first,
-            Some("another range or source"),
-        ),
-        (
-            state(KeyRange::prefix("l/"), &source, 2),
-            repeated,
-            Some("was removed"),
-        ),
-        (state(("a".."k/").into(), &source, 2), first, None),
-        (state(range(), &source, 3), first, None),
-    ] {
-        let error = mirror_state::claim(&target, &new, claim)
+    let ((_source, source, _target, target), (_other, other)) = (clusters().await, site(3).await);
+    let later = async {
+        sleep(secs(5)).await;
+        for (source, flags) in [
+            (&other, ""),
+            (&source, "--from k/a --to k/b"),
+            (&source, "--from k/ --to m"),
+        ] {
+            assert_fails(
+                mirror(source, &target, flags).await,
+                "another range or source (the keys `--from 'k/' --to 'k0'` of cluster 1)",
+            );
+        }
+        mirror(&source, &target, "--once --from a --to k/")
             .await
-            .err()
-            .map(|it| it.to_string());
-        let is_expected = error
-            .as_ref()
-            .map(|it| expected.is_some_and(|part| it.contains(part)));
-        assert_eq!(is_expected, expected.map(|_| true), "{new:?}: {error:?}");
-    }
-    let error = mirror_state::advance(&target, &running, &running, &[])
-        .await
-        .unwrap_err();
-    assert_eq!(error.downcast_ref(), Some(&OwnershipLost::TakenOver));
-    let error = mirror_state::claim(&target, &running, repeated)
-        .await
-        .unwrap_err();
-    assert_eq!(error.downcast_ref(), Some(&OwnershipLost::TakenOver));
+            .unwrap();
+        mirror(&source, &target, "--once").await.unwrap();
+    };
+    assert_fails(
+        tokio::join!(mirror(&source, &target, ""), later).0,
+        "taken over",
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_sample_checkpoint_is_resumed_and_a_later_version_refused() {
+async fn the_sample_checkpoint_is_continued_and_a_later_version_refused() {
     let (_source, source, cluster, target) = clusters().await;
-    let key = [RESERVED, b"k/"].concat();
-    let stored: MirrorState = serde_json::from_str(SAMPLE).unwrap();
-    assert_eq!(serde_json::to_string(&stored).unwrap(), SAMPLE.trim_end());
-    cluster.put(&key, SAMPLE);
+    let key = [RESERVED, b"k/"].concat().into();
+    let stored = [Record::parse(&key, SAMPLE.as_bytes())];
+    assert_eq!(stored[0].encode().unwrap(), SAMPLE.trim_end().as_bytes());
     let new = MirrorState::new(&range(), Location::of(&source), 9.into());
-    let resumed = mirror_state::claim(&target, &new, Claim::First { overwrite: false })
-        .await
-        .unwrap();
+    let resumed = ownership::continued(&stored, &new).unwrap().unwrap();
     assert_eq!(resumed.timestamp().as_u64(), 463963668742144001);
     assert_eq!(resumed.barrier_name(), "tikv mirror 463963668480000001");
     assert_eq!(resumed.copy_from, None);
     cluster.put(&key, SAMPLE.replace("\"version\":1", "\"version\":2"));
-    let error = mirror(&source, &target, "--overwrite").await.unwrap_err();
-    assert!(
-        error.to_string().contains("from a later version"),
-        "{error}"
+    assert_fails(
+        mirror(&source, &target, "--overwrite").await,
+        "from a later version",
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_mirror_outlasts_an_outage_until_its_barrier_would_have_expired() {
     let (from, source, to, target) = clusters().await;
-    let target = target.with_timeout(Duration::from_secs(30));
     let minutes = |count: u64| Duration::from_secs(count * 60);
     let operator = async {
         for (value, time) in [("2", minutes(3)), ("3", minutes(30))] {
@@ -279,8 +92,179 @@ async fn two_clusters_do_not_mirror_each_other() {
         .await
         .unwrap_err();
     assert!(error.to_string().contains("replication loop"), "{error}");
-    mirror_state::forget(&target, &range()).await.unwrap();
+    forget(&target, false).await.unwrap();
     mirror(&target, &source, "--once --overwrite")
         .await
         .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn mirrors_that_start_together_in_both_directions_leave_at_most_one() {
+    for delay in (0..400).step_by(25) {
+        let ((from, east), (to, west)) = (site(1).await, site(2).await);
+        for cluster in [&from, &to] {
+            cluster.on_request(|it| {
+                it.store
+                    .map(|_| tikv_mock::Failure::Delay(Duration::from_millis(30)))
+            });
+        }
+        let run = async |source, target, delay| {
+            sleep(Duration::from_millis(delay)).await;
+            let Ok(ended) = timeout(secs(10), mirror(source, target, "")).await else {
+                return true;
+            };
+            assert_fails(ended, "replication loop");
+            assert_eq!(all_rows(target).await, [], "after {delay} ms");
+            false
+        };
+        assert_ne!(
+            tokio::join!(run(&east, &west, 0), run(&west, &east, delay)),
+            (true, true)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ring_is_no_loop_for_keys_that_do_not_pass_all_of_it() {
+    let sites = [site(1).await, site(2).await, site(3).await];
+    let [a, b, c] = sites.each_ref().map(|it| &it.1);
+    mirror(a, b, "--once --from a --to b").await.unwrap();
+    mirror(b, c, "--once --from a --to c").await.unwrap();
+    assert_fails(
+        mirror(c, a, "--once --from a --to c").await,
+        "replication loop",
+    );
+    mirror(c, a, "--once --from b --to c").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_incomplete_copy_stays_so_along_a_chain() {
+    let sites = [site(1).await, site(2).await, site(3).await];
+    let [a, b, c] = sites.each_ref().map(|it| &it.1);
+    fill(a, 20, "1").await.unwrap();
+    assert!(timeout(secs(3), mirror(a, b, "--rate 10")).await.is_err());
+    for flags in ["--once", "--overwrite"] {
+        assert_fails(mirror(b, c, flags).await, "are incomplete");
+        assert_eq!(all_rows(c).await, []);
+    }
+    assert!(timeout(secs(3), mirror(b, c, "")).await.is_err());
+    assert_fails(backup(b).await, "still copying");
+    forget(b, true).await.unwrap();
+    assert_fails(backup(b).await, "only a part");
+    mirror(a, b, "--once --overwrite").await.unwrap();
+    assert_fails(backup(c).await, "still copying");
+    mirror(b, c, "--once").await.unwrap();
+    assert_eq!(backup(c).await.unwrap().lines().count(), 22);
+}
+
+/// Both sources have the same id. The second is as if it was restored from the first one's disks.
+#[tokio::test(start_paused = true)]
+async fn a_source_that_has_lost_history_is_refused() {
+    for (lost, has_barrier, expected) in [
+        ("k/19", true, Some("has lost a change of key k/19")),
+        ("k/00", false, Some("differ at key k/00")),
+        ("none", false, None),
+    ] {
+        let sites = [site(1).await, site(1).await, site(2).await];
+        let [source, restored, target] = sites.each_ref().map(|it| &it.1);
+        fill(source, 20, "1")
+            .await
+            .and(fill(restored, 20, "1").await)
+            .unwrap();
+        restored.delete(lost).await.unwrap();
+        sleep(secs(60)).await;
+        mirror(source, target, "--once").await.unwrap();
+        sleep(secs(60)).await;
+        let (before, state) = (
+            all_rows(target).await,
+            checkpoint(target).await.unwrap().unwrap(),
+        );
+        if has_barrier {
+            restored
+                .gc()
+                .barrier(&state.barrier_name(), state.timestamp(), secs(600))
+                .await
+                .unwrap()
+                .leave();
+        }
+        let ended = mirror(restored, target, "--once --overwrite").await;
+        match expected {
+            Some(part) => {
+                assert_fails(ended, part);
+                assert_eq!(all_rows(target).await, before);
+            }
+            None => ended.unwrap(),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_copies_again_after_its_end_only_if_that_is_safe() {
+    for (was_broken, is_written, flags, refusal) in [
+        (true, false, "", None),
+        (false, false, "--once", None),
+        (false, false, "", Some("with a complete copy")),
+        (true, true, "", Some("written since")),
+        (false, true, "--once", Some("written since")),
+    ] {
+        let (_source, source, cluster, target) = clusters().await;
+        mirror(&source, &target, "--once --overwrite")
+            .await
+            .unwrap();
+        target.put("k/rehearsal", "").await.unwrap();
+        forget(&target, was_broken).await.unwrap();
+        if is_written {
+            target.delete("k/1").await.unwrap();
+        }
+        let (before, flags) = (all_rows(&target).await, format!("--overwrite {flags}"));
+        let run = async || {
+            timeout(secs(9), mirror(&source, &target, &flags))
+                .await
+                .unwrap_or(Ok(()))
+        };
+        if let Some(part) = refusal {
+            assert_fails(run().await, part);
+            assert_eq!(all_rows(&target).await, before);
+            target.delete([RESERVED, b"k/"].concat()).await.unwrap();
+        }
+        run().await.unwrap();
+        assert_eq!(
+            (cluster.get("k/1"), cluster.get("k/rehearsal")),
+            (Some("1".into()), None)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_that_advances_keeps_its_barrier_and_one_that_waits_loses_it() {
+    let (cluster, source, _target, target) = clusters().await;
+    fill(&source, 20, "1").await.unwrap();
+    let operator = async {
+        // The first copy takes 100 s.
+        for _ in 0..150 {
+            sleep(secs(1)).await;
+            assert!(gc_held(&source).await.unwrap().is_some());
+        }
+        cluster.leave_lock("k/locked", secs(100));
+        sleep(secs(40)).await;
+        assert_eq!(gc_held(&source).await, Ok(None));
+        drop_barrier(
+            &source,
+            &checkpoint(&target).await.unwrap().unwrap().barrier_name(),
+        )
+        .await
+        .unwrap();
+        // Without its barrier, it first compares all rows at its rate.
+        sleep(secs(220)).await;
+        assert!(
+            gc_held(&source)
+                .await
+                .unwrap()
+                .is_some_and(|age| age < secs(10))
+        );
+    };
+    tokio::select! {
+        () = operator => {}
+        ended = mirror(&source, &target, "--barrier-ttl 20s --rate 1") => panic!("{ended:?}"),
+    }
 }

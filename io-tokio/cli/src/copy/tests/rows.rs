@@ -8,7 +8,7 @@ use tikv::KeyRange;
 use super::row;
 
 use crate::copy::batch::{Batcher, Row, unix_time};
-use crate::copy::client::{Comparison, Difference};
+use crate::copy::comparison::{Comparison, Difference};
 use crate::copy::meter::Meter;
 
 #[test]

@@ -1,7 +1,7 @@
 //! The lines of an export file: a header, the rows, and a last line with their totals. No I/O.
 //!
-//! This is a stored format, which `docs/src/formats.md` describes. Checksums cover the decoded fields, so they survive
-//! other line ends and other spellings of the same JSON.
+//! This is a stored format, which `docs/src/formats.md` describes. Checksums cover the decoded
+//! fields, so they survive other line ends and other spellings of the same JSON.
 
 use std::io::Write;
 
@@ -9,34 +9,60 @@ use serde::{Deserialize, Serialize};
 use tikv::error::Escaped;
 use tikv::{Key, KeyRange, Timestamp};
 
-use super::batch::Row;
-use super::text::{Bounds, Digits, Text, write_text};
+use crate::copy::batch::Row;
+use crate::copy::text::{
+    Bounds, Digits, Text, is_binary, read_base64, read_text, write_base64, write_text,
+};
 use crate::output::escape_json;
 
 const FORMAT: &str = "tikv-export";
 const VERSION: u64 = 1;
+/// The version of a file whose rows may have `base64` instead of `value`.
+const BASE64_VERSION: u64 = 2;
+/// The first bytes of every file that an export writes.
+pub(crate) const BEGINNING: &[u8] = br#"{"format":"tikv-export","version":"#;
 const CHANGED: &str = "the row was changed: its `crc` does not match";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Transactional,
     Raw,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Header {
-    pub(super) kind: Kind,
+pub(crate) struct Header {
+    pub(crate) kind: Kind,
     #[serde(flatten)]
-    pub(super) bounds: Bounds,
+    pub(crate) bounds: Bounds,
     /// That of the snapshot; for raw data, the time at which the export began.
-    pub(super) timestamp: Digits,
-    pub(super) cluster_id: Digits,
-    pub(super) keyspace_id: Option<u32>,
+    pub(crate) timestamp: Digits,
+    pub(crate) cluster_id: Digits,
+    pub(crate) keyspace_id: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) at: Option<EarlierState>,
+    #[serde(skip)]
+    pub(crate) has_base64: bool,
+}
+
+/// The facts that resuming an export with `--at` needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EarlierState {
+    /// The timestamp at which the export began. Other exports may read the same snapshot.
+    pub(crate) started: Digits,
+    /// The value of `--at`, if that was a time ago.
+    pub(crate) ms_ago: Option<u64>,
 }
 
 impl Header {
-    pub(super) fn timestamp(&self) -> Timestamp {
+    pub(crate) fn barrier_name(&self) -> String {
+        format!(
+            "tikv export {}",
+            self.at.map_or(self.timestamp, |at| at.started).0
+        )
+    }
+
+    pub(crate) fn timestamp(&self) -> Timestamp {
         self.timestamp.0.into()
     }
 
@@ -70,11 +96,12 @@ struct HeaderLine {
 }
 
 /// A row, or the last line.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object")]
 struct Line {
     key: Option<Text>,
     value: Option<Text>,
+    base64: Option<String>,
     expires_at: Option<u64>,
     crc: Option<u32>,
     rows: Option<u64>,
@@ -83,6 +110,9 @@ struct Line {
 
 impl Line {
     fn parse(line: &[u8]) -> Result<Line, String> {
+        if let Some(row) = Line::parse_as_written(line) {
+            return Ok(row);
+        }
         serde_json::from_slice(line).map_err(|error| match signature(line) {
             Some(_) => "this is a second header; import one file at a time".into(),
             None if str::from_utf8(line).is_err() && !error.is_eof() => {
@@ -92,7 +122,41 @@ impl Line {
         })
     }
 
-    fn into_row(self, kind: Kind) -> Result<Row, String> {
+    /// Parses a row that is spelled as [`FileState::write_row`] spells it, which is much faster.
+    fn parse_as_written(line: &[u8]) -> Option<Line> {
+        let (key, rest) = read_text(line.strip_prefix(br#"{"key":""#)?)?;
+        let (value, rest) = match rest.strip_prefix(br#"","base64":""#) {
+            Some(rest) => {
+                let (text, rest) = rest.split_at(memchr::memchr(b'"', rest)?);
+                (read_base64(text)?, rest)
+            }
+            None => read_text(rest.strip_prefix(br#"","value":""#)?)?,
+        };
+        let rest = str::from_utf8(rest.trim_ascii_end())
+            .ok()?
+            .strip_prefix('"')?;
+        let (rest, crc) = rest.strip_suffix('}')?.rsplit_once(',')?;
+        let expires_at = match rest {
+            "" => None,
+            _ => Some(rest.strip_prefix(r#","expires_at":"#)?.parse().ok()?),
+        };
+        Some(Line {
+            key: Some(Text(key.into())),
+            value: Some(Text(value.into())),
+            expires_at,
+            crc: Some(crc.strip_prefix(r#""crc":"#)?.parse().ok()?),
+            ..Line::default()
+        })
+    }
+
+    fn into_row(mut self, kind: Kind) -> Result<Row, String> {
+        if let Some(text) = self.base64 {
+            let value =
+                read_base64(text.as_bytes()).ok_or("`base64` is not Base64 with padding")?;
+            if self.value.replace(Text(value.into())).is_some() {
+                return Err("the row has both `value` and `base64`".into());
+            }
+        }
         let (Some(Text(key)), Some(Text(value))) = (self.key, self.value) else {
             return Err("a row needs the strings `key` and `value`".into());
         };
@@ -108,9 +172,9 @@ impl Line {
     }
 }
 
-/// Reads a line of a file that needs no header. Returns `None` for the first and last line of an export, which a
-/// filter may have kept.
-pub(super) fn read_bare_row(line: &[u8], kind: Kind) -> Result<Option<Row>, String> {
+/// Reads a line of a file that needs no header. Returns `None` for the first and last line of an
+/// export, which a filter may have kept.
+pub(crate) fn read_bare_row(line: &[u8], kind: Kind) -> Result<Option<Row>, String> {
     let line = match Line::parse(line) {
         Ok(line) if line.rows.is_some() && line.key.is_none() => return Ok(None),
         Ok(line) => line,
@@ -130,18 +194,18 @@ pub(super) fn read_bare_row(line: &[u8], kind: Kind) -> Result<Option<Row>, Stri
 
 /// The state of a file after the lines that were read or written so far.
 #[derive(Clone, Debug)]
-pub(super) struct FileState {
-    pub(super) header: Header,
-    pub(super) rows: u64,
-    pub(super) is_complete: bool,
+pub(crate) struct FileState {
+    pub(crate) header: Header,
+    pub(crate) rows: u64,
+    pub(crate) is_complete: bool,
     range: KeyRange,
     last_key: Option<Key>,
     /// The sum of the `crc` of all lines.
-    checksum: u32,
+    pub(crate) checksum: u32,
 }
 
 impl FileState {
-    pub(super) fn new(header: Header) -> Self {
+    pub(crate) fn new(header: Header) -> Self {
         FileState {
             rows: 0,
             is_complete: false,
@@ -153,21 +217,16 @@ impl FileState {
     }
 
     /// The part of the range after the last row.
-    pub(super) fn remaining(&self) -> KeyRange {
+    pub(crate) fn remaining(&self) -> KeyRange {
         match &self.last_key {
             Some(key) => KeyRange::new(key.next(), self.range.end().cloned()),
             None => self.range.clone(),
         }
     }
 
-    pub(super) fn read_header(line: &[u8]) -> Result<Self, String> {
-        match signature(line).map(|signature| signature.version) {
-            Some(VERSION) => {}
-            Some(version) => {
-                return Err(format!(
-                    "the file has version {version}, but this `tikv` reads only version {VERSION}"
-                ));
-            }
+    pub(crate) fn read_header(line: &[u8]) -> Result<Self, String> {
+        match known_version(line)? {
+            Some(_) => {}
             None if Line::parse(line).is_ok() => {
                 return Err(
                     "the header is missing; for rows of `tikv scan --json`, pass `--no-header`"
@@ -180,7 +239,8 @@ impl FileState {
                 );
             }
         }
-        let line: HeaderLine = serde_json::from_slice(line).map_err(|it| json_error(&it))?;
+        let mut line: HeaderLine = serde_json::from_slice(line).map_err(|it| json_error(&it))?;
+        line.header.has_base64 = line.signature.version == BASE64_VERSION;
         let state = FileState::new(line.header);
         match state.checksum == line.crc && !state.range.is_empty() {
             true => Ok(state),
@@ -189,7 +249,7 @@ impl FileState {
     }
 
     /// Reads a line after the header. Returns `None` for the last one.
-    pub(super) fn read(&mut self, line: &[u8]) -> Result<Option<Row>, String> {
+    pub(crate) fn read(&mut self, line: &[u8]) -> Result<Option<Row>, String> {
         if self.is_complete {
             return Err(
                 "the export has ended before this line; remove what follows its last line".into(),
@@ -199,7 +259,7 @@ impl FileState {
         if let Some(rows) = line.rows {
             if rows != self.rows {
                 return Err(format!(
-                    "the export has {rows} rows, but {} come before this line; to import a part, pass `--no-header`",
+                    "the export has {rows} rows, but {} come before this line; to import a part, pass the whole file and `--prefix`",
                     self.rows
                 ));
             } else if line.checksum != Some(self.checksum) {
@@ -220,8 +280,13 @@ impl FileState {
         Ok(Some(row))
     }
 
-    pub(super) fn write_header(&self, out: &mut Vec<u8>) -> std::io::Result<()> {
-        let (format, version) = (FORMAT.into(), VERSION);
+    pub(crate) fn write_header(&self, out: &mut Vec<u8>) -> std::io::Result<()> {
+        let version = if self.header.has_base64 {
+            BASE64_VERSION
+        } else {
+            VERSION
+        };
+        let format = FORMAT.into();
         let line = HeaderLine {
             signature: Signature { format, version },
             header: self.header.clone(),
@@ -230,11 +295,16 @@ impl FileState {
         writeln!(out, "{}", escape_json(&serde_json::to_string(&line)?))
     }
 
-    pub(super) fn write_row(&mut self, out: &mut Vec<u8>, row: &Row) -> std::io::Result<()> {
+    pub(crate) fn write_row(&mut self, out: &mut Vec<u8>, row: &Row) -> std::io::Result<()> {
         out.extend(br#"{"key":""#);
         write_text(out, &row.key);
-        out.extend(br#"","value":""#);
-        write_text(out, &row.value);
+        if self.header.has_base64 && is_binary(&row.value) {
+            out.extend(br#"","base64":""#);
+            write_base64(out, &row.value)?;
+        } else {
+            out.extend(br#"","value":""#);
+            write_text(out, &row.value);
+        }
         out.push(b'"');
         if let Some(at) = row.expires_at {
             write!(out, r#","expires_at":{at}"#)?;
@@ -242,7 +312,7 @@ impl FileState {
         writeln!(out, r#","crc":{}}}"#, self.add(row))
     }
 
-    pub(super) fn write_end(&self, out: &mut Vec<u8>) -> std::io::Result<()> {
+    pub(crate) fn write_end(&self, out: &mut Vec<u8>) -> std::io::Result<()> {
         let (rows, checksum) = (self.rows, self.checksum);
         writeln!(out, r#"{{"rows":{rows},"checksum":{checksum}}}"#)
     }
@@ -253,6 +323,16 @@ impl FileState {
         (self.rows, self.checksum) = (self.rows + 1, self.checksum.wrapping_add(crc));
         self.last_key = Some(row.key.clone());
         crc
+    }
+}
+
+/// The version of a header; `None` for any other line. Fails if it is unknown.
+pub(crate) fn known_version(line: &[u8]) -> Result<Option<u64>, String> {
+    match signature(line).map(|signature| signature.version) {
+        known @ (None | Some(VERSION | BASE64_VERSION)) => Ok(known),
+        Some(version) => Err(format!(
+            "the file has version {version}, but this `tikv` reads only versions {VERSION} and {BASE64_VERSION}"
+        )),
     }
 }
 

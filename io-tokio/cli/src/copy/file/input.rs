@@ -1,44 +1,51 @@
-//! Reads an export file: compressed or not, in UTF-8 or after a byte order mark, with any line ends.
+//! Reads an export file: compressed or not, in UTF-8 or after a byte order mark, with any line
+//! ends.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::read::MultiGzDecoder;
 use futures_util::{Stream, stream};
-use tikv::Error;
+use tikv::{Error, KeyRange};
 
-use super::batch::{Batch, Batcher, RESERVED, Row};
 use super::format::{FileState, Header, Kind, read_bare_row};
+use super::selection::Selection;
+use crate::copy::batch::{Batch, Batcher, RESERVED, Row};
+use crate::copy::blocking;
 use crate::failure::Failure;
+use crate::value_limit::RAW_BYTES_MAX;
 
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+pub(super) const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// More than a header has, and than a row has besides its key and value.
-const SYNTAX_BYTES: usize = 1 << 20;
+pub(super) const SYNTAX_BYTES: usize = 1 << 20;
 /// The longest spelling of one byte: `\u003c`.
 const ESCAPE_BYTES: usize = 6;
 
 /// The rows that a cluster accepts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    pub(super) kind: Kind,
-    pub(super) key_bytes: usize,
+pub(crate) struct Limits {
+    pub(crate) kind: Kind,
+    pub(crate) key_bytes: usize,
     /// The limit of a key together with its value.
-    pub(super) entry_bytes: usize,
-    pub(super) has_ttl: bool,
+    pub(crate) entry_bytes: usize,
+    pub(crate) has_ttl: bool,
 }
 
-pub(super) struct Input {
-    pub(super) name: String,
+pub(crate) struct Input {
+    pub(crate) name: String,
     reader: Box<dyn BufRead + Send>,
     line: Vec<u8>,
     number: u64,
     /// `None` without a header.
     state: Option<FileState>,
+    selection: Selection,
+    /// The cluster's keys that the selected rows describe completely; `None` without a header.
+    pub(crate) range: Option<KeyRange>,
 }
 
 impl Input {
     /// Reads the header, if the file must have one. `name` is for errors.
-    pub(super) fn open(
+    pub(crate) fn open(
         name: &str,
         source: impl Read + Send + 'static,
         has_header: bool,
@@ -49,6 +56,8 @@ impl Input {
             line: Vec::new(),
             number: 0,
             state: None,
+            selection: Selection::default(),
+            range: None,
         };
         if has_header {
             let state = match input.next_line(0) {
@@ -61,48 +70,86 @@ impl Input {
             };
             input.state = Some(state.map_err(|cause| input.error(cause))?);
         }
-        Ok(input)
+        input.select(Selection::default())
     }
 
-    pub(super) fn header(&self) -> Option<&Header> {
+    /// Leaves out the other rows, which are still checked.
+    pub(crate) fn select(mut self, selection: Selection) -> Result<Self, Failure> {
+        if let Some(Header { bounds, .. }) = self.header() {
+            let outside = || {
+                format!(
+                    "{} has only {bounds}; check `--prefix` and `--rename`",
+                    self.name
+                )
+            };
+            self.range = Some(selection.range(&bounds.range()).ok_or_else(outside)?);
+        }
+        Ok(Input { selection, ..self })
+    }
+
+    pub(crate) fn header(&self) -> Option<&Header> {
         self.state.as_ref().map(|state| &state.header)
     }
 
-    /// Reads the rows on a thread, since a pipe may block for ever. The last batch comes only from an intact file.
-    pub(super) fn batches(
-        mut self,
+    /// The batches, each with the checksum of the file up to its end. One is read ahead. The last
+    /// batch comes only from an intact file.
+    pub(crate) fn batches(
+        self,
         limits: Limits,
         batch_bytes: usize,
         batch_rows: Option<u32>,
-    ) -> impl Stream<Item = Result<Batch, Failure>> {
-        let (sender, mut receiver) = tokio::sync::mpsc::channel(2);
-        let mut batcher = Batcher::new(self.header().map(|it| it.bounds.range()), batch_bytes);
+    ) -> impl Stream<Item = Result<(Batch, u32), Failure>> {
+        let mut batcher = Batcher::new(self.range.clone(), batch_bytes);
         batcher.rows_max = batch_rows;
-        std::thread::spawn(move || {
-            loop {
-                let row = self.next_row(limits).map_err(|cause| self.error(cause));
-                if let Some(batch) = row.map(|row| batcher.push(row)).transpose() {
-                    let is_last = batch.as_ref().map_or(true, |batch| batch.is_last);
-                    if sender.blocking_send(batch).is_err() || is_last {
-                        return;
+        let read = move |mut input: Input, mut batcher: Batcher| {
+            blocking::run(move || {
+                loop {
+                    let row = input.next_row(limits).map_err(|cause| input.error(cause))?;
+                    if let Some(batch) = batcher.push(row) {
+                        return Ok((batch, input, batcher));
                     }
                 }
-            }
-        });
-        stream::poll_fn(move |cx| receiver.poll_recv(cx))
+            })
+        };
+        stream::try_unfold(Some(read(self, batcher)), move |reading| async move {
+            let Some(reading) = reading else {
+                return Ok(None);
+            };
+            let (batch, input, batcher) = reading.await?;
+            let checksum = input.state.as_ref().map_or(0, |state| state.checksum);
+            let next = (!batch.is_last).then(|| read(input, batcher));
+            Ok(Some(((batch, checksum), next)))
+        })
     }
 
     fn next_row(&mut self, limits: Limits) -> Result<Option<Row>, String> {
-        while self.next_line(limits.entry_bytes)? {
+        // The cluster need not accept the rows that are left out.
+        let left_out_bytes = if self.selection.is_all() {
+            0
+        } else {
+            RAW_BYTES_MAX
+        };
+        while self.next_line(limits.entry_bytes.max(left_out_bytes))? {
             let row = match &mut self.state {
                 Some(state) => state.read(&self.line)?,
                 None => read_bare_row(&self.line, limits.kind)?,
             };
-            let Some(row) = row.filter(|row| !row.key.starts_with(RESERVED)) else {
+            let row = row.filter(|row| !row.key.starts_with(RESERVED));
+            let select = |row: Row| {
+                Some(Row {
+                    key: self.selection.key(row.key)?,
+                    ..row
+                })
+            };
+            let Some(row) = row.and_then(select) else {
                 continue;
             };
             let (size, limit) = (row.key.len(), limits.key_bytes);
-            if size > limit {
+            if row.key.starts_with(RESERVED) {
+                return Err(
+                    "`--rename` gives the row a key that is reserved for checkpoints".into(),
+                );
+            } else if size > limit {
                 return Err(Error::KeyTooLarge { size, limit }.to_string());
             } else if row.size() > limits.entry_bytes {
                 return Err(too_large(limits.entry_bytes));
@@ -152,7 +199,7 @@ fn decoded(mut source: impl Read + Send + 'static) -> io::Result<Box<dyn BufRead
 }
 
 /// Replaces `line` by the next one. Stops as soon as it is too long for an entry of this size.
-pub(super) fn read_line(
+pub(crate) fn read_line(
     reader: &mut impl BufRead,
     line: &mut Vec<u8>,
     entry_bytes: usize,

@@ -1,0 +1,14 @@
+//! Export files.
+//!
+//! | file | what is there |
+//! |---|---|
+//! | `format` | the lines of a file |
+//! | `source`, `input`, `selection` | its bytes, its rows, and the part of them that is imported |
+//! | `destination`, `partial` | writing a file, and resuming that |
+
+pub(super) mod destination;
+pub(super) mod format;
+pub(super) mod input;
+pub(super) mod partial;
+pub(super) mod selection;
+pub(super) mod source;

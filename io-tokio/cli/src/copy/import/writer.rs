@@ -1,0 +1,180 @@
+//! The writes of an import, and the record that marks its range as incomplete meanwhile.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use tikv::error::Escaped;
+use tikv::{Error, KeyRange};
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep};
+
+use super::pass::Chunk;
+use crate::background::warn;
+use crate::copy::RETRY_DELAY;
+use crate::copy::batch::Row;
+use crate::copy::client::Client;
+use crate::copy::comparison::{Comparison, Difference};
+use crate::copy::records::Record;
+use crate::copy::tally::NoConsent;
+use crate::copy::text::Bounds;
+use crate::failure::{Failure, cause, is_temporary, is_undetermined};
+use crate::key::word;
+
+pub(super) struct Writer {
+    client: Client,
+    /// `None` without a header.
+    range: Option<KeyRange>,
+    overwrite: bool,
+    /// The time for which a write is repeated.
+    timeout: Duration,
+    /// Whether the record was written. The other batches wait for the first one's attempt.
+    is_marked: OnceCell<bool>,
+    written: Cell<u64>,
+    deleted: Cell<u64>,
+    unconfirmed: Cell<u64>,
+}
+
+impl Writer {
+    pub(super) fn new(
+        client: Client,
+        range: Option<KeyRange>,
+        overwrite: bool,
+        timeout: Duration,
+    ) -> Self {
+        Writer {
+            client,
+            range,
+            overwrite,
+            timeout,
+            is_marked: OnceCell::new(),
+            written: Cell::new(0),
+            deleted: Cell::new(0),
+            unconfirmed: Cell::new(0),
+        }
+    }
+
+    /// The rows that were written, and the keys that were deleted.
+    pub(super) fn counts(&self) -> (u64, u64) {
+        (self.written.get(), self.deleted.get())
+    }
+
+    /// Whether the counts are exact. A write that has failed or was dropped may have been applied,
+    /// a raw one also in part.
+    pub(super) fn is_exact(&self) -> bool {
+        self.unconfirmed.get() == 0
+    }
+
+    pub(super) async fn write(&self, chunk: Chunk) -> Result<(), Failure> {
+        self.unconfirmed.update(|count| count + 1);
+        let (mut differences, is_raw) =
+            (chunk.differences, matches!(self.client, Client::Raw { .. }));
+        if is_raw || !chunk.is_all {
+            self.mark().await?;
+        }
+        // Raw data has no batch that fails if a key exists.
+        let mut may_exist = is_raw && !self.overwrite;
+        let (count, deadline) = (differences.len(), Instant::now().checked_add(self.timeout));
+        let puts = loop {
+            if may_exist {
+                differences = self.without_present(differences).await?;
+            }
+            match self.repeat(&differences).await {
+                Err(failure)
+                    if matches!(cause(&failure), Some(Error::KeyExists { .. }))
+                        && deadline.is_none_or(|it| Instant::now() < it) =>
+                {
+                    may_exist = true
+                }
+                written => break written?,
+            }
+        };
+        let deleted = differences.len() - puts;
+        self.unconfirmed.update(|count| count - 1);
+        self.written.update(|it| it + (count - deleted) as u64);
+        self.deleted.update(|it| it + deleted as u64);
+        Ok(())
+    }
+
+    /// Removes the records of this and of earlier imports that the range is incomplete.
+    pub(super) async fn finish(&self) -> Result<(), Failure> {
+        let Some(range) = &self.range else {
+            return Ok(());
+        };
+        for record in self.client.records(range).await? {
+            if record.is_completed_by(range) {
+                self.repeat(&[Difference::Extra(record.key())]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn mark(&self) -> Result<(), Failure> {
+        let Some(range) = self
+            .range
+            .as_ref()
+            .filter(|_| self.is_marked.get() != Some(&true))
+        else {
+            return Ok(());
+        };
+        let record = Record::Incomplete(Bounds::of(range));
+        let row = Row {
+            key: record.key(),
+            value: record.encode()?.into(),
+            expires_at: None,
+        };
+        let mut failure = None;
+        let write = async {
+            failure = self.repeat(&[Difference::Changed(row)]).await.err();
+            failure.is_none()
+        };
+        match self.is_marked.get_or_init(|| write).await {
+            true => Ok(()),
+            false => {
+                Err(failure.unwrap_or_else(|| "the range could not be marked as incomplete".into()))
+            }
+        }
+    }
+
+    /// Writes until that succeeds or the time is over. Writing the same rows twice does no harm.
+    async fn repeat(&self, differences: &[Difference]) -> Result<usize, Failure> {
+        let (started, mut undetermined) = (Instant::now(), None);
+        loop {
+            let failure = match self.client.write(differences, self.overwrite).await {
+                Err(failure) if is_temporary(&failure) => failure,
+                ended => return ended,
+            };
+            if started.elapsed() + RETRY_DELAY >= self.timeout {
+                return Err(undetermined.unwrap_or(failure));
+            }
+            warn(format_args!("retrying after an error: {failure}"));
+            undetermined = undetermined.or(Some(failure).filter(is_undetermined));
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Leaves out the missing rows that the cluster has by now, as after a lost response. Fails if
+    /// it has another value.
+    async fn without_present(
+        &self,
+        differences: Vec<Difference>,
+    ) -> Result<Vec<Difference>, Failure> {
+        let (mut kept, missing): (Vec<_>, Vec<_>) =
+            differences.into_iter().partition(Difference::destroys);
+        let found = self
+            .client
+            .get(missing.iter().map(|it| it.key().clone()).collect());
+        let wanted = missing.iter().filter_map(Difference::wanted).cloned();
+        let mut comparison = Comparison::new(wanted.collect(), found);
+        while let Some(chunk) = comparison.next_chunk().await? {
+            if let Some(other) = chunk.iter().find(|it| it.destroys()) {
+                let key = Escaped::new(word(other.key()));
+                return Err(NoConsent(format!(
+                    "another program has written key {key} during the import"
+                ))
+                .into());
+            }
+            kept.extend(chunk);
+        }
+        Ok(kept)
+    }
+}

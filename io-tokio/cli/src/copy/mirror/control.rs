@@ -1,0 +1,189 @@
+//! The forms of `mirror` that copy nothing: `--status`, `--verify` and `--forget`.
+
+use std::time::Duration;
+
+use humantime::format_duration;
+use serde_json::json;
+use tikv::error::Escaped;
+use tikv::{KeyRange, TransactionClient};
+use tokio::time::timeout;
+
+use super::link::{Link, check_readable, has_history};
+use super::ownership;
+use crate::args::{Args, MirrorArgs};
+use crate::background::warn;
+use crate::copy::records::{self, Ended, Location, MirrorState, Record};
+use crate::failure::{Failure, ignore_closed_pipe, is_temporary, of_target};
+use crate::gc::{barrier_suffix, remove_barrier};
+use crate::lease::age;
+use crate::output::{Output, with_strings};
+
+/// The time for which `--status` waits for the source. A monitor needs its result most when that is
+/// lost.
+const SOURCE_TIME: Duration = Duration::from_secs(5);
+const WRONG_SOURCE: &str = "`--pd` and `--keyspace` do not name the source of this mirror";
+
+/// The state of the mirror of exactly this range, and whether it has ended.
+async fn find(
+    target: &TransactionClient,
+    range: &KeyRange,
+) -> Result<(MirrorState, bool), Failure> {
+    let records = records::current(target, &KeyRange::all())
+        .await
+        .map_err(of_target)?;
+    match records
+        .iter()
+        .find(|it| it.key() == records::checkpoint_key(range))
+    {
+        Some(Record::Mirror(mirror)) if mirror.bounds.range() == *range => {
+            return Ok((mirror.clone(), false));
+        }
+        Some(Record::Ended(Ended { mirror, .. })) if mirror.bounds.range() == *range => {
+            return Ok((mirror.clone(), true));
+        }
+        Some(Record::Unreadable(key)) => return Err(records::unreadable(key)),
+        _ => {}
+    }
+    let others = records::mirrors(&records).take(5);
+    let others: String = others
+        .map(|it| format!("; it has one of {}", Escaped::new(&it.bounds)))
+        .collect();
+    Err(format!("the target has no mirror of exactly this range{others}").into())
+}
+
+fn check_following(state: &MirrorState, has_ended: bool) -> Result<(), &'static str> {
+    match state.copy_from {
+        _ if has_ended => Err("the mirror has ended (`--forget`)"),
+        Some(_) => Err("the first copy is not complete"),
+        None if state.source_incomplete => {
+            Err("an import or mirror has not finished writing the source's range")
+        }
+        None => Ok(()),
+    }
+}
+
+pub(super) fn state_name(state: &MirrorState) -> &'static str {
+    if state.is_complete() {
+        "following"
+    } else {
+        "copying"
+    }
+}
+
+pub(super) async fn status(
+    args: &Args,
+    out: Output,
+    target: &TransactionClient,
+    options: &MirrorArgs,
+) -> Result<(), Failure> {
+    let (state, has_ended) = find(target, &options.range.nonempty_range()?).await?;
+    // Before the wait for the source, which is no lag of the mirror.
+    let mut now = target.current_timestamp().await.map_err(of_target)?;
+    let inspect = async {
+        let source = args.client().await?;
+        if Location::of(&source) != state.source {
+            return Err(WRONG_SOURCE.into());
+        }
+        now = source.current_timestamp().await?;
+        if !has_ended && !has_history(&source, &state).await? {
+            warn("the source has lost the mirror's barrier, so GC may remove its backlog");
+        }
+        Ok(())
+    };
+    let can_continue = match timeout(SOURCE_TIME, inspect).await {
+        Ok(inspected) if !inspected.as_ref().is_err_and(is_temporary) => inspected,
+        _ => {
+            warn("the source does not respond; the lag follows the target's clock");
+            Ok(())
+        }
+    };
+    let (at, lag) = (state.timestamp(), age(state.timestamp(), now));
+    let (name, seconds) = (
+        if has_ended {
+            "ended"
+        } else {
+            state_name(&state)
+        },
+        lag.as_millis() as f64 / 1e3,
+    );
+    let barrier = state.barrier_name() + &barrier_suffix(state.source.keyspace_id);
+    let json = json!({ "state": name, "checkpoint": at.as_u64(), "lag_seconds": seconds, "barrier": barrier });
+    let text = format!("lag {seconds:.1}s, checkpoint {at}, barrier {barrier:?}");
+    ignore_closed_pipe(
+        out.line(name, text, &with_strings(json, &["checkpoint"]))
+            .map_err(Into::into),
+    )?;
+    can_continue?;
+    check_following(&state, has_ended)?;
+    match options
+        .max_lag
+        .filter(|limit| lag > *limit)
+        .map(format_duration)
+    {
+        Some(limit) => Err(format!("the lag of {seconds:.1}s exceeds `--max-lag {limit}`").into()),
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn verify(link: &Link<'_>, out: Output) -> Result<(), Failure> {
+    let (state, has_ended) = find(link.target, &link.range).await?;
+    if Location::of(link.source) != state.source {
+        return Err(WRONG_SOURCE.into());
+    }
+    check_following(&state, has_ended)?;
+    link.check_target().await?;
+    check_readable(link.source, &state).await?;
+    let (tally, rows) = link.compare(&state, |_| false).await?;
+    link.meter.finish();
+    tally.print_verification(
+        out,
+        "at its checkpoint, the target differs from the source",
+        rows,
+    )
+}
+
+/// Ends the mirror, and then removes its barrier. It also works if the source is lost.
+pub(super) async fn forget(
+    args: &Args,
+    out: Output,
+    target: &TransactionClient,
+    options: &MirrorArgs,
+) -> Result<(), Failure> {
+    let (found, _) = find(target, &options.range.nonempty_range()?).await?;
+    let source = match args.client().await {
+        Ok(source) if Location::of(&source) != found.source => {
+            let removal = Record::Mirror(found).removal();
+            return Err(format!(
+                "{WRONG_SOURCE}; if that no longer exists, run {removal} at the target"
+            )
+            .into());
+        }
+        Err(error) if !error.is_temporary() => return Err(error.into()),
+        source => source,
+    };
+    let was_broken = match &source {
+        Ok(source) => match has_history(source, &found).await {
+            Ok(has_barrier) => !has_barrier || !found.is_complete(),
+            Err(failure) => !is_temporary(&failure),
+        },
+        Err(_) => false,
+    };
+    let state = ownership::forget(target, &found, was_broken)
+        .await
+        .map_err(of_target)?;
+    let name = state.barrier_name();
+    // The mirror has ended, so the command does not fail from here on.
+    if let Err(error) = async { remove_barrier(source?, &name).await }.await {
+        let suffix = barrier_suffix(state.source.keyspace_id);
+        warn(format_args!(
+            "the barrier was not removed ({error}); if the source still exists, run `tikv gc --remove-barrier '{name}{suffix}'` there"
+        ));
+    }
+    let (at, is_complete) = (state.timestamp(), state.is_complete());
+    let json = json!({ "checkpoint": at.as_u64(), "complete": is_complete });
+    let text = match is_complete {
+        true => format!("the target has the source's data up to checkpoint {at}"),
+        false => "the target has an incomplete first copy".into(),
+    };
+    Ok(out.line("forgotten", text, &with_strings(json, &["checkpoint"]))?)
+}

@@ -1,0 +1,238 @@
+//! The transactions that start, advance and end a mirror in its target.
+//!
+//! Each checks and writes the key of the checkpoint. That orders the transactions of all processes:
+//! a late commit of an earlier attempt, or one of a replaced mirror, conflicts on it.
+
+use tikv::error::Escaped;
+use tikv::{KeyRange, Snapshot, Transaction, TransactionClient, TransactionOptions};
+
+use crate::copy::batch::Mutation;
+use crate::copy::client::write_in;
+use crate::copy::records::{self, Ended, MirrorState, Record, checkpoint_key, unreadable};
+use crate::copy::text::Digits;
+use crate::failure::Failure;
+
+/// Each claim deletes this key, so that mirrors of overlapping ranges can't start at the same time.
+const CLAIM_LOCK: &[u8] = b"\xfftikv-mirror";
+
+/// The error of a mirror that may no longer write.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum OwnershipLost {
+    #[error("another mirror has taken over this range of the target")]
+    TakenOver,
+    /// No other process uses its barrier.
+    #[error("the checkpoint was removed from the target (`--forget`)")]
+    Forgotten,
+}
+
+/// The stored state, if the process of `own` may still write.
+pub(super) fn owned(
+    stored: Option<Record>,
+    own: &MirrorState,
+) -> Result<MirrorState, OwnershipLost> {
+    match stored {
+        Some(Record::Mirror(stored)) if stored.started == own.started => Some(stored)
+            .filter(|it| it.owner == own.owner)
+            .ok_or(OwnershipLost::TakenOver),
+        _ => Err(OwnershipLost::Forgotten),
+    }
+}
+
+/// The mirror among the records of its range that `new` continues. Fails if there is another.
+pub(crate) fn continued<'a>(
+    records: &'a [Record],
+    new: &MirrorState,
+) -> Result<Option<&'a MirrorState>, Failure> {
+    if let Some(record) = records
+        .iter()
+        .find(|it| matches!(it, Record::Unreadable(_)))
+    {
+        return Err(unreadable(&record.key()));
+    }
+    match records::mirrors(records).next() {
+        Some(stored) if stored.bounds != new.bounds || stored.source != new.source => {
+            let (bounds, id) = (Escaped::new(&stored.bounds), stored.source.cluster_id.0);
+            Err(format!(
+                "the target has a mirror of another range or source ({bounds} of cluster {id}); \
+                 to end it, pass `--forget` with that range and source"
+            )
+            .into())
+        }
+        stored => Ok(stored),
+    }
+}
+
+/// A start that has passed its checks.
+pub(super) struct Claim {
+    pub(super) state: MirrorState,
+    /// The target's records on which the checks have relied.
+    pub(super) records: Vec<Record>,
+}
+
+impl Claim {
+    pub(super) fn is_new(&self) -> bool {
+        records::mirrors(&self.records).next().is_none()
+    }
+
+    /// Makes this process the only writer of the range, and returns the state to continue from.
+    /// Returns `None` if the checks are outdated. It can be repeated after a lost response.
+    pub(super) async fn take(
+        &self,
+        target: &TransactionClient,
+    ) -> Result<Option<MirrorState>, Failure> {
+        let (own, range) = (&self.state, self.state.bounds.range());
+        // A running mirror commits all the time, so an optimistic transaction might never win.
+        let taken = target.transact_with(TransactionOptions::pessimistic(), async |txn| {
+            txn.delete(CLAIM_LOCK).await?;
+            lock(&txn, &range).await?;
+            let records = records::current(target, &range).await?;
+            let mut state = match continued(&records, own)? {
+                Some(stored) if stored.started == own.started => stored.clone(),
+                None if records == self.records => {
+                    for record in self.replaced() {
+                        txn.delete(record.key()).await?;
+                    }
+                    own.clone()
+                }
+                None if !self.is_new() => return Err(OwnershipLost::Forgotten.into()),
+                _ => return Ok(None),
+            };
+            (state.owner, state.barrier) = (own.owner, own.barrier);
+            state.overwrite = state.overwrite.max(own.overwrite);
+            store(&txn, &Record::Mirror(state.clone())).await?;
+            Ok(Some(state))
+        });
+        taken.await
+    }
+
+    /// Restores the records as they were before a new mirror, which has written no data.
+    pub(super) async fn undo(&self, target: &TransactionClient) -> Result<(), Failure> {
+        let range = self.state.bounds.range();
+        let undone = target.transact(async |txn| {
+            if owned(lock(&txn, &range).await?, &self.state).is_ok() {
+                txn.delete(checkpoint_key(&range)).await?;
+                for record in self.replaced() {
+                    store(&txn, record).await?;
+                }
+            }
+            Ok(())
+        });
+        undone.await
+    }
+
+    /// The records whose place the checkpoint of a new mirror takes.
+    fn replaced(&self) -> impl Iterator<Item = &Record> {
+        let range = self.state.bounds.range();
+        let is_replaced =
+            move |it: &&Record| it.is_completed_by(&range) || it.key() == checkpoint_key(&range);
+        self.records.iter().filter(is_replaced)
+    }
+}
+
+/// Writes data together with the next state, unless the stored state is no longer `state`. It can
+/// be repeated after a lost response, since each write of data changes the state.
+pub(super) async fn advance(
+    target: &TransactionClient,
+    state: &MirrorState,
+    next: &MirrorState,
+    mutations: &[Mutation],
+) -> Result<(), Failure> {
+    let advanced = target.transact(async |txn| match owned(lock(&txn, &state.bounds.range()).await?, state)? {
+        stored if stored == *state => {
+            write_in(&txn, mutations).await?;
+            store(&txn, &Record::Mirror(next.clone())).await
+        }
+        stored if stored == *next => Ok(()),
+        _ => Err("the target has lost writes of this mirror; repeat the command to resume from its checkpoint".into()),
+    });
+    advanced.await
+}
+
+/// Ends the mirror that `found` is a state of, unless it has ended. Returns its last state.
+pub(crate) async fn forget(
+    target: &TransactionClient,
+    found: &MirrorState,
+    was_broken: bool,
+) -> Result<MirrorState, Failure> {
+    let range = found.bounds.range();
+    let ended = target.transact_with(TransactionOptions::pessimistic(), async |txn| {
+        let mirror = match lock(&txn, &range).await? {
+            Some(Record::Mirror(mirror)) if mirror.started == found.started => mirror,
+            Some(Record::Ended(ended)) if ended.mirror.started == found.started => {
+                return Ok(ended.mirror);
+            }
+            _ => return Err(OwnershipLost::Forgotten.into()),
+        };
+        txn.delete(checkpoint_key(&range)).await?;
+        let is_partly_written = match mirror.copy_from {
+            Some(_) => !mirror.copied().is_empty(),
+            None => mirror.source_incomplete && !mirror.samples.is_empty(),
+        };
+        if is_partly_written {
+            store(&txn, &Record::Incomplete(mirror.bounds.clone())).await?;
+        }
+        // Without `--overwrite`, a repeated command destroys nothing, so the target needs no
+        // record.
+        if mirror.overwrite != Some(false) {
+            let at = Digits(target.current_timestamp().await?.as_u64());
+            store(
+                &txn,
+                &Record::Ended(Ended {
+                    mirror: mirror.clone(),
+                    at,
+                    was_running: false,
+                    was_broken,
+                }),
+            )
+            .await?;
+        }
+        Ok(mirror)
+    });
+    ended.await
+}
+
+/// Records that this process was running when its mirror was ended.
+pub(super) async fn confirm_end(
+    target: &TransactionClient,
+    own: &MirrorState,
+) -> Result<(), Failure> {
+    let confirmed = target.transact(async |txn| match lock(&txn, &own.bounds.range()).await? {
+        Some(Record::Ended(ended)) if ended.mirror.started == own.started => {
+            store(
+                &txn,
+                &Record::Ended(Ended {
+                    was_running: true,
+                    ..ended
+                }),
+            )
+            .await
+        }
+        _ => Ok(()),
+    });
+    confirmed.await
+}
+
+/// The record of a mirror whose range begins like this one.
+pub(crate) async fn read(snapshot: &Snapshot, range: &KeyRange) -> tikv::Result<Option<Record>> {
+    let key = checkpoint_key(range);
+    Ok(snapshot
+        .get(&key)
+        .await?
+        .map(|value| Record::parse(&key, &value)))
+}
+
+async fn lock(txn: &Transaction, range: &KeyRange) -> Result<Option<Record>, Failure> {
+    let key = checkpoint_key(range);
+    match txn
+        .get_for_update(&key)
+        .await?
+        .map(|value| Record::parse(&key, &value))
+    {
+        Some(Record::Unreadable(key)) => Err(unreadable(&key)),
+        stored => Ok(stored),
+    }
+}
+
+async fn store(txn: &Transaction, record: &Record) -> Result<(), Failure> {
+    Ok(txn.put(record.key(), record.encode()?).await?)
+}

@@ -1,0 +1,382 @@
+//! The work of a mirror: a first copy, and then the change feed.
+//!
+//! After a temporary error it repeats only the step that has failed, so an outage of the target
+//! does not discard the backlog that the feed has read.
+
+use std::cell::{Cell, RefCell};
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use futures_util::future::join;
+use tikv::feed::{ChangeBatch, ChangeFeed};
+use tikv::{Error, KeyRange, Timestamp};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::admission::{admit, check_consent};
+use super::link::{Link, samples};
+use super::ownership::{self, OwnershipLost};
+use crate::args::MirrorArgs;
+use crate::background::note;
+use crate::copy::RETRY_DELAY;
+use crate::copy::batch::{Batch, Batcher, Mutation, RESERVED, ROW_OVERHEAD};
+use crate::copy::client::{Client, rows_of};
+use crate::copy::comparison::{Comparison, Difference};
+use crate::copy::records::{self, IncompleteSource, MirrorState};
+use crate::copy::tally::Tally;
+use crate::copy::text::Digits;
+use crate::failure::{Failure, is_temporary, of_target};
+use crate::lease::Lease;
+use crate::output::counted;
+
+/// Transactions run one after the other, so they are larger than those of an import.
+const COPY_BYTES: usize = 4 << 20;
+/// A mirror that is behind writes up to so many changes at once, since each transaction takes
+/// several round trips.
+const CHANGES_BYTES: usize = 16 << 20;
+/// The wait for a further batch of a backlog, which the feed may have to read from its disk.
+const BACKLOG_WAIT: Duration = Duration::from_millis(10);
+/// A source that was silent for this time may have been replaced. An idle mirror also reads the
+/// source's records this often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A source transaction of any size must fit into this time. The retries of each request have their
+/// own limit.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// With a weight, the backoff budgets apply despite that timeout, and an outage ends the attempt.
+const WRITE_BACKOFF_WEIGHT: NonZeroU32 = NonZeroU32::new(2).unwrap();
+
+pub(crate) struct Replicator<'a> {
+    link: Link<'a>,
+    options: &'a MirrorArgs,
+    /// The source's timestamp at the start of this process, and the local time of that.
+    started: (Timestamp, Instant),
+    /// The last state that is known to be stored; `None` before the claim.
+    state: RefCell<Option<MirrorState>>,
+    /// The writes of this process in the first copy.
+    copied: RefCell<Tally>,
+    /// The time of the last write to the target.
+    progressed: Cell<Instant>,
+}
+
+impl<'a> Replicator<'a> {
+    /// Refuses what can't be mirrored. Writes nothing.
+    pub(crate) async fn new(link: Link<'a>, options: &'a MirrorArgs) -> Result<Self, Failure> {
+        link.check_ends().await?;
+        Ok(Replicator {
+            started: (link.source.current_timestamp().await?, Instant::now()),
+            link,
+            options,
+            state: RefCell::new(None),
+            copied: RefCell::new(Tally::partial()),
+            progressed: Cell::new(Instant::now()),
+        })
+    }
+
+    /// The stored state, and the age of its timestamp.
+    pub(super) fn status(&self) -> Option<(MirrorState, Duration)> {
+        let state = self.state.borrow().clone()?;
+        // It needs neither a response of the source, nor a local clock that agrees with PD's.
+        let now = self.started.0.to_time() + self.started.1.elapsed();
+        let lag = now.duration_since(state.timestamp().to_time());
+        Some((state, lag.unwrap_or_default()))
+    }
+
+    /// The keys that this process has deleted in the first copy.
+    pub(super) fn deleted(&self) -> u64 {
+        self.copied.borrow().deleted
+    }
+
+    /// Runs until an error that is not temporary, or with `--once` until the target has caught up.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let mut state = Box::pin(self.start()).await?;
+        let lease = Lease::new(
+            self.link.source,
+            state.barrier_name(),
+            self.options.barrier_ttl,
+        );
+        let ended = Box::pin(self.replicate(&mut state, &lease)).await;
+        if ended
+            .as_ref()
+            .is_err_and(|it| it.downcast_ref() == Some(&OwnershipLost::Forgotten))
+        {
+            self.state.take();
+            self.retry(async || {
+                ownership::confirm_end(self.link.target, &state)
+                    .await
+                    .map_err(of_target)
+            })
+            .await?;
+            // This process may have set it again after its removal.
+            lease.remove().await;
+        }
+        ended
+    }
+
+    async fn start(&self) -> Result<MirrorState, Failure> {
+        let (link, options) = (&self.link, self.options);
+        let (claim, state) = loop {
+            let (claim, tally) = self
+                .retry(async || admit(link, options, self.started.0).await)
+                .await?;
+            check_consent(options, &claim.state, &tally)?;
+            match self
+                .retry(async || claim.take(link.target).await.map_err(of_target))
+                .await?
+            {
+                Some(state) => break (claim, state),
+                None if self.has_time_left() => sleep(RETRY_DELAY).await,
+                None => return Err("other copies keep starting or ending in this range".into()),
+            }
+        };
+        // Mirrors that start together see each other only now.
+        let checked = self.retry(async || {
+            let upstream = link.check_direction().await?;
+            match claim.is_new() && options.overwrite {
+                true => records::check_complete(&upstream),
+                false => Ok(()),
+            }
+        });
+        if let Err(refusal) = checked.await {
+            if claim.is_new() {
+                self.retry(async || claim.undo(link.target).await.map_err(of_target))
+                    .await?;
+            }
+            return Err(refusal);
+        }
+        if options.overwrite && !claim.is_new() {
+            link.meter.warn("resuming from the checkpoint; `--verify` compares the clusters; to copy again, `--forget` it first");
+        }
+        self.state.replace(Some(state.clone()));
+        Ok(state)
+    }
+
+    async fn replicate(&self, state: &mut MirrorState, lease: &Lease) -> Result<(), Failure> {
+        // The barrier protects the snapshot of the first copy, too.
+        self.retry(async || Ok(lease.resume(state.timestamp()).await?))
+            .await?;
+        let work = async {
+            self.retry(async || self.copy(state, lease).await).await?;
+            self.follow(state, lease).await
+        };
+        lease.during(work).await?;
+        // The next run expects the barrier where this one leaves it.
+        self.advance(state, state.clone(), &[], lease).await?;
+        match state.is_complete() {
+            true => Ok(()),
+            false => Err(IncompleteSource(
+                "an import or mirror has not finished writing the range".into(),
+            )
+            .into()),
+        }
+    }
+
+    /// Completes the first copy. It writes only the differences, so it also replaces earlier data.
+    async fn copy(&self, state: &mut MirrorState, lease: &Lease) -> Result<(), Failure> {
+        let Some(rest) = state.uncopied() else {
+            return Ok(());
+        };
+        let mut traced = state.clone();
+        self.link.check_history(&mut traced).await?;
+        self.link.trace(&mut traced).await?;
+        let mut rows = rows_of(
+            self.link.source.snapshot_at(state.timestamp()),
+            rest.clone(),
+        );
+        let mut batcher = Batcher::new(Some(rest), self.link.meter.batch_bytes(COPY_BYTES));
+        let mut next = batcher.next(&mut rows).await?;
+        while let Some(batch) = next {
+            let (read, written) = join(
+                batcher.next(&mut rows),
+                self.copy_batch(batch, state, &traced, lease),
+            )
+            .await;
+            written?;
+            next = read?;
+        }
+        if state.overwrite == Some(true) {
+            let copied = self.copied.borrow();
+            let (rows, deleted) = (counted(copied.written(), "row"), copied.deleted);
+            note(format!(
+                "the first copy is complete: {rows} written, {deleted} deleted"
+            ));
+        }
+        Ok(())
+    }
+
+    /// `traced` has the origins of the rows.
+    async fn copy_batch(
+        &self,
+        batch: Batch,
+        state: &mut MirrorState,
+        traced: &MirrorState,
+        lease: &Lease,
+    ) -> Result<(), Failure> {
+        let (count, bytes) = (batch.rows.len(), batch.size());
+        self.link.meter.pace(bytes).await;
+        let target = Client::Transactional(self.link.target.clone());
+        let found = target.current_rows(&batch).await.map_err(of_target)?;
+        let end = batch
+            .span
+            .as_ref()
+            .and_then(KeyRange::end)
+            .filter(|_| !batch.is_last);
+        let mut comparison = Comparison::new(batch.rows, found);
+        while let Some(chunk) = comparison.next_chunk().await.map_err(of_target)? {
+            // The target may have changed since the start.
+            let mut copied = self.copied.borrow().clone();
+            copied.add(&chunk);
+            check_consent(self.options, state, &copied)?;
+            let copy_from = match comparison.is_finished() {
+                true => end.cloned(),
+                false => chunk.last().map(|last| last.key().next()),
+            };
+            let mutations: Vec<_> = chunk.iter().map(Difference::mutation).collect();
+            self.advance(
+                state,
+                traced.at(state.timestamp(), copy_from),
+                &mutations,
+                lease,
+            )
+            .await?;
+            self.copied.replace(copied);
+        }
+        self.link.meter.add(count, bytes);
+        Ok(())
+    }
+
+    async fn follow(&self, state: &mut MirrorState, lease: &Lease) -> Result<(), Failure> {
+        let (link, options) = (&self.link, self.options);
+        let is_done = |state: &MirrorState| options.once && state.timestamp() >= self.started.0;
+        if is_done(state) {
+            return Ok(());
+        }
+        let watch = || {
+            options
+                .feed
+                .apply(link.source.watch(link.range.clone()))
+                .after(state.timestamp())
+        };
+        let mut feed = self.retry(async || Ok(watch().await?)).await?;
+        let limit = link
+            .meter
+            .batch_bytes(CHANGES_BYTES.min(options.feed.max_bytes.unwrap_or(usize::MAX)));
+        let mut next_trace = Instant::now();
+        while !is_done(state) {
+            let waiting = Instant::now();
+            let first = self
+                .retry(async || Ok(feed.try_next().await?.ok_or(Error::Closed)?))
+                .await?;
+            if waiting.elapsed() > CHECK_INTERVAL {
+                self.retry(async || link.check_history(&mut state.clone()).await)
+                    .await?;
+            }
+            let (changes, error) = with_backlog(first, &mut feed, limit).await;
+            // Each checkpoint is stored, even without changes, so that the barrier can move.
+            let mut next = state.at(feed.checkpoint(), None);
+            if !changes.is_empty() || state.source_incomplete || Instant::now() >= next_trace {
+                self.retry(async || link.trace(&mut next).await).await?;
+                next_trace = Instant::now() + CHECK_INTERVAL;
+            }
+            let bytes = changes.iter().map(size).sum();
+            link.meter.pace(bytes).await;
+            self.advance(state, next, &changes, lease).await?;
+            link.meter.add(changes.len(), bytes);
+            if let Some(error) = error.filter(|error| !error.is_temporary() && !is_done(state)) {
+                return Err(error.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes data together with the next state.
+    async fn advance(
+        &self,
+        state: &mut MirrorState,
+        mut next: MirrorState,
+        mutations: &[Mutation],
+        lease: &Lease,
+    ) -> Result<(), Failure> {
+        next.samples = samples(&state.samples, mutations);
+        next.barrier = lease.stored().map(|at| Digits(at.as_u64()));
+        let target = self.link.target.with_timeout(WRITE_TIMEOUT);
+        let target = target.with_backoff_weight(WRITE_BACKOFF_WEIGHT);
+        self.retry(async || {
+            ownership::advance(&target, state, &next, mutations)
+                .await
+                .map_err(of_target)
+        })
+        .await?;
+        lease.on_progress(next.timestamp());
+        self.link.meter.add(0, 0);
+        self.progressed.set(Instant::now());
+        self.state.replace(Some(next.clone()));
+        *state = next;
+        Ok(())
+    }
+
+    /// Repeats a step after temporary errors, until the barrier would have expired.
+    async fn retry<T>(
+        &self,
+        mut step: impl AsyncFnMut() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        loop {
+            match Box::pin(step()).await {
+                Err(failure) if is_temporary(&failure) && self.has_time_left() => {
+                    Box::pin(self.back_off(failure)).await?
+                }
+                ended => return ended,
+            }
+        }
+    }
+
+    async fn back_off(&self, failure: Failure) -> Result<(), OwnershipLost> {
+        self.link
+            .meter
+            .warn(format!("retrying after an error: {failure}"));
+        sleep(RETRY_DELAY).await;
+        // A mirror whose source is lost writes nothing, but must notice its end.
+        let own = self.state.borrow().clone();
+        if let Some(own) = own
+            && let Ok(snapshot) = self.link.target.snapshot().await
+            && let Ok(stored) = ownership::read(&snapshot, &self.link.range).await
+        {
+            ownership::owned(stored, &own)?;
+        }
+        Ok(())
+    }
+
+    fn has_time_left(&self) -> bool {
+        self.progressed.get().elapsed() < self.options.barrier_ttl
+    }
+}
+
+/// The changes of a batch, and of those that are ready after it, up to about `limit` bytes. An
+/// error of the feed comes after them.
+async fn with_backlog(
+    mut batch: ChangeBatch,
+    feed: &mut ChangeFeed,
+    limit: usize,
+) -> (Vec<Mutation>, Option<Error>) {
+    let (mut changes, mut bytes, until) = (Vec::new(), 0, Instant::now() + 10 * BACKLOG_WAIT);
+    loop {
+        let new = batch
+            .changes
+            .into_iter()
+            .filter(|it| !it.key.starts_with(RESERVED));
+        changes.extend(
+            new.map(|it| (it.key, it.value))
+                .inspect(|it| bytes += size(it) + ROW_OVERHEAD),
+        );
+        if bytes == 0 || bytes >= limit || Instant::now() >= until {
+            return (changes, None);
+        }
+        match timeout(BACKLOG_WAIT, feed.try_next()).await {
+            Ok(Ok(Some(next))) => batch = next,
+            Ok(Err(error)) => return (changes, Some(error)),
+            Ok(Ok(None)) | Err(_) => return (changes, None),
+        }
+    }
+}
+
+fn size((key, value): &Mutation) -> usize {
+    key.len() + value.as_deref().map_or(0, <[u8]>::len)
+}

@@ -1,0 +1,168 @@
+//! The rules of `export` and `import`, in virtual time.
+
+use std::fs;
+use std::io::{Seek, Write};
+
+use tokio::time::{sleep, timeout};
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn a_time_ago_keeps_its_snapshot_when_the_export_is_resumed() {
+    let ((_cluster, client), folder) = (site(1).await, tempfile::tempdir().unwrap());
+    let (path, flags) = (folder.path().join("f"), "--at 10m --rate 10");
+    fill(&client, 20, "1").await.unwrap();
+    sleep(secs(900)).await;
+    let mistake = client.current_timestamp().await.unwrap();
+    assert!(
+        timeout(secs(3), export(&client, &path, flags))
+            .await
+            .is_err()
+    );
+    sleep(secs(900)).await;
+    for other in [
+        "",
+        "--at 5m",
+        &format!("--at {mistake}"),
+        "--at 10m --base64",
+    ] {
+        assert_fails(export(&client, &path, other).await, "another `--at`");
+    }
+    assert!(export(&client, &path, flags).await.unwrap() < mistake);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_export_keeps_its_barrier_beside_another_of_the_same_snapshot() {
+    let ((_cluster, client), folder) = (site(1).await, tempfile::tempdir().unwrap());
+    fill(&client, 20, "1").await.unwrap();
+    let at = client.current_timestamp().await.unwrap();
+    let run = async |name, rate| {
+        let flags = format!("--at {at} --barrier-ttl 12s --rate {rate}");
+        export(&client, &folder.path().join(name), &flags)
+            .await
+            .unwrap()
+    };
+    tokio::join!(run("slow", 1), async {
+        run("fast", 1000).await;
+        for _ in 0..90 {
+            sleep(secs(1)).await;
+            assert!(gc_held(&client).await.unwrap().is_some());
+        }
+    });
+    sleep(secs(1)).await;
+    assert_eq!(gc_held(&client).await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_export_does_not_resume_on_a_rebuilt_cluster() {
+    let ((_old, old), (_new, new), folder) =
+        (site(1).await, site(1).await, tempfile::tempdir().unwrap());
+    let path = folder.path().join("f");
+    fill(&old, 20, "old").await.unwrap();
+    assert!(
+        timeout(secs(3), export(&old, &path, "--rate 10"))
+            .await
+            .is_err()
+    );
+    export(&new, &path, "").await.unwrap();
+    assert!(!fs::read_to_string(path).unwrap().contains("old"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_appears_during_an_export_is_not_replaced() {
+    let ((_cluster, client), folder) = (site(1).await, tempfile::tempdir().unwrap());
+    let path = folder.path().join("f");
+    fill(&client, 20, "1").await.unwrap();
+    let other = sleep(secs(3)).map(|()| fs::write(&path, "other").unwrap());
+    assert_fails(
+        tokio::join!(export(&client, &path, "--rate 10"), other).0,
+        "its 5 bytes are lost",
+    );
+    assert_eq!(fs::read(path).unwrap(), b"other");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_changes_after_its_check_deletes_nothing() {
+    let (_cluster, client) = site(1).await;
+    fill(&client, 20, "1").await.unwrap();
+    let (before, whole) = (all_rows(&client).await, backup(&client).await.unwrap());
+    let filtered: String = whole
+        .split_inclusive('\n')
+        .filter(|it| !it.contains("k/03"))
+        .collect();
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(filtered.as_bytes())
+        .and_then(|()| file.rewind())
+        .unwrap();
+    let input = (
+        Box::new(Cursor::new(whole)) as Reader,
+        Source::File(file, 0),
+    );
+    assert_fails(
+        import_from(&client, input, "--overwrite --rate 900").await,
+        "has changed since",
+    );
+    assert_eq!(all_rows(&client).await, before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipe_that_does_not_fit_is_imported_only_into_an_empty_range() {
+    let ((_source, source), (_target, target)) = (site(1).await, site(2).await);
+    fill(&source, 9, &"v".repeat(1 << 20)).await.unwrap();
+    let file = backup(&source).await.unwrap();
+    import(&target, &*file, "").await.unwrap();
+    assert!(all_rows(&target).await == all_rows(&source).await);
+    target.put("k/00", "live").await.unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let pipe = |name, limit| {
+        Source::of_pipe(
+            Box::new(Cursor::new(file.clone())),
+            Some((folder.path().join(name), limit)),
+        )
+    };
+    for input in [pipe(".", 0), pipe("missing", 1 << 30)] {
+        assert_fails(
+            import_from(&target, input, "--overwrite").await,
+            "must be checked first",
+        );
+        assert_eq!(target.get("k/00").await, Ok(Some("live".into())));
+    }
+    import_from(&target, pipe(".", 1 << 30), "--overwrite")
+        .await
+        .unwrap();
+    assert!(all_rows(&target).await == all_rows(&source).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_written_during_a_copy_needs_overwrite() {
+    for is_mirror in [false, true] {
+        let ((_source, source), (cluster, target)) = (site(1).await, site(2).await);
+        fill(&source, 20, "1").await.unwrap();
+        let copy = async || match is_mirror {
+            true => mirror(&source, &target, "--once --rate 10").await,
+            false => import(&target, backup(&source).await?, "--rate 10").await,
+        };
+        let application = sleep(secs(3)).map(|()| cluster.put("k/19", "live"));
+        assert!(tokio::join!(copy(), application).0.is_err());
+        assert_fails(copy().await, "would delete 0 keys and replace 1 value");
+        assert_eq!(cluster.get("k/19"), Some("live".into()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_import_outlasts_an_outage_within_its_timeout() {
+    let ((_source, source), (cluster, target)) = (site(1).await, site(2).await);
+    fill(&source, 20, "1").await.unwrap();
+    let file = backup(&source).await.unwrap();
+    let outage = async {
+        sleep(secs(3)).await;
+        cluster
+            .on_request(|it| (it.command == "Prewrite").then_some(tikv_mock::Failure::LoseReply));
+        sleep(secs(300)).await;
+        cluster.on_request(|_| None);
+    };
+    tokio::join!(import(&target, file, "--rate 10 --timeout 10m"), outage)
+        .0
+        .unwrap();
+    assert_eq!(all_rows(&target).await, all_rows(&source).await);
+}
