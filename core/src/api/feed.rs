@@ -133,6 +133,10 @@ impl WatchRange {
     /// earlier, set a [`Gc::barrier`] with its name, and drop that. **Until then, and while a feed
     /// is kept but not read, it holds back GC for the whole cluster.**
     ///
+    /// Each start renews the barrier, so a program that fails and is restarted holds it for ever.
+    /// To limit that, leave this option out, and set and [`leave`](crate::Barrier::leave) a
+    /// [`Gc::barrier`] only after you have saved a new checkpoint.
+    ///
     /// [`Barrier`]: crate::Barrier
     /// [`Gc::barrier`]: crate::Gc::barrier
     pub fn barrier(mut self, name: &str, ttl: Duration) -> Self {

@@ -663,7 +663,8 @@ pub enum TransportError {
         /// A description of the problem.
         message: Arc<str>,
     },
-    /// An interceptor of the caller refused the request, which was not sent.
+    /// An interceptor of the caller refused the request, which was not sent; or the driver refused
+    /// the response to a read as too large.
     Refused(Box<Error>),
     /// The driver has been closed.
     Closed {

@@ -1,7 +1,8 @@
 //! Copies of a bank under transfers keep its total.
 //!
-//! `COPY_SOURCE` and `COPY_TARGET` name the PDs of two empty real clusters to use instead of simulated ones. Each stage
-//! of the mirror then takes `COPY_SECONDS`, in which you can kill stores.
+//! `COPY_SOURCE` and `COPY_TARGET` name the PDs of two empty real clusters to use instead of
+//! simulated ones. Each stage of the mirror then takes `COPY_SECONDS`, in which you can kill
+//! stores. Run one test at a time, each on new clusters.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -26,7 +27,8 @@ fn total(rows: &[KvPair]) -> i64 {
     rows.iter().map(|row| balance(row.value())).sum()
 }
 
-/// Opens the bank, and runs transfers until the returned function is called. An empty account is deleted.
+/// Opens the bank, and runs transfers until the returned function is called. An empty account is
+/// deleted.
 fn transfers(site: &Site) -> impl FnOnce() + '_ {
     site.wait(
         site.client
@@ -121,4 +123,64 @@ fn every_snapshot_of_a_mirror_has_the_total() {
     let verified = target.run(&format!("import --verify {}", source.path("f").display()));
     println!("{snapshots} snapshots of {states} states had the total; {verified}");
     source.run(&format!("{line} --forget"));
+}
+
+/// The steps are those of the book.
+#[test]
+fn a_mirror_catches_up_a_backlog_and_a_deleted_prefix_is_restored() {
+    const MAX_BYTES: usize = 1 << 20;
+    let (source, target) = (
+        Site::from_variable("COPY_SOURCE"),
+        Site::from_variable("COPY_TARGET"),
+    );
+    let stop = transfers(&source);
+    let line = format!(
+        "mirror --prefix bank --max-bytes {MAX_BYTES} --target {}",
+        target.pd
+    );
+    drop(
+        source
+            .start(&line)
+            .until(|it| it.printed("out").contains("following")),
+    );
+    for commit in 0..20 * 8 {
+        let row = |index| {
+            (
+                format!("bank-log/{index:02}/{commit}"),
+                vec![b'v'; MAX_BYTES / 8 / 16],
+            )
+        };
+        source.wait(source.client.batch_put((0..16).map(row)));
+    }
+    source.put("bank-log/last", "");
+    let started = Instant::now();
+    let mirror = source.start(&line).until(|_| {
+        assert_eq!(total(&target.rows("bank/")), TOTAL);
+        !target.rows("bank-log/last").is_empty()
+    });
+    println!(
+        "caught up in {:.1?}; {}",
+        started.elapsed(),
+        source.run(&format!("{line} --status --max-lag 1m"))
+    );
+
+    let (lost, before) = (
+        source.rows("bank-log/03/"),
+        source.wait(source.client.current_timestamp()),
+    );
+    let keys: Vec<_> = lost.iter().map(|row| row.key().to_string()).collect();
+    source.run(&format!("delete {}", keys.join(" ")));
+    let mirror = mirror.until(|_| target.rows("bank-log/03/").is_empty());
+    source.run(&format!(
+        "export --prefix bank --at {before} --output before.jsonl --min-rows 1000"
+    ));
+    print!(
+        "{}",
+        source.run("import before.jsonl --prefix bank-log/03/")
+    );
+    drop(mirror.until(|_| target.rows("bank-log/03/") == lost));
+    stop();
+    for flag in ["--once", "--verify", "--forget"] {
+        print!("{}", source.run(&format!("{line} {flag}")));
+    }
 }

@@ -137,21 +137,12 @@ pub(super) async fn export<F: Future<Output = ()>>(
     })
 }
 
-/// Reads, encodes and writes different batches at the same time.
+/// Reads batches while earlier ones are written.
 struct Pipeline<'a> {
     meter: &'a Meter,
     lease: Option<&'a Lease>,
     min_rows: Option<u64>,
     timeout: Duration,
-}
-
-/// The text of a batch.
-struct Lines {
-    text: Vec<u8>,
-    rows: usize,
-    /// The size of the keys and values.
-    bytes: usize,
-    is_last: bool,
 }
 
 impl Pipeline<'_> {
@@ -164,29 +155,25 @@ impl Pipeline<'_> {
     ) -> Result<(), Failure> {
         let mut batcher =
             Batcher::new(Some(state.remaining()), self.meter.batch_bytes(BATCH_BYTES));
-        // The first queue has room for a page, so that the next one is read meanwhile.
-        let ((read, batches), (encoded, lines)) = (mpsc::channel(6), mpsc::channel(1));
-        let mut written = pin!(self.write(lines, state.header.timestamp(), destination));
-        let read = async move {
+        // The queue has room for a page, so that the next one is read meanwhile.
+        let (queue, batches) = mpsc::channel(6);
+        let mut written = pin!(self.write(batches, state, destination));
+        let read = async {
             while let Some(batch) = batcher.next(&mut rows).await? {
                 self.meter.pace(batch.size()).await;
-                read.send(batch).await?;
+                queue.send(batch).await?;
             }
-            Ok(())
-        };
-        let prepared = async {
-            let (read, encoded) = tokio::join!(biased; read, encode(batches, state, &encoded));
-            encoded.and(read)
+            Ok::<_, Failure>(())
         };
         let failure = tokio::select! {
             biased;
             () = stop => Interrupted.into(),
             ended = &mut written => return ended,
-            Err(failure) = prepared => failure,
+            Err(failure) = read => failure,
             never = self.meter.warn_of_stalls(self.timeout) => match never {},
         };
         // The writer finishes its lines, unless it is blocked.
-        drop(encoded);
+        drop(queue);
         match tokio::time::timeout(Duration::from_secs(1), written).await {
             Ok(Ok(())) => Ok(()),
             _ => Err(failure),
@@ -196,18 +183,14 @@ impl Pipeline<'_> {
     /// Succeeds only after the last batch.
     async fn write(
         &self,
-        mut queue: mpsc::Receiver<Lines>,
-        timestamp: Timestamp,
+        mut queue: mpsc::Receiver<Batch>,
+        mut state: FileState,
         mut destination: Destination,
     ) -> Result<(), Failure> {
-        while let Some(Lines {
-            text,
-            rows,
-            bytes,
-            is_last,
-        }) = queue.recv().await
-        {
-            let (is_first, total) = (self.meter.rows() == 0, self.meter.rows() + rows as u64);
+        let mut text = Vec::new();
+        while let Some(batch) = queue.recv().await {
+            let (rows, bytes, is_last) = (batch.rows.len(), batch.size(), batch.is_last);
+            let (is_first, total) = (state.rows == 0, state.rows + rows as u64);
             if let Some(least) = self.min_rows.filter(|least| is_last && total < *least) {
                 // The next run must read a new snapshot. A stream lacks its last line.
                 destination.start_at(0)?;
@@ -218,56 +201,36 @@ impl Pipeline<'_> {
                 .into());
             }
             let written = blocking::run(move || {
+                encode(&batch, &mut state, &mut text)?;
                 let written = destination.write(&text, is_last);
                 if written.is_err() && is_first {
                     // With nothing to resume, neither the file nor the barrier stays.
                     let _ = destination.start_at(0);
                 }
-                written.map(|()| destination)
+                written.map(|()| (destination, state, text))
             });
-            destination = written.await?;
+            (destination, state, text) = written.await?;
             self.meter.add(rows, bytes);
             if is_last {
                 return Ok(());
             } else if let Some(lease) = self.lease {
-                lease.on_progress(timestamp);
+                lease.on_progress(state.header.timestamp());
             }
         }
         Err(Interrupted.into())
     }
 }
 
-async fn encode(
-    mut batches: mpsc::Receiver<Batch>,
-    mut state: FileState,
-    queue: &mpsc::Sender<Lines>,
-) -> Result<(), Failure> {
-    let mut capacity = 0;
-    while let Some(batch) = batches.recv().await {
-        let (rows, bytes, is_last) = (batch.rows.len(), batch.size(), batch.is_last);
-        let mut text = Vec::with_capacity(capacity);
-        let encoded = blocking::run(move || {
-            if state.rows == 0 {
-                state.write_header(&mut text)?;
-            }
-            for row in &batch.rows {
-                state.write_row(&mut text, row)?;
-            }
-            if is_last {
-                state.write_end(&mut text)?;
-            }
-            Ok((text, state))
-        });
-        (text, state) = encoded.await?;
-        capacity = text.len() + text.len() / 8;
-        queue
-            .send(Lines {
-                text,
-                rows,
-                bytes,
-                is_last,
-            })
-            .await?;
+fn encode(batch: &Batch, state: &mut FileState, text: &mut Vec<u8>) -> io::Result<()> {
+    text.clear();
+    if state.rows == 0 {
+        state.write_header(text)?;
+    }
+    for row in &batch.rows {
+        state.write_row(text, row)?;
+    }
+    if batch.is_last {
+        state.write_end(text)?;
     }
     Ok(())
 }
