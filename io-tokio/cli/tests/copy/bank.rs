@@ -128,7 +128,8 @@ fn every_snapshot_of_a_mirror_has_the_total() {
 /// The steps are those of the book.
 #[test]
 fn a_mirror_catches_up_a_backlog_and_a_deleted_prefix_is_restored() {
-    const MAX_BYTES: usize = 1 << 20;
+    // A transaction of the import must fit.
+    const MAX_BYTES: usize = 2 << 20;
     let (source, target) = (
         Site::from_variable("COPY_SOURCE"),
         Site::from_variable("COPY_TARGET"),
