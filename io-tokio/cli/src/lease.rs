@@ -8,10 +8,10 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::time::Duration;
 
-use tikv::gc::{BarrierInfo, GcStatus};
+use tikv::gc::{Barrier, BarrierInfo, GcStatus};
 use tikv::{Timestamp, TransactionClient};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::background::warn;
 use crate::gc::{drop_barrier, find_barrier};
@@ -20,6 +20,8 @@ use crate::gc::{drop_barrier, find_barrier};
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The longest wait for PD after the work has ended.
 const LAST_REQUEST_TIME: Duration = Duration::from_secs(2);
+/// Less than the restart of a cluster takes.
+const PROGRESS_AGE_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct Lease {
     client: TransactionClient,
@@ -27,9 +29,9 @@ pub(crate) struct Lease {
     ttl: Duration,
     /// The timestamp that PD is known to have.
     stored: Cell<Option<Timestamp>>,
-    /// The timestamp of the progress since the last renewal.
-    pending: Cell<Option<Timestamp>>,
-    has_progressed: Notify,
+    /// The timestamp and the time of the last progress, unless a renewal has followed it.
+    pending: Cell<Option<(Timestamp, Instant)>>,
+    is_due: Notify,
     next_renewal: Cell<Instant>,
 }
 
@@ -42,7 +44,7 @@ impl Lease {
             ttl,
             stored: Cell::new(None),
             pending: Cell::new(None),
-            has_progressed: Notify::new(),
+            is_due: Notify::new(),
             next_renewal: Cell::new(Instant::now()),
         }
     }
@@ -52,11 +54,10 @@ impl Lease {
         // PD keeps it for a third longer than `ttl`, which covers this interval.
         self.next_renewal
             .set(Instant::now() + INTERVAL.min(self.ttl / 4));
-        self.client
-            .gc()
-            .barrier(&self.name, at, self.ttl)
-            .await?
-            .leave();
+        let (gc, name, ttl) = (self.client.gc(), self.name.clone(), self.ttl);
+        // It takes several requests, and `watch` blocks its own task while it prints.
+        let set = tokio::spawn(async move { gc.barrier(&name, at, ttl).await.map(Barrier::leave) });
+        set.await.unwrap_or(Err(tikv::Error::Closed))?;
         self.stored.set(Some(at));
         Ok(())
     }
@@ -89,21 +90,19 @@ impl Lease {
 
     /// Records progress, after which the versions from `at` on are needed.
     pub(crate) fn on_progress(&self, at: Timestamp) {
-        self.pending.set(Some(at));
-        self.has_progressed.notify_one();
+        self.pending.set(Some((at, Instant::now())));
+        if Instant::now() >= self.next_renewal.get() {
+            self.is_due.notify_one();
+        }
     }
 
     /// Runs `work`, and meanwhile renews the barrier after progress. A slow PD does not delay it.
     pub(crate) async fn during<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         let result = loop {
-            let is_due = async {
-                sleep_until(self.next_renewal.get()).await;
-                self.has_progressed.notified().await;
-            };
             tokio::select! {
                 biased;
-                () = is_due => {}
+                () = self.is_due.notified() => {}
                 result = &mut work => break result,
             }
             let mut renewal = pin!(self.renew());
@@ -117,23 +116,25 @@ impl Lease {
                 }
             }
         };
-        if self.pending.get() != self.stored() || self.next_renewal.get() <= Instant::now() {
+        if self.pending.get().map(|(at, _)| at) != self.stored()
+            || self.next_renewal.get() <= Instant::now()
+        {
             let _ = timeout(LAST_REQUEST_TIME, self.renew()).await;
         }
         result
     }
 
+    /// Renews only right after progress. A later request could reach a PD that was restored
+    /// meanwhile, and hide that it has lost the barrier.
     async fn renew(&self) {
-        if let Some(at) = self.pending.take()
+        if let Some((at, progressed)) = self.pending.take()
+            && progressed.elapsed() < PROGRESS_AGE_MAX
             && let Err(error) = self.set(at).await
         {
             warn(format_args!(
                 "can't renew the barrier {:?}: {error}",
                 self.name
             ));
-            if error.is_temporary() {
-                self.on_progress(self.pending.get().unwrap_or(at));
-            }
         }
     }
 

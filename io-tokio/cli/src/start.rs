@@ -10,7 +10,7 @@ use crate::units::duration;
 const FORMS: &str =
     "write a checkpoint, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m";
 /// Seconds and milliseconds since 1970, taken for a timestamp, are before this time.
-const PLAUSIBLE_FROM_MS: u64 = 365 * 24 * 3600 * 1000;
+pub(crate) const PLAUSIBLE_FROM_MS: u64 = 365 * 24 * 3600 * 1000;
 
 /// The point after which changes are printed, or at which a snapshot is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Start {
     /// As [`parse`](Self::parse), for a snapshot. An export prints its time, so a missing zone is
     /// only a warning. A snapshot of 1970 would be an empty backup.
     pub(crate) fn parse_snapshot(text: &str) -> Result<Start, String> {
-        let text = text.trim().trim_matches('"');
+        let text = text.trim().trim_matches('"').trim_start_matches('-');
         if text
             .parse()
             .is_ok_and(|it| Timestamp::from_u64(it).physical_ms() < PLAUSIBLE_FROM_MS)
@@ -107,7 +107,7 @@ mod tests {
         for (text, same) in [
             ("2026-01-31", "2026-01-31T00:00:00Z"),
             ("2026-01-31 09:00", "2026-01-31T09:00:00Z"),
-            ("10m ago", "10m"),
+            ("-10m", "10m ago"),
         ] {
             assert_eq!(
                 Start::parse_snapshot(text).unwrap(),

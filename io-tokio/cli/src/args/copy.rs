@@ -26,7 +26,7 @@ pub(crate) struct ExportArgs {
     #[arg(long)]
     pub(crate) overwrite: bool,
     /// Export an earlier state that GC still has: a timestamp, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m.
-    #[arg(long, value_name = "TIME", value_parser = Start::parse_snapshot)]
+    #[arg(long, value_name = "TIME", value_parser = Start::parse_snapshot, allow_hyphen_values = true)]
     pub(crate) at: Option<Start>,
     /// Fail, and keep an earlier FILE, if the range has fewer rows.
     #[arg(long, value_name = "N")]
@@ -54,12 +54,15 @@ pub(crate) struct ImportArgs {
     /// less time left is ignored.
     #[arg(long, conflicts_with_all = ["overwrite", "dry_run"])]
     pub(crate) verify: bool,
-    /// Read rows of `tikv scan --json`, or a part of an export. They have no range, so no other key is compared or deleted.
+    /// Read rows of `tikv scan --json`, or a part of an export. They have no range, so no other key is compared or deleted, and missing rows are not noticed.
     ///
     /// The rows may be in any order, but each key should occur once. Raw data needs --raw, and the
     /// rows of `scan` have no TTLs. If you edit a row, remove its `crc`.
     #[arg(long)]
     pub(crate) no_header: bool,
+    /// Write only the keys that the cluster lacks, and keep its other data. The application may be running.
+    #[arg(long, conflicts_with_all = ["overwrite", "verify", "check"])]
+    pub(crate) only_missing: bool,
     /// Only check that the file is complete and undamaged, and describe it. Needs no cluster.
     #[arg(long, conflicts_with_all = ["overwrite", "verify", "dry_run", "max_deletes"])]
     pub(crate) check: bool,
@@ -82,6 +85,8 @@ pub(crate) struct MirrorArgs {
     #[command(flatten)]
     pub(crate) range: RangeArgs,
     /// Let the first copy replace the data that the target has in the range, and DELETE the keys that the source lacks.
+    ///
+    /// This option, --max-deletes and --dry-run are only about the first copy. Later deletions of the source are always followed.
     #[arg(long)]
     pub(crate) overwrite: bool,
     /// End when the target has everything that was committed before this command began.
@@ -92,10 +97,13 @@ pub(crate) struct MirrorArgs {
     /// If the source does not respond within --timeout, it is taken as lost, and its barrier stays.
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) forget: bool,
+    /// With --forget, do not contact the source, since it is lost or another cluster has its address.
+    #[arg(long, requires = "forget", conflicts_with_all = ["dry_run", "verify", "status"])]
+    pub(crate) source_lost: bool,
     /// Write nothing. Compare the target with the source at the checkpoint, and fail if they differ. The mirror may be running.
     #[arg(long, conflicts_with_all = ["forget", "dry_run", "status"])]
     pub(crate) verify: bool,
-    /// Write nothing. Print the state and lag of the mirror, and fail unless it is following and can continue.
+    /// Write nothing. Print the state and lag of the mirror, and fail unless it is following. It also fails if the source responds, but lacks its barrier or history.
     #[arg(long, conflicts_with_all = ["forget", "dry_run"])]
     pub(crate) status: bool,
     /// With --status, also fail if the checkpoint is older than this.
@@ -124,8 +132,6 @@ pub(crate) struct GuardArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Fail before the first write if --overwrite would delete more keys.
-    ///
-    /// It does not limit the deletions that a mirror follows after its first copy.
     #[arg(long, value_name = "N")]
     pub(crate) max_deletes: Option<u64>,
 }
@@ -174,6 +180,15 @@ pub(crate) struct TargetArgs {
 }
 
 impl TargetArgs {
+    /// The options that select the target in other commands, each after a space.
+    pub(crate) fn as_options(&self) -> String {
+        let keyspace = self
+            .target_keyspace
+            .as_ref()
+            .map(|name| format!(" --keyspace {name}"));
+        format!(" --pd '{}'{}", self.address, keyspace.unwrap_or_default())
+    }
+
     /// Replaces the connection in the source's configuration.
     pub(super) fn config(&self, mut config: Config) -> Config {
         config.grpc.address_map = self.target_address_map.iter().cloned().collect();

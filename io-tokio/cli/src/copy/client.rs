@@ -5,18 +5,21 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use tikv::stats::Stats;
 use tikv::{Error, Key, KeyRange, KeyspaceCodec, KvPair, RawClient, Snapshot, Transaction};
-use tikv::{TransactionClient, Ttl};
+use tikv::{Timestamp, TransactionClient, Ttl};
 
 use super::batch::{Batch, Mutation, RESERVED, Row, Rows, unix_time};
 use super::comparison::Difference;
 use super::file::format::Kind;
 use super::records::{self, Record};
-use super::{CLEAN_UP_TIME, paging};
+use super::{CLEAN_UP_TIME, WRITE_BACKOFF_WEIGHT, paging};
 use crate::args::Args;
+use crate::background::warn;
 use crate::failure::{Failure, of_raw_write};
 
 /// TiKV has no call that reads the TTLs of several keys.
 const TTL_READS: usize = 256;
+/// The time for a read after another has used up its timeout.
+const PROBE_TIME: Duration = Duration::from_secs(5);
 
 /// The rows of a range in a snapshot.
 pub(crate) fn rows_of(snapshot: Snapshot, range: KeyRange) -> Rows {
@@ -90,6 +93,35 @@ impl Client {
         }
     }
 
+    /// The records about a range, at a timestamp unless the data is raw. Warns and returns `None`
+    /// if they are unavailable although the range is not.
+    pub(crate) async fn available_records(
+        &self,
+        range: &KeyRange,
+        at: Option<Timestamp>,
+    ) -> tikv::Result<Option<Vec<Record>>> {
+        let read = async |client: &Client| match (client, at) {
+            (Client::Transactional(client), Some(at)) => {
+                records::overlapping(range, |keys| client.snapshot_at(at).scan(keys)).await
+            }
+            _ => client.records(range).await,
+        };
+        let mut records = read(self).await;
+        if records.as_ref().is_err_and(Error::is_temporary) {
+            // An outage of the whole cluster may just have ended.
+            let brief = self.with_timeout(PROBE_TIME);
+            brief.is_empty(range.clone()).await?;
+            records = read(&brief).await;
+        }
+        match records {
+            Err(error) if error.is_temporary() => {
+                warn(records::unavailable(error));
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
     pub(crate) fn codec(&self) -> KeyspaceCodec {
         match self {
             Client::Transactional(client) => client.codec(),
@@ -115,6 +147,8 @@ impl Client {
             Client::Raw { client, .. } => client.scan(range),
         };
         scan.keys_only()
+            .page_size(2)
+            .prefetch(1)
             .try_all(async |pair| row(pair).is_none())
             .await
     }
@@ -177,7 +211,10 @@ impl Client {
                     }
                     Ok::<_, Error>(())
                 };
-                client.transact(write).await?;
+                client
+                    .with_backoff_weight(WRITE_BACKOFF_WEIGHT)
+                    .transact(write)
+                    .await?;
                 return Ok(differences.iter().filter_map(Difference::wanted).count());
             }
             Client::Raw { client, .. } => client,

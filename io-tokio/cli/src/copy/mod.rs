@@ -30,6 +30,7 @@ mod tests;
 mod text;
 mod warnings;
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 /// The time after Ctrl-C at which the process exits in any case.
@@ -38,3 +39,6 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 const CLEAN_UP_TIME: Duration = Duration::from_secs(4);
 /// The backoff after a step has failed although the client has retried its requests.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// With a weight, the backoff budgets apply despite a long timeout. So an outage ends an attempt to
+/// write, and its cause is printed.
+const WRITE_BACKOFF_WEIGHT: NonZeroU32 = NonZeroU32::new(2).unwrap();

@@ -8,6 +8,9 @@ use tikv::{Error, Key, KeyRange, KvPair, Scan};
 
 /// The rows of a request after the first response that was too large.
 const SMALL_PAGE_ROWS: u32 = 16;
+/// Small pages double up to so many rows, while they have fewer than so many bytes.
+const GROWN_PAGE_ROWS: usize = 128;
+const GROWING_PAGE_BYTES: usize = 1 << 20;
 /// The most rows of a page that the library sizes. Pages stay small for so many rows, which
 /// includes those that were too large. So a store does not build that response again.
 const FULL_PAGE_ROWS: usize = 4096;
@@ -17,29 +20,62 @@ pub(crate) fn scan(
     range: KeyRange,
     open: impl Fn(KeyRange) -> Scan + Clone,
 ) -> impl Stream<Item = tikv::Result<Vec<KvPair>>> {
-    let start = (open(range).prefetch(0), None, 0);
-    stream::try_unfold(start, move |(mut scan, mut limit, mut rows)| {
+    let start = (open(range).prefetch(0), PageLimit::default());
+    stream::try_unfold(start, move |(mut scan, mut limit)| {
         let open = open.clone();
         async move {
-            if limit.is_some() && rows >= FULL_PAGE_ROWS {
-                (scan, limit) = (open(scan.remaining()).prefetch(0), None);
-            }
             loop {
-                match scan.next_page().await {
+                let (before, read) = (limit.rows, scan.next_page().await);
+                let page = match read.map(|page| page.map(|it| it.into_vec())) {
                     Ok(None) => return Ok(None),
                     Ok(Some(page)) => {
-                        rows += page.len();
-                        return Ok(Some((page.into_vec(), (scan, limit, rows))));
+                        limit.on_page(
+                            page.len(),
+                            page.iter()
+                                .map(|it| it.key().len() + it.value().len())
+                                .sum(),
+                        );
+                        Some(page)
                     }
                     Err(error) => {
-                        let fewer = fewer_rows(limit, error)?;
-                        scan = open(scan.remaining()).prefetch(0).page_size(fewer);
-                        (limit, rows) = (Some(fewer), 0);
+                        (limit.rows, limit.read) = (Some(fewer_rows(before, error)?), 0);
+                        None
                     }
+                };
+                if limit.rows != before {
+                    scan = open(scan.remaining()).prefetch(0);
+                    if let Some(rows) = limit.rows {
+                        scan = scan.page_size(rows);
+                    }
+                }
+                if let Some(page) = page {
+                    return Ok(Some((page, (scan, limit))));
                 }
             }
         }
     })
+}
+
+#[derive(Default)]
+struct PageLimit {
+    /// `None` while the library sizes the pages.
+    rows: Option<u32>,
+    /// The rows since the last response that was too large.
+    read: usize,
+    /// The rows of the longest page so far. Pages do not grow beyond it, which keeps `--page-size`.
+    longest: usize,
+}
+
+impl PageLimit {
+    fn on_page(&mut self, rows: usize, bytes: usize) {
+        (self.read, self.longest) = (self.read + rows, self.longest.max(rows));
+        let most = self.longest.min(GROWN_PAGE_ROWS) as u32;
+        self.rows = match self.rows {
+            Some(_) if self.read >= FULL_PAGE_ROWS => None,
+            Some(rows) if bytes < GROWING_PAGE_BYTES => Some(most.clamp(rows, 2 * rows)),
+            same => same,
+        };
+    }
 }
 
 /// The rows of the keys that exist, in pages.
@@ -69,4 +105,30 @@ fn fewer_rows(limit: Option<u32>, error: Error) -> tikv::Result<u32> {
     Some(fewer)
         .filter(|rows| is_too_large && *rows > 0)
         .ok_or(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_pages_grow_only_with_small_rows_and_within_the_page_size() {
+        for (longest, row_bytes, expected) in
+            [(4096, 100, 35), (4096, 500_000, 256), (16, 100, 256)]
+        {
+            let (mut limit, mut pages) = (
+                PageLimit {
+                    rows: Some(SMALL_PAGE_ROWS),
+                    read: 0,
+                    longest,
+                },
+                0,
+            );
+            while let Some(rows) = limit.rows.map(|it| it as usize) {
+                limit.on_page(rows, rows * row_bytes);
+                pages += 1;
+            }
+            assert_eq!(pages, expected, "{longest}, {row_bytes}");
+        }
+    }
 }

@@ -61,9 +61,9 @@ pub(crate) struct MirrorState {
     checkpoint: Digits,
     /// The key at which the first copy continues; `None` once it is complete.
     pub(crate) copy_from: Option<Text>,
-    /// Whether any process of the mirror had `--overwrite`; `None` if that is unknown.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) overwrite: Option<bool>,
+    /// Whether it is known that no process of the mirror had `--overwrite`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) without_overwrite: bool,
     /// A timestamp that the source's barrier has reached, by default `started`; zero if the source
     /// need not have a barrier.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -77,6 +77,9 @@ pub(crate) struct MirrorState {
     /// Whether the source was itself an incomplete copy at the checkpoint.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) source_incomplete: bool,
+    /// The time of the source's data at the checkpoint, if mirrors write it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) source_as_of: Option<Digits>,
 }
 
 impl MirrorState {
@@ -91,7 +94,8 @@ impl MirrorState {
             owner: now,
             checkpoint: now,
             copy_from: Some(Text(range.start().clone())),
-            overwrite: None,
+            without_overwrite: false,
+            source_as_of: None,
             barrier: None,
             samples: Vec::new(),
             origins: Vec::new(),
@@ -101,6 +105,15 @@ impl MirrorState {
 
     pub(crate) fn timestamp(&self) -> Timestamp {
         self.checkpoint.0.into()
+    }
+
+    /// The time of the data, which is earlier than the checkpoint in a chain of mirrors.
+    pub(crate) fn as_of(&self) -> Timestamp {
+        self.source_as_of
+            .unwrap_or(self.checkpoint)
+            .0
+            .min(self.checkpoint.0)
+            .into()
     }
 
     pub(crate) fn at(&self, timestamp: Timestamp, copy_from: Option<Key>) -> Self {
@@ -138,10 +151,8 @@ pub(crate) struct Ended {
     pub(crate) mirror: MirrorState,
     /// The target's timestamp of the end.
     pub(crate) at: Digits,
-    /// Whether a process was running then, which a service manager may restart at once.
-    pub(crate) was_running: bool,
-    /// Whether it was incomplete or could not continue, so that the operator wants a new copy.
-    pub(crate) was_broken: bool,
+    /// False if a process was still running, or if the target may be the only good copy.
+    pub(crate) may_copy_again: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,17 +206,9 @@ impl Record {
     pub(crate) fn key(&self) -> Key {
         let range = self.range();
         match self {
-            Record::Mirror(_) | Record::Ended(_) => checkpoint_key(&range),
-            Record::Incomplete(_) => {
-                let [from, to] = [range.start(), &range.wire_end()].map(|key| crc32fast::hash(key));
-                [
-                    RESERVED,
-                    b"\xff",
-                    format!("incomplete/{from:08x}{to:08x}").as_bytes(),
-                ]
-                .concat()
-                .into()
-            }
+            Record::Mirror(_) => checkpoint_key(&range),
+            Record::Ended(_) => ended_key(&range),
+            Record::Incomplete(_) => hashed_key("incomplete", &range),
             Record::Unreadable(key) => key.clone(),
         }
     }
@@ -223,14 +226,25 @@ impl Record {
         matches!(self, Record::Incomplete(_)) && self.range().intersect(range) == self.range()
     }
 
-    /// The command with which an operator removes this record.
-    pub(crate) fn removal(&self) -> String {
-        format!("`tikv delete {}`", quoted(&self.key()))
+    /// The command with which an operator removes this record. `options` select its cluster.
+    pub(crate) fn removal(&self, options: &str) -> String {
+        format!("`tikv delete{options} {}`", quoted(&self.key()))
     }
 }
 
 pub(crate) fn checkpoint_key(range: &KeyRange) -> Key {
     [RESERVED, range.start()].concat().into()
+}
+
+pub(crate) fn ended_key(range: &KeyRange) -> Key {
+    hashed_key("ended", range)
+}
+
+/// The ranges of these records may overlap, so both bounds identify them.
+fn hashed_key(kind: &str, range: &KeyRange) -> Key {
+    let [from, to] = [range.start(), &range.wire_end()].map(|key| crc32fast::hash(key));
+    let name = format!("{kind}/{from:08x}{to:08x}");
+    [RESERVED, b"\xff", name.as_bytes()].concat().into()
 }
 
 pub(crate) fn unreadable(key: &Key) -> Failure {
@@ -260,6 +274,14 @@ pub(crate) async fn current(
     overlapping(range, |keys| snapshot.scan(keys)).await
 }
 
+/// The warning of a command that goes on without the records. They are in the last region, whose
+/// loss must not prevent the rescue of other ranges.
+pub(crate) fn unavailable(error: impl std::fmt::Display) -> String {
+    format!(
+        "can't read the records of copies in the cluster's last region, so an incomplete copy is not noticed: {error}"
+    )
+}
+
 /// The checkpoints among records.
 pub(crate) fn mirrors(records: &[Record]) -> impl Iterator<Item = &MirrorState> {
     records.iter().filter_map(|record| match record {
@@ -277,8 +299,8 @@ pub(crate) fn check_complete(records: &[Record]) -> Result<(), Failure> {
             }
             Record::Incomplete(_) => format!(
                 "an import or mirror has written only a part of them; finish that copy, or accept \
-                 them as they are with {}",
-                record.removal()
+                 them as they are with {} and the same `--pd`, `--keyspace` and `--raw`",
+                record.removal("")
             ),
             _ => continue,
         };

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use humantime::format_rfc3339_seconds;
 use serde_json::{Value, json};
-use tikv::Key;
 use tikv::error::Escaped;
+use tikv::{Key, Timestamp};
 
 use super::batch::unix_time;
 use super::comparison::Difference;
@@ -93,19 +94,19 @@ impl Tally {
         out: Output,
         sides: &str,
         rows: u64,
+        as_of: Option<Timestamp>,
     ) -> Result<(), Failure> {
         self.print_first(out)?;
         if !self.is_empty() {
             let keys = counted(self.written() + self.deleted, "key");
             return Err(format!("{sides} at {keys}").into());
         }
-        let text = format!("{}, no differences", counted(rows, "row"));
-        print(
-            out,
-            "verified",
-            &text,
-            &json!({ "rows": rows, "differences": 0 }),
-        )
+        let mut text = format!("{}, no differences", counted(rows, "row"));
+        let mut json = json!({ "rows": rows, "differences": 0 });
+        if let Some(time) = as_of.map(|it| format_rfc3339_seconds(it.to_time())) {
+            (text, json["as_of"]) = (format!("{text} as of {time}"), time.to_string().into());
+        }
+        print(out, "verified", &text, &json)
     }
 
     pub(crate) fn print_first(&self, out: Output) -> Result<(), Failure> {

@@ -82,13 +82,13 @@ pub(crate) async fn of_feeds(client: &TransactionClient) {
 pub(crate) fn of_source_records(records: &[Record], now: Timestamp) {
     for record in records {
         match record {
-            Record::Mirror(state) if age(state.timestamp(), now) > LAG_MAX => {
-                let lag = Duration::from_secs(age(state.timestamp(), now).as_secs());
+            Record::Mirror(state) if age(state.as_of(), now) > LAG_MAX => {
+                let lag = Duration::from_secs(age(state.as_of(), now).as_secs());
                 warn(format_args!(
                     "{} come from a mirror that is {} behind: they are as of {}",
                     Escaped::new(&state.bounds),
                     format_duration(lag),
-                    format_rfc3339_seconds(state.timestamp().to_time()),
+                    format_rfc3339_seconds(state.as_of().to_time()),
                 ));
             }
             Record::Unreadable(key) => warn(records::unreadable(key)),

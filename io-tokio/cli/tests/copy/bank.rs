@@ -128,7 +128,6 @@ fn every_snapshot_of_a_mirror_has_the_total() {
 /// The steps are those of the book.
 #[test]
 fn a_mirror_catches_up_a_backlog_and_a_deleted_prefix_is_restored() {
-    // A transaction of the import must fit.
     const MAX_BYTES: usize = 2 << 20;
     let (source, target) = (
         Site::from_variable("COPY_SOURCE"),
@@ -148,10 +147,10 @@ fn a_mirror_catches_up_a_backlog_and_a_deleted_prefix_is_restored() {
         let row = |index| {
             (
                 format!("bank-log/{index:02}/{commit}"),
-                vec![b'v'; MAX_BYTES / 8 / 16],
+                vec![b'v'; MAX_BYTES / 8 / 64],
             )
         };
-        source.wait(source.client.batch_put((0..16).map(row)));
+        source.wait(source.client.batch_put((0..64).map(row)));
     }
     source.put("bank-log/last", "");
     let started = Instant::now();
@@ -177,7 +176,7 @@ fn a_mirror_catches_up_a_backlog_and_a_deleted_prefix_is_restored() {
     ));
     print!(
         "{}",
-        source.run("import before.jsonl --prefix bank-log/03/")
+        source.run("import before.jsonl --prefix bank-log/03/ --only-missing")
     );
     drop(mirror.until(|_| target.rows("bank-log/03/") == lost));
     stop();

@@ -110,6 +110,11 @@ fn a_deleted_prefix_is_restored_from_an_earlier_state() {
             1,
             "both name keys of the file",
         ),
+        (
+            "import f --rename k/typo=k/ --overwrite",
+            1,
+            "no key of the file matches",
+        ),
         ("import f --rename k/=", 2, "NEW is missing"),
         ("import f --rename k/", 2, "OLD=NEW"),
         (r"import f --rename k/=\xfftikv-mirror/", 1, "reserved"),
@@ -118,7 +123,7 @@ fn a_deleted_prefix_is_restored_from_an_earlier_state() {
     }
     assert!(
         site.run("import --check f --pd none")
-            .starts_with("checked  30 rows in a complete export of the keys")
+            .starts_with("checked  30 rows to import, from a complete export of the keys")
     );
     assert_eq!(site.barriers(), [""; 0]);
 }
@@ -138,7 +143,11 @@ fn a_monitor_finds_a_mirror_that_differs_or_has_stopped() {
         (&printed["state"], &printed["barrier"]),
         (&"following".into(), &source.barriers().remove(0).into())
     );
-    assert_eq!(source.run(&verify), "verified  3 rows, no differences\n");
+    assert!(
+        source
+            .run(&verify)
+            .starts_with("verified  3 rows, no differences as of 20")
+    );
     target.put("k/rehearsal", "");
     drop(running.until(|_| true));
     source.put("k/later", "");
@@ -152,7 +161,7 @@ fn a_monitor_finds_a_mirror_that_differs_or_has_stopped() {
     target
         .start("export --prefix k/")
         .ends(0, "a mirror that is 1day ");
-    source.run(&line(&target, "--status"));
+    source.fails(&line(&target, "--status"), "barrier has expired");
     source.collect_garbage();
     source.fails(&line(&target, "--status"), "GC has removed the backlog");
     source

@@ -20,15 +20,21 @@ fn a_service_that_was_ended_does_not_start_again() {
     service.ends(1, "the checkpoint was removed");
     source.run(&line(&target, "--forget"));
     let again = line(&target, "--overwrite --once");
-    source.fails(&again, r"`tikv delete '\xfftikv-mirror/k/'`");
+    let key = r"\xfftikv-mirror/\xffended/6c019dcae109903f";
+    source.fails(
+        &again,
+        &format!("`tikv delete --pd '{}' '{key}'`", target.pd),
+    );
     assert!(
         source
             .fails(&line(&target, "--status"), "has ended")
             .starts_with("ended  ")
     );
     assert_eq!(source.barriers(), [""; 0]);
-    target.run(r"delete \xfftikv-mirror/k/");
+    target.run(&format!("delete {key}"));
     source.run(&again);
+    source.run(&line(&target, "--forget --source-lost --pd none"));
+    source.fails(&again, "its source was lost");
 }
 
 #[test]

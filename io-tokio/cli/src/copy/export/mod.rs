@@ -22,14 +22,14 @@ use super::file::format::{FileState, Kind};
 use super::meter::Meter;
 use super::{STOP_GRACE, blocking, warnings};
 use crate::args::{Args, ExportArgs};
-use crate::background::{note, warn};
+use crate::background::{self, note, warn};
 use crate::failure::{Failure, Interrupted};
 use crate::lease::Lease;
 use crate::output::{Output, counted, with_strings};
 use crate::signal::{hangup, stop_signal};
 
 const BATCH_BYTES: usize = 1 << 20;
-const EMPTY_RANGE_HINT: &str = "check it, `--keyspace` and `--raw`";
+const EMPTY_RANGE_HINT: &str = "check it, `--at`, `--keyspace` and `--raw`";
 
 pub(crate) async fn run(args: &Args, out: Output, options: &ExportArgs) -> Result<(), Failure> {
     let kind = if args.raw {
@@ -63,6 +63,7 @@ impl Exported {
         if self.rows == 0 {
             warn(format_args!("the range has no rows; {EMPTY_RANGE_HINT}"));
         }
+        background::flush();
         let as_of = format_rfc3339_seconds(self.as_of.to_time()).to_string();
         let text = format!("{} as of {as_of}", counted(self.rows, "row"));
         let json = json!({ "rows": self.rows, "timestamp": self.timestamp.as_u64() });

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use futures_util::TryStreamExt;
 use humantime::format_rfc3339_seconds;
 use tikv::error::Escaped;
 use tikv::gc::GcStatus;
@@ -9,14 +10,14 @@ use tikv::{Error, Timestamp};
 
 use crate::args::ExportArgs;
 use crate::background::{note, warn};
-use crate::copy::client::Client;
+use crate::copy::client::{Client, rows_of};
 use crate::copy::file::destination::Destination;
-use crate::copy::file::format::{EarlierState, FileState, Header, Kind};
+use crate::copy::file::format::{EarlierState, FileState, Header, Kind, row_crc};
 use crate::copy::text::{Bounds, Digits};
 use crate::copy::{records, warnings};
 use crate::failure::Failure;
 use crate::lease::Lease;
-use crate::start::Start;
+use crate::start::{PLAUSIBLE_FROM_MS, Start};
 
 pub(super) struct Started {
     pub(super) state: FileState,
@@ -55,20 +56,24 @@ pub(super) async fn start(
         }
         let (at, lease) = (state.header.timestamp(), lease_of(&state.header));
         let gc = lease.as_ref().zip(status.as_ref());
+        let has_barrier = gc.is_none_or(|(lease, status)| lease.live_in(status).is_some());
+        // A nightly job must not finish the snapshot of the night before. But with a fixed time,
+        // starting again would read the same snapshot, and renew its barrier.
+        let may_be_old = options.at == Some(Start::At(at));
         let obstacle = if gc.is_some_and(|(_, status)| status.safe_point > at) {
             Some("GC has passed it")
-        } else if options.at == Some(Start::At(at)) {
-            // Starting again would read the same snapshot, and renew its barrier.
-            None
-        } else if destination
-            .partial()
-            .is_some_and(|it| it.idle_time() > options.barrier_ttl)
+        } else if !may_be_old
+            && destination
+                .partial()
+                .is_some_and(|it| it.idle_time() > options.barrier_ttl)
         {
-            // Otherwise a nightly job would finish the snapshot of the night before.
             Some("its last progress was more than `--barrier-ttl` ago")
-        } else if gc.is_some_and(|(lease, status)| lease.live_in(status).is_none()) {
-            // A cluster that was restored lacks the barrier, and may lack the snapshot.
+        } else if !may_be_old && !has_barrier {
             Some("its barrier has expired or is gone")
+        } else if gc.is_some_and(|(_, status)| at > status.now)
+            || !has_same_rows(client, &state, has_barrier).await?
+        {
+            Some("the cluster no longer has those rows")
         } else {
             None
         };
@@ -97,16 +102,18 @@ pub(super) async fn start(
     let (as_of, lease) = (check_data(client, &header).await?, lease_of(&header));
     destination.start_at(0)?;
     if let Some(lease) = &lease {
-        lease
-            .set(header.timestamp())
-            .await
-            .map_err(|error| match error {
-                Error::SnapshotTooOld {
-                    start_ts,
-                    safe_point,
-                } => too_old(start_ts, safe_point),
-                other => other.into(),
-            })?;
+        let set = match options.at {
+            // Earlier runs may have held GC at this very time.
+            Some(Start::At(at)) => lease.resume(at).await,
+            _ => lease.set(header.timestamp()).await,
+        };
+        set.map_err(|error| match error {
+            Error::SnapshotTooOld {
+                start_ts,
+                safe_point,
+            } => too_old(start_ts, safe_point),
+            other => other.into(),
+        })?;
     }
     if let Some(abandoned) = abandoned {
         abandoned.remove().await;
@@ -116,6 +123,22 @@ pub(super) async fn start(
         lease,
         as_of,
     })
+}
+
+/// Whether the snapshot has the rows of a partial file, which it may lack after a restore of the
+/// cluster's disks. Then PD usually lacks the barrier, too; otherwise only the last row is read.
+async fn has_same_rows(
+    client: &Client,
+    state: &FileState,
+    has_barrier: bool,
+) -> tikv::Result<bool> {
+    let Client::Transactional(client) = client else {
+        return Ok(true);
+    };
+    let (range, expected) = state.digest(has_barrier);
+    let rows = rows_of(client.snapshot_at(state.header.timestamp()), range);
+    let sum = rows.try_fold(0, async |sum, row| Ok(row_crc(&row).wrapping_add(sum)));
+    Ok(sum.await? == expected)
 }
 
 /// The header of an export that begins now, and the state of GC unless the data is raw.
@@ -185,6 +208,8 @@ fn check_time(at: Timestamp, status: &GcStatus) -> Result<(), Failure> {
         return Err(format!("`--at` is in the future: the cluster's time is {now}").into());
     } else if at < status.safe_point {
         return Err(too_old(at, status.safe_point));
+    } else if at.physical_ms() < PLAUSIBLE_FROM_MS {
+        return Err("`--at` is in 1970 or before".into());
     }
     Ok(())
 }
@@ -199,12 +224,10 @@ fn too_old(at: Timestamp, safe_point: Timestamp) -> Failure {
 /// Refuses data that is itself an incomplete copy. Returns its time.
 async fn check_data(client: &Client, header: &Header) -> Result<Timestamp, Failure> {
     let (range, at) = (header.bounds.range(), header.timestamp());
-    let records = match client {
-        Client::Transactional(client) => {
-            records::overlapping(&range, |keys| client.snapshot_at(at).scan(keys)).await?
-        }
-        Client::Raw { .. } => client.records(&range).await?,
-    };
+    let records = client
+        .available_records(&range, Some(at))
+        .await?
+        .unwrap_or_default();
     records::check_complete(&records).inspect_err(|_| {
         if header.at.is_some() {
             note("a copy was incomplete at that time; choose an `--at` before or after it".into());
@@ -212,6 +235,6 @@ async fn check_data(client: &Client, header: &Header) -> Result<Timestamp, Failu
     })?;
     warnings::of_source_records(&records, at);
     Ok(records::mirrors(&records)
-        .map(|state| state.timestamp())
+        .map(|state| state.as_of())
         .fold(at, Ord::min))
 }

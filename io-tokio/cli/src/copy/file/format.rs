@@ -200,6 +200,7 @@ pub(crate) struct FileState {
     pub(crate) is_complete: bool,
     range: KeyRange,
     last_key: Option<Key>,
+    last_crc: u32,
     /// The sum of the `crc` of all lines.
     pub(crate) checksum: u32,
 }
@@ -211,6 +212,7 @@ impl FileState {
             is_complete: false,
             range: header.bounds.range(),
             last_key: None,
+            last_crc: 0,
             checksum: header.crc(),
             header,
         }
@@ -221,6 +223,18 @@ impl FileState {
         match &self.last_key {
             Some(key) => KeyRange::new(key.next(), self.range.end().cloned()),
             None => self.range.clone(),
+        }
+    }
+
+    /// The range of the rows so far, or of only the last one; and the sum of their `crc`.
+    pub(crate) fn digest(&self, only_last: bool) -> (KeyRange, u32) {
+        let end = Some(self.remaining().start().clone());
+        match self.last_key.as_ref().filter(|_| only_last) {
+            Some(key) => (KeyRange::new(key, end), self.last_crc),
+            None => (
+                KeyRange::new(self.range.start(), end),
+                self.checksum.wrapping_sub(self.header.crc()),
+            ),
         }
     }
 
@@ -235,7 +249,7 @@ impl FileState {
             }
             None => {
                 return Err(
-                    "this is not the header of a file of `tikv export`, or it is damaged".into(),
+                    "this is not the header of a file of `tikv export`, or it is damaged or not on one line (`jq -c`)".into(),
                 );
             }
         }
@@ -321,7 +335,7 @@ impl FileState {
     fn add(&mut self, row: &Row) -> u32 {
         let crc = row_crc(row);
         (self.rows, self.checksum) = (self.rows + 1, self.checksum.wrapping_add(crc));
-        self.last_key = Some(row.key.clone());
+        (self.last_key, self.last_crc) = (Some(row.key.clone()), crc);
         crc
     }
 }
@@ -341,7 +355,7 @@ fn signature(line: &[u8]) -> Option<Signature> {
     signature.filter(|signature| signature.format == FORMAT)
 }
 
-fn row_crc(row: &Row) -> u32 {
+pub(crate) fn row_crc(row: &Row) -> u32 {
     crc(&[&row.key, &row.value, decimal(row.expires_at).as_bytes()])
 }
 

@@ -39,6 +39,7 @@ pub(crate) struct Input {
     /// `None` without a header.
     state: Option<FileState>,
     selection: Selection,
+    has_selected_row: bool,
     /// The cluster's keys that the selected rows describe completely; `None` without a header.
     pub(crate) range: Option<KeyRange>,
 }
@@ -58,6 +59,7 @@ impl Input {
             state: None,
             selection: Selection::default(),
             range: None,
+            has_selected_row: false,
         };
         if has_header {
             let state = match input.next_line(0) {
@@ -158,11 +160,16 @@ impl Input {
                     "the row has a TTL, and the cluster has no `storage.enable-ttl`".into(),
                 );
             }
+            self.has_selected_row = true;
             return Ok(Some(row));
         }
         match &self.state {
             Some(state) if !state.is_complete => {
                 Err("the file is cut short: the last line, with the checksum, is missing".into())
+            }
+            // With `--overwrite`, a mistyped prefix would only delete.
+            _ if !self.has_selected_row && !self.selection.is_all() => {
+                Err("no key of the file matches `--prefix` or OLD of `--rename`".into())
             }
             _ => Ok(None),
         }

@@ -2,6 +2,7 @@
 //!
 //! An import has two passes over its input. The first checks it, and counts what it would destroy.
 
+mod guard;
 mod pass;
 mod writer;
 
@@ -15,9 +16,10 @@ use serde_json::json;
 use tikv::KeyRange;
 use tikv::error::Escaped;
 
+use self::guard::Guard;
 use self::pass::{BATCH_BYTES, Chunk, Pass, Stop};
-use self::writer::Writer;
-use super::batch::unix_time;
+use self::writer::{Existing, Writer};
+use super::batch::{Row, unix_time};
 use super::client::Client;
 use super::comparison::{Difference, EXPIRY_TOLERANCE};
 use super::file::format::Kind;
@@ -25,8 +27,7 @@ use super::file::input::{Input, Limits};
 use super::file::selection::Selection;
 use super::file::source::{Reader, Source};
 use super::meter::Meter;
-use super::tally::{Consent, Tally};
-use super::text::Bounds;
+use super::tally::Consent;
 use super::{STOP_GRACE, records, warnings};
 use crate::args::{Args, ImportArgs};
 use crate::background::{note, warn};
@@ -47,6 +48,16 @@ pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Resul
         (Some(Kind::Raw), _) | (None, true) => Kind::Raw,
         (_, false) => Kind::Transactional,
     };
+    if let Some((header, prefix)) = input
+        .header()
+        .zip(options.prefix.as_ref().map(KeyRange::prefix))
+        && header.bounds.range().intersect(&prefix) != prefix
+    {
+        warn(format_args!(
+            "the file covers only a part of `--prefix`: {}",
+            header.bounds
+        ));
+    }
     if options.check {
         return check(input, kind, args, out).await;
     }
@@ -98,9 +109,16 @@ async fn check(input: Input, kind: Kind, args: &Args, out: Output) -> Result<(),
         has_ttl: true,
     };
     let (header, meter) = (input.header().cloned(), Meter::new("checking", None, true));
+    let mut largest = 0;
     let mut batches = pin!(input.batches(limits, BATCH_BYTES, None));
     while let Some((batch, _)) = batches.try_next().await.inspect_err(|_| meter.finish())? {
         meter.add(batch.rows.len(), batch.size());
+        largest = batch.rows.iter().map(Row::size).fold(largest, Ord::max);
+    }
+    if kind == Kind::Transactional && largest > args.config().txn.max_entry_bytes {
+        meter.warn(format!(
+            "importing the largest row needs `--max-value-bytes {largest}`"
+        ));
     }
     meter.finish();
     let Some(header) = header else {
@@ -115,7 +133,7 @@ async fn check(input: Input, kind: Kind, args: &Args, out: Output) -> Result<(),
         format_rfc3339_seconds(at.to_time()),
         if kind == Kind::Raw { "raw " } else { "" },
     );
-    let text = format!("{meter} in a complete {raw}export of {bounds} at {time}");
+    let text = format!("{meter} to import, from a complete {raw}export of {bounds} at {time}");
     Ok(out.line("checked", text, &with_strings(json, &["timestamp"]))?)
 }
 
@@ -137,7 +155,7 @@ pub(super) fn limits(client: &Client, kind: Kind, args: &Args) -> Limits {
 
 pub(super) struct Importer<'a> {
     pub(super) client: Client,
-    /// That of the calls after the first ones.
+    /// The timeout of the passes' calls. The reads before them have the shorter one of `client`.
     pub(super) timeout: Duration,
     pub(super) limits: Limits,
     pub(super) options: &'a ImportArgs,
@@ -181,42 +199,49 @@ fn counts(written: u64, deleted: u64) -> String {
 impl Importer<'_> {
     pub(super) async fn import(&self, input: Input, source: Source) -> Result<Imported, Failure> {
         let (name, range) = (input.name.clone(), input.range.clone());
-        let (mut consent, is_empty) = (self.consent(), self.inspect(&range).await?);
+        let (has_records, is_empty) = (
+            self.read_records(&range).await?,
+            self.is_empty(&range).await?,
+        );
+        let mut guard = self.guard(&range);
+        let may_be_refused =
+            !is_empty && !self.options.only_missing && !guard.consent().is_unlimited();
         // The rows of an interrupted import are no obstacle, since they equal the file's.
-        let first = self.pass("checking", !is_empty && !consent.is_unlimited(), None);
+        let first = self.pass("checking", may_be_refused, None);
         let (tally, checked) = first.tally(input, |_| true).await;
         let replay = match (checked, source.replay()) {
             (_, Ok(replay)) if replay.overflow.is_some() && self.stop.peek().is_none() => replay,
             (checked, replay) => checked.and(replay)?,
         };
-        match &replay.overflow {
-            None => check_consent(consent, &tally, &range)?,
-            Some(overflow) if range.is_some() && !is_empty => {
-                return Err(format!(
+        guard.check(&tally)?;
+        if let Some(overflow) = &replay.overflow {
+            guard = guard.for_unchecked(is_empty).ok_or_else(|| {
+                format!(
                     "{overflow}, and must be checked first since its range holds data; import a \
                      file, or change `--spill-dir` or `--spill-max-bytes`"
                 )
-                .into());
-            }
-            Some(overflow) => {
-                // Rows may be missing from unchecked input, so it must not delete.
-                consent.overwrite &= range.is_none();
-                check_consent(consent, &tally, &range)?;
-                warn(format_args!(
-                    "{overflow}, so it is checked while it is written"
-                ));
-            }
+            })?;
+            warn(format_args!(
+                "{overflow}, so it is checked while it is written"
+            ));
         }
-        let is_checked = replay.overflow.is_none();
         let input = open(&name, replay.reader, self.options)?;
         let client = self.client.with_timeout(self.timeout);
         let may_have_rows =
             !is_empty || !client.is_empty(range.clone().unwrap_or_default()).await?;
         let second = self.pass("importing", may_have_rows, Some(first.into_checksums()));
-        let writer = Writer::new(client, range.clone(), consent.overwrite, self.timeout);
-        // In checked rows without a header, a changed key is one that occurs again.
-        consent.overwrite |= is_checked && range.is_none();
-        self.write(input, second, writer, consent).await
+        let existing = match guard.consent().overwrite {
+            true => Existing::Replace,
+            false if self.options.only_missing => Existing::Keep,
+            false => Existing::Fail,
+        };
+        let writer = Writer::new(
+            client,
+            range.filter(|_| has_records),
+            existing,
+            self.timeout,
+        );
+        self.write(input, second, writer, guard).await
     }
 
     async fn write(
@@ -224,13 +249,11 @@ impl Importer<'_> {
         input: Input,
         pass: Pass<'_>,
         writer: Writer,
-        consent: Consent,
+        guard: Guard,
     ) -> Result<Imported, Failure> {
-        let (range, tally) = (input.range.clone(), RefCell::new(Tally::partial()));
+        let guard = RefCell::new(guard);
         let write = async |chunk: Chunk| {
-            // The cluster may have changed since the check.
-            tally.borrow_mut().add(&chunk.differences);
-            check_consent(consent, &tally.borrow(), &range)?;
+            guard.borrow_mut().admit(&chunk.differences)?;
             writer.write(chunk).await
         };
         let mut ended = async {
@@ -258,11 +281,12 @@ impl Importer<'_> {
 
     async fn dry_run(&self, input: Input, out: Output) -> Result<(), Failure> {
         let range = input.range.clone();
-        let pass = self.pass("checking", !self.inspect(&range).await?, None);
+        self.read_records(&range).await?;
+        let pass = self.pass("checking", !self.is_empty(&range).await?, None);
         let (tally, ended) = pass.tally(input, |_| true).await;
         ended?;
         tally.print_dry_run(out)?;
-        check_consent(self.consent(), &tally, &range)
+        self.guard(&range).check(&tally)
     }
 
     async fn verify(&self, input: Input, out: Output) -> Result<(), Failure> {
@@ -271,32 +295,35 @@ impl Importer<'_> {
             _ => true,
         };
         // A cluster that can't be reached fails within the shorter timeout.
-        self.client
-            .is_empty(input.range.clone().unwrap_or_default())
-            .await?;
+        self.is_empty(&input.range).await?;
         let pass = self.pass("verifying", true, None);
         match pass.tally(input, counts).await {
             (tally, Ok(())) => tally.print_verification(
                 out,
                 "the cluster differs from the file",
                 pass.meter.rows(),
+                None,
             ),
             (tally, failed) => tally.print_first(out).and(failed),
         }
     }
 
-    /// Warns if a mirror writes the range. Returns whether it is known to be empty.
-    async fn inspect(&self, range: &Option<KeyRange>) -> tikv::Result<bool> {
+    /// Warns if a mirror writes the range. Returns whether the records are available.
+    async fn read_records(&self, range: &Option<KeyRange>) -> tikv::Result<bool> {
         let records = self
             .client
-            .records(&range.clone().unwrap_or_default())
+            .available_records(&range.clone().unwrap_or_default(), None)
             .await?;
-        if let Some(mirror) = records::mirrors(&records).next() {
+        if let Some(mirror) = records::mirrors(records.as_deref().unwrap_or_default()).next() {
             warn(format_args!(
                 "a mirror writes {}; rows that are imported there make them differ from its source",
                 Escaped::new(&mirror.bounds)
             ));
         }
+        Ok(records.is_some())
+    }
+
+    async fn is_empty(&self, range: &Option<KeyRange>) -> tikv::Result<bool> {
         match range {
             Some(range) => self.client.is_empty(range.clone()).await,
             None => Ok(false),
@@ -315,6 +342,7 @@ impl Importer<'_> {
             client: may_have_rows.then(|| self.client.with_timeout(self.timeout)),
             uses_cluster: may_have_rows || checksums.is_some(),
             checksums: RefCell::new(checksums.unwrap_or_default()),
+            only_missing: self.options.only_missing,
             limits: self.limits,
             page_size: self.options.limit.page_size,
             timeout: self.timeout,
@@ -322,20 +350,11 @@ impl Importer<'_> {
         }
     }
 
-    fn consent(&self) -> Consent {
-        Consent {
+    fn guard(&self, range: &Option<KeyRange>) -> Guard {
+        let consent = Consent {
             overwrite: self.options.overwrite,
             max_deletes: self.options.guard.max_deletes,
-        }
-    }
-}
-
-fn check_consent(consent: Consent, tally: &Tally, range: &Option<KeyRange>) -> Result<(), Failure> {
-    consent.check(tally, |key| {
-        let effect = match range.as_ref().map(Bounds::of).map(Escaped::new) {
-            Some(bounds) => format!("{bounds}, and deletes those that the file lacks"),
-            None => "the values of the file's keys".into(),
         };
-        format!("the cluster holds other data, such as key {key}; `--overwrite` replaces {effect}")
-    })
+        Guard::new(consent, range.clone())
+    }
 }

@@ -30,6 +30,8 @@ pub(super) struct Pass<'a> {
     pub(super) uses_cluster: bool,
     /// The checksums of the batches that this or an earlier pass has read.
     pub(super) checksums: RefCell<Vec<u32>>,
+    /// Whether the keys that the cluster has are no differences.
+    pub(super) only_missing: bool,
     pub(super) limits: Limits,
     pub(super) page_size: Option<u32>,
     pub(super) timeout: Duration,
@@ -40,7 +42,7 @@ pub(super) struct Pass<'a> {
 pub(super) struct Chunk {
     pub(super) differences: Vec<Difference>,
     /// Whether the input has no other differences.
-    pub(super) is_all: bool,
+    pub(super) is_only: bool,
 }
 
 impl Pass<'_> {
@@ -81,16 +83,17 @@ impl Pass<'_> {
                 Some(client) => client.current_rows(&batch).await?,
                 None => stream::empty().boxed_local(),
             };
-            let mut is_all = range.is_some() && batch.span == range;
+            let mut is_only = range.is_some() && batch.span == range;
             let mut comparison = Comparison::new(batch.rows, found);
-            while let Some(differences) = comparison.next_chunk().await? {
-                is_all &= comparison.is_finished();
+            while let Some(mut differences) = comparison.next_chunk().await? {
+                differences.retain(|it| !(self.only_missing && it.destroys()));
+                is_only &= comparison.is_finished();
                 if self.stop.peek().is_some() {
                     return Err(Interrupted.into());
                 } else if !differences.is_empty() {
                     handle(Chunk {
                         differences,
-                        is_all,
+                        is_only,
                     })
                     .await?;
                     self.meter.add(0, 0);

@@ -20,11 +20,19 @@ use crate::copy::text::Bounds;
 use crate::failure::{Failure, cause, is_temporary, is_undetermined};
 use crate::key::word;
 
+/// The handling of a key that was missing, but exists when it is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Existing {
+    Replace,
+    Keep,
+    Fail,
+}
+
 pub(super) struct Writer {
     client: Client,
-    /// `None` without a header.
+    /// The range to mark as incomplete, if any.
     range: Option<KeyRange>,
-    overwrite: bool,
+    existing: Existing,
     /// The time for which a write is repeated.
     timeout: Duration,
     /// Whether the record was written. The other batches wait for the first one's attempt.
@@ -38,13 +46,13 @@ impl Writer {
     pub(super) fn new(
         client: Client,
         range: Option<KeyRange>,
-        overwrite: bool,
+        existing: Existing,
         timeout: Duration,
     ) -> Self {
         Writer {
             client,
             range,
-            overwrite,
+            existing,
             timeout,
             is_marked: OnceCell::new(),
             written: Cell::new(0),
@@ -68,12 +76,12 @@ impl Writer {
         self.unconfirmed.update(|count| count + 1);
         let (mut differences, is_raw) =
             (chunk.differences, matches!(self.client, Client::Raw { .. }));
-        if is_raw || !chunk.is_all {
+        if is_raw || !chunk.is_only {
             self.mark().await?;
         }
         // Raw data has no batch that fails if a key exists.
-        let mut may_exist = is_raw && !self.overwrite;
-        let (count, deadline) = (differences.len(), Instant::now().checked_add(self.timeout));
+        let mut may_exist = is_raw && self.existing != Existing::Replace;
+        let deadline = Instant::now().checked_add(self.timeout);
         let puts = loop {
             if may_exist {
                 differences = self.without_present(differences).await?;
@@ -90,7 +98,7 @@ impl Writer {
         };
         let deleted = differences.len() - puts;
         self.unconfirmed.update(|count| count - 1);
-        self.written.update(|it| it + (count - deleted) as u64);
+        self.written.update(|it| it + puts as u64);
         self.deleted.update(|it| it + deleted as u64);
         Ok(())
     }
@@ -139,7 +147,11 @@ impl Writer {
     async fn repeat(&self, differences: &[Difference]) -> Result<usize, Failure> {
         let (started, mut undetermined) = (Instant::now(), None);
         loop {
-            let failure = match self.client.write(differences, self.overwrite).await {
+            let failure = match self
+                .client
+                .write(differences, self.existing == Existing::Replace)
+                .await
+            {
                 Err(failure) if is_temporary(&failure) => failure,
                 ended => return ended,
             };
@@ -152,8 +164,7 @@ impl Writer {
         }
     }
 
-    /// Leaves out the missing rows that the cluster has by now, as after a lost response. Fails if
-    /// it has another value.
+    /// Leaves out the missing rows that the cluster has by now, as after a lost response.
     async fn without_present(
         &self,
         differences: Vec<Difference>,
@@ -166,14 +177,16 @@ impl Writer {
         let wanted = missing.iter().filter_map(Difference::wanted).cloned();
         let mut comparison = Comparison::new(wanted.collect(), found);
         while let Some(chunk) = comparison.next_chunk().await? {
-            if let Some(other) = chunk.iter().find(|it| it.destroys()) {
+            if let Some(other) = chunk.iter().find(|it| it.destroys())
+                && self.existing == Existing::Fail
+            {
                 let key = Escaped::new(word(other.key()));
                 return Err(NoConsent(format!(
                     "another program has written key {key} during the import"
                 ))
                 .into());
             }
-            kept.extend(chunk);
+            kept.extend(chunk.into_iter().filter(|it| !it.destroys()));
         }
         Ok(kept)
     }

@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-use humantime::format_duration;
+use humantime::{format_duration, format_rfc3339_seconds};
 use serde_json::json;
 use tikv::error::Escaped;
-use tikv::{KeyRange, TransactionClient};
+use tikv::{Error, KeyRange, TransactionClient};
 use tokio::time::timeout;
 
-use super::link::{Link, check_readable, has_history};
+use super::link::{Link, check_readable, check_samples, has_barrier};
 use super::ownership;
 use crate::args::{Args, MirrorArgs};
-use crate::background::warn;
+use crate::background::{note, warn};
 use crate::copy::records::{self, Ended, Location, MirrorState, Record};
+use crate::copy::warnings;
 use crate::failure::{Failure, ignore_closed_pipe, is_temporary, of_target};
 use crate::gc::{barrier_suffix, remove_barrier};
-use crate::lease::age;
+use crate::lease::{Lease, age};
 use crate::output::{Output, with_strings};
 
 /// The time for which `--status` waits for the source. A monitor needs its result most when that is
@@ -31,22 +32,21 @@ async fn find(
     let records = records::current(target, &KeyRange::all())
         .await
         .map_err(of_target)?;
-    match records
-        .iter()
-        .find(|it| it.key() == records::checkpoint_key(range))
-    {
-        Some(Record::Mirror(mirror)) if mirror.bounds.range() == *range => {
+    let at = |key| records.iter().find(|record| record.key() == key);
+    match (
+        at(records::checkpoint_key(range)),
+        at(records::ended_key(range)),
+    ) {
+        (Some(Record::Mirror(mirror)), _) if mirror.bounds.range() == *range => {
             return Ok((mirror.clone(), false));
         }
-        Some(Record::Ended(Ended { mirror, .. })) if mirror.bounds.range() == *range => {
-            return Ok((mirror.clone(), true));
-        }
-        Some(Record::Unreadable(key)) => return Err(records::unreadable(key)),
+        (Some(Record::Unreadable(key)), _) => return Err(records::unreadable(key)),
+        (None, Some(Record::Ended(Ended { mirror, .. }))) => return Ok((mirror.clone(), true)),
         _ => {}
     }
     let others = records::mirrors(&records).take(5);
     let others: String = others
-        .map(|it| format!("; it has one of {}", Escaped::new(&it.bounds)))
+        .map(|it| format!("; another mirror writes {}", Escaped::new(&it.bounds)))
         .collect();
     Err(format!("the target has no mirror of exactly this range{others}").into())
 }
@@ -85,18 +85,21 @@ pub(super) async fn status(
             return Err(WRONG_SOURCE.into());
         }
         now = source.current_timestamp().await?;
-        if !has_ended && !has_history(&source, &state).await? {
-            warn("the source has lost the mirror's barrier, so GC may remove its backlog");
-        }
-        Ok(())
-    };
-    let can_continue = match timeout(SOURCE_TIME, inspect).await {
-        Ok(inspected) if !inspected.as_ref().is_err_and(is_temporary) => inspected,
-        _ => {
-            warn("the source does not respond; the lag follows the target's clock");
-            Ok(())
+        let status = check_samples(&source, &state).await?;
+        let live = Lease::new(&source, state.barrier_name(), options.barrier_ttl).live_in(&status);
+        match live.is_some() && has_barrier(&source, &status, &state) {
+            true => Ok(()),
+            false => Err(
+                "the mirror's barrier has expired, or the source has lost it; run the mirror"
+                    .into(),
+            ),
         }
     };
+    let inspected = timeout(SOURCE_TIME, inspect).await.ok();
+    let inspected = inspected.filter(|it| !it.as_ref().is_err_and(is_temporary));
+    if inspected.is_none() {
+        warn("the source does not respond; the lag follows the target's clock");
+    }
     let (at, lag) = (state.timestamp(), age(state.timestamp(), now));
     let (name, seconds) = (
         if has_ended {
@@ -107,13 +110,15 @@ pub(super) async fn status(
         lag.as_millis() as f64 / 1e3,
     );
     let barrier = state.barrier_name() + &barrier_suffix(state.source.keyspace_id);
-    let json = json!({ "state": name, "checkpoint": at.as_u64(), "lag_seconds": seconds, "barrier": barrier });
+    let json = json!({
+        "state": name, "checkpoint": at.as_u64(), "lag_seconds": seconds,
+        "barrier": barrier, "source_responds": inspected.is_some(),
+    });
     let text = format!("lag {seconds:.1}s, checkpoint {at}, barrier {barrier:?}");
     ignore_closed_pipe(
         out.line(name, text, &with_strings(json, &["checkpoint"]))
             .map_err(Into::into),
     )?;
-    can_continue?;
     check_following(&state, has_ended)?;
     match options
         .max_lag
@@ -121,7 +126,7 @@ pub(super) async fn status(
         .map(format_duration)
     {
         Some(limit) => Err(format!("the lag of {seconds:.1}s exceeds `--max-lag {limit}`").into()),
-        None => Ok(()),
+        None => inspected.unwrap_or(Ok(())),
     }
 }
 
@@ -132,13 +137,15 @@ pub(super) async fn verify(link: &Link<'_>, out: Output) -> Result<(), Failure> 
     }
     check_following(&state, has_ended)?;
     link.check_target().await?;
-    check_readable(link.source, &state).await?;
+    let now = check_readable(link.source, &state).await?.now;
+    warnings::of_source_records(&[Record::Mirror(state.clone())], now);
     let (tally, rows) = link.compare(&state, |_| false).await?;
     link.meter.finish();
     tally.print_verification(
         out,
         "at its checkpoint, the target differs from the source",
         rows,
+        Some(state.timestamp()),
     )
 }
 
@@ -149,28 +156,33 @@ pub(super) async fn forget(
     target: &TransactionClient,
     options: &MirrorArgs,
 ) -> Result<(), Failure> {
-    let (found, _) = find(target, &options.range.nonempty_range()?).await?;
-    let source = match args.client().await {
-        Ok(source) if Location::of(&source) != found.source => {
-            let removal = Record::Mirror(found).removal();
-            return Err(format!(
-                "{WRONG_SOURCE}; if that no longer exists, run {removal} at the target"
-            )
-            .into());
-        }
-        Err(error) if !error.is_temporary() => return Err(error.into()),
-        source => source,
-    };
-    let was_broken = match &source {
-        Ok(source) => match has_history(source, &found).await {
-            Ok(has_barrier) => !has_barrier || !found.is_complete(),
-            Err(failure) => !is_temporary(&failure),
+    let (mut state, has_ended) = find(target, &options.range.nonempty_range()?).await?;
+    let source: Result<_, Failure> = match options.source_lost {
+        true => Err("the source is lost".into()),
+        false => match args.client().await {
+            Ok(source) if Location::of(&source) != state.source => {
+                return Err(format!(
+                    "{WRONG_SOURCE}; if that no longer exists, add `--source-lost`"
+                )
+                .into());
+            }
+            Err(error) if !error.is_temporary() => return Err(error.into()),
+            source => source.map_err(Into::into),
         },
-        Err(_) => false,
     };
-    let state = ownership::forget(target, &found, was_broken)
-        .await
-        .map_err(of_target)?;
+    if !has_ended {
+        let may_copy_again = match &source {
+            Ok(source) => is_intact(source, &state).await,
+            Err(_) => false,
+        };
+        state = ownership::forget(target, &state, may_copy_again)
+            .await
+            .map_err(of_target)?;
+    }
+    note(format!(
+        "the checkpoint is from {}",
+        format_rfc3339_seconds(state.timestamp().to_time())
+    ));
     let name = state.barrier_name();
     // The mirror has ended, so the command does not fail from here on.
     if let Err(error) = async { remove_barrier(source?, &name).await }.await {
@@ -186,4 +198,12 @@ pub(super) async fn forget(
         false => "the target has an incomplete first copy".into(),
     };
     Ok(out.line("forgotten", text, &with_strings(json, &["checkpoint"]))?)
+}
+
+/// Whether the source shows no sign of having lost data. GC removes only old versions.
+async fn is_intact(source: &TransactionClient, state: &MirrorState) -> bool {
+    match check_samples(source, state).await {
+        Ok(status) => has_barrier(source, &status, state),
+        Err(failure) => matches!(failure.downcast_ref(), Some(Error::SnapshotTooOld { .. })),
+    }
 }

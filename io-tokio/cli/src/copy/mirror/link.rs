@@ -1,8 +1,9 @@
 //! The two clusters of a mirror, and the checks of whether its checkpoint and its source can be
 //! trusted. They write nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tikv::error::Escaped;
 use tikv::gc::GcStatus;
@@ -11,6 +12,7 @@ use tikv::{Error, KeyRange, TransactionClient};
 use super::ownership::{self, OwnershipLost};
 use super::survey::survey;
 use crate::copy::batch::Mutation;
+use crate::copy::client::Client;
 use crate::copy::meter::Meter;
 use crate::copy::records::{self, Location, MirrorState, Origin, Record, Sample};
 use crate::copy::tally::Tally;
@@ -18,8 +20,10 @@ use crate::copy::text::{Bounds, Digits, Text};
 use crate::failure::{Failure, of_target};
 use crate::gc::find_barrier;
 use crate::key::word;
+use crate::lease::age;
 
-/// Several, since the last change may have restored an earlier value.
+/// The number of samples with a value, and of those without. The last change may have restored an
+/// earlier value, and an earlier state also lacks a key that was added and deleted.
 const SAMPLES: usize = 4;
 
 /// The source's state at the checkpoint is not the one that was copied.
@@ -43,7 +47,7 @@ pub(crate) struct Link<'a> {
 
 impl Link<'_> {
     /// Refuses a range or a target that can never be mirrored.
-    pub(super) async fn check_ends(&self) -> Result<(), Failure> {
+    pub(super) async fn check_possible(&self) -> Result<(), Failure> {
         self.check_target().await?;
         // Without a split, since the mirror may still be refused.
         drop(
@@ -72,7 +76,7 @@ impl Link<'_> {
     ///
     /// Each mirror calls this after it has read changes, and stores the result together with them.
     /// So the origin of a change is known wherever it arrives, and it is never written back.
-    pub(super) async fn trace(&self, state: &mut MirrorState) -> Result<(), Failure> {
+    pub(super) async fn read_origins(&self, state: &mut MirrorState) -> Result<(), Failure> {
         let snapshot = self.source.snapshot_at(state.timestamp());
         let (mut present, at_checkpoint) = tokio::try_join!(
             biased;
@@ -83,12 +87,26 @@ impl Link<'_> {
         present.retain(|record| !matches!(record, Record::Mirror(it) if it.copied().is_empty()));
         state.origins = self.origins_without_loop(&present)?;
         state.source_incomplete = records::check_complete(&at_checkpoint).is_err();
+        let as_of = records::mirrors(&at_checkpoint)
+            .map(MirrorState::as_of)
+            .min();
+        state.source_as_of = as_of.map(|at| Digits(at.as_u64()));
         Ok(())
     }
 
     /// Refuses a start that would close a loop. Returns the source's present records.
-    pub(super) async fn check_direction(&self) -> Result<Vec<Record>, Failure> {
-        let records = records::current(self.source, &self.range).await?;
+    pub(super) async fn check_direction(
+        &self,
+        state: &MirrorState,
+    ) -> Result<Vec<Record>, Failure> {
+        let source = Client::Transactional(self.source.clone());
+        let records = match needs_records(state) {
+            true => source.records(&self.range).await?,
+            false => source
+                .available_records(&self.range, None)
+                .await?
+                .unwrap_or_default(),
+        };
         self.origins_without_loop(&records)?;
         Ok(records)
     }
@@ -109,7 +127,8 @@ impl Link<'_> {
     ///
     /// Without the mirror's barrier, it compares all data, and notes that in `state`.
     pub(super) async fn check_history(&self, state: &mut MirrorState) -> Result<(), Failure> {
-        if has_history(self.source, state).await? || state.copied().is_empty() {
+        let status = check_samples(self.source, state).await?;
+        if has_barrier(self.source, &status, state) || state.copied().is_empty() {
             return Ok(());
         }
         self.meter.warn(
@@ -147,11 +166,19 @@ impl Link<'_> {
     }
 }
 
-/// Checks the source's history with a few requests. Returns `false` if they can't tell.
-pub(super) async fn has_history(
+/// Whether a mirror must wait while the source's records are unavailable. An older one at the head
+/// of a chain need not: later mirrors see its checkpoint, and refuse to close a loop.
+pub(super) fn needs_records(state: &MirrorState) -> bool {
+    let is_young = age(state.started.0.into(), state.timestamp()) < Duration::from_secs(10);
+    is_young || state.source_incomplete || !state.origins.is_empty()
+}
+
+/// Fails unless the source has a snapshot at the checkpoint, with the changes that were copied
+/// last.
+pub(super) async fn check_samples(
     source: &TransactionClient,
     state: &MirrorState,
-) -> Result<bool, Failure> {
+) -> Result<GcStatus, Failure> {
     let status = check_readable(source, state).await?;
     for Sample {
         key: Text(key),
@@ -167,9 +194,18 @@ pub(super) async fn has_history(
             .into());
         }
     }
+    Ok(status)
+}
+
+/// Whether the source's PD has seen the mirror's last progress. The barrier may have expired since.
+pub(super) fn has_barrier(
+    source: &TransactionClient,
+    status: &GcStatus,
+    state: &MirrorState,
+) -> bool {
     // PD 8.5 has a barrier just below its timestamp.
-    let barrier = find_barrier(source, &status, &state.barrier_name());
-    Ok(barrier.map_or(0, |it| it.at.next().as_u64()) >= state.barrier.unwrap_or(state.started).0)
+    let barrier = find_barrier(source, status, &state.barrier_name());
+    barrier.map_or(0, |it| it.at.next().as_u64()) >= state.barrier.unwrap_or(state.started).0
 }
 
 /// Fails unless the source has a snapshot at the checkpoint.
@@ -192,15 +228,28 @@ pub(super) async fn check_readable(
 
 /// The samples after these changes of the source.
 pub(super) fn samples(earlier: &[Sample], changes: &[Mutation]) -> Vec<Sample> {
-    let changes = changes.iter().rev().map(|(key, value)| Sample {
-        key: Text((&**key).into()),
-        crc: value.as_deref().map(crc32fast::hash),
-    });
-    let mut seen = BTreeSet::new();
-    let latest = changes
-        .chain(earlier.iter().cloned())
-        .filter(|it| seen.insert(it.key.0.clone()));
-    latest.take(SAMPLES).collect()
+    let (mut seen, mut counts) = (HashSet::new(), [0; 2]);
+    let mut is_kept = |key, has_value: bool| {
+        let (count, is_latest) = (&mut counts[usize::from(has_value)], seen.insert(key));
+        *count += usize::from(is_latest);
+        is_latest && *count <= SAMPLES
+    };
+    let mut samples = Vec::new();
+    for (key, value) in changes.iter().rev() {
+        if is_kept(key, value.is_some()) {
+            samples.push(Sample {
+                key: Text((&**key).into()),
+                crc: value.as_deref().map(crc32fast::hash),
+            });
+        }
+    }
+    samples.extend(
+        earlier
+            .iter()
+            .filter(|&it| is_kept(&it.key.0, it.crc.is_some()))
+            .cloned(),
+    );
+    samples
 }
 
 /// The locations from which mirrors bring changes into a range that has these records.

@@ -24,10 +24,12 @@ use humantime::format_duration;
 use tikv::error::Escaped;
 use tikv::{Error, Timestamp, TransactionClient};
 
+use self::admission::Admission;
 use self::link::{HistoryLost, Link};
 use self::replicator::Replicator;
 use self::report::{Status, report};
 use super::meter::Meter;
+use super::tally::Tally;
 use super::{CLEAN_UP_TIME, STOP_GRACE, warnings};
 use crate::args::{Args, MirrorArgs};
 use crate::background::{note, warn};
@@ -115,14 +117,23 @@ async fn warn_at_start(link: &Link<'_>, options: &MirrorArgs) {
 }
 
 async fn dry_run(link: &Link<'_>, out: Output, options: &MirrorArgs) -> Result<(), Failure> {
-    link.check_ends().await?;
-    let (claim, tally) = admission::admit(link, options, Timestamp::ZERO).await?;
-    if !claim.is_new() {
-        note("the mirror would resume; the changes since its checkpoint are not counted".into());
-    }
+    link.check_possible().await?;
+    let (tally, verdict) = match admission::admit(link, options, Timestamp::ZERO).await? {
+        Admission::Start(claim, tally) => {
+            if !claim.is_new() {
+                note(
+                    "the mirror would resume; the changes since its checkpoint are not counted"
+                        .into(),
+                );
+            }
+            (tally, Ok(()))
+        }
+        Admission::Refuse(refusal, tally) => (tally, Err(refusal)),
+        Admission::StayEnded(_) => (Tally::default(), Ok(())),
+    };
     link.meter.finish();
     tally.print_dry_run(out)?;
-    admission::check_consent(options, &claim.state, &tally)
+    verdict
 }
 
 async fn follow(link: Link<'_>, out: Output, options: &MirrorArgs) -> Result<(), Failure> {
@@ -144,7 +155,9 @@ async fn follow(link: Link<'_>, out: Output, options: &MirrorArgs) -> Result<(),
     match (ended, replicator.status()) {
         (Ok(()), _) => {
             let _ = printer.join();
-            Ok(report::status(&replicator, meter).map_or(Ok(()), print)?)
+            Ok(print(
+                report::status(&replicator, meter).unwrap_or_else(report::stays_ended),
+            )?)
         }
         (Err(failure), Some((state, _))) if failure.is::<Interrupted>() => {
             let ttl = format_duration(options.barrier_ttl);
@@ -162,11 +175,10 @@ async fn follow(link: Link<'_>, out: Output, options: &MirrorArgs) -> Result<(),
 
 /// Adds the next step to an error of the source.
 fn explain(failure: Failure) -> Failure {
-    const START_AGAIN: &str =
-        "to start again, repeat the command with `--forget`, and then with `--overwrite`";
+    const START_AGAIN: &str = "to start again, repeat the command with `--forget`, and then with `--overwrite` and `--once`";
     let message = match failure.downcast_ref() {
         Some(error @ Error::SnapshotTooOld { .. }) => format!(
-            "GC has removed the backlog at the source ({error}); {START_AGAIN} and a longer \
+            "GC has removed the backlog at the source ({error}); {START_AGAIN}; consider a longer \
              `--barrier-ttl`"
         ),
         Some(Error::ChangesTooLarge { commit_ts, limit }) => format!(

@@ -4,11 +4,13 @@
 //! a late commit of an earlier attempt, or one of a replaced mirror, conflicts on it.
 
 use tikv::error::Escaped;
-use tikv::{KeyRange, Snapshot, Transaction, TransactionClient, TransactionOptions};
+use tikv::{Key, KeyRange, Snapshot, Transaction, TransactionClient, TransactionOptions};
 
 use crate::copy::batch::Mutation;
 use crate::copy::client::write_in;
-use crate::copy::records::{self, Ended, MirrorState, Record, checkpoint_key, unreadable};
+use crate::copy::records::{
+    self, Ended, MirrorState, Record, checkpoint_key, ended_key, unreadable,
+};
 use crate::copy::text::Digits;
 use crate::failure::Failure;
 
@@ -88,44 +90,28 @@ impl Claim {
             let records = records::current(target, &range).await?;
             let mut state = match continued(&records, own)? {
                 Some(stored) if stored.started == own.started => stored.clone(),
-                None if records == self.records => {
-                    for record in self.replaced() {
-                        txn.delete(record.key()).await?;
-                    }
-                    own.clone()
-                }
+                None if records == self.records => own.clone(),
                 None if !self.is_new() => return Err(OwnershipLost::Forgotten.into()),
                 _ => return Ok(None),
             };
             (state.owner, state.barrier) = (own.owner, own.barrier);
-            state.overwrite = state.overwrite.max(own.overwrite);
+            state.without_overwrite &= own.without_overwrite;
             store(&txn, &Record::Mirror(state.clone())).await?;
             Ok(Some(state))
         });
         taken.await
     }
 
-    /// Restores the records as they were before a new mirror, which has written no data.
+    /// Removes the checkpoint of a new mirror, which has written no data.
     pub(super) async fn undo(&self, target: &TransactionClient) -> Result<(), Failure> {
         let range = self.state.bounds.range();
         let undone = target.transact(async |txn| {
             if owned(lock(&txn, &range).await?, &self.state).is_ok() {
                 txn.delete(checkpoint_key(&range)).await?;
-                for record in self.replaced() {
-                    store(&txn, record).await?;
-                }
             }
             Ok(())
         });
         undone.await
-    }
-
-    /// The records whose place the checkpoint of a new mirror takes.
-    fn replaced(&self) -> impl Iterator<Item = &Record> {
-        let range = self.state.bounds.range();
-        let is_replaced =
-            move |it: &&Record| it.is_completed_by(&range) || it.key() == checkpoint_key(&range);
-        self.records.iter().filter(is_replaced)
     }
 }
 
@@ -140,6 +126,7 @@ pub(super) async fn advance(
     let advanced = target.transact(async |txn| match owned(lock(&txn, &state.bounds.range()).await?, state)? {
         stored if stored == *state => {
             write_in(&txn, mutations).await?;
+if state.copy_from.is_some() && next.copy_from.is_none() { remove_obsolete(&txn, next).await?; }
             store(&txn, &Record::Mirror(next.clone())).await
         }
         stored if stored == *next => Ok(()),
@@ -148,19 +135,29 @@ pub(super) async fn advance(
     advanced.await
 }
 
-/// Ends the mirror that `found` is a state of, unless it has ended. Returns its last state.
+/// Removes the records of earlier copies at the end of a first copy.
+async fn remove_obsolete(txn: &Transaction, state: &MirrorState) -> tikv::Result<()> {
+    let range = state.bounds.range();
+    for record in records::overlapping(&range, |keys| txn.snapshot().scan(keys)).await? {
+        // The end of this mirror will be recorded again.
+        let is_replaced = record.key() == ended_key(&range) && !state.without_overwrite;
+        if is_replaced || record.is_completed_by(&range) {
+            txn.delete(record.key()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Ends the mirror that `found` is a state of. Returns its last state.
 pub(crate) async fn forget(
     target: &TransactionClient,
     found: &MirrorState,
-    was_broken: bool,
+    may_copy_again: bool,
 ) -> Result<MirrorState, Failure> {
     let range = found.bounds.range();
     let ended = target.transact_with(TransactionOptions::pessimistic(), async |txn| {
         let mirror = match lock(&txn, &range).await? {
             Some(Record::Mirror(mirror)) if mirror.started == found.started => mirror,
-            Some(Record::Ended(ended)) if ended.mirror.started == found.started => {
-                return Ok(ended.mirror);
-            }
             _ => return Err(OwnershipLost::Forgotten.into()),
         };
         txn.delete(checkpoint_key(&range)).await?;
@@ -173,15 +170,15 @@ pub(crate) async fn forget(
         }
         // Without `--overwrite`, a repeated command destroys nothing, so the target needs no
         // record.
-        if mirror.overwrite != Some(false) {
+        if !mirror.without_overwrite {
             let at = Digits(target.current_timestamp().await?.as_u64());
             store(
                 &txn,
                 &Record::Ended(Ended {
                     mirror: mirror.clone(),
                     at,
-                    was_running: false,
-                    was_broken,
+
+                    may_copy_again,
                 }),
             )
             .await?;
@@ -196,19 +193,22 @@ pub(super) async fn confirm_end(
     target: &TransactionClient,
     own: &MirrorState,
 ) -> Result<(), Failure> {
-    let confirmed = target.transact(async |txn| match lock(&txn, &own.bounds.range()).await? {
-        Some(Record::Ended(ended)) if ended.mirror.started == own.started => {
-            store(
-                &txn,
-                &Record::Ended(Ended {
-                    was_running: true,
-                    ..ended
-                }),
-            )
-            .await
-        }
-        _ => Ok(()),
-    });
+    let confirmed =
+        target.transact(
+            async |txn| match lock_key(&txn, ended_key(&own.bounds.range())).await? {
+                Some(Record::Ended(ended)) if ended.mirror.started == own.started => {
+                    store(
+                        &txn,
+                        &Record::Ended(Ended {
+                            may_copy_again: false,
+                            ..ended
+                        }),
+                    )
+                    .await
+                }
+                _ => Ok(()),
+            },
+        );
     confirmed.await
 }
 
@@ -222,7 +222,10 @@ pub(crate) async fn read(snapshot: &Snapshot, range: &KeyRange) -> tikv::Result<
 }
 
 async fn lock(txn: &Transaction, range: &KeyRange) -> Result<Option<Record>, Failure> {
-    let key = checkpoint_key(range);
+    lock_key(txn, checkpoint_key(range)).await
+}
+
+async fn lock_key(txn: &Transaction, key: Key) -> Result<Option<Record>, Failure> {
     match txn
         .get_for_update(&key)
         .await?

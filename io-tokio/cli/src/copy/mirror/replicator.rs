@@ -4,7 +4,6 @@
 //! does not discard the backlog that the feed has read.
 
 use std::cell::{Cell, RefCell};
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -12,19 +11,19 @@ use tikv::feed::{ChangeBatch, ChangeFeed};
 use tikv::{Error, KeyRange, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::admission::{admit, check_consent};
-use super::link::{Link, samples};
+use super::admission::{Admission, admit, check_consent};
+use super::link::{Link, needs_records, samples};
 use super::ownership::{self, OwnershipLost};
 use crate::args::MirrorArgs;
 use crate::background::note;
-use crate::copy::RETRY_DELAY;
 use crate::copy::batch::{Batch, Batcher, Mutation, RESERVED, ROW_OVERHEAD};
 use crate::copy::client::{Client, rows_of};
 use crate::copy::comparison::{Comparison, Difference};
-use crate::copy::records::{self, IncompleteSource, MirrorState};
+use crate::copy::records::{self, IncompleteSource, MirrorState, Record};
 use crate::copy::tally::Tally;
 use crate::copy::text::Digits;
-use crate::failure::{Failure, is_temporary, of_target};
+use crate::copy::{RETRY_DELAY, WRITE_BACKOFF_WEIGHT};
+use crate::failure::{AT_SOURCE, Failure, is_temporary, of_target};
 use crate::lease::Lease;
 use crate::output::counted;
 
@@ -41,8 +40,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A source transaction of any size must fit into this time. The retries of each request have their
 /// own limit.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// With a weight, the backoff budgets apply despite that timeout, and an outage ends the attempt.
-const WRITE_BACKOFF_WEIGHT: NonZeroU32 = NonZeroU32::new(2).unwrap();
+/// A mirror that can do without the source's records tries again after this time.
+const RECORDS_BACKOFF: Duration = Duration::from_secs(30);
+/// The longest wait for each write of the process that has taken over.
+const SUCCESSOR_TIME: Duration = Duration::from_secs(300);
 
 pub(crate) struct Replicator<'a> {
     link: Link<'a>,
@@ -60,7 +61,7 @@ pub(crate) struct Replicator<'a> {
 impl<'a> Replicator<'a> {
     /// Refuses what can't be mirrored. Writes nothing.
     pub(crate) async fn new(link: Link<'a>, options: &'a MirrorArgs) -> Result<Self, Failure> {
-        link.check_ends().await?;
+        link.check_possible().await?;
         Ok(Replicator {
             started: (link.source.current_timestamp().await?, Instant::now()),
             link,
@@ -87,37 +88,72 @@ impl<'a> Replicator<'a> {
 
     /// Runs until an error that is not temporary, or with `--once` until the target has caught up.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let mut state = Box::pin(self.start()).await?;
+        let Some(mut state) = Box::pin(self.start()).await? else {
+            return Ok(());
+        };
         let lease = Lease::new(
             self.link.source,
             state.barrier_name(),
             self.options.barrier_ttl,
         );
         let ended = Box::pin(self.replicate(&mut state, &lease)).await;
-        if ended
-            .as_ref()
-            .is_err_and(|it| it.downcast_ref() == Some(&OwnershipLost::Forgotten))
-        {
-            self.state.take();
-            self.retry(async || {
-                ownership::confirm_end(self.link.target, &state)
-                    .await
-                    .map_err(of_target)
-            })
-            .await?;
-            // This process may have set it again after its removal.
-            lease.remove().await;
+        match ended.as_ref().err().and_then(|it| it.downcast_ref()) {
+            Some(OwnershipLost::Forgotten) => {
+                self.state.take();
+                self.retry(async || {
+                    ownership::confirm_end(self.link.target, &state)
+                        .await
+                        .map_err(of_target)
+                })
+                .await?;
+                // This process may have set it again after its removal.
+                lease.remove().await;
+            }
+            Some(OwnershipLost::TakenOver) if !self.options.once => {
+                self.state.take();
+                self.wait_for_successor(state).await;
+            }
+            _ => {}
         }
         ended
     }
 
-    async fn start(&self) -> Result<MirrorState, Failure> {
+    /// Waits until the process that has taken over has caught up. Two services that restart at once
+    /// would otherwise keep reading the backlog, and displace each other before they write it.
+    async fn wait_for_successor(&self, mut last: MirrorState) {
+        self.link
+            .meter
+            .warn("another mirror has taken over; this one ends when that has caught up");
+        let mut changed = Instant::now();
+        while changed.elapsed() < SUCCESSOR_TIME
+            && let Ok(Some(Record::Mirror(stored))) = self.stored().await
+            && (stored.copy_from.is_some() || stored.timestamp().as_u64() < stored.owner.0)
+        {
+            if (stored.timestamp(), &stored.copy_from) != (last.timestamp(), &last.copy_from) {
+                (last, changed) = (stored, Instant::now());
+                self.link.meter.add(0, 0);
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn stored(&self) -> tikv::Result<Option<Record>> {
+        ownership::read(&self.link.target.snapshot().await?, &self.link.range).await
+    }
+
+    /// Claims the range. Returns `None` if there is nothing to do.
+    async fn start(&self) -> Result<Option<MirrorState>, Failure> {
         let (link, options) = (&self.link, self.options);
         let (claim, state) = loop {
-            let (claim, tally) = self
-                .retry(async || admit(link, options, self.started.0).await)
-                .await?;
-            check_consent(options, &claim.state, &tally)?;
+            let admitted = self.retry(async || admit(link, options, self.started.0).await);
+            let claim = match admitted.await? {
+                Admission::Start(claim, _) => claim,
+                Admission::Refuse(refusal, _) => return Err(refusal),
+                Admission::StayEnded(at) => {
+                    link.meter.warn(format!("the target equals the source at {at}; its mirror has ended (`--forget`), and is not started again"));
+                    return Ok(None);
+                }
+            };
             match self
                 .retry(async || claim.take(link.target).await.map_err(of_target))
                 .await?
@@ -129,7 +165,7 @@ impl<'a> Replicator<'a> {
         };
         // Mirrors that start together see each other only now.
         let checked = self.retry(async || {
-            let upstream = link.check_direction().await?;
+            let upstream = link.check_direction(&state).await?;
             match claim.is_new() && options.overwrite {
                 true => records::check_complete(&upstream),
                 false => Ok(()),
@@ -146,7 +182,7 @@ impl<'a> Replicator<'a> {
             link.meter.warn("resuming from the checkpoint; `--verify` compares the clusters; to copy again, `--forget` it first");
         }
         self.state.replace(Some(state.clone()));
-        Ok(state)
+        Ok(Some(state))
     }
 
     async fn replicate(&self, state: &mut MirrorState, lease: &Lease) -> Result<(), Failure> {
@@ -174,9 +210,9 @@ impl<'a> Replicator<'a> {
         let Some(rest) = state.uncopied() else {
             return Ok(());
         };
-        let mut traced = state.clone();
-        self.link.check_history(&mut traced).await?;
-        self.link.trace(&mut traced).await?;
+        let mut template = state.clone();
+        self.link.check_history(&mut template).await?;
+        self.link.read_origins(&mut template).await?;
         let mut rows = rows_of(
             self.link.source.snapshot_at(state.timestamp()),
             rest.clone(),
@@ -186,13 +222,13 @@ impl<'a> Replicator<'a> {
         while let Some(batch) = next {
             let (read, written) = join(
                 batcher.next(&mut rows),
-                self.copy_batch(batch, state, &traced, lease),
+                self.copy_batch(batch, state, &template, lease),
             )
             .await;
             written?;
             next = read?;
         }
-        if state.overwrite == Some(true) {
+        if self.options.overwrite {
             let copied = self.copied.borrow();
             let (rows, deleted) = (counted(copied.written(), "row"), copied.deleted);
             note(format!(
@@ -202,12 +238,12 @@ impl<'a> Replicator<'a> {
         Ok(())
     }
 
-    /// `traced` has the origins of the rows.
+    /// `template` is the next state apart from its position.
     async fn copy_batch(
         &self,
         batch: Batch,
         state: &mut MirrorState,
-        traced: &MirrorState,
+        template: &MirrorState,
         lease: &Lease,
     ) -> Result<(), Failure> {
         let (count, bytes) = (batch.rows.len(), batch.size());
@@ -224,7 +260,7 @@ impl<'a> Replicator<'a> {
             // The target may have changed since the start.
             let mut copied = self.copied.borrow().clone();
             copied.add(&chunk);
-            check_consent(self.options, state, &copied)?;
+            check_consent(self.options, &copied)?;
             let copy_from = match comparison.is_finished() {
                 true => end.cloned(),
                 false => chunk.last().map(|last| last.key().next()),
@@ -232,7 +268,7 @@ impl<'a> Replicator<'a> {
             let mutations: Vec<_> = chunk.iter().map(Difference::mutation).collect();
             self.advance(
                 state,
-                traced.at(state.timestamp(), copy_from),
+                template.at(state.timestamp(), copy_from),
                 &mutations,
                 lease,
             )
@@ -259,23 +295,28 @@ impl<'a> Replicator<'a> {
         let limit = link
             .meter
             .batch_bytes(CHANGES_BYTES.min(options.feed.max_bytes.unwrap_or(usize::MAX)));
-        let mut next_trace = Instant::now();
+        let (mut next_origins, mut unavailable_until) = (Instant::now(), Instant::now());
+        let mut last_read = Instant::now();
         while !is_done(state) {
-            let waiting = Instant::now();
             let first = self
                 .retry(async || Ok(feed.try_next().await?.ok_or(Error::Closed)?))
                 .await?;
-            if waiting.elapsed() > CHECK_INTERVAL {
-                self.retry(async || link.check_history(&mut state.clone()).await)
-                    .await?;
-            }
             let (changes, error) = with_backlog(first, &mut feed, limit).await;
             // Each checkpoint is stored, even without changes, so that the barrier can move.
             let mut next = state.at(feed.checkpoint(), None);
-            if !changes.is_empty() || state.source_incomplete || Instant::now() >= next_trace {
-                self.retry(async || link.trace(&mut next).await).await?;
-                next_trace = Instant::now() + CHECK_INTERVAL;
+            let is_due =
+                !changes.is_empty() || state.source_incomplete || Instant::now() >= next_origins;
+            if is_due && Instant::now() >= unavailable_until {
+                if !self.read_origins(&mut next).await? {
+                    unavailable_until = Instant::now() + RECORDS_BACKOFF;
+                }
+                next_origins = Instant::now() + CHECK_INTERVAL;
             }
+            if last_read.elapsed() >= CHECK_INTERVAL {
+                self.retry(async || link.check_history(&mut state.clone()).await)
+                    .await?;
+            }
+            last_read = Instant::now();
             let bytes = changes.iter().map(size).sum();
             link.meter.pace(bytes).await;
             self.advance(state, next, &changes, lease).await?;
@@ -285,6 +326,30 @@ impl<'a> Replicator<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Returns `false` if the mirror goes on without the source's records.
+    async fn read_origins(&self, next: &mut MirrorState) -> Result<bool, Failure> {
+        if needs_records(next) {
+            return self
+                .retry(async || self.link.read_origins(next).await)
+                .await
+                .map(|()| true);
+        }
+        let source = &self.link.source.with_timeout(CHECK_INTERVAL);
+        let link = Link {
+            source,
+            range: self.link.range.clone(),
+            ..self.link
+        };
+        match link.read_origins(next).await {
+            Err(failure) if is_temporary(&failure) => {
+                link.meter
+                    .warn(format!("{AT_SOURCE}{}", records::unavailable(failure)));
+                Ok(false)
+            }
+            read => read.map(|()| true),
+        }
     }
 
     /// Writes data together with the next state.
@@ -336,8 +401,7 @@ impl<'a> Replicator<'a> {
         // A mirror whose source is lost writes nothing, but must notice its end.
         let own = self.state.borrow().clone();
         if let Some(own) = own
-            && let Ok(snapshot) = self.link.target.snapshot().await
-            && let Ok(stored) = ownership::read(&snapshot, &self.link.range).await
+            && let Ok(stored) = self.stored().await
         {
             ownership::owned(stored, &own)?;
         }

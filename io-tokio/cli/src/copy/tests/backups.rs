@@ -55,17 +55,25 @@ async fn a_slow_export_keeps_its_barrier_beside_another_of_the_same_snapshot() {
 
 #[tokio::test(start_paused = true)]
 async fn an_export_does_not_resume_on_a_rebuilt_cluster() {
-    let ((_old, old), (_new, new), folder) =
-        (site(1).await, site(1).await, tempfile::tempdir().unwrap());
-    let path = folder.path().join("f");
-    fill(&old, 20, "old").await.unwrap();
-    assert!(
-        timeout(secs(3), export(&old, &path, "--rate 10"))
-            .await
-            .is_err()
-    );
-    export(&new, &path, "").await.unwrap();
-    assert!(!fs::read_to_string(path).unwrap().contains("old"));
+    for (is_fixed, has_barrier) in [(false, false), (true, false), (false, true)] {
+        let ((_old, old), (_new, new), folder) =
+            (site(1).await, site(1).await, tempfile::tempdir().unwrap());
+        let path = folder.path().join("f");
+        fill(&old, 20, "old").await.unwrap();
+        let at = format!("--at {}", old.current_timestamp().await.unwrap());
+        let flags = format!("--rate 10 {}", if is_fixed { &at } else { "" });
+        assert!(timeout(secs(3), export(&old, &path, &flags)).await.is_err());
+        let barrier = old.gc().status().await.unwrap().barriers.remove(0);
+        if has_barrier {
+            new.gc()
+                .barrier(&barrier.name, barrier.at, secs(60))
+                .await
+                .unwrap()
+                .leave();
+        }
+        export(&new, &path, &flags).await.unwrap();
+        assert!(!fs::read_to_string(path).unwrap().contains("old"));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -135,17 +143,29 @@ async fn a_pipe_that_does_not_fit_is_imported_only_into_an_empty_range() {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_written_during_a_copy_needs_overwrite() {
-    for is_mirror in [false, true] {
+    for flags in [None, Some("--rate 10"), Some("--rate 10 --no-header")] {
         let ((_source, source), (cluster, target)) = (site(1).await, site(2).await);
         fill(&source, 20, "1").await.unwrap();
-        let copy = async || match is_mirror {
-            true => mirror(&source, &target, "--once --rate 10").await,
-            false => import(&target, backup(&source).await?, "--rate 10").await,
+        let copy = async || match flags {
+            None => mirror(&source, &target, "--once --rate 10").await,
+            Some(flags) => import(&target, backup(&source).await?, flags).await,
         };
-        let application = sleep(secs(3)).map(|()| cluster.put("k/19", "live"));
+        let application = async {
+            while cluster.get("k/00").is_none() {
+                sleep(secs(1)).await;
+            }
+            cluster.put("k/19", "live");
+        };
         assert!(tokio::join!(copy(), application).0.is_err());
         assert_fails(copy().await, "would delete 0 keys and replace 1 value");
-        assert_eq!(cluster.get("k/19"), Some("live".into()));
+        target.delete("k/03").await.unwrap();
+        import(&target, backup(&source).await.unwrap(), "--only-missing")
+            .await
+            .unwrap();
+        assert_eq!(
+            (cluster.get("k/03"), cluster.get("k/19")),
+            (Some("1".into()), Some("live".into()))
+        );
     }
 }
 

@@ -174,6 +174,15 @@ async fn a_source_that_has_lost_history_is_refused() {
         restored.delete(lost).await.unwrap();
         sleep(secs(60)).await;
         mirror(source, target, "--once").await.unwrap();
+        // Both sources lack the keys of the last changes.
+        for key in (0..9).map(|index| format!("k/job{index}")) {
+            source
+                .put(&key, "")
+                .await
+                .and(source.delete(&key).await)
+                .unwrap();
+        }
+        mirror(source, target, "--once").await.unwrap();
         sleep(secs(60)).await;
         let (before, state) = (
             all_rows(target).await,
@@ -200,19 +209,18 @@ async fn a_source_that_has_lost_history_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_mirror_copies_again_after_its_end_only_if_that_is_safe() {
-    for (was_broken, is_written, flags, refusal) in [
-        (true, false, "", None),
-        (false, false, "--once", None),
-        (false, false, "", Some("with a complete copy")),
-        (true, true, "", Some("written since")),
-        (false, true, "--once", Some("written since")),
+    for (may_copy_again, is_written, flags, refusal) in [
+        (true, false, "--once", None),
+        (true, false, "", Some("only a command with `--once`")),
+        (false, false, "--once", Some("source was lost")),
+        (true, true, "--once", Some("written since")),
     ] {
         let (_source, source, cluster, target) = clusters().await;
         mirror(&source, &target, "--once --overwrite")
             .await
             .unwrap();
         target.put("k/rehearsal", "").await.unwrap();
-        forget(&target, was_broken).await.unwrap();
+        forget(&target, may_copy_again).await.unwrap();
         if is_written {
             target.delete("k/1").await.unwrap();
         }
@@ -225,7 +233,7 @@ async fn a_mirror_copies_again_after_its_end_only_if_that_is_safe() {
         if let Some(part) = refusal {
             assert_fails(run().await, part);
             assert_eq!(all_rows(&target).await, before);
-            target.delete([RESERVED, b"k/"].concat()).await.unwrap();
+            target.delete(records::ended_key(&range())).await.unwrap();
         }
         run().await.unwrap();
         assert_eq!(
@@ -267,4 +275,137 @@ async fn a_mirror_that_advances_keeps_its_barrier_and_one_that_waits_loses_it() 
         () = operator => {}
         ended = mirror(&source, &target, "--barrier-ttl 20s --rate 1") => panic!("{ended:?}"),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_mirror_outlasts_other_commands() {
+    let ((_source, source, cluster, target), (_rebuilt, rebuilt)) =
+        (clusters().await, site(3).await);
+    mirror(&source, &target, "--once --overwrite")
+        .await
+        .unwrap();
+    forget(&target, true).await.unwrap();
+    mirror(&source, &target, "--once --overwrite")
+        .await
+        .unwrap();
+    assert_eq!(checkpoint(&target).await, Ok(None));
+    assert_fails(
+        mirror(&rebuilt, &target, "--once --overwrite").await,
+        "another source",
+    );
+    mirror(&source, &target, "--once --from k/ --to k/0")
+        .await
+        .unwrap();
+    forget(&target, true).await.unwrap();
+    cluster.put("k/order", "");
+    assert_fails(
+        mirror(&source, &target, "--once --overwrite").await,
+        "written since",
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_first_copy_leaves_no_consent_and_completes_nothing() {
+    let (_source, source, cluster, target) = clusters().await;
+    fill(&source, 20, "1").await.unwrap();
+    assert!(
+        timeout(
+            secs(3),
+            import(&target, backup(&source).await.unwrap(), "--rate 10")
+        )
+        .await
+        .is_err()
+    );
+    assert!(
+        timeout(secs(1), mirror(&source, &target, "--overwrite --rate 1"))
+            .await
+            .is_err()
+    );
+    cluster.put("k/order", "");
+    assert_fails(
+        mirror(&source, &target, "--once").await,
+        "would delete 1 key",
+    );
+    forget(&target, true).await.unwrap();
+    assert_fails(backup(&target).await, "only a part");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chain_is_as_recent_as_its_oldest_checkpoint() {
+    let sites = [site(1).await, site(2).await, site(3).await];
+    let [a, b, c] = sites.each_ref().map(|it| &it.1);
+    mirror(a, b, "--once").await.unwrap();
+    sleep(secs(600)).await;
+    mirror(b, c, "--once").await.unwrap();
+    assert_eq!(
+        checkpoint(c).await.unwrap().unwrap().as_of(),
+        checkpoint(b).await.unwrap().unwrap().timestamp()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_services_of_one_range_catch_up() {
+    let (cluster, source, _target, target) = clusters().await;
+    mirror(&source, &target, "--once").await.unwrap();
+    fill(&source, 20, "1").await.unwrap();
+    cluster.change_data().set_scan_pace(1, secs(1));
+    let service = async |delay| {
+        sleep(secs(delay)).await;
+        loop {
+            assert_fails(mirror(&source, &target, "").await, "taken over");
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    assert!(
+        timeout(secs(90), futures_util::future::join(service(0), service(5)))
+            .await
+            .is_err()
+    );
+    assert_eq!(rows(&target).await, rows(&source).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_mirror_does_not_hide_that_its_source_has_lost_the_barrier() {
+    let (cluster, source, to, target) = clusters().await;
+    let restore = async {
+        sleep(secs(25)).await;
+        cluster.change_data().withhold_resolved_ts(true);
+        drop_barrier(
+            &source,
+            &checkpoint(&target).await.unwrap().unwrap().barrier_name(),
+        )
+        .await
+        .unwrap();
+        to.put("k/lost by the source", "");
+        sleep(secs(20)).await;
+        cluster.change_data().withhold_resolved_ts(false);
+    };
+    let (ended, ()) = tokio::join!(timeout(secs(200), mirror(&source, &target, "")), restore);
+    assert_fails(ended.unwrap(), "can't be trusted");
+    assert_fails(mirror(&source, &target, "--once").await, "can't be trusted");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_is_copied_although_the_last_region_is_unavailable() {
+    let (cluster, source, to, target) = clusters().await;
+    cluster.split_at("m");
+    assert!(
+        timeout(secs(20), mirror(&source, &target, ""))
+            .await
+            .is_err()
+    );
+    cluster.on_request(|it| {
+        let is_last = it.store.is_some() && it.keys().iter().any(|key| key.starts_with(b"\xff"));
+        is_last.then_some(tikv_mock::Failure::NotLeader)
+    });
+    assert!(records::current(&source, &range()).await.is_err());
+    let file = backup(&source).await.unwrap();
+    import(&source, file, "--rename k/1=k/2 --rate 10")
+        .await
+        .unwrap();
+    timeout(secs(200), mirror(&source, &target, "--once"))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(to.get("k/2"), Some("1".into()));
 }

@@ -208,9 +208,9 @@ async fn checkpoint(target: &TransactionClient) -> tikv::Result<Option<MirrorSta
 }
 
 /// Ends the mirror of `k/`, if there is one.
-async fn forget(target: &TransactionClient, was_broken: bool) -> Result<(), Failure> {
+async fn forget(target: &TransactionClient, may_copy_again: bool) -> Result<(), Failure> {
     match checkpoint(target).await? {
-        Some(state) => ownership::forget(target, &state, was_broken)
+        Some(state) => ownership::forget(target, &state, may_copy_again)
             .await
             .map(drop),
         None => Ok(()),

@@ -15,10 +15,18 @@ use crate::copy::tally::NoConsent;
 use crate::failure::{cause, is_temporary};
 
 /// Runs a workload with a faulty source, and then with a faulty target.
-fn simulate(name: &str, runs: u64, workload: impl AsyncFn(&World) -> Result<(), Failure> + Sync) {
+fn simulate(
+    name: &str,
+    runs: u64,
+    excluded: &[Fault],
+    workload: impl AsyncFn(&World) -> Result<(), Failure> + Sync,
+) {
     for is_source_faulty in [true, false] {
         // These two end a copy, as they end any program.
         let faults = Faults::all().without(Fault::Flashback).without(Fault::Gc);
+        let faults = excluded
+            .iter()
+            .fold(faults, |faults, it| faults.without(*it));
         Simulation::new(name)
             .runs(runs)
             .faults(faults)
@@ -153,6 +161,7 @@ fn every_snapshot_of_a_target_is_one_of_its_source() {
     simulate(
         "every_snapshot_of_a_target_is_one_of_its_source",
         12,
+        &[],
         async |world| {
             let World { source, target, .. } = world;
             source
@@ -217,11 +226,13 @@ fn every_snapshot_of_a_target_is_one_of_its_source() {
     );
 }
 
+/// The simulator's competing transactions are left out, since they write values back themselves.
 #[test]
 fn no_ring_of_mirrors_writes_a_change_back() {
     simulate(
         "no_ring_of_mirrors_writes_a_change_back",
         4,
+        &[Fault::CompetingTxns],
         async |world| {
             let ((_cluster, third), source) = (site(7).await, &world.source);
             let ring = &[source, &world.target, &third][..2 + world.draw(2) as usize];
@@ -272,6 +283,7 @@ fn a_mirror_that_is_restarted_after_a_move_erases_nothing() {
     simulate(
         "a_mirror_that_is_restarted_after_a_move_erases_nothing",
         4,
+        &[],
         async |world| {
             let World { source, target, .. } = world;
             fill(source, 12, "old").await?;
@@ -281,7 +293,7 @@ fn a_mirror_that_is_restarted_after_a_move_erases_nothing() {
             let has_ended = |it: &Failure| it.is::<NoConsent>() || it.is::<OwnershipLost>();
             let step = async |role| match role {
                 0 if world.draw(3) > 0 => {}
-                0 if !has_moved.get() => has_moved.set(forget(target, false).await.is_ok()),
+                0 if !has_moved.get() => has_moved.set(forget(target, true).await.is_ok()),
                 0 => {
                     let key = format!("k/{:02}", world.draw(24));
                     if target.put(&key, "new").await.is_ok() {
@@ -291,6 +303,16 @@ fn a_mirror_that_is_restarted_after_a_move_erases_nothing() {
                 _ => _ = world.run(5, mirror(source, target, flags), has_ended).await,
             };
             world.play(2, 30, step).await;
+            // The old cluster is cleared, and the command runs once more.
+            if !orders.borrow().is_empty() {
+                source
+                    .transact(async |txn| {
+                        txn.batch_delete((0..12).map(|index| format!("k/{index:02}")))
+                            .await
+                    })
+                    .await?;
+                assert_fails(mirror(source, target, flags).await, "was ended");
+            }
             for key in orders.into_inner() {
                 assert_eq!(target.get(&key).await?, Some("new".into()), "{key}");
             }
@@ -301,31 +323,36 @@ fn a_mirror_that_is_restarted_after_a_move_erases_nothing() {
 
 #[test]
 fn every_finished_export_is_a_snapshot() {
-    simulate("every_finished_export_is_a_snapshot", 4, async |world| {
-        fill(&world.source, 24, "\0binary").await?;
-        let (folder, files) = (tempfile::tempdir()?, RefCell::new(Vec::new()));
-        let path = folder.path().join(world.choose(&["f", "f.gz"]));
-        let fixed = format!("--at {}", world.source.current_timestamp().await?);
-        let flags = format!(
-            "--overwrite --min-rows 1 --rate 100 {}",
-            world.choose(&["", "--base64", "--at now", &fixed])
-        );
-        let job = async || {
-            let at = export(&world.source, &path, &flags).await?;
-            files.borrow_mut().push((at, std::fs::read(&path)?));
+    simulate(
+        "every_finished_export_is_a_snapshot",
+        4,
+        &[],
+        async |world| {
+            fill(&world.source, 24, "\0binary").await?;
+            let (folder, files) = (tempfile::tempdir()?, RefCell::new(Vec::new()));
+            let path = folder.path().join(world.choose(&["f", "f.gz"]));
+            let fixed = format!("--at {}", world.source.current_timestamp().await?);
+            let flags = format!(
+                "--overwrite --min-rows 1 --rate 100 {}",
+                world.choose(&["", "--base64", "--at now", &fixed])
+            );
+            let job = async || {
+                let at = export(&world.source, &path, &flags).await?;
+                files.borrow_mut().push((at, std::fs::read(&path)?));
+                Ok(())
+            };
+            let step = async |role| match role {
+                0 => world.write().await,
+                _ => _ = world.run(3, job(), |_| false).await,
+            };
+            world.play(2, 30, step).await;
+            job().await?;
+            for (at, file) in files.into_inner() {
+                world.assert_is_snapshot(at, &restored(file).await?).await?;
+            }
             Ok(())
-        };
-        let step = async |role| match role {
-            0 => world.write().await,
-            _ => _ = world.run(3, job(), |_| false).await,
-        };
-        world.play(2, 30, step).await;
-        job().await?;
-        for (at, file) in files.into_inner() {
-            world.assert_is_snapshot(at, &restored(file).await?).await?;
-        }
-        Ok(())
-    });
+        },
+    );
 }
 
 /// Imports of a whole input and of damaged ones run beside exports of their range.
@@ -334,6 +361,7 @@ fn a_backup_of_a_range_that_is_restored_has_the_old_or_the_new_rows() {
     simulate(
         "a_backup_of_a_range_that_is_restored_has_the_old_or_the_new_rows",
         4,
+        &[],
         async |world| {
             let World { source, target, .. } = world;
             fill(source, 12, "new").await?;
@@ -343,7 +371,7 @@ fn a_backup_of_a_range_that_is_restored_has_the_old_or_the_new_rows() {
                 backup(source).await?,
             );
             let flags = match states[0].is_empty() {
-                true => "--rate 40",
+                true => world.choose(&["--rate 40", "--rate 40 --only-missing"]),
                 false => world.choose(&[
                     "--rate 40 --overwrite",
                     "--rate 60 --overwrite --max-deletes 8 --prefix k",
@@ -396,6 +424,7 @@ fn commands_with_a_lasting_error_release_gc() {
     simulate(
         "commands_with_a_lasting_error_release_gc",
         2,
+        &[],
         async |world| {
             let (World { source, target, .. }, folder) = (world, tempfile::tempdir()?);
             fill(source, 4, "1").await?;
