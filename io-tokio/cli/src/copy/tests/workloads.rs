@@ -311,7 +311,10 @@ fn a_mirror_that_is_restarted_after_a_move_erases_nothing() {
                             .await
                     })
                     .await?;
-                assert_fails(mirror(source, target, flags).await, "was ended");
+                assert_fails(
+                    timeout(secs(60), mirror(source, target, flags)).await?,
+                    "was ended",
+                );
             }
             for key in orders.into_inner() {
                 assert_eq!(target.get(&key).await?, Some("new".into()), "{key}");
