@@ -144,7 +144,7 @@ pub(crate) enum Command {
     /// written. A row above 6 MiB (raw: 64 MiB) needs --max-value-bytes.
     ///
     /// A pipe is saved in --spill-dir for the check. One that does not fit is imported as it
-    /// arrives if its range is empty, or with --no-header; otherwise it is refused.
+    /// arrives if it need not delete, as in an empty range; otherwise it is refused.
     ///
     /// The header says whether the data is raw. A raw value expires at its original time, by the
     /// clocks of the machines that ran the export and the import. An expired value is not written.

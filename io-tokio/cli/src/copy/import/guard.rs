@@ -37,9 +37,9 @@ impl Guard {
 
     /// The guard for an input that is written before all of it is checked; `None` if that is not
     /// allowed. Rows may be missing from it, so it must not delete.
-    pub(super) fn for_unchecked(mut self, is_range_empty: bool) -> Option<Self> {
+    pub(super) fn for_unchecked(mut self, only_adds: bool) -> Option<Self> {
         self.consent.overwrite &= self.range.is_none();
-        (is_range_empty || self.range.is_none()).then_some(self)
+        (only_adds || self.range.is_none()).then_some(self)
     }
 
     pub(super) fn consent(&self) -> Consent {
@@ -53,7 +53,7 @@ impl Guard {
                 Some(bounds) => format!("{bounds}, and deletes those that the file lacks"),
                 None => "the values of the file's keys".into(),
             };
-            format!("without `--only-missing`, the import is refused: the cluster holds other data, such as key {key}; `--overwrite` replaces {effect}")
+            format!("the cluster holds other data, such as key {key}; `--overwrite` replaces {effect} (`--only-missing` keeps all)")
         })
     }
 

@@ -27,7 +27,9 @@ use super::file::input::{Input, Limits};
 use super::file::selection::Selection;
 use super::file::source::{Reader, Source};
 use super::meter::Meter;
+use super::records::Record;
 use super::tally::Consent;
+use super::text::Bounds;
 use super::{STOP_GRACE, records, warnings};
 use crate::args::{Args, ImportArgs};
 use crate::background::{note, warn};
@@ -199,7 +201,7 @@ fn counts(written: u64, deleted: u64) -> String {
 impl Importer<'_> {
     pub(super) async fn import(&self, input: Input, source: Source) -> Result<Imported, Failure> {
         let (name, range) = (input.name.clone(), input.range.clone());
-        let (has_records, is_empty) = (
+        let (records, is_empty) = (
             self.read_records(&range).await?,
             self.is_empty(&range).await?,
         );
@@ -215,7 +217,10 @@ impl Importer<'_> {
         };
         guard.check(&tally)?;
         if let Some(overflow) = &replay.overflow {
-            guard = guard.for_unchecked(is_empty).ok_or_else(|| {
+            let own = range.as_ref().map(|it| Record::Incomplete(Bounds::of(it)));
+            let is_repeated = records.iter().flatten().any(|it| Some(it) == own.as_ref());
+            let only_adds = is_empty || is_repeated || self.options.only_missing;
+            guard = guard.for_unchecked(only_adds).ok_or_else(|| {
                 format!(
                     "{overflow}, and must be checked first since its range holds data; import a \
                      file, or change `--spill-dir` or `--spill-max-bytes`"
@@ -235,12 +240,9 @@ impl Importer<'_> {
             false if self.options.only_missing => Existing::Keep,
             false => Existing::Fail,
         };
-        let writer = Writer::new(
-            client,
-            range.filter(|_| has_records),
-            existing,
-            self.timeout,
-        );
+        // Adding missing keys leaves a range no less complete, and completes no other import.
+        let marked = range.filter(|_| records.is_some() && existing != Existing::Keep);
+        let writer = Writer::new(client, marked, existing, self.timeout);
         self.write(input, second, writer, guard).await
     }
 
@@ -308,8 +310,8 @@ impl Importer<'_> {
         }
     }
 
-    /// Warns if a mirror writes the range. Returns whether the records are available.
-    async fn read_records(&self, range: &Option<KeyRange>) -> tikv::Result<bool> {
+    /// Warns if a mirror writes the range. Returns the records, if they are available.
+    async fn read_records(&self, range: &Option<KeyRange>) -> tikv::Result<Option<Vec<Record>>> {
         let records = self
             .client
             .available_records(&range.clone().unwrap_or_default(), None)
@@ -320,7 +322,7 @@ impl Importer<'_> {
                 Escaped::new(&mirror.bounds)
             ));
         }
-        Ok(records.is_some())
+        Ok(records)
     }
 
     async fn is_empty(&self, range: &Option<KeyRange>) -> tikv::Result<bool> {

@@ -21,9 +21,9 @@ pub(super) enum Admission {
     Start(Box<Claim>, Tally),
     /// The first copy would make these writes without consent.
     Refuse(Failure, Tally),
-    /// The mirror has ended, and the target equals the source at this timestamp. A job that is
+    /// These records say that the mirror has ended, and the target equals the source. A job that is
     /// repeated after a move must not follow the old cluster again.
-    StayEnded(Timestamp),
+    StayEnded(Vec<Record>),
 }
 
 /// `owner` identifies the process.
@@ -59,7 +59,7 @@ pub(super) async fn admit(
         )
         .await?
     {
-        return Ok(Admission::StayEnded(now));
+        return Ok(Admission::StayEnded(records));
     }
     let (tally, verdict) = count(link, options, stored.as_ref()).await?;
     if let Err(refusal) = verdict {
@@ -150,6 +150,7 @@ async fn check_ended(
         );
         let reason = match obstacle(ended, Location::of(link.source), options.once) {
             Some(reason) => reason,
+            None if is_cleared(link, &keys).await? => "the source has no rows there",
             None if is_known_equal(link, keys, &link.target.snapshot_at(at), &present)
                 .await
                 .map_err(of_target)? =>
@@ -172,12 +173,19 @@ async fn check_ended(
     Ok(unchanged)
 }
 
+/// Whether only the target has rows, as after the source was rebuilt or cleared.
+async fn is_cleared(link: &Link<'_>, keys: &KeyRange) -> Result<bool, Failure> {
+    let [source, target] = [link.source, link.target].map(|it| Client::Transactional(it.clone()));
+    Ok(source.is_empty(keys.clone()).await?
+        && !target.is_empty(keys.clone()).await.map_err(of_target)?)
+}
+
 /// The reason why a command may not copy again, even if the target is unchanged.
 fn obstacle(ended: &Ended, source: Location, is_once: bool) -> Option<&'static str> {
     if ended.mirror.source != source {
         Some("it had another source")
     } else if !ended.may_copy_again {
-        Some("it was still running, or its source was lost or had lost data")
+        Some("its command was still running or repeated, or its source was lost or had lost data")
     } else if !is_once {
         // A service is restarted within seconds, before the application has written anything.
         Some("only a command with `--once` copies again")

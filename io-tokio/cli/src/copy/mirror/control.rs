@@ -195,6 +195,9 @@ pub(super) async fn forget(
     let json = json!({ "checkpoint": at.as_u64(), "complete": is_complete });
     let text = match is_complete {
         true => format!("the target has the source's data up to checkpoint {at}"),
+        false if state.copy_from.is_none() => format!(
+            "the target has the source's data, with an unfinished copy, up to checkpoint {at}"
+        ),
         false => "the target has an incomplete first copy".into(),
     };
     Ok(out.line("forgotten", text, &with_strings(json, &["checkpoint"]))?)

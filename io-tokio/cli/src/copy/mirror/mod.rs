@@ -175,7 +175,7 @@ async fn follow(link: Link<'_>, out: Output, options: &MirrorArgs) -> Result<(),
 
 /// Adds the next step to an error of the source.
 fn explain(failure: Failure) -> Failure {
-    const START_AGAIN: &str = "to start again, repeat the command with `--forget`, and then with `--overwrite` and `--once`";
+    const START_AGAIN: &str = "to start again, repeat the command with `--forget`, and then with `--overwrite` and `--once` (`--dry-run` counts its deletions)";
     let message = match failure.downcast_ref() {
         Some(error @ Error::SnapshotTooOld { .. }) => format!(
             "GC has removed the backlog at the source ({error}); {START_AGAIN}; consider a longer \

@@ -168,8 +168,8 @@ pub(crate) async fn forget(
         if is_partly_written {
             store(&txn, &Record::Incomplete(mirror.bounds.clone())).await?;
         }
-        // Without `--overwrite`, a repeated command destroys nothing, so the target needs no
-        // record.
+        // Without `--overwrite`, a repeated command is refused while the range has rows. Then no
+        // record stays, since an application that scans all keys would see it.
         if !mirror.without_overwrite {
             let at = Digits(target.current_timestamp().await?.as_u64());
             store(
@@ -188,7 +188,7 @@ pub(crate) async fn forget(
     ended.await
 }
 
-/// Records that this process was running when its mirror was ended.
+/// Records that something still runs the command of an ended mirror, so it must not copy again.
 pub(super) async fn confirm_end(
     target: &TransactionClient,
     own: &MirrorState,

@@ -100,12 +100,7 @@ impl<'a> Replicator<'a> {
         match ended.as_ref().err().and_then(|it| it.downcast_ref()) {
             Some(OwnershipLost::Forgotten) => {
                 self.state.take();
-                self.retry(async || {
-                    ownership::confirm_end(self.link.target, &state)
-                        .await
-                        .map_err(of_target)
-                })
-                .await?;
+                self.confirm_end(&state).await?;
                 // This process may have set it again after its removal.
                 lease.remove().await;
             }
@@ -137,6 +132,15 @@ impl<'a> Replicator<'a> {
         }
     }
 
+    async fn confirm_end(&self, state: &MirrorState) -> Result<(), Failure> {
+        let confirm = async || {
+            ownership::confirm_end(self.link.target, state)
+                .await
+                .map_err(of_target)
+        };
+        self.retry(confirm).await
+    }
+
     async fn stored(&self) -> tikv::Result<Option<Record>> {
         ownership::read(&self.link.target.snapshot().await?, &self.link.range).await
     }
@@ -149,8 +153,16 @@ impl<'a> Replicator<'a> {
             let claim = match admitted.await? {
                 Admission::Start(claim, _) => claim,
                 Admission::Refuse(refusal, _) => return Err(refusal),
-                Admission::StayEnded(at) => {
-                    link.meter.warn(format!("the target equals the source at {at}; its mirror has ended (`--forget`), and is not started again"));
+                Admission::StayEnded(records) => {
+                    for record in &records {
+                        if let Record::Ended(ended) = record {
+                            self.confirm_end(&ended.mirror).await?;
+                            let removal = record.removal(&options.target.as_options());
+                            link.meter.warn(format!(
+                                "this mirror has ended; to start it again, first run {removal}"
+                            ));
+                        }
+                    }
                     return Ok(None);
                 }
             };

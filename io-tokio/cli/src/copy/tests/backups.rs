@@ -118,6 +118,11 @@ async fn a_pipe_that_does_not_fit_is_imported_only_into_an_empty_range() {
     let ((_source, source), (_target, target)) = (site(1).await, site(2).await);
     fill(&source, 9, &"v".repeat(1 << 20)).await.unwrap();
     let file = backup(&source).await.unwrap();
+    assert_fails(
+        import(&target, &file[..file.len() - 1000], "").await,
+        "cut short",
+    );
+    assert_eq!(rows(&target).await.unwrap().len(), 8);
     import(&target, &*file, "").await.unwrap();
     assert!(all_rows(&target).await == all_rows(&source).await);
     target.put("k/00", "live").await.unwrap();

@@ -285,6 +285,12 @@ async fn the_end_of_a_mirror_outlasts_other_commands() {
         .await
         .unwrap();
     forget(&target, true).await.unwrap();
+    source.delete("k/1").await.unwrap();
+    assert_fails(
+        mirror(&source, &target, "--once --overwrite").await,
+        "has no rows",
+    );
+    source.put("k/1", "1").await.unwrap();
     mirror(&source, &target, "--once --overwrite")
         .await
         .unwrap();
@@ -297,11 +303,12 @@ async fn the_end_of_a_mirror_outlasts_other_commands() {
         .await
         .unwrap();
     forget(&target, true).await.unwrap();
-    cluster.put("k/order", "");
+    source.put("k/stray", "").await.unwrap();
     assert_fails(
         mirror(&source, &target, "--once --overwrite").await,
-        "written since",
+        "repeated",
     );
+    assert_eq!(cluster.get("k/stray"), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -327,6 +334,9 @@ async fn an_interrupted_first_copy_leaves_no_consent_and_completes_nothing() {
         "would delete 1 key",
     );
     forget(&target, true).await.unwrap();
+    import(&target, backup(&source).await.unwrap(), "--only-missing")
+        .await
+        .unwrap();
     assert_fails(backup(&target).await, "only a part");
 }
 

@@ -374,7 +374,7 @@ fn a_backup_of_a_range_that_is_restored_has_the_old_or_the_new_rows() {
                 backup(source).await?,
             );
             let flags = match states[0].is_empty() {
-                true => world.choose(&["--rate 40", "--rate 40 --only-missing"]),
+                true => "--rate 40",
                 false => world.choose(&[
                     "--rate 40 --overwrite",
                     "--rate 60 --overwrite --max-deletes 8 --prefix k",
@@ -395,7 +395,14 @@ fn a_backup_of_a_range_that_is_restored_has_the_old_or_the_new_rows() {
                         world
                             .run(
                                 9,
-                                import(target, lines.concat(), "--overwrite --rate 900"),
+                                import(
+                                    target,
+                                    lines.concat(),
+                                    world.choose(&[
+                                        "--overwrite --rate 900",
+                                        "--only-missing --rate 900"
+                                    ])
+                                ),
                                 is_rejected
                             )
                             .await,
@@ -410,7 +417,9 @@ fn a_backup_of_a_range_that_is_restored_has_the_old_or_the_new_rows() {
                 }
             };
             world.play(3, 6, step).await;
-            import(target, file, flags).await?;
+            import(target, &*file, flags).await?;
+            target.delete("k/03").await?;
+            import(target, file, "--only-missing").await?;
             assert_eq!(all_rows(target).await, states[1]);
             for file in backups.into_inner() {
                 let rows = restored(file).await?;
