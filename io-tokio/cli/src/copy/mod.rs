@@ -42,3 +42,5 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// With a weight, the backoff budgets apply despite a long timeout. So an outage ends an attempt to
 /// write, and its cause is printed.
 const WRITE_BACKOFF_WEIGHT: NonZeroU32 = NonZeroU32::new(2).unwrap();
+/// A source that was silent for this time may have been restored from older disks.
+const SILENCE_MAX: Duration = Duration::from_secs(5);

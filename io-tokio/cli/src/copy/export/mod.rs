@@ -10,17 +10,18 @@ use futures_util::future::{FutureExt, select};
 use humantime::{format_duration, format_rfc3339_seconds};
 use same_file::Handle;
 use serde_json::json;
-use tikv::Timestamp;
 use tikv::error::Escaped;
+use tikv::{Snapshot, Timestamp};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use self::start::Started;
-use super::batch::{Batch, Batcher, Rows};
+use super::batch::{Batch, Batcher, Row, Rows};
 use super::client::{Client, rows_of};
 use super::file::destination::Destination;
 use super::file::format::{FileState, Kind};
 use super::meter::Meter;
-use super::{STOP_GRACE, blocking, warnings};
+use super::{SILENCE_MAX, STOP_GRACE, blocking, warnings};
 use crate::args::{Args, ExportArgs};
 use crate::background::{self, note, warn};
 use crate::failure::{Failure, Interrupted};
@@ -99,15 +100,19 @@ pub(super) async fn export<F: Future<Output = ()>>(
         as_of,
     } = start::start(client, earlier, &mut destination, options).await?;
     let (timestamp, rest) = (state.header.timestamp(), state.remaining());
-    let rows = match client.with_timeout(timeout) {
-        Client::Transactional(client) => rows_of(client.snapshot_at(timestamp), rest),
-        raw => raw.scan(rest).await?,
+    let (rows, snapshot) = match client.with_timeout(timeout) {
+        Client::Transactional(client) => {
+            let snapshot = client.snapshot_at(timestamp);
+            (rows_of(snapshot.clone(), rest), Some(snapshot))
+        }
+        raw => (raw.scan(rest).await?, None),
     };
     let is_on_terminal = partial.is_none() && io::stdout().is_terminal();
     let meter = Meter::new("exporting", options.limit.rate, !is_on_terminal);
     meter.add(state.rows as usize, 0);
     let pipeline = Pipeline {
         meter: &meter,
+        snapshot,
         lease: lease.as_ref(),
         min_rows: options.min_rows,
         timeout,
@@ -141,6 +146,8 @@ pub(super) async fn export<F: Future<Output = ()>>(
 /// Reads batches while earlier ones are written.
 struct Pipeline<'a> {
     meter: &'a Meter,
+    /// `None` for raw data.
+    snapshot: Option<Snapshot>,
     lease: Option<&'a Lease>,
     min_rows: Option<u64>,
     timeout: Duration,
@@ -160,7 +167,15 @@ impl Pipeline<'_> {
         let (queue, batches) = mpsc::channel(6);
         let mut written = pin!(self.write(batches, state, destination));
         let read = async {
+            let (mut last_row, mut last_read) = (None::<Row>, Instant::now());
             while let Some(batch) = batcher.next(&mut rows).await? {
+                if last_read.elapsed() >= SILENCE_MAX
+                    && let (Some(snapshot), Some(row)) = (&self.snapshot, &last_row)
+                    && snapshot.get(&row.key).await?.as_deref() != Some(&*row.value)
+                {
+                    return Err("the snapshot has changed, as after a restore of the disks or a range deletion".into());
+                }
+                (last_row, last_read) = (batch.rows.last().cloned(), Instant::now());
                 self.meter.pace(batch.size()).await;
                 queue.send(batch).await?;
             }

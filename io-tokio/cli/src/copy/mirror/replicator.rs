@@ -22,7 +22,7 @@ use crate::copy::comparison::{Comparison, Difference};
 use crate::copy::records::{self, IncompleteSource, MirrorState, Record};
 use crate::copy::tally::Tally;
 use crate::copy::text::Digits;
-use crate::copy::{RETRY_DELAY, WRITE_BACKOFF_WEIGHT};
+use crate::copy::{RETRY_DELAY, SILENCE_MAX, WRITE_BACKOFF_WEIGHT};
 use crate::failure::{AT_SOURCE, Failure, is_temporary, of_target};
 use crate::lease::Lease;
 use crate::output::counted;
@@ -34,8 +34,7 @@ const COPY_BYTES: usize = 4 << 20;
 const CHANGES_BYTES: usize = 16 << 20;
 /// The wait for a further batch of a backlog, which the feed may have to read from its disk.
 const BACKLOG_WAIT: Duration = Duration::from_millis(10);
-/// A source that was silent for this time may have been replaced. An idle mirror also reads the
-/// source's records this often.
+/// An idle mirror reads the source's records this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A source transaction of any size must fit into this time. The retries of each request have their
 /// own limit.
@@ -230,8 +229,13 @@ impl<'a> Replicator<'a> {
             rest.clone(),
         );
         let mut batcher = Batcher::new(Some(rest), self.link.meter.batch_bytes(COPY_BYTES));
+        let mut last_read = Instant::now();
         let mut next = batcher.next(&mut rows).await?;
         while let Some(batch) = next {
+            if last_read.elapsed() >= SILENCE_MAX {
+                self.link.check_history(&mut state.clone()).await?;
+            }
+            last_read = Instant::now();
             let (read, written) = join(
                 batcher.next(&mut rows),
                 self.copy_batch(batch, state, &template, lease),
@@ -303,12 +307,12 @@ impl<'a> Replicator<'a> {
                 .apply(link.source.watch(link.range.clone()))
                 .after(state.timestamp())
         };
+        let mut last_read = Instant::now();
         let mut feed = self.retry(async || Ok(watch().await?)).await?;
         let limit = link
             .meter
             .batch_bytes(CHANGES_BYTES.min(options.feed.max_bytes.unwrap_or(usize::MAX)));
         let (mut next_origins, mut unavailable_until) = (Instant::now(), Instant::now());
-        let mut last_read = Instant::now();
         while !is_done(state) {
             let first = self
                 .retry(async || Ok(feed.try_next().await?.ok_or(Error::Closed)?))
@@ -324,7 +328,7 @@ impl<'a> Replicator<'a> {
                 }
                 next_origins = Instant::now() + CHECK_INTERVAL;
             }
-            if last_read.elapsed() >= CHECK_INTERVAL {
+            if last_read.elapsed() >= SILENCE_MAX {
                 self.retry(async || link.check_history(&mut state.clone()).await)
                     .await?;
             }

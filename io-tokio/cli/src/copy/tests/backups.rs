@@ -191,3 +191,31 @@ async fn an_import_outlasts_an_outage_within_its_timeout() {
         .unwrap();
     assert_eq!(all_rows(&target).await, all_rows(&source).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_source_that_loses_its_data_in_an_outage_fails_a_running_copy() {
+    for is_mirror in [false, true] {
+        let ((cluster, source), (_target, target), folder) =
+            (site(1).await, site(2).await, tempfile::tempdir().unwrap());
+        fill(&source, 20, "1").await.unwrap();
+        cluster.split_at("k/10");
+        cluster.on_request(|it| {
+            let is_second_page = it.command == "Scan" && it.keys().contains(&"k/10".into());
+            is_second_page.then_some(tikv_mock::Failure::NotLeader)
+        });
+        let copy = async {
+            match is_mirror {
+                true => mirror(&source, &target, "--once --rate 900").await,
+                false => export(&source, &folder.path().join("f"), "--rate 900")
+                    .await
+                    .map(drop),
+            }
+        };
+        let restore = async {
+            sleep(secs(20)).await;
+            source.gc().unsafe_destroy_range(range()).await.unwrap();
+            cluster.on_request(|_| None);
+        };
+        assert_fails(tokio::join!(copy, restore).0, "as after a restore");
+    }
+}
