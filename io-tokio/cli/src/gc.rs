@@ -172,9 +172,14 @@ fn is_unfinished(collected: Timestamp, safe_point: Timestamp) -> bool {
     safe_point.physical_ms() > collected.physical_ms() + RACE_MS
 }
 
+/// The time from `at` to `now`; zero if `at` is later.
+pub(crate) fn age(at: Timestamp, now: Timestamp) -> Duration {
+    Duration::from_millis(now.physical_ms().saturating_sub(at.physical_ms()))
+}
+
 /// `None` for a timestamp that was never set.
 fn age_seconds(at: Timestamp, now: Timestamp) -> Option<u64> {
-    (!at.is_zero()).then(|| now.physical_ms().saturating_sub(at.physical_ms()) / 1000)
+    (!at.is_zero()).then(|| age(at, now).as_secs())
 }
 
 fn with_age(at: Timestamp, now: Timestamp) -> String {

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::background::warn;
-use crate::gc::{drop_barrier, find_barrier};
+use crate::gc::{age, drop_barrier, find_barrier};
 
 /// The time between two renewals, unless the time to live is short.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -158,11 +158,6 @@ fn is_set_at_start(live: Option<Timestamp>, at: Timestamp, is_recent: bool) -> b
         // Otherwise it may have expired for lack of progress.
         None => is_recent,
     }
-}
-
-/// The time from `at` to `now`; zero if `at` is later.
-pub(crate) fn age(at: Timestamp, now: Timestamp) -> Duration {
-    Duration::from_millis(now.physical_ms().saturating_sub(at.physical_ms()))
 }
 
 #[cfg(test)]

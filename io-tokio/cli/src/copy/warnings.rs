@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::records::{self, Record};
 use crate::background::warn;
-use crate::lease::age;
+use crate::gc::age;
 
 const READ_TIME: Duration = Duration::from_secs(3);
 /// TiKV refuses writes when about a twentieth of its disk is left.

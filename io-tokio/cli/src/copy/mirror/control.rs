@@ -15,8 +15,8 @@ use crate::background::{note, warn};
 use crate::copy::records::{self, Ended, Location, MirrorState, Record};
 use crate::copy::warnings;
 use crate::failure::{Failure, ignore_closed_pipe, is_temporary, of_target};
-use crate::gc::{barrier_suffix, remove_barrier};
-use crate::lease::{Lease, age};
+use crate::gc::{age, barrier_suffix, remove_barrier};
+use crate::lease::Lease;
 use crate::output::{Output, with_strings};
 
 /// The time for which `--status` waits for the source. A monitor needs its result most when that is

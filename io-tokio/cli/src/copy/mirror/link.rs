@@ -18,9 +18,8 @@ use crate::copy::records::{self, Location, MirrorState, Origin, Record, Sample};
 use crate::copy::tally::Tally;
 use crate::copy::text::{Bounds, Digits, Text};
 use crate::failure::{Failure, of_target};
-use crate::gc::find_barrier;
+use crate::gc::{age, find_barrier};
 use crate::key::word;
-use crate::lease::age;
 
 /// The number of samples with a value, and of those without. The last change may have restored an
 /// earlier value, and an earlier state also lacks a key that was added and deleted.

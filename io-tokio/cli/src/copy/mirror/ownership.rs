@@ -123,14 +123,18 @@ pub(super) async fn advance(
     next: &MirrorState,
     mutations: &[Mutation],
 ) -> Result<(), Failure> {
-    let advanced = target.transact(async |txn| match owned(lock(&txn, &state.bounds.range()).await?, state)? {
-        stored if stored == *state => {
-            write_in(&txn, mutations).await?;
-if state.copy_from.is_some() && next.copy_from.is_none() { remove_obsolete(&txn, next).await?; }
-            store(&txn, &Record::Mirror(next.clone())).await
+    let advanced = target.transact(async |txn| {
+        let stored = owned(lock(&txn, &state.bounds.range()).await?, state)?;
+        if stored != *state {
+            let lost = "the target has lost writes of this mirror; repeat the command to resume \
+                        from its checkpoint";
+            return (stored == *next).then_some(()).ok_or(lost.into());
         }
-        stored if stored == *next => Ok(()),
-        _ => Err("the target has lost writes of this mirror; repeat the command to resume from its checkpoint".into()),
+        write_in(&txn, mutations).await?;
+        if state.copy_from.is_some() && next.copy_from.is_none() {
+            remove_obsolete(&txn, next).await?;
+        }
+        store(&txn, &Record::Mirror(next.clone())).await
     });
     advanced.await
 }
@@ -177,7 +181,6 @@ pub(crate) async fn forget(
                 &Record::Ended(Ended {
                     mirror: mirror.clone(),
                     at,
-
                     may_copy_again,
                 }),
             )

@@ -94,7 +94,7 @@ async fn gc_held(client: &TransactionClient) -> tikv::Result<Option<Duration>> {
         .barriers
         .iter()
         .filter(|it| it.ttl != Some(Duration::ZERO));
-    Ok(live.map(|it| crate::lease::age(it.at, status.now)).max())
+    Ok(live.map(|it| crate::gc::age(it.at, status.now)).max())
 }
 
 #[track_caller]

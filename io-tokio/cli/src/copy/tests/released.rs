@@ -32,7 +32,7 @@ async fn source() -> (GrpcCluster, TransactionClient) {
     let client = cluster.client().await.unwrap();
     (0..4).for_each(|index| cluster.put(format!("k/{index}"), VALUE));
     cluster.advance_time(
-        crate::lease::age(client.current_timestamp().await.unwrap(), EXPORTED) + secs(60),
+        crate::gc::age(client.current_timestamp().await.unwrap(), EXPORTED) + secs(60),
     );
     (served, client)
 }
