@@ -68,8 +68,9 @@ pub use api::{
 pub use api::{Backoff, Update, Updated};
 pub use api::{BarrierInfo, GcStatus, StoreState};
 pub use api::{ChangeFeed, WatchRange};
-pub use base::committed::{CommitMode, Committed};
+pub use base::committed::{CommitMode, Committed, Outcome};
 pub use base::config::{CircuitBreaker, Priority, ProtocolConfig};
+pub use base::error::commit_token::CommitToken;
 pub use base::error::{Error, ErrorKind, Result};
 pub use base::key::{Key, KeyRange, KvPair, Value, redact_keys};
 pub use base::keyspace::{KeyMode, Keyspace};

@@ -152,7 +152,9 @@ pub struct Config {
 /// | `fair_locking` | `retry` and `finish` of a statement |
 /// | `pipelined_write`, `flush` | writes and `flush` of pipelined transactions |
 /// | `heartbeat` | `send_heartbeat` of pessimistic transactions |
-/// | `commit`, `transact` | the calls of these names |
+/// | `txn_delete_range` | `delete_range` of a transaction |
+/// | `delete_batch` | each batch of `delete_range_in_batches` |
+/// | `commit`, `transact`, `settle` | the calls of these names |
 /// | `rollback` | `rollback`, `rollback_checked`, `wait_for_release` |
 /// | `put`, `insert`, `delete`, `batch_put` | writes of `TransactionClient` |
 /// | `update` | its `update` and `try_update` |

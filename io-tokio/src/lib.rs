@@ -32,8 +32,9 @@
 //! # }
 //! ```
 //!
-//! A commit can fail with [`Error::Undetermined`]: it may have taken effect. Without TiDB, the
-//! application must run [garbage collection](gc::Gc), or the disks fill up.
+//! A commit can fail with [`Error::Undetermined`]: it may have taken effect, and
+//! [`settle`](TransactionClient::settle) decides that. Without TiDB, the application must run
+//! [garbage collection](gc::Gc), or the disks fill up.
 //!
 //! # Scan a range
 //!
@@ -166,8 +167,8 @@ pub use tikv_core::TransactionOptions;
 #[doc(alias("NeedRedact", "RedactKeyErrIfNecessary"))]
 pub use tikv_core::redact_keys;
 pub use tikv_core::{
-    Closed, Error, ErrorKind, KeyRange, KvPair, Result, Timestamp, Update, Updated, Value,
-    transact_fn,
+    Closed, CommitToken, Error, ErrorKind, KeyRange, KvPair, Outcome, Result, Timestamp, Update,
+    Updated, Value, transact_fn,
 };
 
 // Released paths of names that the documentation shows in the modules below.

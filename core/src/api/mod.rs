@@ -12,6 +12,8 @@
 //! | an admin call (regions, locks, timestamps, PD) | `admin/`, on a `ClientHandle` |
 //! | a get or a scan | `read/` |
 //! | a read or write of the client, without a transaction | `one_call.rs`, `transact/update.rs` |
+//! | the outcome of an undetermined commit | `settle.rs`, `transaction/token.rs` |
+//! | a deletion of a range | `transaction/delete_range.rs`, `delete_in_batches.rs` |
 //! | a call of a transaction | `transaction/` |
 //! | the retry loop of transactions | `transact/`, `call_errors.rs` |
 //! | the start of a transaction or a snapshot | `transaction_client.rs`, `shared.rs` |
@@ -37,6 +39,10 @@ mod one_call;
 mod transact;
 
 mod transaction_client;
+
+mod settle;
+
+mod delete_in_batches;
 
 mod admin;
 mod backoff;

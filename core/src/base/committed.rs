@@ -33,3 +33,18 @@ pub struct Committed {
     /// known in advance to need several requests does not qualify (client-go: `OnePCFallback`).
     pub one_pc_fallback: bool,
 }
+
+/// The result of [`settle`](crate::TransactionClient::settle).
+///
+/// It is exhaustive, since a program has to handle each case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[must_use = "the transaction may not be committed"]
+pub enum Outcome {
+    /// The transaction is committed at this timestamp.
+    Committed(Timestamp),
+    /// It is not committed, and never will be. It is safe to run it again.
+    NotCommitted,
+    /// GC has reached its start timestamp, and may have removed its records. It may have been
+    /// committed or not.
+    TooOld,
+}

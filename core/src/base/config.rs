@@ -365,6 +365,12 @@ pub struct TxnConfig {
     /// Pipelined transactions have no limit.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_bytes: usize,
+    /// The maximum size of the reads of a [serializable](crate::TransactionOptions::serializable)
+    /// transaction that writes, in bytes: the keys and values, and 80 bytes for each row and range.
+    /// Above it, reads continue, and a commit with writes or locks fails with
+    /// [`Error::TransactionTooLarge`]. Default 16 MiB.
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
+    pub read_set_max_bytes: usize,
     /// A region that is about to get this many keys of one transaction is split before they are
     /// written, if one commit, lock call or flush has them, with more than `presplit_bytes`. That
     /// spreads the load over several stores. Default 100,000.
@@ -538,6 +544,7 @@ impl Default for TxnConfig {
             max_age: Duration::from_secs(24 * 3600),
             max_entry_bytes: 6 * 1024 * 1024,
             max_bytes: 100 * 1024 * 1024,
+            read_set_max_bytes: 16 * 1024 * 1024,
             presplit_keys: 100_000,
             presplit_bytes: 32 * 1024 * 1024,
             local_latches: None,
@@ -639,6 +646,7 @@ impl ProtocolConfig {
             ("txn.commit_concurrency", txn.commit_concurrency),
             ("txn.max_entry_bytes", txn.max_entry_bytes),
             ("txn.max_bytes", txn.max_bytes),
+            ("txn.read_set_max_bytes", txn.read_set_max_bytes),
             ("txn.presplit_bytes", txn.presplit_bytes),
             ("txn.flush_max_bytes", txn.flush_max_bytes),
             ("requests.max_queued_bytes", requests.max_queued_bytes),

@@ -35,8 +35,9 @@ mod units;
 pub(crate) mod wait_reason;
 
 pub(crate) use boxed::boxed;
-pub(crate) use committed::{CommitMode, Committed};
+pub(crate) use committed::{CommitMode, Committed, Outcome};
 pub(crate) use config::{CircuitBreaker, Priority, ProtocolConfig, TxnConfig};
+pub(crate) use error::commit_token::CommitToken;
 pub(crate) use error::{
     Advertiser, AssertionFailed, ConflictReason, DeadlineExceeded, Deadlock, Error, Feature,
     LastCause, Locked, RegionRefusal, Result, TransportError, Unavailable, Undetermined,

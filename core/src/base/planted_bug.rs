@@ -240,6 +240,50 @@ planted_bugs! {
     FeedRegistersBesideRange = "feed-registers-beside-range",
     /// Ignores the conflicts of keys that a `transact` attempt writes beside those it has locked.
     TrustUnreservedKeys = "trust-unreserved-keys",
+    /// Commits a serializable transaction without validating its reads.
+    SkipValidation = "skip-validation",
+    /// Validates the rows that a scan has returned, but not the gaps between them.
+    RereadOnlyRows = "reread-only-rows",
+    /// Does not validate the keys that a read has found absent.
+    ForgetAbsentKeys = "forget-absent-keys",
+    /// Does not validate the last row of a scan with a limit.
+    IntervalOmitsLastRow = "interval-omits-last-row",
+    /// Validates and commits at a timestamp from before the prewrites.
+    TimestampBeforePrewrite = "timestamp-before-prewrite",
+    /// Ignores the locks of other transactions during a validation.
+    BypassForeignLocks = "bypass-foreign-locks",
+    /// Lets readers push a validated commit, and does not validate at the new timestamp.
+    PushedWithoutValidation = "pushed-without-validation",
+    /// Ignores, during a validation, the locks that reads at the start timestamp could ignore.
+    InheritResolvedLocks = "inherit-resolved-locks",
+    /// Validates with `RcCheckTS` at the start timestamp, which does not raise `max_ts` far enough.
+    ValidateAtStart = "validate-at-start",
+    /// Treats a check for absence as a lock, and does not validate its key.
+    TrustAbsenceChecks = "trust-absence-checks",
+    /// Waits for the locks of all transactions during a validation.
+    AlwaysWait = "always-wait",
+    /// Waits for the locks of younger transactions during a validation, instead of older ones.
+    WaitForYounger = "wait-for-younger",
+    /// Clears the read set at a rollback to a savepoint.
+    UndoForgetsReads = "undo-forgets-reads",
+    /// Takes a row that an undone write had hidden from a scan for a new one.
+    CompareHiddenRows = "compare-hidden-rows",
+    /// Validates rows that a scan has fetched but not returned.
+    RecordPrefetchedRows = "record-prefetched-rows",
+    /// Settles without `rollback_if_not_exist`.
+    SettleLeavesNoRecord = "settle-leaves-no-record",
+    /// Settles with `resolving_pessimistic_lock`.
+    SettleAsPessimistic = "settle-as-pessimistic",
+    /// Settles with `BatchRollback`, whose record is not protected.
+    SettleByBatchRollback = "settle-by-batch-rollback",
+    /// Settles with `force_sync_commit` before it has checked the secondaries.
+    SettleForcesAtOnce = "settle-forces-at-once",
+    /// Settles an async commit as committed although a secondary has an ordinary lock.
+    SettleIgnoresFallback = "settle-ignores-fallback",
+    /// Settles as not committed without loading the safe point.
+    SettleSkipsSafePoint = "settle-skips-safe-point",
+    /// Settles without the safe point if it finds a rollback record.
+    SettleTrustsRollbackRecord = "settle-trusts-rollback-record",
 }
 
 /// Whether this bug is enabled on the current thread.

@@ -1,7 +1,8 @@
 //! Limits how long a commit blocks others with its locks while it waits for another lock. No I/O.
 //!
 //! Readers cannot bypass the locks of an async commit, and TiKV's deadlock detector does not see a
-//! waiting prewrite. The first row that applies gives the [`Rule`]:
+//! waiting prewrite. A commit that validates its reads has such locks too, and counts as async
+//! here. The first row that applies gives the [`Rule`]:
 //!
 //! | commit | has waited | rule |
 //! |---|---|---|
@@ -32,7 +33,8 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 pub(super) struct WaitingCommit {
     pub(super) start_ts: Timestamp,
     pub(super) is_pessimistic: bool,
-    pub(super) is_async: bool,
+    /// Whether it is async or validated.
+    pub(super) blocks_readers: bool,
     pub(super) bytes: usize,
     /// The time without progress after which the commit is stopped, if its caller has stopped
     /// waiting.
@@ -63,7 +65,7 @@ impl WaitingCommit {
 
     /// The rule for a batch that has `waited` this long.
     fn rule(self, waits: &LockWaits, waited: Duration) -> Rule {
-        let blocks_readers = self.is_async && waits.has_locks;
+        let blocks_readers = self.blocks_readers && waits.has_locks;
         let is_long_lived = self.is_pessimistic || waits.is_extended || has_long_ttl(self.bytes);
         if self
             .progress_timeout
@@ -189,7 +191,7 @@ mod tests {
         ] {
             let waiter = WaitingCommit {
                 is_pessimistic: kind.contains("pessimistic"),
-                is_async: kind.contains("async"),
+                blocks_readers: kind.contains("async"),
                 bytes,
                 start_ts: 1.into(),
                 progress_timeout: kind.contains("abandoned").then(|| Duration::from_secs(20)),

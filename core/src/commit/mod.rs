@@ -18,7 +18,12 @@
 //!     │ PrewriteUncertain       │                                   │ PrimaryFailed
 //!     │                         ▼                                   │ PrimaryUncertain
 //!     └──────────────────────► Ended ◄──────────────────────────────┘
+//!
+//! FetchingCommitTs ──CommitTsToValidate──► Validating ──Validated──► CommittingPrimary
+//!                                              └──NoCommitTs──► Ended
 //! ```
+//!
+//! The lower path is that of a serializable transaction that has read more than it locks.
 //!
 //! The committer stops after the first step if there is nothing to commit: the keys were only
 //! checked for absence, or the prewrites only checked that no pessimistic lock was lost.
@@ -70,6 +75,7 @@
 //! | the operation and the checks for a key; the choice of the primary | `mutation` |
 //! | the fields and the errors of a prewrite | `prewrite` |
 //! | a prewrite that waits for a lock | `lock_wait` |
+//! | the reads of a serializable transaction | `validation`; `txn::read_set` |
 //! | GC during a commit | `safe_point_check` |
 //! | conditions that the application sets | `commit_after`, `hooks` |
 //! | commits of one client on the same keys | `latch` |
@@ -84,6 +90,7 @@ mod commit_after;
 mod committer;
 pub(crate) mod flushed;
 pub(crate) mod hooks;
+mod input;
 pub(crate) mod latch;
 mod lock_wait;
 pub(crate) mod measure;
@@ -95,9 +102,11 @@ mod planted;
 mod point;
 mod prewrite;
 mod safe_point_check;
+mod validation;
 
 pub(crate) use commit_after::CommitAfter;
-pub(crate) use committer::{CommitInput, Purpose, commit};
+pub(crate) use committer::commit;
+pub(crate) use input::{CommitInput, Purpose, token_of};
 pub(crate) use mode::AllowedModes;
 pub(crate) use mutation::Mutations;
 

@@ -32,6 +32,8 @@ pub(super) struct Exclusions {
     pub(super) is_pipelined: bool,
     /// It fails after the prewrites, so they must not commit it.
     pub(super) has_refuted_assertion: bool,
+    /// It is serializable, and validates its reads after the prewrites.
+    pub(super) validates_reads: bool,
 }
 
 impl AllowedModes {
@@ -54,6 +56,7 @@ impl AllowedModes {
             |item: &Mutation| matches!(item.op(), Op::CheckNotExists | Op::SharedLock);
         if exclusions.is_pipelined
             || exclusions.has_refuted_assertion
+            || exclusions.validates_reads
             || mutations.items().iter().any(is_excluded)
         {
             return AllowedModes::NONE;
@@ -244,10 +247,11 @@ mod tests {
             let found = (modes.async_commit, modes.one_phase);
             assert_eq!(found, expected, "{config:?}");
         }
-        for (is_pipelined, has_refuted_assertion) in [(true, false), (false, true)] {
+        for index in 0..3 {
             let exclusions = Exclusions {
-                is_pipelined,
-                has_refuted_assertion,
+                is_pipelined: index == 0,
+                has_refuted_assertion: index == 1,
+                validates_reads: index == 2,
             };
             let modes = AllowedModes::of(&mutations, BOTH, exclusions, &TxnConfig::default());
             assert_eq!(modes, AllowedModes::NONE, "{exclusions:?}");

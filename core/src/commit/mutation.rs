@@ -212,8 +212,14 @@ impl Mutations {
         }
     }
 
-    fn find(&self, key: &Key) -> Option<usize> {
-        let order = |item: &Mutation| item.key.cmp(key.as_bytes());
+    /// Whether the prewrites leave a lock on a key.
+    pub(super) fn locks(&self, key: &[u8]) -> bool {
+        self.find(key)
+            .is_some_and(|item| self.items[item].op() != Op::CheckNotExists)
+    }
+
+    fn find(&self, key: &[u8]) -> Option<usize> {
+        let order = |item: &Mutation| item.key[..].cmp(key);
         self.items.binary_search_by(order).ok()
     }
 
@@ -246,6 +252,11 @@ impl Mutations {
 
     pub(crate) fn primary_key(&self) -> Key {
         self.items[self.primary].key.clone().into()
+    }
+
+    /// The key whose record shows the outcome; `None` if keys are only checked for absence.
+    pub(crate) fn committed_primary(&self) -> Option<Key> {
+        Some(self.primary_key()).filter(|key| self.locks(key))
     }
 
     /// Bytes of all keys and values.

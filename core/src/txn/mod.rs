@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `buffer` | the write buffer |
 //! | `snapshot` | reads at a timestamp |
+//! | `read_set` | the reads that a serializable commit validates |
 //! | `pessimistic` | pessimistic locking |
 //! | `contention` | the order of retried transactions on a busy key |
 //! | `lock` | lock types, decisions about locks, TTLs and heartbeats |
@@ -29,6 +30,7 @@ pub(crate) mod key_error;
 pub(crate) mod lock;
 pub(crate) mod lock_scan;
 pub(crate) mod pessimistic;
+pub(crate) mod read_set;
 pub(crate) mod removals;
 pub(crate) mod resolver;
 pub(crate) mod rollback_records;

@@ -10,7 +10,9 @@ use std::time::Duration;
 use super::conflicts::Conflicts;
 use crate::api::transaction::{Contention, Mode, Reservation, Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
-use crate::base::{BackoffKind, Committed, Error, Instant, Key, Result, Why, boxed};
+use crate::base::{
+    BackoffKind, Committed, ConflictReason, Error, Instant, Key, Result, Why, boxed,
+};
 use crate::call::CallOptions;
 use crate::commit::Purpose;
 use crate::driver::Io;
@@ -54,6 +56,10 @@ pub(super) struct Lost(LossReason, Option<Error>);
 impl Lost {
     pub(super) fn with(error: Error) -> Self {
         match &error {
+            // Neither a turn nor locks on the keys that it writes would protect that read.
+            Error::WriteConflict(conflict) if conflict.reason == ConflictReason::ReadChanged => {
+                Lost(LossReason::Other, Some(error))
+            }
             Error::WriteConflict(conflict) if conflict.conflict_commit_ts.is_zero() => {
                 Lost(LossReason::Locked, Some(error))
             }
@@ -324,7 +330,9 @@ impl<'a> TxnAttempts<'a> {
             loss = LossReason::Stalled;
         }
         let key = match &cause {
-            Some(Error::WriteConflict(conflict)) => Some(conflict.key.clone()),
+            Some(Error::WriteConflict(it)) if it.reason != ConflictReason::ReadChanged => {
+                Some(it.key.clone())
+            }
             _ => self.turn.as_ref().map(|turn| turn.key.clone()),
         };
         if (self.approach, loss) == (Approach::Locking, LossReason::Locked) {

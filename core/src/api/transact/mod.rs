@@ -46,8 +46,9 @@ impl TransactionClient {
     ///
     /// A conflict is detected even if `body` converts it to another error type. Since `body` may
     /// run several times, its side effects must be safe to repeat. An
-    /// [undetermined](Error::is_undetermined) commit is never retried. The commit starts when
-    /// `body` returns: it does not include later writes of tasks that `body` has spawned.
+    /// [undetermined](Error::is_undetermined) commit is never retried: [settle](Self::settle) it.
+    /// The commit starts when `body` returns: it does not include later writes of tasks that `body`
+    /// has spawned.
     ///
     /// If the compiler cannot infer the error type, end `body` with `Ok::<_, tikv::Error>(())`.
     ///

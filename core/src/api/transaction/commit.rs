@@ -64,8 +64,7 @@ impl Transaction {
     /// - [undetermined](Error::is_undetermined): it may be committed now, later or never. The
     ///   response was lost, or the timeout expired or the client was closed while the commit was
     ///   being decided. A read right afterwards does not reveal the outcome, because the commit
-    ///   continues in the background. To retry safely, store a request id with the writes, and read
-    ///   it with [`get_for_update`](Self::get_for_update) first;
+    ///   continues in the background. [`settle`](crate::TransactionClient::settle) decides it;
     /// - [`Error::TransactionEnded`]: it has already ended. A clone may have committed it, or be
     ///   committing it;
     /// - [`Error::InvalidArgument`] inside [`transact`](crate::TransactionClient::transact), which
@@ -148,6 +147,15 @@ impl Transaction {
         }))
     }
 
+    pub(super) fn check_writable(&self) -> Result<()> {
+        match self.inner.start_ts {
+            Timestamp::MAX => Err(Error::invalid_argument(
+                "a transaction that begins at `Timestamp::MAX` can only read",
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Waits for other commits of this client that write the same keys, if local latches are
     /// enabled.
     async fn latch(&self, io: &Io<'_>, input: &CommitInput) -> Result<Option<Latched>> {
@@ -183,6 +191,11 @@ impl Transaction {
         if until.is_some() {
             Arc::make_mut(&mut call_options).until = until;
         }
+        let read_set = self
+            .inner
+            .read_set
+            .as_ref()
+            .map(|it| it.lock().seal().map(Box::new));
         let flushed = match self.inner.written.pipeline() {
             Some(pipeline) => pipeline.finish(io, &call_options).await?,
             None => None,
@@ -214,11 +227,8 @@ impl Transaction {
         let Some(mut mutations) = mutations else {
             return Ok(None);
         };
-        if self.inner.start_ts == Timestamp::MAX {
-            return Err(Error::invalid_argument(
-                "a transaction that begins at `Timestamp::MAX` can only read",
-            ));
-        }
+        self.check_writable()?;
+        let read_set = read_set.transpose()?;
         let (reads, has_moved) = {
             let state = self.inner.reads.lock();
             if state.inexact_at.is_some() && !self.is_pessimistic() {
@@ -242,6 +252,7 @@ impl Transaction {
         if let Some(primary) = &primary {
             mutations.set_primary(primary)?;
         }
+        self.check_token(&mutations)?;
         if purpose == Purpose::Commit && flushed.is_none() && io.measures() {
             measure::assertions(io, &mutations, &self.lock());
         }
@@ -280,6 +291,7 @@ impl Transaction {
             commit_after: *self.inner.commit_after.lock(),
             call_options,
             reads,
+            read_set,
             began: self.inner.began,
         };
         if let Contention::Reserved(reservation) = contention {

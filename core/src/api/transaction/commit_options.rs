@@ -141,7 +141,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// The transaction has ended, or is pipelined.
+    /// The transaction has ended, or is pipelined or serializable.
     #[doc(alias = "SetKVFilter")]
     pub fn set_write_filter(
         &self,

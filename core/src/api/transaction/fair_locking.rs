@@ -63,7 +63,7 @@ pub struct FairLocking {
 
 impl FairLocking {
     pub(super) fn begin(txn: &Transaction) -> Result<Self> {
-        txn.check_open()?;
+        txn.check_may_lock()?;
         let Some(locks) = txn.inner.written.locks() else {
             return Err(Error::invalid_argument(
                 "fair locking applies to pessimistic transactions only",

@@ -16,7 +16,11 @@ mod reads;
 
 mod writes;
 
+mod delete_range;
+
 mod commit;
+
+mod token;
 
 mod locks;
 
@@ -39,6 +43,7 @@ mod first_lock;
 pub(crate) mod lock_keys;
 mod locking;
 mod options;
+mod planted;
 mod reservation;
 pub(crate) mod scan_for_update;
 mod skip_locked;
@@ -58,12 +63,13 @@ pub use self::savepoints::Savepoint;
 use self::written::WrittenState;
 use super::call_errors::CallErrors;
 use super::shared::Shared;
-use crate::base::{Error, Instant, Key, Mutex, MutexGuard, Result, Timestamp};
+use crate::base::{CommitToken, Error, Instant, Key, Mutex, MutexGuard, Result, Timestamp};
 use crate::call::CallOptions;
 use crate::commit::CommitAfter;
 use crate::dispatch::ClientHandle;
 use crate::driver::Driver;
 use crate::txn::buffer::MemBuffer;
+use crate::txn::read_set::ReadRecorder;
 use crate::txn::removals::Removals;
 
 /// A transaction, from [`transact`](crate::TransactionClient::transact) or
@@ -73,7 +79,10 @@ use crate::txn::removals::Removals;
 /// |---|---|
 /// | [read](#reads) | [`get`](Self::get), [`batch_get`](Self::batch_get), [`scan`](Self::scan) |
 /// | [write](#writes) | [`put`](Self::put), [`insert`](Self::insert), [`delete`](Self::delete) |
+/// | [delete many rows](#deleting-a-range) | [`delete_range`](Self::delete_range) |
 /// | [end it](#commit-and-rollback) | [`commit`](Self::commit), [`rollback`](Self::rollback) |
+/// | [settle it after a crash](#the-token-of-a-commit) | [`commit_token`](Self::commit_token) |
+/// | protect all reads | [`TransactionOptions::serializable`] |
 /// | [read a value that a write depends on](#locks) | [`get_for_update`](Self::get_for_update) |
 /// | [lock keys without writing them](#locks) | [`lock_keys`](Self::lock_keys) |
 /// | [take jobs from a queue](#locks) | [`scan_for_update`](Self::scan_for_update) |
@@ -147,7 +156,8 @@ use crate::txn::removals::Removals;
 /// - Writes, lock calls, `commit` and `rollback` fail. So does a scan for update, even for rows
 ///   that it has locked ahead. A running lock call succeeds only if the commit includes its locks.
 /// - Plain reads and scans still see the data at their timestamp and the transaction's writes,
-///   also after a rollback. Those of a pipelined transaction fail.
+///   also after a rollback. Those of a pipelined transaction fail. So do those of a serializable
+///   one once its commit has begun, unless they read only its own writes by key.
 /// - A [`Snapshot`](crate::Snapshot) sees each commit whole or not at all.
 /// - The deadline of `transact` applies only to calls that begin before it ends.
 ///
@@ -172,7 +182,11 @@ struct TransactionInner {
     is_start_ts_read: AtomicBool,
     mode: Mode,
     reads: Mutex<ReadState>,
+    /// The reads of a serializable transaction. Locked after `buffer`, if both are.
+    read_set: Option<Arc<Mutex<ReadRecorder>>>,
     buffer: Arc<Mutex<MemBuffer>>,
+    /// The result of `commit_token`.
+    token: OnceLock<Option<Box<CommitToken>>>,
     began: Instant,
     /// The time at which a pessimistic `transact` with a timeout got its first lock.
     first_locked_at: OnceLock<Instant>,
@@ -215,7 +229,10 @@ impl Transaction {
         let removals = Removals::new(options.keeps_driver.then(|| driver.clone()));
         let written =
             WrittenState::begin(&shared, &options, &reads, &buffer, removals.clone(), began);
+        let read_set = || Arc::new(Mutex::new(ReadRecorder::new(config.txn.read_set_max_bytes)));
         let inner = TransactionInner {
+            read_set: options.is_serializable.then(read_set),
+            token: OnceLock::new(),
             written,
             began,
             first_locked_at: OnceLock::new(),
@@ -248,6 +265,10 @@ impl Transaction {
 
     pub(super) fn is_pessimistic(&self) -> bool {
         self.mode() == Mode::Pessimistic
+    }
+
+    fn is_serializable(&self) -> bool {
+        self.inner.read_set.is_some()
     }
 
     /// The time that each call may wait for the locks of other transactions.

@@ -30,6 +30,7 @@ use crate::txn::buffer::KeyFlags;
 #[non_exhaustive]
 pub struct TransactionOptions {
     pub(crate) mode: Mode,
+    pub(super) is_serializable: bool,
     pub(crate) start_ts: Option<Timestamp>,
     pub(super) assertions: AssertionLevel,
     pub(super) async_commit: Option<bool>,
@@ -112,6 +113,71 @@ impl TransactionOptions {
     /// Selects an optimistic transaction, which checks for conflicts when it commits.
     pub fn optimistic() -> Self {
         TransactionOptions::default()
+    }
+
+    /// Selects a serializable transaction: an optimistic one whose commit also checks its reads.
+    ///
+    /// It takes effect at one instant between its begin and the return of its commit. All that it
+    /// has read is true at that instant, also absent keys and the gaps between scanned rows. The
+    /// instant is its commit timestamp, or its start if it writes nothing. Such transactions, new
+    /// snapshots and writes that depend on no read are together strictly serializable.
+    ///
+    /// If a read has changed, the commit fails with an [`Error::WriteConflict`] that names the key
+    /// and has the reason [`ReadChanged`](crate::error::ConflictReason::ReadChanged).
+    /// [`transact_with`](crate::TransactionClient::transact_with) retries it. Values are compared,
+    /// so one that was changed and restored is no conflict. A scan counts up to the last row that
+    /// it has returned; with `keys_only` or `count`, only its keys do.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// # use tikv_core::{KeyRange, Transaction, TransactionOptions};
+    /// // No number of concurrent calls can overbook the flight.
+    /// let book = async |txn: Transaction| {
+    ///     let has_room = txn.scan(KeyRange::prefix("flight/7/")).count().await? < 180;
+    ///     if has_room {
+    ///         txn.put("flight/7/Ada", "booked").await?;
+    ///     }
+    ///     tikv_core::Result::Ok(has_room)
+    /// };
+    /// let is_booked = client.transact_with(TransactionOptions::serializable(), book).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Cost
+    ///
+    /// The commit sends nothing if the transaction only reads, and is as usual if it has no scan
+    /// and writes or locks each key that it has read. Otherwise it takes four round trips, and
+    /// transfers the reads again; `async_commit`, `one_pc` and `causal_consistency` have no effect
+    /// then. Readers of the written keys wait for such a commit, or after a crash until its locks
+    /// expire. The reads are kept in memory, up to
+    /// [`read_set_max_bytes`](crate::config::TxnConfig::read_set_max_bytes).
+    ///
+    /// **A wide scan of a busy range can starve**: every attempt may find a change. The same holds
+    /// for a busy key that is only read, unless you read it with
+    /// [`get_for_update`](crate::Transaction::get_for_update). Set a timeout.
+    ///
+    /// # Limits
+    ///
+    /// Other transactions may use any mode, but their own reads stay unprotected: an invariant
+    /// holds only if all its writers are serializable. The promise does not cover:
+    ///
+    /// - the client's [`get`](crate::TransactionClient::get) and `key_exists`, which are
+    ///   linearizable only for each key; and reads through
+    ///   [`snapshot`](crate::Transaction::snapshot) of the transaction;
+    /// - pessimistic transactions that write keys which they have not locked, through
+    ///   [`buffer`](crate::Transaction::buffer) or in client-go;
+    /// - changes outside of transactions: the range deletions of [`Gc`](crate::Gc), flashback, and
+    ///   imports of SST files.
+    ///
+    /// [`start_ts`](Self::start_ts), a [`write_filter`](Self::write_filter), `set_read_timestamp`,
+    /// stale reads, `ReadCommitted` and sampled scans are refused with [`Error::InvalidArgument`].
+    /// Reads from followers are allowed.
+    pub fn serializable() -> Self {
+        TransactionOptions {
+            is_serializable: true,
+            ..TransactionOptions::default()
+        }
     }
 
     /// Selects a pessimistic transaction, which locks keys when it writes them or reads them for
@@ -351,8 +417,8 @@ impl TransactionOptions {
     ///
     /// For databases that know from the flags which writes change nothing. A deletion is passed as
     /// `None`. Locked keys stay locked until the commit. `is_sent` must not use the transaction.
-    /// Not for pipelined transactions (client-go: `SetKVFilter`, where `true` means that the write
-    /// is not sent).
+    /// Not for pipelined or serializable transactions (client-go: `SetKVFilter`, where `true` means
+    /// that the write is not sent).
     ///
     /// ```
     /// # use tikv_core::TransactionOptions;
@@ -421,6 +487,11 @@ impl TransactionOptions {
             "a pipelined transaction keeps its locks alive: `heartbeats` can't be off"
         } else if mode == Mode::Pipelined && self.hooks.mutation_filter.is_some() {
             "a pipelined transaction can't have a `write_filter` or a `mutation_filter`: it may have sent an earlier value of the key"
+        } else if self.is_serializable && self.start_ts.is_some() {
+            "a serializable transaction needs a new timestamp: `start_ts` can't be set"
+        } else if self.is_serializable && self.hooks.mutation_filter.is_some() {
+            "a serializable transaction commits all writes that it has read: it can't have a \
+             `write_filter` or a `mutation_filter`"
         } else if pipeline.flush_concurrency == 0 || pipeline.resolve_concurrency == 0 {
             "`flush_concurrency` and `resolve_concurrency` must not be zero"
         } else if !(0.0..1.0).contains(&pipeline.write_throttle) {

@@ -68,6 +68,11 @@ pub(super) fn writes_after_inexact_reads() -> Error {
     )
 }
 
+/// The error message for such a read in a serializable transaction.
+pub(super) const INEXACT_IN_SERIALIZABLE: &str = "a serializable transaction can't make stale reads \
+    or use Isolation::ReadCommitted, since they may miss a commit; for values that nothing depends \
+    on, set these options on `snapshot()`";
+
 /// # Read options
 ///
 /// Options of later plain reads: [`get`](Self::get), [`batch_get`](Self::batch_get),
@@ -81,11 +86,11 @@ pub(super) fn writes_after_inexact_reads() -> Error {
 ///
 /// A stale read, or one with [`Isolation::ReadCommitted`], may miss a commit that is not detected
 /// as a conflict. So after one, the commit of an optimistic transaction fails as invalid if it
-/// writes or locks a key. In a pipelined transaction the read itself fails. A pessimistic
-/// transaction can commit, but only a locking read protects a value:
+/// writes or locks a key. In a pipelined or serializable transaction the read itself fails. A
+/// pessimistic transaction can commit, but only a locking read protects a value:
 /// [`for_update_ts`](crate::LockKeys::for_update_ts) refuses the timestamp of such a read, and the
-/// conflicts that fair locking reports do not include the missed commit. For SQL's
-/// `READ COMMITTED`, [move the read timestamp](Self::set_read_timestamp) instead.
+/// conflicts that fair locking reports do not include the missed commit. For SQL's `READ
+/// COMMITTED`, [move the read timestamp](Self::set_read_timestamp) instead.
 impl Transaction {
     read_options!(transaction set_reads, impl Into<Option<Duration>>);
 
@@ -117,10 +122,16 @@ impl Transaction {
     /// # Errors
     ///
     /// [`Error::InvalidArgument`] for [`Timestamp::MAX`], and below the start timestamp, where the
-    /// commit looks for no conflicts. Reads fail if `read_ts` is in the future.
+    /// commit looks for no conflicts; and in a serializable transaction. Reads fail if `read_ts` is
+    /// in the future.
     #[doc(alias = "SetSnapshotTS")]
     pub fn set_read_timestamp(&self, read_ts: Timestamp) -> Result<()> {
         let start_ts = self.inner.start_ts;
+        if self.is_serializable() {
+            return Err(Error::invalid_argument(
+                "a serializable transaction reads at its start timestamp, which can't be moved",
+            ));
+        }
         if read_ts == Timestamp::MAX {
             return Err(Error::invalid_argument(
                 "the read timestamp can't be Timestamp::MAX: pass a timestamp from PD",
@@ -153,7 +164,7 @@ impl Transaction {
     }
 
     /// Returns the reader for a read that begins now, and adds the read options to `call_options`.
-    /// Fails if the transaction is pipelined, and the read may miss a commit.
+    /// Fails if the transaction is pipelined or serializable, and the read may miss a commit.
     pub(super) fn begin_read(
         &self,
         purpose: ReadPurpose,
@@ -167,6 +178,8 @@ impl Transaction {
             // Its commit could fail after hours of work.
             if self.mode() == Mode::Pipelined {
                 return Err(writes_after_inexact_reads());
+            } else if self.is_serializable() {
+                return Err(Error::invalid_argument(INEXACT_IN_SERIALIZABLE));
             }
             state.inexact_at = state.inexact_at.max(Some(state.reader.version()));
         }

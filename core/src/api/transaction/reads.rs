@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Transaction;
 use super::call::{TxnCall, txn_call};
 use super::options::Mode;
-use super::read_options::ReadPurpose;
+use super::read_options::{INEXACT_IN_SERIALIZABLE, ReadPurpose};
 use crate::api::read::key_list::KeyList;
 use crate::api::read::scan::{Scan, ScanSource, TxnSource};
 use crate::api::read::snapshot::Snapshot;
@@ -17,6 +17,7 @@ use crate::call::CallOptions;
 use crate::commit::pipelined::FlushedRead;
 use crate::replica::Isolation;
 use crate::txn::buffer::merge::{Overlay, overlay_of_flushed};
+use crate::txn::read_set::Observed;
 use crate::txn::snapshot::{LockedRows, ReadValue, SnapshotReader, ValueRequest};
 
 /// # Reads
@@ -89,7 +90,7 @@ impl Transaction {
 
     /// Returns a snapshot with the transaction's current [read timestamp](Self::read_timestamp) and
     /// read options, but without its writes. Options that are set on one do not change the other
-    /// (client-go: `GetSnapshot`).
+    /// (client-go: `GetSnapshot`). A serializable transaction does not validate its reads.
     #[doc(alias = "GetSnapshot")]
     pub fn snapshot(&self) -> Snapshot {
         let mut call_options = self.options();
@@ -168,7 +169,9 @@ impl Transaction {
                 Overlay::Unknown => {
                     let reads = self.begin_read(purpose, &mut call.options)?;
                     let step = &mut call.step(budget::READ_MS);
-                    reads.get(step, &key, wanted).await?
+                    let found = reads.get(step, &key, wanted).await?;
+                    self.record_reads([(&key, &found)], wanted)?;
+                    found
                 }
             };
             self.protect(purpose, keys).map(|()| found)
@@ -192,10 +195,33 @@ impl Transaction {
 
     pub(super) fn scan_at_read_timestamp(&self, range: KeyRange) -> Scan {
         let mut call_options = self.options();
-        // Only reads of pipelined transactions are refused, and these can't scan at all.
-        let reads = self.begin_read(ReadPurpose::Plain, &mut call_options);
-        let reads = reads.unwrap_or_else(|_| self.reader());
-        self.scan_of(reads, call_options, range, LockedRows::Wait)
+        match self.begin_read(ReadPurpose::Plain, &mut call_options) {
+            Err(_) if self.is_serializable() => {
+                let source = ScanSource::Refused(INEXACT_IN_SERIALIZABLE);
+                Scan::new(self.inner.driver.clone(), source, range, call_options)
+            }
+            // Otherwise only pipelined transactions refuse reads, and these can't scan at all.
+            reads => {
+                let reads = reads.unwrap_or_else(|_| self.reader());
+                self.scan_of(reads, call_options, range, LockedRows::Wait)
+                    .recorded()
+            }
+        }
+    }
+
+    /// Adds stored values to the read set, if the transaction is serializable.
+    fn record_reads<'a>(
+        &self,
+        rows: impl IntoIterator<Item = (&'a Key, &'a Option<ReadValue>)>,
+        wanted: ValueRequest,
+    ) -> Result<()> {
+        let Some(read_set) = &self.inner.read_set else {
+            return Ok(());
+        };
+        let mut read_set = read_set.lock();
+        rows.into_iter().try_for_each(|(key, found)| {
+            read_set.record(|set| set.add_row(key, Observed::of_read(found.as_ref(), wanted)))
+        })
     }
 
     /// Creates a scan that merges the buffered writes into the rows of `reads`.
@@ -208,12 +234,16 @@ impl Transaction {
     ) -> Scan {
         let of = &call_options.reads;
         let source = match self.mode() {
-            Mode::Pipelined => ScanSource::Pipelined,
+            Mode::Pipelined => ScanSource::Refused(
+                "a pipelined transaction cannot scan its own writes; `snapshot()` scans the data \
+                 without them",
+            ),
             _ => ScanSource::Transaction(Arc::new(TxnSource {
                 is_exact: of.isolation == Isolation::Snapshot && !of.stale_read,
                 reads,
                 buffer: self.inner.buffer.clone(),
                 locks: self.inner.written.locks().cloned(),
+                read_set: self.inner.read_set.clone(),
                 errors: self.inner.errors.clone(),
                 locked_rows,
             })),
@@ -249,7 +279,10 @@ impl TxnCall<'_> {
         };
         let unknown: KeyList = unknown.map(|(key, _)| key).collect();
         let step = &mut self.step(budget::READ_MS);
-        let mut read = unknown.read(&reads, step, wanted).await?.into_iter();
+        let read = unknown.read(&reads, step, wanted).await?;
+        let stored = keys.iter().zip(&own).filter(|it| *it.1 == Overlay::Unknown);
+        txn.record_reads(stored.map(|(key, _)| key).zip(&read), wanted)?;
+        let mut read = read.into_iter();
         txn.protect(purpose, keys)?;
         let visible = |own| match own {
             Overlay::Value(value) => Some(uncommitted(value)),

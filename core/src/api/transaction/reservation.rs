@@ -240,6 +240,7 @@ impl Reservation {
         mut options: LockOptions,
     ) -> Result<LockResults> {
         let call_options = self.holder.options();
+        options.is_unpushable = self.holder.is_serializable();
         if !self.may_wait {
             options.timeout = Duration::ZERO;
             return match self.locks()?.lock(io, &call_options, keys, options).await {

@@ -1,7 +1,8 @@
 //! Savepoints, which undo the later writes of a transaction.
 
-use super::Transaction;
+use super::{Transaction, planted};
 use crate::base::{Error, Result, Timestamp};
+use crate::plant;
 use crate::txn::buffer::Checkpoint;
 
 /// A point in a transaction that it can [roll back to](Transaction::rollback_to).
@@ -33,13 +34,15 @@ impl Transaction {
         }
     }
 
-    /// Undoes the writes since a savepoint, which stays valid like earlier ones. Keys stay locked.
+    /// Undoes the writes since a savepoint, which stays valid like earlier ones. Keys stay locked,
+    /// and a serializable transaction still validates the reads since then.
     ///
     /// # Errors
     ///
     /// The savepoint belongs to another transaction, or was invalidated by a rollback to an earlier
     /// one; or the transaction has ended, or is pipelined and has written to TiKV since.
     pub fn rollback_to(&self, savepoint: Savepoint) -> Result<()> {
+        plant!(planted::rollback_to(self));
         if savepoint.start_ts != self.inner.start_ts {
             return Err(Error::invalid_argument(
                 "the savepoint belongs to another transaction",

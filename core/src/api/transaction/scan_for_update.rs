@@ -11,7 +11,7 @@ use super::call::{TxnCall, txn_call};
 use super::candidates::Candidates;
 use super::read_options::ReadPurpose;
 use super::skip_locked::{SPARE_KEYS, Skipping};
-use crate::api::read::scan::ScanPosition;
+use crate::api::read::scan::{ScanPosition, ScanRecording};
 use crate::base::{Error, Key, KeyRange, KvPair, Result, boxed};
 use crate::plant;
 use crate::txn::buffer::merge::Overlay;
@@ -23,7 +23,8 @@ use crate::txn::snapshot::ValueRequest;
 /// A pessimistic transaction locks each row before it returns it, with the newest value. An
 /// optimistic one returns the rows at the read timestamp that it had when it created the scan, and
 /// its commit fails if another transaction has written one of them since its start. Gaps between
-/// rows are not locked: other transactions may add rows to the range.
+/// rows are not locked: other transactions may add rows to the range. In a serializable
+/// transaction, that is a conflict.
 ///
 /// A job queue takes the first jobs that no other worker has locked. Workers compete for the
 /// first free row, so many workers should take several jobs at once with
@@ -61,12 +62,15 @@ pub struct ScanForUpdate {
     locked: VecDeque<KvPair>,
     /// The transaction's writes that `found` and `locked` depend on.
     mark: Option<UndoMark>,
+    /// Records only the interval in the read set, since its rows are locked.
+    recording: Option<ScanRecording>,
 }
 
 impl ScanForUpdate {
     pub(super) fn new(txn: &Transaction, range: KeyRange) -> Self {
         ScanForUpdate {
             txn: txn.clone(),
+            recording: (txn.inner.read_set.clone()).map(|it| ScanRecording::new(it, range.clone())),
             position: ScanPosition::new(range.clone()),
             left: usize::MAX,
             skip_locked: false,
@@ -150,11 +154,13 @@ impl ScanForUpdate {
             let (mut rows, mut is_exhausted) = (Vec::new(), false);
             let mut skipping = Skipping::default();
             while self.left > 0 && (all || rows.is_empty()) {
-                txn.check_open()?;
+                txn.check_may_lock()?;
                 is_exhausted &= !self.restart_if_undone();
                 if let Some(row) = self.take_locked()? {
+                    self.record_through(Some(row.key()))?;
                     rows.push(row);
                 } else if is_exhausted {
+                    self.record_through(None)?;
                     // A finished scan stays finished.
                     self.left = 0;
                 } else {
@@ -166,6 +172,14 @@ impl ScanForUpdate {
             }
             Ok(rows)
         }))
+    }
+
+    /// Extends the interval in the read set through `last`, or to the end of the range.
+    fn record_through(&mut self, last: Option<&Key>) -> Result<()> {
+        match &mut self.recording {
+            Some(recording) => recording.advance(last.cloned(), self.found.reverse, |_| ()),
+            None => Ok(()),
+        }
     }
 
     /// Discards the rows that were read ahead if they may contain writes that were undone since.

@@ -32,7 +32,8 @@ impl Transaction {
         locks.map_or(self.inner.start_ts, |locks| locks.for_update_ts())
     }
 
-    /// Returns the mode: optimistic, pessimistic or pipelined (client-go: `IsPessimistic`).
+    /// Returns the mode: optimistic, pessimistic or pipelined (client-go: `IsPessimistic`). A
+    /// serializable transaction is optimistic.
     #[doc(alias("IsPessimistic", "IsPipelined", "Pipelined"))]
     pub fn mode(&self) -> Mode {
         self.inner.mode

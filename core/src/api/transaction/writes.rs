@@ -143,7 +143,7 @@ impl Transaction {
     }
 
     /// Calls the memory hook, if there is one.
-    fn check_memory(&self) -> Result<()> {
+    pub(super) fn check_memory(&self) -> Result<()> {
         let Some(hook) = self.inner.options.lock().hooks.memory.clone() else {
             return Ok(());
         };
@@ -156,7 +156,7 @@ impl Transaction {
 }
 
 impl TxnCall<'_> {
-    async fn lock_and_write(&self, writes: &[KeyWrite], is_insert: bool) -> Result<()> {
+    pub(super) async fn lock_and_write(&self, writes: &[KeyWrite], is_insert: bool) -> Result<()> {
         let must_not_exist = {
             let buffer = self.txn.buffer();
             buffer.check_writes(writes)?;

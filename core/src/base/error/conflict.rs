@@ -9,7 +9,7 @@ use super::Escaped;
 use crate::base::key::Key;
 use crate::base::time::Timestamp;
 
-/// A conflict between two transactions that write the same key.
+/// A conflict between two transactions that write the same key, or of which one has read it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteConflict {
@@ -21,9 +21,10 @@ pub struct WriteConflict {
     pub start_ts: Timestamp,
     /// The start timestamp of the other transaction; zero if not known.
     pub conflict_start_ts: Timestamp,
-    /// The commit timestamp of the other transaction; zero if it still holds a lock.
+    /// The commit timestamp of the other transaction; zero if it still holds a lock, and for
+    /// [`ReadChanged`](ConflictReason::ReadChanged).
     pub conflict_commit_ts: Timestamp,
-    /// TiKV's reason.
+    /// The reason.
     pub reason: ConflictReason,
 }
 
@@ -57,6 +58,14 @@ impl fmt::Display for WriteConflict {
                     "it is locked, or was written after the read timestamp {start_ts}; read at a newer timestamp"
                 );
             }
+            _ if self.reason == ConflictReason::ReadChanged && other.is_zero() => write!(
+                f,
+                "it has changed since serializable transaction {start_ts} read it, or a range with it"
+            ),
+            _ if self.reason == ConflictReason::ReadChanged => write!(
+                f,
+                "transaction {other} is committing it, and serializable transaction {start_ts} has read it, or a range with it"
+            ),
             Timestamp::ZERO => write!(
                 f,
                 "transaction {other} has locked it, and this one started at {start_ts}"
@@ -80,7 +89,7 @@ impl fmt::Display for WriteConflict {
     }
 }
 
-/// TiKV's reason for a [`WriteConflict`].
+/// The reason for a [`WriteConflict`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ConflictReason {
@@ -96,6 +105,9 @@ pub enum ConflictReason {
     ReadCommittedCheck,
     /// A constraint check that was deferred to the prewrite has failed.
     LazyUniquenessCheck,
+    /// A [serializable](crate::TransactionOptions::serializable) transaction has read the key, or a
+    /// range with it, and another one has written it since or is committing it.
+    ReadChanged,
 }
 
 /// Transactions that wait for each other's locks in a cycle.

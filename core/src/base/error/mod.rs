@@ -8,6 +8,7 @@
 //! A message is one [`Escaped`] line. The fields are not escaped.
 
 mod advertised;
+pub(crate) mod commit_token;
 mod conflict;
 mod disabled_keyspace;
 mod escaped;
@@ -17,6 +18,7 @@ pub(crate) mod limit;
 mod message;
 pub(crate) mod refusal;
 pub(crate) mod server_text;
+mod undetermined;
 mod unsupported;
 
 use std::fmt;
@@ -30,6 +32,7 @@ pub use self::conflict::{
 pub(crate) use self::disabled_keyspace::IN_STATE;
 pub use self::escaped::{Escaped, needs_escape};
 pub(crate) use self::last_cause::LastCause;
+pub use self::undetermined::Undetermined;
 pub use self::unsupported::{Feature, Unsupported};
 use super::key::Key;
 use super::time::Timestamp;
@@ -43,7 +46,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[non_exhaustive]
 pub enum Error {
     /// Another transaction committed a write to a key after this one began, or a newer transaction
-    /// holds a lock on the key. Retry in a new transaction.
+    /// holds a lock on the key. In a serializable transaction, it may be a key that was only read.
+    /// Retry in a new transaction.
     #[doc(alias("ErrWriteConflict", "ErrWriteConflictInLatch"))]
     #[doc(alias = "IsErrWriteConflict")]
     WriteConflict(Box<WriteConflict>),
@@ -80,10 +84,8 @@ pub enum Error {
     /// have taken effect, or may still do so, so a retry may apply the writes twice, and a read
     /// right afterwards does not settle it.
     ///
-    /// Store a request id with the writes, and let the retry check for it under a lock
-    /// ([`get_for_update`](crate::Transaction::get_for_update)). To learn the outcome without a
-    /// retry, wait until the transaction's locks have expired, and then read a value that only it
-    /// could have written.
+    /// To learn the outcome of a commit, pass its [token](Undetermined::token) to
+    /// [`settle`](crate::TransactionClient::settle).
     #[doc(alias = "ErrResultUndetermined")]
     Undetermined(Box<Undetermined>),
     /// A region, a store or PD could not serve the call within its backoff budget.
@@ -172,7 +174,8 @@ pub enum Error {
         limit: usize,
     },
     /// The writes of a transaction exceed the maximum transaction size. A pessimistic transaction
-    /// may keep the lock of the refused key.
+    /// may keep the lock of the refused key. From the commit of a serializable transaction, it
+    /// means that its reads exceed `Config::txn.read_set_max_bytes`.
     #[doc(alias = "ErrTxnTooLarge")]
     TransactionTooLarge {
         /// Bytes of all keys and values.
@@ -422,51 +425,6 @@ impl Error {
         Error::Protocol {
             message: message.into(),
         }
-    }
-}
-
-/// A commit or a raw compare-and-swap whose outcome is unknown.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Undetermined {
-    /// The start timestamp of the transaction; zero for a raw request.
-    pub start_ts: Timestamp,
-    /// The commit timestamp that was tried, zero if there was none.
-    pub commit_ts: Timestamp,
-    /// The last error.
-    pub cause: Error,
-}
-
-impl Undetermined {
-    /// The outcome of the transaction that began at `start_ts` is not known because of `cause`.
-    pub fn new(start_ts: Timestamp, commit_ts: Timestamp, cause: Error) -> Self {
-        Undetermined {
-            start_ts,
-            commit_ts,
-            cause,
-        }
-    }
-}
-
-impl fmt::Display for Undetermined {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("execution result undetermined: ")?;
-        let (start_ts, commit_ts) = (self.start_ts, self.commit_ts);
-        match start_ts.is_zero() {
-            true => f.write_str("the request may have taken effect")?,
-            false => {
-                let transaction = "the transaction with start timestamp";
-                write!(f, "{transaction} {start_ts} may be committed")?;
-            }
-        }
-        if !commit_ts.is_zero() {
-            write!(f, " at {commit_ts}")?;
-        }
-        write!(
-            f,
-            "; repeat it only if that is safe, since it may still take effect after a read ({})",
-            self.cause
-        )
     }
 }
 

@@ -4,7 +4,9 @@
 //! keys are committed, or the locks removed, after the caller has its result. (client-go:
 //! `twoPhaseCommitter.execute`)
 
+mod planted;
 mod prewriting;
+mod validating;
 
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,9 +18,7 @@ use futures_util::future::{Either, select};
 use tikv_proto::kvrpcpb;
 
 use super::cleanup::{RemainingLocks, commit_request};
-use super::commit_after::CommitAfter;
-use super::flushed::FlushedLocks;
-use super::hooks::CommitCheck;
+use super::input::{CommitInput, Purpose, token_of};
 use super::latch::Latched;
 use super::lock_wait::LockWaits;
 use super::measure::{self, LagWait};
@@ -26,110 +26,30 @@ use super::mode::{AllowedModes, Exclusions};
 use super::mutation::Mutations;
 use super::phase::{self, CommitEvent, Phase, Proof, Step, undetermined};
 use super::point::{self, CommitPoint};
-use super::prewrite::{OPTIMISTIC, PrewriteParams, check_age};
-use super::safe_point_check::SafePointCheck;
+use super::prewrite::{PrewriteParams, check_age};
+use super::validation;
 use crate::backoff::budget;
 use crate::base::{
     AssertionFailed, BackoffKind, CommitMode, Committed, Error, Feature, Instant, Key, Mutex,
     Result, Timestamp, Why, boxed,
 };
-use crate::call::{Call, CallOptions, TxnStage};
-use crate::cluster::{Cluster, LookupKey};
+use crate::call::{Call, TxnStage};
+use crate::cluster::LookupKey;
 use crate::dispatch::{RequestKind, SendOptions, SentItems, cut, presplit, send_to};
 use crate::driver::Io;
 use crate::driver::awaited_tasks::AwaitedTasks;
 use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::{Dropped, QueuePermit, detached, until};
+use crate::task::{Dropped, detached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::debug_info::report_rejected_commit;
-use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
+use crate::txn::lock::heartbeat::{MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
 use crate::txn::lock::ttl::lock_ttl_ms;
 use crate::txn::lock::verdict::TxnOutcome;
-use crate::txn::pessimistic::HandedOver;
-use crate::txn::removals::Removals;
-use crate::txn::resolver::LockResolver;
+use crate::txn::read_set::ValidationPlan;
 use crate::txn::rollback_records::may_be_commit_ts;
-use crate::txn::safe_point::SafePoint;
-use crate::txn::snapshot::SnapshotReader;
 use crate::txn::unattended::{self, Abandoned};
 use crate::wire::support::has_shared_lock;
-
-/// The input of a commit.
-pub(crate) struct CommitInput {
-    pub(crate) purpose: Purpose,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) resolver: Arc<LockResolver>,
-    pub(crate) safe_point: Arc<SafePoint>,
-    pub(crate) removals: Arc<Removals>,
-    pub(crate) start_ts: Timestamp,
-    /// Whether the application has chosen `start_ts`.
-    pub(crate) has_given_start_ts: bool,
-    pub(crate) call_options: Arc<CallOptions>,
-    /// The mutations to commit; only the primary if all were flushed.
-    pub(crate) mutations: Mutations,
-    /// The flushed locks of a pipelined transaction.
-    pub(crate) flushed: Option<FlushedLocks>,
-    /// The largest `for_update_ts` of the pessimistic locks, or [`OPTIMISTIC`].
-    pub(crate) for_update_ts: Timestamp,
-    /// The heartbeats of the pessimistic locks, until the commit sends its own.
-    pub(crate) heartbeats: Mutex<Option<Heartbeats>>,
-    /// Delays the removal of locks that late requests have taken.
-    pub(crate) late_rollback_permit: Mutex<Option<QueuePermit>>,
-    /// The transaction's reader, whose cache is freed if the caller stops waiting.
-    pub(crate) reads: Arc<SnapshotReader>,
-    /// The start of the transaction on the driver's clock.
-    pub(crate) began: Instant,
-    pub(crate) assertion_level: kvrpcpb::AssertionLevel,
-    /// The modes that the options allow.
-    pub(crate) modes: AllowedModes,
-    /// Whether its commit timestamp need not be ordered with those of unrelated transactions.
-    pub(crate) causal_consistency: bool,
-    /// Whether a lock of another transaction is a conflict.
-    pub(crate) locks_conflict: bool,
-    /// Whether the pessimistic lock of a busy key is a conflict, even an older transaction's.
-    pub(crate) yields_to_locks: bool,
-    pub(crate) check: Option<CommitCheck>,
-    pub(crate) commit_after: CommitAfter,
-}
-
-/// The purpose of the prewrites.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    Commit,
-    /// They only check that no pessimistic lock was lost, and are rolled back.
-    CheckLocks,
-}
-
-impl CommitInput {
-    /// Makes it the commit of these pessimistic locks.
-    pub(crate) fn take_locks(&mut self, locks: HandedOver) {
-        self.for_update_ts = locks.for_update_ts;
-        self.mutations.set_locked_at(locks.locked_at);
-        self.heartbeats = Mutex::new(locks.heartbeats);
-        self.late_rollback_permit = Mutex::new(locks.late_rollback_permit);
-    }
-
-    pub(crate) fn is_pessimistic(&self) -> bool {
-        self.for_update_ts != OPTIMISTIC
-    }
-
-    /// Whether prewrites that may commit the transaction need a new timestamp from PD first.
-    fn needs_timestamp(&self) -> bool {
-        plant!(PrewriteWithoutTimestamp => false);
-        !(self.causal_consistency
-            && self.commit_after.commit_ts.is_zero()
-            && self.cluster.oracle.has_reached(self.for_update_ts))
-    }
-
-    fn safe_point_check(&self) -> SafePointCheck {
-        SafePointCheck {
-            cluster: self.cluster.clone(),
-            safe_point: self.safe_point.clone(),
-            start_ts: self.start_ts,
-        }
-    }
-}
 
 /// The wait, after the deadline, for the commit task's error, which names the last failure.
 const ABORT_GRACE: Duration = Duration::from_millis(500);
@@ -146,7 +66,7 @@ const ABORT_GRACE: Duration = Duration::from_millis(500);
 /// and will not be.
 pub(crate) async fn commit(
     io: &Io<'_>,
-    input: CommitInput,
+    mut input: CommitInput,
     latched: Option<Latched>,
 ) -> Result<Committed> {
     let background = &input.cluster.background;
@@ -160,7 +80,9 @@ pub(crate) async fn commit(
     let start_ts = input.start_ts;
     let deadline = input.call_options.deadline(io.began());
     let point = Arc::new(CommitPoint::new(Some(input.safe_point_check())));
+    let read_set = input.read_set.take();
     let committer = Arc::new(Committer {
+        validation: read_set.and_then(|reads| validation::plan(&input, *reads, io.now())),
         sent: SentItems::none_of(input.mutations.len()),
         abandoned: Abandoned::default(),
         tried: OnceLock::new(),
@@ -199,20 +121,34 @@ pub(crate) async fn commit(
             Ok(()) => until(io, Some(io.now() + ABORT_GRACE), Why::Response, work)
                 .await
                 .map_err(|_| caller.explain(late, io.now()))?,
-            Err(ts) => return Err(undetermined(start_ts, ts, caller.explain(late, io.now()))),
+            Err(ts) => {
+                let error = undetermined(start_ts, ts, caller.explain(late, io.now()));
+                return Err(caller.with_token(error));
+            }
         },
     };
-    caller.0 = None;
-    ended.unwrap_or_else(|Dropped| match point.forbid() {
+    let ended = ended.unwrap_or_else(|Dropped| match point.forbid() {
         Ok(()) => Err(Error::Closed),
         Err(commit_ts) => Err(undetermined(start_ts, commit_ts, Error::Closed)),
-    })
+    });
+    let ended = ended.map_err(|error| caller.with_token(error));
+    caller.0 = None;
+    ended
 }
 
 /// Signals to a commit that its caller has stopped waiting before the end.
 struct CallerGuard(Option<Arc<Committer>>);
 
 impl CallerGuard {
+    /// Adds the token to an undetermined error. Returns other errors unchanged.
+    fn with_token(&self, mut error: Error) -> Error {
+        if let (Error::Undetermined(commit), Some(it)) = (&mut error, &self.0) {
+            let primary = it.input.mutations.primary_key();
+            commit.token = Some(token_of(&it.input.cluster, it.start_ts, &primary));
+        }
+        error
+    }
+
     /// Adds to the caller's timeout what the commit waits for.
     fn explain(&self, timeout: Error, now: Instant) -> Error {
         match &self.0 {
@@ -233,6 +169,8 @@ impl Drop for CallerGuard {
 
 struct Committer {
     input: CommitInput,
+    /// The reads that must be unchanged at the commit timestamp.
+    validation: Option<Box<ValidationPlan>>,
     start_ts: Timestamp,
     /// The caller's deadline.
     deadline: Option<Instant>,
@@ -248,7 +186,7 @@ struct Committer {
 }
 
 impl Committer {
-    async fn execute_within_limits(&self, io: &Io<'_>) -> Result<Committed> {
+    async fn execute_within_limits(self: &Arc<Self>, io: &Io<'_>) -> Result<Committed> {
         let ended = {
             let (abandoned, work) = (self.abandoned.wait(), pin!(self.execute(io)));
             unattended::limit_after(io, &self.input.cluster, abandoned, work).await
@@ -266,7 +204,7 @@ impl Committer {
         })
     }
 
-    async fn execute(&self, io: &Io<'_>) -> Result<Committed> {
+    async fn execute(self: &Arc<Self>, io: &Io<'_>) -> Result<Committed> {
         let call =
             Call::new(io, &self.input.call_options, budget::UNLIMITED).with_deadline(self.deadline);
         let (mutations, config) = (&self.input.mutations, &call.config().txn);
@@ -287,6 +225,8 @@ impl Committer {
             let least = self.before_commit_by_prewrites(&call).await;
             let least = least.map_err(|error| self.fail_before_prewrites(io, error))?;
             min_commit_ts = min_commit_ts.max(least);
+        } else if self.validation.is_some() {
+            min_commit_ts = validation::min_commit_ts(min_commit_ts);
         }
         let (oracle, began) = (&self.input.cluster.oracle, self.input.began);
         let elapsed = oracle.txn_age(self.start_ts, began, io.now());
@@ -332,6 +272,7 @@ impl Committer {
         let exclusions = Exclusions {
             is_pipelined: self.input.flushed.is_some(),
             has_refuted_assertion: self.refuted_assertion().is_some(),
+            validates_reads: self.validation.is_some(),
         };
         let mut modes = AllowedModes::of(mutations, self.input.modes, exclusions, config);
         if modes.one_phase
@@ -401,7 +342,7 @@ impl Committer {
 
     /// Runs the phases until the commit has an outcome.
     async fn run(
-        &self,
+        self: &Arc<Self>,
         call: &Call<'_>,
         params: PrewriteParams,
         modes: AllowedModes,
@@ -439,8 +380,12 @@ impl Committer {
                     let timer = call.timer();
                     let granted = self.next_commit_ts(&mut rounds, above).await;
                     timer.stop(call, Measure::CommitTimestamp);
-                    step(granted.map_or_else(CommitEvent::NoCommitTs, CommitEvent::CommitTs))?
+                    step(granted.unwrap_or_else(CommitEvent::NoCommitTs))?
                 }
+                Step::Validate(commit_ts) => match boxed(self.validate(call, commit_ts)).await {
+                    Ok(()) => step(CommitEvent::Validated)?,
+                    Err(error) => step(CommitEvent::NoCommitTs(error))?,
+                },
                 Step::CommitPrimary(commit_ts) => {
                     let timer = call.timer();
                     let event;
@@ -532,8 +477,18 @@ impl Committer {
     }
 
     /// As [`commit_ts`](Self::commit_ts), after a backoff if a store rejected an earlier one.
-    async fn next_commit_ts(&self, rounds: &mut Call<'_>, above: Timestamp) -> Result<Timestamp> {
+    async fn next_commit_ts(&self, rounds: &mut Call<'_>, above: Timestamp) -> Result<CommitEvent> {
+        plant!(boxed(planted::next_commit_ts(self, rounds, above)).await);
         if above > self.start_ts {
+            if self.validation.is_some() {
+                // Its reads are valid only at the timestamp that was rejected.
+                let primary = self.input.mutations.primary_key();
+                return Err(validation::read_changed(
+                    &self.input,
+                    primary,
+                    Timestamp::ZERO,
+                ));
+            }
             let message = format!("the commit timestamp must be above {above}");
             let cause = Error::Aborted {
                 message: message.into(),
@@ -541,7 +496,11 @@ impl Committer {
             rounds.back_off(BackoffKind::CommitTsLag, cause).await?;
         }
         let commit_ts = self.commit_ts(rounds, above).await?;
-        self.check(commit_ts).map(|()| commit_ts)
+        self.check(commit_ts)?;
+        Ok(match self.validation {
+            Some(_) => CommitEvent::CommitTsToValidate(commit_ts),
+            None => CommitEvent::CommitTs(commit_ts),
+        })
     }
 
     /// Calls the application's check of the highest possible commit timestamp.

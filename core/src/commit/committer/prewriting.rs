@@ -64,7 +64,7 @@ impl Committer {
                     self.point.repeat_prewrites();
                     continue;
                 }
-                Err(_) => boxed(self.settle(&call, error)).await,
+                Err(_) => boxed(self.outcome_after_failure(&call, error)).await,
             };
             return (event, progress.modes.mode());
         };
@@ -85,13 +85,13 @@ impl Committer {
         }
     }
 
-    fn waiter(&self, call: &Call<'_>, modes: AllowedModes) -> WaitingCommit {
+    pub(super) fn waiter(&self, call: &Call<'_>, modes: AllowedModes) -> WaitingCommit {
         let timeout = unattended::progress_timeout(call.config());
         WaitingCommit {
             start_ts: self.start_ts,
             progress_timeout: self.abandoned.is_set().then_some(timeout),
             is_pessimistic: self.input.is_pessimistic(),
-            is_async: modes.async_commit,
+            blocks_readers: modes.async_commit || self.validation.is_some(),
             bytes: self.input.mutations.size(),
         }
     }
@@ -107,7 +107,7 @@ impl Committer {
 
     /// Determines the outcome of failed prewrites whose lost attempts may have committed. The store
     /// that rejected a key has its record, and blocks the attempts that may still arrive.
-    async fn settle(&self, call: &Call<'_>, error: Error) -> CommitEvent {
+    async fn outcome_after_failure(&self, call: &Call<'_>, error: Error) -> CommitEvent {
         // The error for a lost lock names no key. Without the primary there is no commit.
         let primary =
             matches!(error, Error::Restart { .. }).then(|| self.input.mutations.primary_key());

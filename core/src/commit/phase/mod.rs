@@ -23,6 +23,8 @@ pub(crate) enum Phase {
     Prewriting,
     /// Every key is locked; a commit timestamp is being fetched.
     FetchingCommitTs,
+    /// The reads of a serializable transaction are being repeated at this timestamp.
+    Validating(Timestamp),
     /// The primary is being committed at this timestamp, which decides the transaction.
     CommittingPrimary(Timestamp),
     /// The outcome is final.
@@ -42,7 +44,11 @@ pub(crate) enum CommitEvent {
     PrewriteUncertain(Error),
     /// PD has returned a commit timestamp.
     CommitTs(Timestamp),
-    /// No timestamp, or no permission to use it.
+    /// The same for a transaction that has reads to validate.
+    CommitTsToValidate(Timestamp),
+    /// The reads are unchanged at the commit timestamp.
+    Validated,
+    /// No timestamp, or a check or the validation does not permit its use.
     NoCommitTs(Error),
     /// The primary is committed.
     PrimaryCommitted,
@@ -59,6 +65,8 @@ pub(crate) enum CommitEvent {
 pub(crate) enum Step {
     /// Fetch a commit timestamp that is above this one.
     FetchTimestamp(Timestamp),
+    /// Validate the reads at it.
+    Validate(Timestamp),
     /// Commit the primary with it.
     CommitPrimary(Timestamp),
     /// Report success, and commit the other keys in the background.
@@ -100,7 +108,9 @@ impl Phase {
             (Prewriting, CommittedByPrewrites(commit_ts)) => (Ended, Finish(commit_ts)),
             (Prewriting, PrewriteFailed(error)) => (Ended, RollBack(error)),
             (Prewriting, PrewriteUncertain(error)) => (Ended, leave(Timestamp::ZERO, error)),
-            (FetchingCommitTs, NoCommitTs(error)) => (Ended, RollBack(error)),
+            (FetchingCommitTs | Validating(_), NoCommitTs(error)) => (Ended, RollBack(error)),
+            (FetchingCommitTs, CommitTsToValidate(ts)) => (Validating(ts), Validate(ts)),
+            (Validating(ts), Validated) => (CommittingPrimary(*ts), CommitPrimary(*ts)),
             (FetchingCommitTs, CommitTs(ts)) => (CommittingPrimary(ts), CommitPrimary(ts)),
             (CommittingPrimary(ts), PrimaryCommitted) => (Ended, Finish(*ts)),
             (CommittingPrimary(_), PrimaryRefused(failure)) => refused(failure, primary),
@@ -207,8 +217,14 @@ mod tests {
         let rows = [
             (CommitTs(TS), CommittingPrimary(TS), CommitPrimary(TS)),
             (NoCommitTs(error()), Ended, RollBack(error())),
+            (CommitTsToValidate(TS), Validating(TS), Validate(TS)),
         ];
         check(FetchingCommitTs, &rows);
+        let rows = [
+            (Validated, CommittingPrimary(TS), CommitPrimary(TS)),
+            (NoCommitTs(error()), Ended, RollBack(error())),
+        ];
+        check(Validating(TS), &rows);
         let pushed_to = |ts| {
             (
                 expired("p", ts),
@@ -248,6 +264,7 @@ mod tests {
             (Prewriting, PrimaryCommitted),
             (FetchingCommitTs, Prewritten),
             (CommittingPrimary(TS), CommitTs(TS)),
+            (Validating(TS), CommitTs(TS)),
             (Ended, PrimaryCommitted),
         ] {
             let mut at = phase.clone();

@@ -117,6 +117,8 @@ pub struct MemBuffer {
     refuses_empty_values: bool,
     /// Whether its transaction has ended.
     is_closed: bool,
+    /// Whether its transaction has returned a commit token.
+    is_frozen: bool,
     undos: Undos,
     emptied: Option<Box<EmptiedRanges>>,
     /// Grows with every write; cursors are bound to it.
@@ -146,6 +148,7 @@ impl MemBuffer {
             has_deletions: false,
             refuses_empty_values: false,
             is_closed: false,
+            is_frozen: false,
             undos: Undos::default(),
             emptied: None,
             write_seq: 0,

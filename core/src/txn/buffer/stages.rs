@@ -94,6 +94,8 @@ impl MemBuffer {
             return Err(not_innermost("clean up", stage, depth));
         } else if self.is_closed {
             return Err(Error::TransactionEnded);
+        } else if self.is_frozen {
+            return self.check_open();
         }
         if let Some(start) = self.stages.pop() {
             self.undo_to(start);

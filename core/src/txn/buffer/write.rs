@@ -68,6 +68,24 @@ impl MemBuffer {
         self.is_closed = true;
     }
 
+    /// Refuses the application's writes from now on, since they could change the primary key.
+    pub(crate) fn freeze(&mut self) {
+        self.is_frozen = true;
+    }
+
+    /// The error of a write or a lock call after [`freeze`](Self::freeze).
+    #[cold]
+    pub(crate) fn frozen() -> Error {
+        Error::invalid_argument(
+            "the writes and locks of a transaction can't change after `commit_token`",
+        )
+    }
+
+    /// The maximum size of all entries in bytes.
+    pub(crate) fn total_limit(&self) -> usize {
+        self.total_limit
+    }
+
     /// Takes out everything that was written, to be flushed. The limits stay, and earlier
     /// checkpoints, cursors and snapshots become invalid.
     pub(crate) fn take_writes(&mut self) -> MemBuffer {
@@ -75,6 +93,7 @@ impl MemBuffer {
         undos.record(0);
         let empty = MemBuffer {
             undos,
+            is_frozen: self.is_frozen,
             refuses_empty_values: self.refuses_empty_values,
             key_limit: self.key_limit,
             entry_limit: self.entry_limit,
@@ -266,6 +285,7 @@ impl MemBuffer {
     pub(crate) fn check_open(&self) -> Result<()> {
         match self.is_closed {
             true => Err(Error::TransactionEnded),
+            false if self.is_frozen => Err(Self::frozen()),
             false => self.check_values(),
         }
     }

@@ -196,7 +196,10 @@ impl BatchWork for Locking<'_> {
                 true => PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
                 false => PessimisticLockWakeUpMode::WakeUpModeNormal.into(),
             },
-            min_commit_ts: for_update_ts.next().as_u64(),
+            min_commit_ts: match options.is_unpushable {
+                true => 0,
+                false => for_update_ts.next().as_u64(),
+            },
             ..Default::default()
         }
     }

@@ -20,6 +20,10 @@ impl TxnLocks {
         self.table().begin_statement()
     }
 
+    pub(crate) fn has_statement(&self) -> bool {
+        self.table().has_statement()
+    }
+
     /// Whether the current attempt of the statement holds a lock of `key`.
     pub(crate) fn is_locked_by_attempt(&self, key: &Key) -> bool {
         self.table().of_attempt(key, false).is_some()

@@ -37,6 +37,9 @@ pub(crate) struct LockOptions {
     pub(crate) reports_conflicts: bool,
     /// The read timestamp of the statement that needs the locks. Newer commits are reported.
     pub(crate) read_ts: Option<Timestamp>,
+    /// Whether the locks get no `min_commit_ts`. A prewrite would inherit it, and readers could
+    /// then push a serializable commit past the timestamp of its validation.
+    pub(crate) is_unpushable: bool,
 }
 
 impl LockOptions {

@@ -141,7 +141,7 @@ impl LockResolver {
 
     /// The outcome according to the secondaries of `primary`, with the keys that are
     /// still locked. `None` if one of them was prewritten without async commit.
-    async fn check_secondaries(
+    pub(super) async fn check_secondaries(
         &self,
         call: &mut Call<'_>,
         primary: &TxnLock,

@@ -9,9 +9,11 @@
 //! | `mod` | the resolver and its cleanups |
 //! | `status` | status checks on the primary |
 //! | `async_commit` | recovery of an async commit from its secondaries |
+//! | `settle` | the decision of a transaction before its locks expire |
 //! | `waits` | the list of locks that calls wait for |
 
 mod async_commit;
+mod settle;
 mod status;
 mod waits;
 

@@ -269,7 +269,7 @@ impl LockResolver {
 }
 
 /// The error for a refused `CheckTxnStatus`.
-fn status_error(failure: KeyFailure, txn: Timestamp, primary: &Key) -> Error {
+pub(super) fn status_error(failure: KeyFailure, txn: Timestamp, primary: &Key) -> Error {
     match failure {
         KeyFailure::PrimaryMismatch { .. } => Error::protocol(format!(
             "cannot check the status of transaction {txn}: the lock on its supposed primary key {primary} names another one"

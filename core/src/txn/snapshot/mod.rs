@@ -9,11 +9,14 @@
 //! | `known_locks` | the transactions whose locks reads bypass |
 //! | `latest` | the get of the newest value, without a snapshot |
 //! | `services` | lock handling and timestamp checks, shared with `txn::send` |
+//! | `validator` | the reader of a serializable commit |
 //! | `values` | the value cache |
 
 mod known_locks;
 mod latest;
+mod planted;
 mod services;
+mod validator;
 mod values;
 
 use std::collections::BTreeSet;
@@ -27,6 +30,7 @@ use tikv_proto::kvrpcpb;
 use self::known_locks::{Bypass, KnownLocks, ReadLocks};
 use self::services::LockRetry;
 pub(crate) use self::services::{FRESH_COMMIT_BACKOFF, ReadServices};
+pub(crate) use self::validator::Validator;
 pub(crate) use self::values::{ReadValue, ValueCache, ValueRequest};
 use crate::base::{Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
@@ -63,6 +67,8 @@ pub(crate) struct SnapshotReader {
     checked_until: AtomicU64,
     /// Whether PD's time is known to have reached this version.
     is_reached: AtomicBool,
+    /// The commit whose reads it validates, if any.
+    validator: Option<Arc<dyn Validator>>,
 }
 
 /// The handling of scanned rows that another transaction is committing.
@@ -81,6 +87,8 @@ struct EncounteredLocks {
     /// The transaction whose lock was met first.
     first: Option<Timestamp>,
     bypassed: ReadLocks,
+    /// The time at which a validation first had to wait.
+    blocked_since: Option<Instant>,
 }
 
 impl SnapshotReader {
@@ -92,6 +100,7 @@ impl SnapshotReader {
             cache: Mutex::default(),
             checked_until: AtomicU64::new(0),
             is_reached: AtomicBool::new(version == Timestamp::MAX),
+            validator: None,
         }
     }
 
@@ -154,7 +163,7 @@ impl SnapshotReader {
 
     /// Checks whether a call can begin.
     fn check(&self, call: &Call<'_>) -> Result<()> {
-        if self.shared.cluster.background.is_closed() {
+        if self.shared.cluster.background.is_closed() && self.validator.is_none() {
             return Err(Error::Closed);
         }
         call.options().reads.check(self.version)
@@ -181,7 +190,7 @@ impl SnapshotReader {
     /// reads of a transaction share this cache.
     fn fills_cache(&self, call: &Call<'_>) -> bool {
         plant!(CacheStaleReads => self.uses_cache(call));
-        self.uses_cache(call) && !call.options().reads.stale_read
+        self.uses_cache(call) && !call.options().reads.stale_read && self.validator.is_none()
     }
 
     /// Checks, after a read, that garbage collection had not reached this version.
@@ -248,6 +257,9 @@ impl SnapshotReader {
     ) -> Result<()> {
         let first = locks.first().map_or(Timestamp::ZERO, |lock| lock.txn);
         let first = *met.first.get_or_insert(first);
+        if let Some(validator) = &self.validator {
+            return boxed(self.resolve_for_validation(&**validator, call, met, locks)).await;
+        }
         let mut has_later = false;
         if self.version == Timestamp::MAX && lite {
             // A read of the latest version of one key is delayed by the first transaction it meets.

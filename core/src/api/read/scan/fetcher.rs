@@ -50,6 +50,16 @@ pub(super) struct FetchWaiter {
 }
 
 impl Fetcher {
+    /// Counts a call that fails although its rows were fetched.
+    pub(super) fn count_failure(&self, error: &Error, reverse: bool) {
+        let failure = counted!(self.driver, "scan", |io| {
+            self.call_options.apply_to(io);
+            io.set_variant(reverse);
+            Err::<(), _>(error.clone())
+        });
+        futures_util::FutureExt::now_or_never(failure);
+    }
+
     /// Creates the request for the page at `cursor`. It works on a copy of the cursor, so an error
     /// leaves the scan where it was.
     pub(super) fn start(

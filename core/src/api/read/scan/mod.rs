@@ -7,11 +7,14 @@
 //! | `rows` | the rows that are fetched and not returned |
 //! | `fetcher`, `source` | the requests in flight, and the steps that read one page |
 //! | `own_writes` | the merge of a transaction's writes into the pages |
+//! | `position`, `recording` | the returned keys, and their record in a serializable transaction |
 
 mod fetcher;
 mod own_writes;
 mod page_size;
 mod plan;
+mod position;
+mod recording;
 mod rows;
 mod source;
 mod timer;
@@ -27,9 +30,11 @@ use futures_core::Stream;
 use futures_util::FutureExt;
 
 use self::fetcher::Fetcher;
-pub(crate) use self::own_writes::{ScanPosition, TxnSource};
+pub(crate) use self::own_writes::TxnSource;
 use self::plan::ScanPlan;
-use self::rows::ScanRows;
+pub(crate) use self::position::ScanPosition;
+pub(crate) use self::recording::ScanRecording;
+use self::rows::{Returned, ScanRows};
 pub(crate) use self::source::ScanSource;
 use self::timer::{ScanTimer, UNPOLLED};
 use crate::base::{Counted, Instant, KeyRange, KvPair, Result};
@@ -82,6 +87,7 @@ pub struct Scan {
     has_failed: bool,
     /// Set while a call waits.
     pending: Option<Counted>,
+    recording: Option<Box<ScanRecording>>,
 }
 
 /// A call of [`Scan::try_next`] or [`Scan::next_page`], until it returns or is dropped.
@@ -121,8 +127,25 @@ impl Scan {
             share: None,
             has_failed: false,
             pending: None,
+            recording: None,
         };
         scan.limit(usize::MAX)
+    }
+
+    /// Adds the rows that it returns to the read set of its transaction, if that is serializable.
+    pub(crate) fn recorded(mut self) -> Self {
+        if let Some(read_set) = self
+            .fetcher
+            .source
+            .txn()
+            .and_then(|txn| txn.read_set.clone())
+        {
+            self.recording = Some(Box::new(ScanRecording::new(
+                read_set,
+                self.cursor.rest.clone(),
+            )));
+        }
+        self
     }
 
     /// Makes the first requests small, if so many rows will probably be enough.
@@ -224,6 +247,10 @@ impl Scan {
     /// # }
     /// ```
     pub fn remaining(&self) -> KeyRange {
+        if let Some(recording) = &self.recording {
+            // A scan that resumed at the next fetched row would leave a gap in the read set.
+            return recording.rest.clone();
+        }
         self.undone_range()
             .unwrap_or_else(|| self.rows.remaining(&self.cursor))
     }
@@ -347,7 +374,7 @@ impl Scan {
 
     /// Waits until there are rows or the scan has ended, and takes some.
     #[inline]
-    fn poll_take<T>(
+    fn poll_take<T: Returned>(
         &mut self,
         cx: &mut Context<'_>,
         take: impl FnOnce(&mut ScanRows) -> Option<T>,
@@ -372,6 +399,9 @@ impl Scan {
             self.timer.on_result();
         }
         let taken = take(&mut self.rows);
+        if self.recording.is_some() {
+            self.record(taken.as_ref().map(T::to_page))?;
+        }
         // A finished scan stays finished.
         self.rows.rewind.take_if(|_| taken.is_none());
         let wants_more = self.plan.wants_prefetch(self.rows.buffered, self.rows.left);
@@ -380,6 +410,24 @@ impl Scan {
             let _ = self.poll_fetch(cx, true);
         }
         Poll::Ready(Ok(taken))
+    }
+
+    /// Adds rows to the read set, or for `None` the rest of the range.
+    fn record(&mut self, rows: Option<Page>) -> Result<()> {
+        let Some(recording) = &mut self.recording else {
+            return Ok(());
+        };
+        // A finished scan stays finished, also after the commit.
+        if recording.rest.is_empty() {
+            return Ok(());
+        }
+        let rows = rows.unwrap_or_else(|| Page::owned(Vec::new()));
+        let recorded = recording.add_rows(&rows, &self.cursor, self.rows.left);
+        recorded.inspect_err(|error| {
+            // Otherwise the next call could report the end of a limited scan, instead of the error.
+            self.rows.left += rows.len();
+            self.fetcher.count_failure(error, self.cursor.reverse);
+        })
     }
 
     /// The range that is not returned yet, if the transaction has undone writes that were merged
@@ -393,6 +441,9 @@ impl Scan {
     fn rewind_if_undone(&mut self) {
         if let Some(rest) = self.undone_range() {
             self.rows.clear();
+            if let Some(recording) = &mut self.recording {
+                recording.own_rows.clear();
+            }
             (self.fetcher.fetch, self.fetcher.parts) = (None, [].into());
             (self.cursor.done, self.cursor.rest) = (rest.is_empty(), rest);
             // Another undo may follow soon, so keep the pages small.
@@ -444,6 +495,9 @@ impl Scan {
         if let Some(fetched) = fetched.inspect_err(|_| self.timer.on_result())? {
             self.advance(fetched.cursor, fetched.mark);
             self.plan.on_page(fetched.facts, missing);
+            if let Some(recording) = &mut self.recording {
+                recording.on_fetched(&fetched.page, fetched.own_rows, &self.cursor);
+            }
             self.rows.push(fetched.page);
         }
         Poll::Ready(Ok(()))

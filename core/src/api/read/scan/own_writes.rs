@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::page_size::{saturate, writes_ahead};
 use super::plan::{PageFacts, Requests};
+use super::recording::{record_hidden, written_keys};
 use crate::api::call_errors::CallErrors;
 use crate::base::{Instant, Key, KeyRange, Mutex, Result};
 use crate::call::Call;
@@ -11,6 +12,7 @@ use crate::dispatch::{Page, ScanCursor};
 use crate::txn::buffer::merge::{Overlay, merge_writes};
 use crate::txn::buffer::{Direction, Entry, Iter, KeyFlags, MemBuffer, UndoMark};
 use crate::txn::pessimistic::TxnLocks;
+use crate::txn::read_set::ReadRecorder;
 use crate::txn::snapshot::{LockedRows, SnapshotReader};
 
 /// Fewer deleted rows than this are read like any others.
@@ -21,6 +23,8 @@ pub(crate) struct TxnSource {
     pub(crate) reads: Arc<SnapshotReader>,
     pub(crate) buffer: Arc<Mutex<MemBuffer>>,
     pub(crate) locks: Option<Arc<TxnLocks>>,
+    /// The read set, if the transaction is serializable.
+    pub(crate) read_set: Option<Arc<Mutex<ReadRecorder>>>,
     pub(crate) errors: Arc<CallErrors>,
     pub(crate) locked_rows: LockedRows,
     /// Whether the scan finds exactly the rows of its version.
@@ -36,6 +40,8 @@ pub(super) struct Fetched {
     pub(super) facts: PageFacts,
     /// The writes of the transaction that the page depends on.
     pub(super) mark: Option<UndoMark>,
+    /// The rows that are writes of the transaction, if that is serializable.
+    pub(super) own_rows: Vec<Key>,
 }
 
 impl TxnSource {
@@ -53,7 +59,13 @@ impl TxnSource {
         {
             facts.ends_in_deletion = buffer.lookup(&last) == Ok(Overlay::Deleted);
         }
+        if let Some(read_set) = &self.read_set {
+            record_hidden(read_set, &buffer, page);
+        }
         let merged = overlay(&buffer, before, &mut to.cursor, page, to.requests.wanted);
+        if self.read_set.is_some() {
+            to.own_rows = written_keys(&buffer, page);
+        }
         // An undo since rows were skipped must still be noticed.
         if to.mark.is_some_and(|mark| buffer.is_undone(mark)) {
             return Vec::new();
@@ -136,29 +148,6 @@ impl TxnSource {
 /// A mark that each undo affects. An exact one would visit all the deletions.
 fn any_write(buffer: &MemBuffer) -> UndoMark {
     buffer.undo_mark(&KeyRange::empty()).with_later_writes()
-}
-
-/// The progress of a scan: its range and the last returned key.
-#[derive(Debug)]
-pub(crate) struct ScanPosition {
-    pub(crate) range: KeyRange,
-    /// The last key that was returned.
-    pub(crate) last: Option<Key>,
-}
-
-impl ScanPosition {
-    pub(crate) fn new(range: KeyRange) -> Self {
-        ScanPosition { range, last: None }
-    }
-
-    /// The part of the range that is still to be returned.
-    pub(crate) fn rest(&self, reverse: bool) -> KeyRange {
-        match (&self.last, reverse) {
-            (None, _) => self.range.clone(),
-            (Some(last), true) => KeyRange::new(self.range.start(), Some(last.clone())),
-            (Some(last), false) => KeyRange::new(last.next(), self.range.end().cloned()),
-        }
-    }
 }
 
 /// Merges the buffered writes into a page. Returns a mark of the buffer if there were any.

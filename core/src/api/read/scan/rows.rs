@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::own_writes::ScanPosition;
+use super::position::ScanPosition;
 use crate::base::{Key, KeyRange, KvPair};
 use crate::dispatch::{Page, ScanCursor};
 use crate::txn::buffer::UndoMark;
@@ -87,5 +87,22 @@ impl ScanRows {
             left: self.left,
             ..ScanRows::default()
         };
+    }
+}
+
+/// The rows that one call returns.
+pub(super) trait Returned {
+    fn to_page(&self) -> Page;
+}
+
+impl Returned for KvPair {
+    fn to_page(&self) -> Page {
+        Page::owned(vec![self.clone()])
+    }
+}
+
+impl Returned for Page {
+    fn to_page(&self) -> Page {
+        self.clone()
     }
 }

@@ -20,8 +20,8 @@ use crate::txn::snapshot::{LockedRows, SnapshotReader};
 pub(crate) enum ScanSource {
     Snapshot(Arc<SnapshotReader>),
     Transaction(Arc<TxnSource>),
-    /// A pipelined transaction, which cannot scan its own writes.
-    Pipelined,
+    /// A transaction that may not scan, with the reason.
+    Refused(&'static str),
     Raw(Arc<Cluster>, RawOptions),
 }
 
@@ -88,6 +88,7 @@ impl ScanSource {
             cursor,
             facts: PageFacts::default(),
             mark: None,
+            own_rows: Vec::new(),
         };
         to.requests.keys_first |= !keys_only && part.as_ref().is_some_and(|it| it.keys.keys_only);
         to.cursor.keys_only |= to.requests.keys_first;
@@ -162,11 +163,7 @@ impl ScanSource {
         limit: u32,
     ) -> Result<Page> {
         let (reads, locked_rows) = match self {
-            ScanSource::Pipelined => {
-                return Err(Error::invalid_argument(
-                    "a pipelined transaction cannot scan its own writes; `snapshot()` scans the data without them",
-                ));
-            }
+            ScanSource::Refused(reason) => return Err(Error::invalid_argument(*reason)),
             ScanSource::Transaction(_) | ScanSource::Raw(..) if cursor.sample_step > 0 => {
                 return Err(Error::invalid_argument(
                     "only scans of snapshots can be sampled",

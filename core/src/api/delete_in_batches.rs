@@ -1,0 +1,121 @@
+//! The deletion of a range that is too large for one transaction.
+
+use super::read::scan::Scan;
+use super::transaction_client::TransactionClient;
+use crate::base::{Error, KeyRange, Result, boxed};
+use crate::txn::buffer::KeyWrite;
+
+/// The most rows of a batch.
+const BATCH_ROWS: u32 = 1024;
+/// The most bytes of its keys. The locks of a larger commit would outlive a crash for longer.
+const BATCH_BYTES: usize = 256 * 1024;
+
+/// # Deleting a large range
+impl TransactionClient {
+    /// Deletes the rows of a range in many small transactions, and returns their number. **This is
+    /// not atomic**, unlike [`Transaction::delete_range`](crate::Transaction::delete_range):
+    /// readers can see a part of the range deleted, and an error leaves it so.
+    ///
+    /// It deletes each key that has a row when the call begins, in ascending order, even if the row
+    /// has changed since. Rows that are inserted later may stay. Older snapshots still see the
+    /// rows, and change feeds report each deletion. The call reads only keys, and has one batch in
+    /// memory: up to 1,024 keys of one region. That number may change.
+    ///
+    /// After each batch, `on_progress` gets the number of rows that are deleted so far, and the
+    /// range that is left. The client's timeout applies to each read and each batch.
+    ///
+    /// ```
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// # use tikv_core::KeyRange;
+    /// let logs = KeyRange::prefix("log/2025/");
+    /// client.delete_range_in_batches(logs, |rows, _rest| println!("{rows} deleted")).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`Scan::try_next`] and [`batch_put`](Self::batch_put). To continue, also after an
+    /// [undetermined](Error::is_undetermined) batch, call it with the range that is left. The
+    /// whole range works too, but TiKV then has to step over the deleted rows.
+    ///
+    /// # Dropping the future
+    ///
+    /// The batch that is being committed continues, and no other begins.
+    pub async fn delete_range_in_batches(
+        &self,
+        range: impl Into<KeyRange>,
+        mut on_progress: impl FnMut(u64, &KeyRange),
+    ) -> Result<u64> {
+        let mut deletion = BatchedDeletion {
+            client: self,
+            rest: range.into(),
+            scan: None,
+            rows: 0,
+        };
+        let max_bytes = BATCH_BYTES.min(self.handle.call_options.config.txn.max_bytes);
+        while let Some(page) = boxed(deletion.next_page()).await? {
+            let mut left = &page[..];
+            while !left.is_empty() {
+                let batch;
+                (batch, left) = left.split_at(batch_len(left, max_bytes));
+                deletion.commit(batch).await?;
+                on_progress(deletion.rows, &deletion.rest);
+            }
+        }
+        Ok(deletion.rows)
+    }
+}
+
+/// The progress of one call.
+struct BatchedDeletion<'a> {
+    client: &'a TransactionClient,
+    rest: KeyRange,
+    /// One snapshot lists all keys, so that the call ends however fast others insert rows.
+    scan: Option<Box<Scan>>,
+    rows: u64,
+}
+
+impl BatchedDeletion<'_> {
+    async fn next_page(&mut self) -> Result<Option<Vec<KeyWrite>>> {
+        let continued = match &mut self.scan {
+            Some(scan) => Some(scan.next_page().await),
+            None => None,
+        };
+        let page = match continued {
+            // A long deletion neither holds GC back nor fails because of it.
+            None | Some(Err(Error::SnapshotTooOld { .. })) => {
+                let scan = self.client.snapshot().await?.scan(self.rest.clone());
+                let scan = Box::new(scan.keys_only().page_size(BATCH_ROWS));
+                self.scan.insert(scan).next_page().await?
+            }
+            Some(page) => page?,
+        };
+        Ok(page.map(|page| {
+            page.into_iter()
+                .map(|row| (row.into_parts().0, None))
+                .collect()
+        }))
+    }
+
+    async fn commit(&mut self, batch: &[KeyWrite]) -> Result<()> {
+        self.client
+            .write_blindly("delete_batch", batch, false)
+            .await?;
+        self.rows += batch.len() as u64;
+        if let Some((last, _)) = batch.last() {
+            self.rest = KeyRange::new(last.next(), self.rest.end().cloned());
+        }
+        Ok(())
+    }
+}
+
+/// The number of deletions that fit into a batch, but at least one.
+fn batch_len(deletions: &[KeyWrite], max_bytes: usize) -> usize {
+    let mut bytes = 0;
+    let fitting = deletions.iter().take_while(|(key, _)| {
+        bytes += key.len();
+        bytes <= max_bytes
+    });
+    fitting.count().max(1)
+}

@@ -1,0 +1,113 @@
+//! The deletion of the rows that a transaction sees in a range.
+
+use std::sync::Arc;
+
+use super::call::{TxnCall, txn_call};
+use super::{Mode, Transaction};
+use crate::base::{Error, KeyRange, Result, boxed};
+use crate::txn::buffer::{KeyFlags, KeyWrite};
+use crate::txn::snapshot::LockedRows;
+
+/// # Deleting a range
+impl Transaction {
+    /// Deletes all rows that the transaction sees in a range, and returns their number.
+    ///
+    /// It reads only the keys, from the leaders, and deletes them like
+    /// [`batch_delete`](Self::batch_delete). So older snapshots still see the rows, and change
+    /// feeds report each deletion. The transaction's own writes in the range are deleted too.
+    ///
+    /// | mode | a row that another transaction inserts meanwhile | a row that it changes |
+    /// |---|---|---|
+    /// | optimistic | stays | the commit conflicts |
+    /// | serializable | the commit conflicts | the commit conflicts |
+    /// | pessimistic | stays, unless this one has locked it | is locked and deleted |
+    ///
+    /// "Meanwhile" begins at the [read timestamp](Self::read_timestamp). A serializable transaction
+    /// that finds no row and writes nothing else takes effect at its start, without a conflict.
+    ///
+    /// ```
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// # use tikv_core::KeyRange;
+    /// let items = txn.delete_range(KeyRange::prefix("cart/7/")).await?;
+    /// txn.put("order/7/items", items.to_string()).await?;
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`Scan::try_next`](crate::Scan::try_next) and [`batch_delete`](Self::batch_delete): after
+    /// an error no row is deleted. A timeout covers the whole call.
+    ///
+    /// - [`Error::TransactionTooLarge`]: the keys exceed `txn.max_bytes`. Use
+    ///   [`delete_range_in_batches`](crate::TransactionClient::delete_range_in_batches);
+    /// - [`Error::InvalidArgument`] in a pipelined transaction, which can't scan its own writes.
+    ///
+    /// # Dropping the future
+    ///
+    /// No row is deleted. Rows may stay locked until the transaction ends.
+    pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<u64> {
+        let range = range.into();
+        let delete = txn_call!(self, "txn_delete_range", |call| call
+            .delete_range(range)
+            .await);
+        boxed(delete).await
+    }
+}
+
+impl TxnCall<'_> {
+    async fn delete_range(&self, range: KeyRange) -> Result<u64> {
+        let txn = self.txn;
+        txn.buffer().check_open()?;
+        if txn.mode() == Mode::Pipelined {
+            return Err(Error::invalid_argument(
+                "a pipelined transaction can't delete a range, since it can't scan its own writes; \
+                 delete the keys that a scan of `snapshot()` returns",
+            ));
+        }
+        let mut deletions = self.scan_deletions(range.clone()).await?;
+        if txn.is_pessimistic() {
+            deletions.extend(self.locked_rows(range));
+            deletions.sort_by(|one, other| one.0.cmp(&other.0));
+            deletions.dedup();
+            self.lock_and_write(&deletions, false).await?;
+        } else {
+            let mut buffer = txn.buffer();
+            buffer.check_open()?;
+            buffer.write_all(&deletions, &[])?;
+        }
+        txn.check_memory().map(|()| deletions.len() as u64)
+    }
+
+    /// A deletion for each row at the read timestamp. Stops as soon as they alone are too large.
+    async fn scan_deletions(&self, range: KeyRange) -> Result<Vec<KeyWrite>> {
+        let (txn, mut options) = (self.txn, self.options.clone());
+        Arc::make_mut(&mut options).is_step = true;
+        let scan = txn.scan_of(txn.reader(), options, range, LockedRows::Wait);
+        let mut scan = scan.recorded().keys_only();
+        let (deadline, limit) = (
+            self.options.deadline(self.io.began()),
+            txn.lock().total_limit(),
+        );
+        let (mut deletions, mut size) = (Vec::new(), 0);
+        while let Some(page) = scan.next_page_until(deadline).await? {
+            size += page.iter().map(|(key, _)| key.len()).sum::<usize>();
+            if size > limit {
+                return Err(Error::TransactionTooLarge { size, limit });
+            }
+            deletions.extend(page.into_iter().map(|row| (row.into_parts().0, None)));
+        }
+        Ok(deletions)
+    }
+
+    /// A deletion for each row that a lock has found. It may be newer than the read timestamp.
+    fn locked_rows(&self, range: KeyRange) -> Vec<KeyWrite> {
+        let buffer = self.txn.lock();
+        let unwritten = buffer
+            .iter_with_flags(range)
+            .filter(|it| it.value().is_none());
+        let rows = unwritten.filter(|it| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS));
+        rows.map(|it| (it.to_key(), None)).collect()
+    }
+}

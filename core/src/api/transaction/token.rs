@@ -1,0 +1,106 @@
+//! `commit_token`, which fixes the primary key before the commit.
+
+use super::{Mode, Transaction};
+use crate::base::{CommitToken, Error, Result};
+use crate::commit::{Mutations, token_of};
+use crate::txn::buffer::MemBuffer;
+
+/// # The token of a commit
+impl Transaction {
+    /// Returns the token with which any process can [settle](crate::TransactionClient::settle) the
+    /// commit, or `None` if there is nothing to commit. Sends no request.
+    ///
+    /// A crash or a dropped [`commit`](Self::commit) returns no error that could carry a token. To
+    /// learn the outcome even then, store this one before the commit.
+    ///
+    /// Call it after the last write: from now on, writes, lock calls and
+    /// [`rollback_to`](Self::rollback_to) fail as [invalid](Error::InvalidArgument). Plain reads,
+    /// the commit and a rollback still work, and another call returns the same token. If the
+    /// primary key changes all the same, through a running lock call, the buffer's flags or a
+    /// write filter, the commit fails as invalid.
+    ///
+    /// ```
+    /// # fn save(_: String) {}
+    /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
+    /// txn.put("order/7", "paid").await?;
+    /// if let Some(token) = txn.commit_token()? {
+    ///     // After a crash: `client.settle(&saved.parse()?)`.
+    ///     save(token.to_string());
+    /// }
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::InvalidArgument`] in a pipelined transaction, and inside
+    ///   [`transact`](crate::TransactionClient::transact), which would retry an attempt that was
+    ///   settled. Their [`Undetermined`](crate::error::Undetermined) errors have tokens;
+    /// - the same while a statement with [fair locking](Self::fair_locking) runs;
+    /// - [`Error::TransactionEnded`] once a commit or a rollback has begun;
+    /// - an error that the commit would return before its first request.
+    pub fn commit_token(&self) -> Result<Option<CommitToken>> {
+        let filter = self.inner.options.lock().hooks.mutation_filter.clone();
+        let mut buffer = self.lock();
+        // Checked under the lock: a commit that has begun in the meantime would miss the token.
+        self.check_open()?;
+        if self.managed || self.mode() == Mode::Pipelined {
+            return Err(Error::invalid_argument(
+                "`commit_token` can't be used inside `transact` or in a pipelined transaction: take \
+                 the token from an `Undetermined` error, or use `begin`",
+            ));
+        }
+        if self
+            .inner
+            .written
+            .locks()
+            .is_some_and(|it| it.has_statement())
+        {
+            return Err(Error::invalid_argument(
+                "a statement can release the primary lock: finish it before `commit_token`",
+            ));
+        }
+        if let Some(token) = self.inner.token.get() {
+            return Ok(token.as_deref().cloned());
+        }
+        let mut primary = self.primary_lock();
+        if primary.is_none() {
+            buffer.seal();
+            let mutations = Mutations::collect_filtered(&buffer, false, filter.as_ref())?;
+            primary = mutations.and_then(|it| it.committed_primary());
+        }
+        if primary.is_some() {
+            self.check_writable()?;
+        }
+        buffer.freeze();
+        let token =
+            primary.map(|key| token_of(&self.inner.shared.cluster, self.inner.start_ts, &key));
+        self.inner.token.get_or_init(|| token.clone().map(Box::new));
+        Ok(token)
+    }
+
+    /// Checks that the transaction is open and has no token, without locking its buffer.
+    pub(super) fn check_may_lock(&self) -> Result<()> {
+        self.check_open()?;
+        self.inner
+            .token
+            .get()
+            .map_or(Ok(()), |_| Err(MemBuffer::frozen()))
+    }
+
+    /// Checks that a token that was handed out describes the commit of these mutations.
+    pub(super) fn check_token(&self, mutations: &Mutations) -> Result<()> {
+        match self.inner.token.get() {
+            Some(token)
+                if token.as_ref().map(|it| it.primary.clone()) != mutations.committed_primary() =>
+            {
+                Err(Error::invalid_argument(
+                    "the primary key has changed since `commit_token`, so the token would not find \
+                     this commit: take it after all writes and lock calls have ended",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Validates the reads of a serializable transaction: once its keys are locked, it reads them again
+//! at the commit timestamp, and a difference is a conflict.
+//!
+//! A read at that timestamp is final. It meets every lock that could commit at or below it, and it
+//! raises `max_ts`, so that later async and one-phase commits land above it. The transaction must
+//! then commit at exactly that timestamp, so its locks have no `min_commit_ts`: readers can't push
+//! such locks, and wait for them.
+
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, try_join3};
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::{Committer, planted};
+use crate::backoff::budget;
+use crate::base::{BackoffKind, Instant, Key, Result, Timestamp, boxed};
+use crate::call::Call;
+use crate::commit::mode::AllowedModes;
+use crate::commit::validation::{read_changed, waits_for};
+use crate::dispatch::{ScanCursor, concurrency};
+use crate::plant;
+use crate::txn::lock::{TxnLock, locked};
+use crate::txn::read_set::{ExpectedRange, ExpectedRow, ValidationPlan};
+use crate::txn::snapshot::{LockedRows, SnapshotReader, Validator, ValueRequest};
+
+/// The most scan requests in flight.
+const SCAN_CONCURRENCY: usize = 128;
+
+impl Committer {
+    pub(super) async fn validate(self: &Arc<Self>, call: &Call<'_>, at: Timestamp) -> Result<()> {
+        plant!(boxed(planted::validate(self, call, at)).await);
+        // A new reader: a transaction that the old one has pushed may have committed below `at`.
+        let reader = self
+            .input
+            .reads
+            .for_validation(at, self.start_ts, self.clone());
+        self.reread(call, &reader).await
+    }
+
+    pub(super) async fn reread(&self, call: &Call<'_>, reader: &SnapshotReader) -> Result<()> {
+        let Some(ValidationPlan {
+            values,
+            versions,
+            ranges,
+        }) = self.validation.as_deref()
+        else {
+            return Ok(());
+        };
+        let values = self.reread_keys(call, reader, values, ValueRequest::Value);
+        let versions = self.reread_keys(call, reader, versions, ValueRequest::CommitTs);
+        let ranges = stream::iter(0..ranges.len())
+            .map(|index| self.reread_range(call, reader, &ranges[index]))
+            .buffer_unordered(concurrency(call.config(), SCAN_CONCURRENCY))
+            .try_collect::<()>();
+        if call.config().stores.max_in_flight.is_none() {
+            return try_join3(values, versions, ranges).await.map(drop);
+        }
+        // Each of them may use the whole limit.
+        values.await?;
+        versions.await?;
+        ranges.await
+    }
+
+    async fn reread_keys(
+        &self,
+        call: &Call<'_>,
+        reader: &SnapshotReader,
+        rows: &[ExpectedRow],
+        wanted: ValueRequest,
+    ) -> Result<()> {
+        let keys: Vec<Key> = rows.iter().map(|row| row.key.clone()).collect();
+        let found = reader
+            .batch_get(&mut call.step(budget::READ_MS), &keys, wanted)
+            .await?;
+        match rows
+            .iter()
+            .zip(found)
+            .find(|(row, now)| !row.matches(now.as_ref()))
+        {
+            Some((row, _)) => Err(read_changed(&self.input, row.key.clone(), Timestamp::ZERO)),
+            None => Ok(()),
+        }
+    }
+
+    fn reread_range<'a>(
+        &'a self,
+        call: &'a Call<'_>,
+        reader: &'a SnapshotReader,
+        expected: &'a ExpectedRange,
+    ) -> BoxFuture<'a, Result<()>> {
+        boxed(async move {
+            let mut cursor = ScanCursor::new(expected.range.clone(), false, expected.keys_only);
+            while !cursor.done {
+                let (before, call) = (cursor.clone(), &mut call.step(budget::READ_MS));
+                let page = reader
+                    .scan_page(call, &mut cursor, expected.row_limit(), LockedRows::Wait)
+                    .await?;
+                let is_locked = |key: &[u8]| self.input.mutations.locks(key);
+                if let Some(key) =
+                    expected.changed_key(&cursor.covered_since(&before), &page, is_locked)
+                {
+                    return Err(read_changed(&self.input, key, Timestamp::ZERO));
+                }
+                call.io().advance();
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Validator for Committer {
+    fn before_resolution(&self, lock: &TxnLock) -> Result<()> {
+        match self.input.locks_conflict {
+            true => Err(read_changed(&self.input, lock.key.clone(), lock.txn)),
+            false => Ok(()),
+        }
+    }
+
+    fn before_wait(&self, call: &Call<'_>, lock: &TxnLock, since: Instant) -> Result<()> {
+        if !waits_for(self.start_ts, lock.txn) {
+            return Err(read_changed(&self.input, lock.key.clone(), lock.txn));
+        }
+        let waited = call.backed_off(BackoffKind::TxnLockFast);
+        if call
+            .options()
+            .commit_lock_timeout
+            .is_some_and(|limit| waited >= limit)
+        {
+            return Err(locked(std::slice::from_ref(lock)).after_waiting(waited));
+        }
+        let commit = self.waiter(call, AllowedModes::NONE);
+        match self
+            .lock_waits
+            .lock()
+            .on_blocked(commit, lock, since, call.now())
+        {
+            Err(error) if error.is_conflict() => {
+                Err(read_changed(&self.input, lock.key.clone(), lock.txn))
+            }
+            result => result,
+        }
+    }
+}

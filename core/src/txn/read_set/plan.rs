@@ -1,0 +1,151 @@
+//! Turns a read set into the reads that validate it, and compares their results. No I/O.
+//!
+//! A key is *locked* if the commit prewrites it. The prewrite has found no commit since the start,
+//! and the lock keeps others out, so such a key is not compared.
+//!
+//! The rows of a scanned range are known, so it is cut in advance into parts of one request each,
+//! which can all be sent at once. A part is read with values only if all its values were read
+//! before: the others may be of any size. Point reads then check the values that it leaves out.
+
+use super::{Observed, ReadSet};
+use crate::base::{Key, KeyRange, Timestamp};
+use crate::dispatch::Page;
+use crate::txn::snapshot::ReadValue;
+
+/// The most rows of a part.
+pub(super) const PART_ROWS_MAX: usize = 1024;
+/// A part ends with the row at which it reaches this size.
+pub(super) const PART_BYTES: usize = 1 << 20;
+
+/// A key, and the state that it must still have.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ExpectedRow {
+    pub(crate) key: Key,
+    observed: Observed,
+}
+
+impl ExpectedRow {
+    pub(crate) fn matches(&self, found: Option<&ReadValue>) -> bool {
+        self.observed
+            .matches(found.map(|it| (&it.value[..], it.commit_ts)))
+    }
+}
+
+/// A part of a scanned range, and the only rows that it may have.
+#[derive(Debug, PartialEq)]
+pub(crate) struct ExpectedRange {
+    pub(crate) range: KeyRange,
+    pub(crate) keys_only: bool,
+    /// Sorted.
+    rows: Vec<ExpectedRow>,
+}
+
+impl ExpectedRange {
+    /// The row limit with which one response shows that there is no further row.
+    pub(crate) fn row_limit(&self) -> u32 {
+        self.rows.len().min(PART_ROWS_MAX) as u32 + 1
+    }
+
+    /// A key that was added, changed or deleted, given the `page` with all rows of `covered`.
+    pub(crate) fn changed_key(
+        &self,
+        covered: &KeyRange,
+        page: &Page,
+        is_locked: impl Fn(&[u8]) -> bool,
+    ) -> Option<Key> {
+        let from = self.rows.partition_point(|row| row.key < *covered.start());
+        let expected = self.rows[from..]
+            .iter()
+            .take_while(|row| covered.contains(&row.key));
+        let mut found = page.iter().filter(|(key, _)| !is_locked(key)).peekable();
+        for row in expected.filter(|row| !is_locked(&row.key)) {
+            if let Some((added, _)) = found.next_if(|(key, _)| **key < *row.key) {
+                return Some(added.to_vec().into());
+            }
+            let now = found.next_if(|(key, _)| **key == *row.key);
+            if !row
+                .observed
+                .matches(now.map(|(_, value)| (value, Timestamp::ZERO)))
+            {
+                return Some(row.key.clone());
+            }
+        }
+        found.next().map(|(added, _)| added.to_vec().into())
+    }
+}
+
+/// The reads of one validation. Each list is sorted.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct ValidationPlan {
+    pub(crate) values: Vec<ExpectedRow>,
+    /// The keys whose commit timestamps are compared too.
+    pub(crate) versions: Vec<ExpectedRow>,
+    pub(crate) ranges: Vec<ExpectedRange>,
+}
+
+impl ValidationPlan {
+    /// Plans the validation of a set; `None` if the locks cover all of it. `in_first_region`
+    /// returns the part of a range that is in the region of its start, if that is known.
+    pub(crate) fn of(
+        set: ReadSet,
+        is_locked: impl Fn(&[u8]) -> bool,
+        in_first_region: impl Fn(&KeyRange) -> Option<KeyRange>,
+    ) -> Option<Self> {
+        let mut plan = ValidationPlan::default();
+        let rows = set.rows.into_iter();
+        let mut rows = rows
+            .map(|(key, observed)| ExpectedRow {
+                key: key.into(),
+                observed,
+            })
+            .peekable();
+        for mut rest in set.ranges.into_ranges() {
+            while let Some(row) = rows.next_if(|row| row.key < *rest.start()) {
+                plan.add_point(row);
+            }
+            while !rest.is_empty() {
+                let mut range = in_first_region(&rest).unwrap_or_else(|| rest.clone());
+                let (mut part, mut bytes) = (Vec::new(), 0);
+                while let Some(row) = rows.next_if(|row| range.contains(&row.key)) {
+                    bytes += row.key.len() + row.observed.value_len();
+                    if part.len() + 1 >= PART_ROWS_MAX || bytes >= PART_BYTES {
+                        range = KeyRange::new(range.start(), Some(row.key.next()));
+                    }
+                    part.extend((row.observed != Observed::Absent).then_some(row));
+                }
+                let after = |end| KeyRange::new(end, rest.end().cloned());
+                rest = range.end().map_or(KeyRange::empty(), after);
+                plan.add_part(range, part);
+            }
+        }
+        rows.for_each(|row| plan.add_point(row));
+        plan.values.retain(|row| !is_locked(&row.key));
+        plan.versions.retain(|row| !is_locked(&row.key));
+        (plan != ValidationPlan::default()).then_some(plan)
+    }
+
+    fn add_point(&mut self, row: ExpectedRow) {
+        match row.observed {
+            Observed::Hidden => {}
+            Observed::Value(_, commit_ts) if !commit_ts.is_zero() => self.versions.push(row),
+            _ => self.values.push(row),
+        }
+    }
+
+    fn add_part(&mut self, range: KeyRange, mut rows: Vec<ExpectedRow>) {
+        let is_plain =
+            |it: &ExpectedRow| matches!(it.observed, Observed::Value(_, Timestamp::ZERO));
+        let keys_only = rows.is_empty() || !rows.iter().all(is_plain);
+        for row in &mut rows {
+            if keys_only && matches!(row.observed, Observed::Value(..)) {
+                self.add_point(row.clone());
+                row.observed = Observed::Present;
+            }
+        }
+        self.ranges.push(ExpectedRange {
+            range,
+            keys_only,
+            rows,
+        });
+    }
+}

@@ -1,0 +1,153 @@
+//! Decides a transaction at once, without waiting for its locks to expire.
+//!
+//! Each request that finds no commit also leaves a protected rollback record, so that no late
+//! request of the transaction can change the outcome.
+
+mod planted;
+
+use std::sync::Arc;
+
+use tikv_proto::kvrpcpb::CheckTxnStatusRequest;
+
+use super::status::status_error;
+use super::{Cleanups, LockResolver};
+use crate::base::{BackoffKind, Error, Key, Outcome, Result, Timestamp, boxed};
+use crate::call::Call;
+use crate::plant;
+use crate::routing::CachedRegion;
+use crate::txn::key_error::KeyFailure;
+use crate::txn::lock::TxnLock;
+use crate::txn::lock::status::LockHolderStatus;
+use crate::txn::lock::verdict::TxnOutcome;
+
+impl LockResolver {
+    /// The final outcome of a transaction. It is rolled back unless it is committed.
+    pub(crate) async fn settle(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        primary: &Key,
+        txn: Timestamp,
+    ) -> Result<Outcome> {
+        plant!(boxed(planted::settle(self, call, primary, txn)).await);
+        let (ending, locked_keys) = self.decide(call, primary, txn).await?;
+        let outcome = match ending {
+            TxnOutcome::Committed(commit_ts) => Outcome::Committed(commit_ts),
+            // TiKV also reports a rollback if GC has removed the commit record. GC advances the
+            // safe point first, so one that is loaded after the response shows that.
+            TxnOutcome::RolledBack => match self.cluster.pd.gc_state(call).await? {
+                state if state.txn_safe_point >= txn => return Ok(Outcome::TooOld),
+                _ => Outcome::NotCommitted,
+            },
+        };
+        let mut cleanups = Cleanups::default();
+        for key in locked_keys {
+            cleanups.add_key(txn, ending, key);
+        }
+        self.clean_up_later(call, "resolve_async_commit", cleanups);
+        Ok(outcome)
+    }
+
+    /// The outcome according to the stores, with the keys that are known to be still locked.
+    async fn decide(
+        &self,
+        call: &mut Call<'_>,
+        primary: &Key,
+        txn: Timestamp,
+    ) -> Result<(TxnOutcome, Vec<Key>)> {
+        let lock = match self
+            .end_on_primary(call, status_request(primary, txn))
+            .await?
+        {
+            PrimaryState::Ended(ending) => return Ok((ending, Vec::new())),
+            PrimaryState::AsyncLock(lock) => lock,
+        };
+        if let Some((ending, mut keys)) = self.check_secondaries(call, &lock).await? {
+            keys.push(primary.clone());
+            return Ok((ending, keys));
+        }
+        Ok((
+            self.end_after_fallback(call, &lock).await?,
+            lock.secondaries,
+        ))
+    }
+
+    /// Decides a transaction that has an async lock on its primary and an ordinary one on another
+    /// key. It has fallen back to two-phase commit, so its primary decides.
+    async fn end_after_fallback(&self, call: &mut Call<'_>, lock: &TxnLock) -> Result<TxnOutcome> {
+        plant!(SettleIgnoresFallback => Ok(TxnOutcome::Committed(lock.min_commit_ts)));
+        let request = CheckTxnStatusRequest {
+            force_sync_commit: true,
+            ..status_request(&lock.key, lock.txn)
+        };
+        match self.end_on_primary(call, request).await? {
+            PrimaryState::Ended(ending) => Ok(ending),
+            PrimaryState::AsyncLock(_) => Err(still_locked(lock.txn)),
+        }
+    }
+
+    async fn end_on_primary(
+        &self,
+        call: &mut Call<'_>,
+        request: CheckTxnStatusRequest,
+    ) -> Result<PrimaryState> {
+        let (primary, txn) = (
+            Key::from(request.primary_key.clone()),
+            request.lock_ts.into(),
+        );
+        let reply = loop {
+            let mut reply = self
+                .send(call, &primary, |_: &CachedRegion| request.clone())
+                .await?;
+            match reply.error.take().map(|error| KeyFailure::from(*error)) {
+                None => break reply,
+                // TiKV checks no status on a key whose lock other transactions share.
+                Some(failure @ KeyFailure::PrimaryMismatch { is_shared: true }) => {
+                    if let Some(ending) = self.outcome_on(call, &primary, txn).await? {
+                        return Ok(PrimaryState::Ended(ending));
+                    }
+                    // The transaction has locked the key since.
+                    let cause = status_error(failure, txn, &primary);
+                    call.back_off(BackoffKind::TxnLockFast, cause).await?;
+                }
+                Some(failure) => return Err(status_error(failure, txn, &primary)),
+            }
+        };
+        Ok(match LockHolderStatus::from_reply(reply)? {
+            LockHolderStatus::Committed(at) => PrimaryState::Ended(TxnOutcome::Committed(at)),
+            LockHolderStatus::RolledBack | LockHolderStatus::Unknown => {
+                PrimaryState::Ended(TxnOutcome::RolledBack)
+            }
+            LockHolderStatus::Alive {
+                primary: Some(lock),
+                ..
+            } if lock.use_async_commit => PrimaryState::AsyncLock(lock),
+            LockHolderStatus::Alive { .. } => return Err(still_locked(txn)),
+        })
+    }
+}
+
+/// The result of a request that ends a transaction on its primary key.
+enum PrimaryState {
+    Ended(TxnOutcome),
+    /// TiKV leaves the lock of an async commit, whose secondaries decide.
+    AsyncLock(Box<TxnLock>),
+}
+
+/// The request that treats the primary lock as expired. With `resolving_pessimistic_lock`, TiKV
+/// would leave no rollback record, and a late prewrite could still commit.
+fn status_request(primary: &Key, txn: Timestamp) -> CheckTxnStatusRequest {
+    CheckTxnStatusRequest {
+        primary_key: primary.as_bytes().clone(),
+        lock_ts: txn.as_u64(),
+        current_ts: Timestamp::MAX.as_u64(),
+        rollback_if_not_exist: true,
+        verify_is_primary: true,
+        ..Default::default()
+    }
+}
+
+fn still_locked(txn: Timestamp) -> Error {
+    Error::protocol(format!(
+        "TiKV has kept the primary lock of transaction {txn} after a forced rollback"
+    ))
+}
