@@ -15,6 +15,8 @@
 //! - `isolation::real_time`: timestamps follow real time.
 //! - `append::dependencies`: there is no forbidden cycle of dependencies.
 //! - `attempts::snapshot_isolation`: each attempt of `transact` is like a transaction of its own.
+//! - `serial::strictly_serializable`: serializable transactions can be replayed in one order.
+//! - `settled::outcomes_are_true`: each result of `settle` is the final outcome.
 //! - `leftover_locks::no_leftover_locks`: no lock is left after all have expired.
 //! - `queue::in_order`: each item of a queue is taken once, in its order.
 //! - `constant_total::constant_total`: every snapshot of a range has the same total.
@@ -25,7 +27,7 @@
 //! - `raw::no_lost_write`: an acknowledged raw write was applied while its call ran.
 //! - `raw::linearizable`: raw calls on one key are linearizable.
 //!
-//! Write skew is no violation, since snapshot isolation allows it.
+//! Write skew is a violation only in `serial`, since snapshot isolation allows it.
 //!
 //! `transactions`, `raw_calls` and `constant_total::constant_total` fail if the history
 //! contains nothing for them to check.
@@ -72,6 +74,10 @@ pub(crate) mod progress;
 pub mod queue;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod raw;
+#[cfg(any(test, feature = "workloads"))]
+pub(crate) mod serial;
+#[cfg(any(test, feature = "workloads"))]
+pub(crate) mod settled;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_outcome;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

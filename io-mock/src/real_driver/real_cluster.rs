@@ -27,7 +27,7 @@ use crate::sim::real_driver::{OnRealCluster, RealCluster};
 use crate::sim::{Failure, Fault, Faults, RunLimits, Sim};
 use crate::workload::{RecordedClient, Workload};
 
-/// The workloads that need nothing of the simulated cluster.
+/// Workloads that need nothing of the simulated cluster. [`Workload::Serializable`] is another one.
 pub const WORKLOADS: [Workload; 4] = [
     Workload::TxnRegister,
     Workload::Mixed,
@@ -47,7 +47,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(180);
 /// One run of a workload. The cluster must have no data, and no other client that writes.
 #[derive(Clone, Debug)]
 pub struct Round {
-    /// One of [`WORKLOADS`].
+    /// One of [`WORKLOADS`], or [`Workload::Serializable`].
     pub workload: Workload,
     /// Draws the options of the clients, and their calls.
     pub seed: u64,

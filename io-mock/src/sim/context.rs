@@ -47,6 +47,8 @@ pub struct Sim {
     rng: Arc<Mutex<SimRng>>,
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) survivors: super::survivors::Survivors,
+    #[cfg(any(test, feature = "workloads"))]
+    pub(super) settlements: Arc<Mutex<check::settled::Settlements>>,
 }
 
 /// The interval of checks whether faults have ended.
@@ -102,6 +104,8 @@ impl Sim {
             },
             shared,
             recorder,
+            #[cfg(any(test, feature = "workloads"))]
+            settlements: Arc::default(),
             rng: Arc::new(Mutex::new(SimRng::stream(seed, "application"))),
             #[cfg(any(test, feature = "workloads"))]
             survivors: super::survivors::Survivors::default(),

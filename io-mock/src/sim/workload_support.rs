@@ -1,11 +1,13 @@
 //! The parts of a [`Sim`] that only the built-in workloads use for their checks.
 
 use std::collections::BTreeSet;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tikv_core::driver::Instant;
 use tikv_core::{Key, ProtocolConfig, Timestamp, Value};
 
+use crate::check::settled::Settlements;
 use crate::check::{CheckResult, GroundTruth};
 use crate::sim::client_id::ClientId;
 use crate::sim::context::Sim;
@@ -72,6 +74,13 @@ impl Sim {
         let in_memory = in_memory.map(|(key, lock)| (key.decode().into(), lock.start_ts.into()));
         let stored = stored.map(|lock| (lock.key, lock.start_ts));
         stored.chain(in_memory).collect()
+    }
+
+    /// The tokens of the run's commits, and the results of `settle`.
+    pub(crate) fn settlements(&self) -> MutexGuard<'_, Settlements> {
+        self.settlements
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a method of a type was called.

@@ -145,6 +145,16 @@ impl Caller {
                 }
                 "supported feature refused"
             }
+            Error::Undetermined(commit) if call.commits() => match commit.token() {
+                Some(token) => {
+                    return self
+                        .sim
+                        .settlements()
+                        .tokens
+                        .push((commit.start_ts, token.clone()));
+                }
+                None => "undetermined commit without a token",
+            },
             _ if is_passing_but_final(error) => "passing fault reported as final",
             _ if call.may_fail_with(error) => return,
             _ => "unexpected error",

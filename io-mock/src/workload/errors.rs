@@ -96,10 +96,16 @@ impl Called {
         }
     }
 
+    /// Whether the call commits a transaction.
+    pub(super) fn commits(self) -> bool {
+        (self.receiver, self.name) == ("Transaction", "commit") || self.is_whole_transaction()
+    }
+
     fn is_whole_transaction(self) -> bool {
         self.receiver == "TransactionClient"
             && (WRITES.contains(&self.name)
                 || self.name.starts_with("transact")
+                || self.name == "delete_range_in_batches"
                 || self.name.ends_with("update"))
     }
 

@@ -25,12 +25,14 @@
 //! - `replica_reads`: reads of all replicas, now and in the past, beside writers. Checks: all rules
 //!   for transactions; reads end in time.
 //! - `scans`: scans of all kinds beside writers. Checks: all rules for transactions.
+//! - `serializable`: serializable transactions beside writers of all other modes; range deletions;
+//!   `settle` during commits. Checks: a serial replay, in the order of real time.
 //! - `txn_register`: reads, writes and updates in one call, beside transactions. Checks: each key
 //!   is linearizable; commits are ordered by real time.
 //! - `write_skew`: switch one of two lamps. Checks: never both off if the other one is locked.
 //!
 //! Each client is a task that makes one call after the other. As the seed draws, calls are dropped
-//! and clients crash.
+//! and clients crash. At the end, each undetermined commit is settled, and the result is checked.
 //!
 //! The seed also draws the versions of the servers, and rolling upgrades. A client may refuse
 //! only a call that uses a feature, and only while a server lacks that. It
@@ -80,6 +82,8 @@ mod refusals;
 pub mod replica_reads;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod scans;
+mod serializable;
+mod settling;
 mod tuning;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_register;
@@ -134,8 +138,9 @@ macro_rules! workloads {
 
             pub(crate) async fn work(self, sim: Sim) -> CheckResult {
                 match self {
-                    $( Workload::$workload => $module::run(sim).await, )*
+                    $( Workload::$workload => $module::run(sim.clone()).await?, )*
                 }
+                settling::settle_all(&sim).await
             }
         }
     };
@@ -159,6 +164,7 @@ workloads! {
     Feed = feed, "feed";
     Progress = progress, "progress";
     BusyKeys = busy_keys, "busy-keys";
+    Serializable = serializable, "serializable";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the

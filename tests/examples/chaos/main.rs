@@ -11,12 +11,12 @@
 //! It starts its own servers on loopback, and touches no other process. Each round runs one
 //! workload on the emptied cluster. It ends with 0 if all rounds have passed, and otherwise with 1.
 //!
-//! The workload is `txn-register`, `mixed`, `bank` or `append`, with six clients and a change feed.
+//! The workload is `txn-register`, `mixed`, `bank`, `append` or `serializable`, with six clients and a change feed.
 //! Meanwhile a store and a member of PD are killed or paused for up to 12 s at a time. Depending on
 //! the seed, clients also crash and drop calls.
 //!
 //! The simulator's checkers compare the history and the feed with the versions that the stores
-//! list. Calls may be 2 s late, and single requests are not checked. A server that ends by itself
+//! list, and so the results of `settle` for all undetermined commits. Calls may be 2 s late, and single requests are not checked. A server that ends by itself
 //! fails the run. A failed run keeps its folder: the faults, the transactions, the versions, and
 //! the logs of clients and servers.
 //!
@@ -46,6 +46,7 @@ use std::{env, fs};
 use clap::Parser;
 use tikv_core::planted_bug::{Bug, COMPILED_IN};
 use tikv_mock::real_driver::real_cluster::{Round, WORKLOADS};
+use tikv_mock::workload::Workload;
 
 use self::round::Target;
 use self::servers::Servers;
@@ -74,6 +75,9 @@ struct Args {
     #[arg(long, requires = "feeds", conflicts_with = "keyspace", num_args = 0..=1)]
     #[arg(default_missing_value = "tests/peers/target/failing")]
     go_writer: Option<PathBuf>,
+    /// Run only these workloads, in turn; separated by commas.
+    #[arg(long, conflicts_with = "feeds", value_delimiter = ',', value_parser = parse_workload)]
+    workload: Vec<Workload>,
     /// The seed of the first round. It repeats the choices, but not the timing. Default: the time.
     #[arg(long)]
     seed: Option<u32>,
@@ -89,6 +93,16 @@ struct Args {
     /// The program built from `tests/peers/go/linearizable`. `just chaos` builds and passes it.
     #[arg(long)]
     porcupine: PathBuf,
+}
+
+fn workloads() -> impl Iterator<Item = Workload> {
+    WORKLOADS.into_iter().chain([Workload::Serializable])
+}
+
+fn parse_workload(name: &str) -> Result<Workload> {
+    let names = || Vec::from_iter(workloads().map(|it| it.to_string())).join(", ");
+    let found = workloads().find(|it| it.to_string() == name.trim());
+    Ok(found.ok_or_else(|| format!("these run on a real cluster: {}", names()))?)
 }
 
 fn parse_bug(name: &str) -> Result<Bug> {
@@ -132,7 +146,12 @@ async fn run(args: &Args, dir: &std::path::Path, first_seed: u64) -> Result {
     let target = Target::connect(&mut servers, keyspace.clone()).await?;
     println!("TiKV {} is up, in {}", target.version, dir.display());
     let (began, mut total) = (Instant::now(), Tally::default());
-    let mut workloads = &WORKLOADS[..];
+    let all = Vec::from_iter(workloads());
+    let mut workloads = if args.workload.is_empty() {
+        &all[..]
+    } else {
+        &args.workload
+    };
     if args.feeds {
         let mut config = tikv::Config::default();
         config.keyspace = keyspace.clone().map(Into::into);

@@ -91,6 +91,8 @@ pub async fn run(sim: Sim) -> CheckResult {
     .await?;
 
     if data.layout.has_transactions() {
+        // The last task erases the records of all commits.
+        super::settling::settle_all(&sim).await?;
         let mut admin = Admin::new(&data, 0);
         must_succeed(&mut admin, Task::DestroyKeyspace).await?;
     }
