@@ -7,7 +7,7 @@ use std::path::Path;
 use serde_json::json;
 use tikv::error::Escaped;
 use tikv::stats::Stats;
-use tikv::{Key, Scan, Value};
+use tikv::{Key, Value};
 
 use crate::args::{Args, PutArgs, ScanArgs};
 use crate::failure::{Failure, ignore_closed_pipe, note, of_raw_write};
@@ -98,27 +98,8 @@ fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
     Ok(out.flush()?)
 }
 
-pub(crate) async fn delete(args: &Args, keys: &[Key]) -> Result<(), Failure> {
-    if args.raw {
-        let stats = Stats::new();
-        let client = args.raw_client().await?.with_stats(&stats);
-        return client
-            .batch_delete(keys)
-            .await
-            .map_err(|error| of_raw_write(error, &stats));
-    }
-    let delete = async |txn: tikv::Transaction| txn.batch_delete(keys).await;
-    args.with_client(async |client| client.transact(delete).await)
-        .await?;
-    Ok(())
-}
-
 pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<(), Failure> {
-    let range = wanted.range.range();
-    let mut rows: Scan = match args.raw {
-        true => args.raw_client().await?.scan(range),
-        false => args.client().await?.snapshot().await?.scan(range),
-    };
+    let mut rows = args.scan(wanted.range.range()).await?;
     if !wanted.all {
         rows = rows.limit(wanted.limit);
     }

@@ -1,6 +1,5 @@
 //! Runs one round of garbage collection, shows its state, or removes a barrier.
 
-use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -12,16 +11,16 @@ use tikv::{Timestamp, TransactionClient};
 use crate::args::{Args, GcArgs};
 use crate::failure::Failure;
 use crate::output::{Output, with_strings};
+use crate::question::{can_ask, is_confirmed};
 
 /// The retention time without `--keep`.
 const KEEP: Duration = Duration::from_secs(600);
 
 pub(crate) async fn run(args: &Args, out: Output, gc: &GcArgs) -> Result<(), Failure> {
     let client = args.client().await?;
-    let can_ask = io::stdin().is_terminal() && io::stderr().is_terminal();
     let keep = match gc.keep {
         Some(keep) => keep,
-        None if can_ask && !gc.yes => confirm(&client).await?,
+        None if can_ask() && !gc.yes => confirm(&client).await?,
         None => KEEP,
     };
     let progress =
@@ -56,18 +55,14 @@ pub(crate) async fn run(args: &Args, out: Output, gc: &GcArgs) -> Result<(), Fai
 async fn confirm(client: &TransactionClient) -> Result<Duration, Failure> {
     let now_ms = client.current_timestamp().await?.physical_ms();
     let safe_point = Timestamp::new(now_ms.saturating_sub(KEEP.as_secs() * 1000), 0);
-    write!(
-        io::stderr(),
+    let effect = format!(
         "This advances the safe point of the whole cluster to about {safe_point} ({}, {} ago).\n\
          Older versions are lost, and older transactions are rolled back. An interruption undoes nothing.\n\
-         Do not do this on a cluster of TiDB. `--keep` sets another retention time.\n\
-         Continue? [y/N] ",
+         Do not do this on a cluster of TiDB. `--keep` sets another retention time.",
         humantime::format_rfc3339_seconds(safe_point.to_time()),
         humantime::format_duration(KEEP),
-    )?;
-    let mut answer = String::new();
-    io::stdin().lock().take(1024).read_line(&mut answer)?;
-    if !["y", "yes"].contains(&&*answer.trim().to_lowercase()) {
+    );
+    if !is_confirmed(effect)? {
         return Err("not confirmed; the safe point is unchanged".into());
     }
     // The time that the user took to answer must not advance the safe point further.

@@ -9,8 +9,10 @@
 //! | `failure` | messages on standard error, and exit statuses |
 //! | `background` | warnings and progress that must not block |
 //! | `signal` | Ctrl-C |
+//! | `question` | confirmations |
 //! | `value_limit` | the largest value of a write |
-//! | `data` | `get`, `put`, `delete`, `scan` |
+//! | `data` | `get`, `put`, `scan` |
+//! | `delete` | `delete` |
 //! | `start` | points in time as text |
 //! | `lease` | a GC barrier that only progress renews |
 //! | `watch`, `feed_events` | `watch`, and its warnings |
@@ -27,6 +29,7 @@ mod bench;
 mod cluster;
 mod copy;
 mod data;
+mod delete;
 mod failure;
 mod feed_events;
 mod gc;
@@ -34,6 +37,7 @@ mod health;
 mod key;
 mod lease;
 mod output;
+mod question;
 mod signal;
 mod start;
 mod units;
@@ -64,7 +68,7 @@ async fn run(args: Args) -> Result<(), Failure> {
             value_file,
         } => data::get(&args, out, keys, *allow_missing, value_file.as_deref()).await,
         Command::Put(put) => data::put(&args, put).await,
-        Command::Delete { keys } => data::delete(&args, keys).await,
+        Command::Delete(delete) => delete::run(&args, out, delete).await,
         Command::Scan(scan) => data::scan(&args, out, scan).await,
         Command::Watch(_) if args.raw => {
             Err("only the changes of transactions can be watched; leave out `--raw`".into())

@@ -13,7 +13,7 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tikv::driver::{ProtocolConfig, TokioDriver};
 use tikv::error::Escaped;
-use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Tls, TransactionClient};
+use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Scan, Tls, TransactionClient};
 
 pub(crate) use self::copy::{ExportArgs, ImportArgs, MirrorArgs, TargetArgs};
 use self::feed::FeedArgs;
@@ -100,12 +100,16 @@ pub(crate) enum Command {
     /// refused before all of it is read.
     #[command(after_long_help = ESCAPES)]
     Put(PutArgs),
-    /// Delete keys.
+    /// Delete keys, or all keys with a prefix.
+    ///
+    /// Named keys are deleted in one transaction. A prefix is deleted in many small ones, so
+    /// readers can see a part of it deleted, and rows that are inserted meanwhile may stay. It
+    /// shows its progress, and prints the number of deleted rows. After a failure or Ctrl-C, repeat
+    /// the command. --timeout limits each batch.
+    ///
+    /// With --raw, the stores delete the prefix themselves, and report no number.
     #[command(after_long_help = ESCAPES)]
-    Delete {
-        #[arg(required = true, value_parser = parse)]
-        keys: Vec<Key>,
-    },
+    Delete(DeleteArgs),
     /// Print the rows of a range.
     #[command(after_long_help = ESCAPES)]
     Scan(ScanArgs),
@@ -238,6 +242,18 @@ pub(crate) struct PutArgs {
     /// After which time the value disappears, or up to a second earlier. Needs --raw, and TTL enabled in TiKV.
     #[arg(long, value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct DeleteArgs {
+    #[arg(required_unless_present = "prefix", value_parser = parse)]
+    pub(crate) keys: Vec<Key>,
+    /// Delete all keys that begin like this. Asks first, and needs --yes in a script.
+    #[arg(long, value_parser = parse, conflicts_with = "keys")]
+    pub(crate) prefix: Option<Key>,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -627,6 +643,14 @@ impl Args {
     ) -> tikv::Result<TransactionClient> {
         let config = target.config(self.config());
         warning_client(config, &target.address, "--target", AT_TARGET).await
+    }
+
+    /// A scan of the raw data, or of a new snapshot.
+    pub(crate) async fn scan(&self, range: KeyRange) -> tikv::Result<Scan> {
+        Ok(match self.raw {
+            true => self.raw_client().await?.scan(range),
+            false => self.client().await?.snapshot().await?.scan(range),
+        })
     }
 
     /// A client of raw data.

@@ -1,6 +1,8 @@
-//! The command line in scripts: output that is read again, exit statuses, and input that is probably a mistake.
+//! The command line in scripts: output that is read again, exit statuses, and input that is
+//! probably a mistake.
 
 mod inputs;
+mod prefixes;
 #[cfg(target_os = "linux")]
 mod terminal;
 

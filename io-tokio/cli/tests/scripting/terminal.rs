@@ -1,4 +1,4 @@
-//! The question that `gc` asks on a terminal. `script` of util-linux provides the terminal.
+//! The questions of `gc` and `delete` on a terminal. `script` of util-linux provides the terminal.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -35,15 +35,20 @@ impl Running {
         let mut script = Command::new("script");
         script.args(["-qec", &line, "/dev/null"]);
         script.env("TIKV", env!("CARGO_BIN_EXE_tikv"));
+        script.env("TERM", "xterm").env_remove("NO_COLOR");
         script.env("SHELL", "/bin/sh").stdin(Stdio::piped());
         Running::start(script)
     }
 
+    /// Waits until a text is printed, and returns all output.
+    async fn until_printed(&self, text: &str) -> String {
+        let printed = || String::from_utf8_lossy(&self.printed.lock().unwrap()).into_owned();
+        eventually(|| Some(printed()).filter(|it| it.contains(text))).await
+    }
+
     /// Waits for the question, and returns the safe point in it.
     async fn question(&self) -> Timestamp {
-        let printed = || String::from_utf8_lossy(&self.printed.lock().unwrap()).into_owned();
-        eventually(|| printed().contains("[y/N]").then_some(())).await;
-        let printed = printed();
+        let printed = self.until_printed("[y/N]").await;
         let mut words = printed.split(|c: char| !c.is_ascii_digit());
         let digits = words.find(|word| word.len() > 15).expect(&printed);
         Timestamp::from_u64(digits.parse().unwrap())
@@ -112,4 +117,37 @@ async fn gc_does_not_ask_in_scripts() {
     let cluster = start().await;
     let _gc = Running::start(command(&cluster, &["gc"]));
     eventually(|| safe_point(&cluster)).await;
+}
+
+#[tokio::test]
+async fn a_prefix_is_deleted_only_if_that_is_confirmed() {
+    let served = start().await;
+    served.cluster().put("a/1", "v");
+    for (answer, code) in [("n\n", 1), ("\n", 1), ("\x04", 1), ("Yes\n", 0)] {
+        let mut delete = Running::on_terminal(&served, "delete --prefix a/");
+        assert!(
+            delete
+                .until_printed("[y/N]")
+                .await
+                .contains("The first one is a/1.")
+        );
+        delete.answer(answer);
+        let status = eventually(|| delete.child.try_wait().unwrap()).await;
+        assert_eq!(status.code(), Some(code));
+        assert_eq!(served.cluster().get("a/1").is_none(), code == 0);
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_shows_its_progress_until_it_is_interrupted() {
+    let served = start().await;
+    served.cluster().split_at("a/2");
+    served.cluster().put("a/1", "v");
+    served.cluster().leave_lock("a/2", Duration::from_secs(600));
+    let mut delete = Running::on_terminal(&served, "delete --prefix a/ --yes");
+    delete.until_printed("1 row deleted").await;
+    delete.answer("\x03");
+    delete.until_printed("at least 1 row deleted").await;
+    let status = eventually(|| delete.child.try_wait().unwrap()).await;
+    assert_eq!(status.code(), Some(130));
 }
