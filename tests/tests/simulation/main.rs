@@ -2,6 +2,7 @@
 //! run gets, and the reduction of a failure. The long searches are in `tikv_tests::searches`.
 
 mod applications;
+mod election;
 mod tokio_driver;
 
 use std::process::{Command, Output};

@@ -1,0 +1,87 @@
+//! A lease in two keys. Its time is PD's, so the clocks of the candidates do not matter.
+
+use std::time::Duration;
+
+use tikv::{Error, Result, Transaction, TransactionClient, TransactionOptions};
+
+pub(crate) const TTL: Duration = Duration::from_secs(3);
+/// The number of the last election.
+pub(crate) const TERM: &str = "election/term";
+/// The end of its lease, in milliseconds of PD's clock. It is a key of its own, so that a renewal
+/// does not conflict with the holder's transactions.
+pub(crate) const EXPIRY: &str = "election/expiry";
+
+pub(crate) struct Lease {
+    client: TransactionClient,
+    /// Rises with each election. Pass it to other systems, so that they can refuse a former holder.
+    pub(crate) term: u64,
+}
+
+impl Lease {
+    /// Takes the lease, unless it is held. After an undetermined result, it expires unused.
+    pub(crate) async fn acquire(client: &TransactionClient) -> Result<Option<Lease>> {
+        let elect = async |txn: Transaction| {
+            if now_ms(&txn) < number(txn.get(EXPIRY).await?.as_deref())? {
+                return Ok(None);
+            }
+            let term = number(txn.get(TERM).await?.as_deref())? + 1;
+            txn.put(TERM, term.to_string()).await?;
+            extend(txn).await?;
+            let client = client.clone();
+            Ok(Some(Lease { client, term }))
+        };
+        client
+            .transact_with(TransactionOptions::serializable(), elect)
+            .await
+    }
+
+    /// Renews the lease, and returns when it is lost. Run it beside the holder's work.
+    pub(crate) async fn keep(&self) -> Result<()> {
+        loop {
+            tokio::time::sleep(TTL / 3).await;
+            match self.transact(extend).await {
+                Ok(Some(())) => {}
+                Ok(None) => return Ok(()),
+                // The next renewal shows whether it is still held.
+                Err(error) if error.is_temporary() || error.is_undetermined() => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Runs a transaction that begins within the lease, and commits before the next election or not
+    /// at all, however long the process is paused. Returns `None` if the lease has ended.
+    pub(crate) async fn transact<T>(
+        &self,
+        work: impl AsyncFn(Transaction) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let checked = async |txn: Transaction| {
+            // The commit validates this read, so it can't follow another election.
+            let term = number(txn.get(TERM).await?.as_deref())?;
+            // It does not validate this one, so the work may take longer than many renewals.
+            let expiry = number(txn.snapshot().get(EXPIRY).await?.as_deref())?;
+            if term != self.term || now_ms(&txn) >= expiry {
+                return Ok(None);
+            }
+            work(txn).await.map(Some)
+        };
+        self.client
+            .transact_with(TransactionOptions::serializable(), checked)
+            .await
+    }
+}
+
+async fn extend(txn: Transaction) -> Result<()> {
+    let expiry = now_ms(&txn) + TTL.as_millis() as u64;
+    txn.put(EXPIRY, expiry.to_string()).await
+}
+
+fn now_ms(txn: &Transaction) -> u64 {
+    txn.read_timestamp().physical_ms()
+}
+
+pub(crate) fn number(value: Option<&[u8]>) -> Result<u64> {
+    let text = String::from_utf8_lossy(value.unwrap_or(b"0"));
+    let invalid = |_| Error::invalid_argument(format!("a key of the election holds {text:?}"));
+    text.parse().map_err(invalid)
+}
