@@ -5,6 +5,8 @@ mod common;
 
 #[cfg(feature = "blocking")]
 mod blocking_feed;
+#[cfg(feature = "blocking")]
+mod blocking_transactions;
 #[cfg(feature = "tls")]
 mod certificates;
 mod clients;

@@ -129,6 +129,58 @@ async fn two_workers_take_different_jobs() -> Result<()> {
     Ok(())
 }
 
+// ANCHOR: serializable
+/// Books a seat. No number of concurrent calls can overbook the flight.
+async fn book(client: &TransactionClient, name: &str) -> Result<bool> {
+    let booking = async |txn: Transaction| {
+        let has_room = txn.scan(KeyRange::prefix("flight/7/")).count().await? < 180;
+        if has_room {
+            txn.put(format!("flight/7/{name}"), "booked").await?;
+        }
+        Ok(has_room)
+    };
+    let options = tikv::TransactionOptions::serializable();
+    client.transact_with(options, booking).await
+}
+// ANCHOR_END: serializable
+
+#[tokio::test]
+async fn the_last_seat_is_booked_once() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    let booked = (0..179).map(|seat| (format!("flight/7/{seat}"), "booked"));
+    client.batch_put(booked).await?;
+    let (first, second) = tokio::try_join!(book(&client, "a"), book(&client, "b"))?;
+    assert_ne!(first, second);
+    Ok(())
+}
+
+// ANCHOR: settle
+/// Returns whether a write has taken effect, given its result.
+async fn has_committed<T>(client: &TransactionClient, result: Result<T>) -> Result<bool> {
+    if let Err(tikv::Error::Undetermined(commit)) = &result
+        && let Some(token) = commit.token()
+    {
+        match client.settle(token).await {
+            Ok(tikv::Outcome::Committed(_)) => return Ok(true),
+            Ok(tikv::Outcome::NotCommitted) => return Ok(false),
+            // It stays undetermined. After an error, `settle` can be called again.
+            Ok(tikv::Outcome::TooOld) | Err(_) => {}
+        }
+    }
+    result.map(|_| true)
+}
+// ANCHOR_END: settle
+
+#[tokio::test]
+async fn a_write_whose_response_is_lost_has_committed() -> Result<()> {
+    let cluster = Cluster::start();
+    let client = cluster.client().await?.with_timeout(Duration::from_secs(1));
+    cluster.on_request(|request| (request.command == "Prewrite").then_some(Failure::LoseReply));
+    let result = client.put("k", "v").await;
+    assert!(result.is_err() && has_committed(&client, result).await?);
+    Ok(())
+}
+
 // ANCHOR: once
 /// Takes a payment once, however often it is called with the same id.
 async fn pay_once(client: &TransactionClient, id: &str) -> Result<()> {

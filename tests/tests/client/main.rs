@@ -28,6 +28,7 @@ mod pd;
 mod pd_access;
 mod pd_http;
 mod pd_watches;
+mod range_deletions;
 mod raw;
 mod reads;
 mod refusals;

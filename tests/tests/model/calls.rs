@@ -77,6 +77,8 @@ pub(crate) enum Mode {
     Optimistic,
     Pessimistic,
     Pipelined,
+    /// Only in [`Begin`]. The transaction is optimistic.
+    Serializable,
 }
 
 /// A timestamp that the caller passes.
@@ -277,6 +279,12 @@ pub(crate) enum Call {
     Write(Write),
     ClientWrite(Write),
     Update(Key, Decision),
+    /// The options are the bounds of the range.
+    DeleteRange(Vec<ScanOpt>),
+    DeleteInBatches(Vec<ScanOpt>),
+    CommitToken,
+    /// Settles the last token of the slot, if there is one.
+    Settle,
     BufferPut(Key, Val),
     GetForUpdate(Key),
     BatchGetForUpdate(Vec<Key>),
@@ -333,11 +341,22 @@ pub(crate) enum Call {
     Expire,
 }
 
+impl Call {
+    /// Whether the client commits it, in transactions of its own.
+    pub(crate) fn commits_alone(&self) -> bool {
+        matches!(
+            self,
+            Call::ClientWrite(_) | Call::Update(..) | Call::DeleteInBatches(_)
+        )
+    }
+}
+
 /// The variant of an error, or another reason why a call has no result.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
     WriteConflict,
     Restart,
+    Deadlock,
     KeyExists,
     Locked,
     DeadlineExceeded,
@@ -389,6 +408,8 @@ pub(crate) enum Reply {
     /// The keys, and whether there is a `max_conflict_ts`.
     Locked(Vec<LockedKey>, bool),
     Committed(Option<u64>, Protocol),
+    /// The commit timestamp that `settle` has found.
+    Outcome(Option<u64>),
     /// The values before and after an update, and its commit.
     Updated([Option<Val>; 2], Box<Reply>),
     Totals(usize, usize),
@@ -446,6 +467,8 @@ pub(crate) struct Settled {
 pub(crate) struct Records {
     /// The commit timestamp for each start timestamp.
     pub(crate) commits: BTreeMap<u64, u64>,
+    /// The newest commit of each key.
+    pub(crate) newest: BTreeMap<Key, u64>,
     /// The newest rollback of each key.
     pub(crate) rollbacks: BTreeMap<Key, u64>,
 }

@@ -64,6 +64,8 @@ enum Focus {
     Snapshots,
     /// Reads and locks at timestamps between the commits of others.
     Timestamps,
+    Validation,
+    Tokens,
 }
 
 impl Focus {
@@ -92,6 +94,8 @@ pub(crate) fn cases() -> impl Strategy<Value = Case> {
         Expiry,
         Snapshots,
         Timestamps,
+        Validation,
+        Tokens,
     ];
     Union::new(all.map(case))
 }
@@ -282,6 +286,7 @@ fn begin(focus: Focus) -> BoxedStrategy<Begin> {
         4 => of_mode(Mode::Optimistic),
         focus.weight(5, 40, &[Locks, Statements, Expiry]) => of_mode(Mode::Pessimistic),
         focus.weight(1, 16, &[Pipelines]) => of_mode(Mode::Pipelined),
+        focus.weight(2, 60, &[Validation]) => of_mode(Mode::Serializable),
     ]
     .boxed()
 }
@@ -308,7 +313,16 @@ fn step(focus: Focus) -> impl Strategy<Value = Step> {
         ];
     let slot = one_of(&[
         (
-            focus.weight(6, 20, &[Focus::Timestamps, Focus::Pipelines]),
+            focus.weight(
+                6,
+                20,
+                &[
+                    Focus::Timestamps,
+                    Focus::Pipelines,
+                    Focus::Validation,
+                    Focus::Tokens,
+                ],
+            ),
             0,
         ),
         (3, 1),
@@ -488,14 +502,27 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
         |usual, more, subjects: &[Focus]| focus.weight(usual, more, subjects),
         |call| Just(call).boxed(),
     );
+    let range = || options(&of_all_scans[5..], 2);
     let mut all = vec![
-        (weight(6, 12, &[Ends, Pipelines]), read(Source::Txn).boxed()),
         (
-            weight(16, 40, &[Limits, Pipelines]),
+            weight(2, 6, &[Limits, Validation]),
+            range().prop_map(Call::DeleteRange).boxed(),
+        ),
+        (weight(1, 20, &[Tokens]), just(Call::CommitToken)),
+        (
+            weight(6, 12, &[Ends, Pipelines, Validation]),
+            read(Source::Txn).boxed(),
+        ),
+        (
+            weight(16, 40, &[Limits, Pipelines, Tokens]),
             write.prop_map(Call::Write).boxed(),
         ),
         (
-            weight(5, 20, &[LockingScans, Transact, Timestamps, Locks]),
+            weight(
+                5,
+                20,
+                &[LockingScans, Transact, Timestamps, Locks, Validation],
+            ),
             (valid_key(), value())
                 .prop_map(|(key, value)| Call::OtherPut(key, value))
                 .boxed(),
@@ -564,11 +591,11 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
             just(Call::TxnSnapshot),
         ),
         (
-            weight(2, 12, &[Scans, Ends, Timestamps]),
+            weight(2, 12, &[Scans, Ends, Timestamps, Validation]),
             scan(Source::Txn).boxed(),
         ),
         (
-            weight(3, 30, &[Scans, Ends, Snapshots]),
+            weight(3, 30, &[Scans, Ends, Snapshots, Validation]),
             one_of(&takes).prop_map(Call::Take).boxed(),
         ),
         (weight(1, 4, &[Scans]), just(Call::Remaining)),
@@ -590,8 +617,10 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
     // another one.
     let keeps_clone = || sometimes(if focus == Ends { 0.7 } else { 0.25 });
     all.extend([
+        (1, range().prop_map(Call::DeleteInBatches).boxed()),
+        (weight(1, 24, &[Tokens]), just(Call::Settle)),
         (
-            weight(9, 20, &[Ends, Pipelines]),
+            weight(9, 20, &[Ends, Pipelines, Validation, Tokens]),
             keeps_clone()
                 .prop_map(|keeps_clone| Call::Commit { keeps_clone })
                 .boxed(),
@@ -651,7 +680,7 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
             .boxed(),
         ),
         (
-            weight(1, 4, &[Snapshots, Expiry]),
+            weight(1, 4, &[Snapshots, Expiry, Validation]),
             valid_key().prop_map(Call::OtherCrash).boxed(),
         ),
         (weight(1, 6, &[Transact]), just(Call::Pause)),

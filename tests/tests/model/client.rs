@@ -19,6 +19,7 @@ pub(crate) struct Handles {
     pub(crate) snapshot: Option<Snapshot>,
     pub(crate) scan: Option<Scan>,
     pub(crate) locking_scan: Option<ScanForUpdate>,
+    token: Option<tikv::CommitToken>,
 }
 
 impl Handles {
@@ -69,6 +70,19 @@ impl Handles {
             Call::Write(write) => write_in(self.txn(), write).await?,
             Call::ClientWrite(write) => return write_alone(client, write).await,
             Call::Update(key, decision) => return update(client, *key, *decision).await,
+            Call::DeleteRange(range) => {
+                let rows = self.txn().delete_range(convert::range(range)).await?;
+                return Ok(Reply::Count(rows as usize));
+            }
+            Call::DeleteInBatches(range) => {
+                let deletion = client.delete_range_in_batches(convert::range(range), |_, _| ());
+                return Ok(Reply::Count(deletion.await? as usize));
+            }
+            Call::CommitToken => {
+                self.token = self.txn().commit_token()?;
+                return Ok(Reply::Flag(self.token.is_some()));
+            }
+            Call::Settle => return self.settle(client).await,
             Call::BufferPut(key, value) => {
                 self.txn().buffer().put(&key_of(*key), &bytes_of(*value))?
             }
@@ -166,6 +180,17 @@ impl Handles {
             other => panic!("{other:?} is no call of a handle"),
         }
         Ok(Reply::Done)
+    }
+
+    async fn settle(&self, client: &TransactionClient) -> Result<Reply> {
+        let Some(token) = &self.token else {
+            return Ok(Reply::Done);
+        };
+        Ok(Reply::Outcome(match client.settle(token).await? {
+            tikv::Outcome::Committed(ts) => Some(ts.as_u64()),
+            tikv::Outcome::NotCommitted => None,
+            tikv::Outcome::TooOld => panic!("GC does not run"),
+        }))
     }
 
     async fn read(&self, client: &TransactionClient, source: Source, read: &Read) -> Result<Reply> {

@@ -109,6 +109,7 @@ pub(crate) fn inspect(sim: &Sim) -> (Settled, Records) {
                     records.rollbacks.entry(key).or_insert(ts);
                     continue;
                 }
+                records.newest.entry(key).or_insert(ts);
                 records.commits.insert(record.start_ts, ts);
                 newest = newest.or(Some(record).filter(|it| it.kind != WriteKind::Lock));
             }

@@ -78,6 +78,7 @@ pub(crate) fn kind_of(error: &Error) -> Kind {
     match error {
         Error::WriteConflict(_) => Kind::WriteConflict,
         Error::Restart { .. } => Kind::Restart,
+        Error::Deadlock(_) => Kind::Deadlock,
         Error::KeyExists { .. } => Kind::KeyExists,
         Error::Locked(_) => Kind::Locked,
         Error::DeadlineExceeded(_) => Kind::DeadlineExceeded,
@@ -147,6 +148,7 @@ pub(crate) fn options(Begin(mode, opts): &Begin, start_ts: Timestamp) -> Transac
         Mode::Optimistic => TransactionOptions::optimistic(),
         Mode::Pessimistic => TransactionOptions::pessimistic(),
         Mode::Pipelined => TransactionOptions::pipelined(),
+        Mode::Serializable => TransactionOptions::serializable(),
     };
     opts.iter().fold(options, |options, opt| match *opt {
         Opt::FlushConcurrency(count) => options.flush_concurrency(count),

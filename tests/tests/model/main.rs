@@ -12,7 +12,7 @@
 //! `TIKV_MODEL_CASES` sets the number of cases, by default 1,000, and `TIKV_MODEL_SEED` the first
 //! seed.
 //!
-//! Calls run one after the other, on seven keys. So the model has no deadlocks, no lock wait that
+//! Calls run one after the other, on seven keys. So the model has no lock wait that
 //! succeeds, and no large pages. `contract::random_calls` in `tests/tests/client` runs lock calls
 //! and statements together, also with late requests. It reads `TIKV_MODEL_CASES` too.
 //!

@@ -135,18 +135,13 @@ impl Runner<'_, '_> {
     /// Only calls on the handles of one slot follow each other while background work runs. Its
     /// effect on other transactions depends on timing, so the reference would have to allow all.
     fn can_follow_at_once(&self, step: &Step) -> bool {
-        use Call::{Begin, ClientWrite, Expire, OtherCrash, OtherPut, Pause, Update};
+        use Call::{Begin, Expire, OtherCrash, OtherPut, Pause, Settle};
         let is_apart = |call: &Call| {
-            matches!(
-                call,
-                Begin(_)
-                    | ClientWrite(_)
-                    | Update(..)
-                    | OtherPut(..)
-                    | OtherCrash(_)
-                    | Pause
-                    | Expire
-            )
+            call.commits_alone()
+                || matches!(
+                    call,
+                    Begin(_) | Settle | OtherPut(..) | OtherCrash(_) | Pause | Expire
+                )
         };
         step.is_at_once
             && matches!(&step.action, Action::Call(call) if !is_apart(call))
@@ -165,11 +160,15 @@ impl Runner<'_, '_> {
 
     fn time_to_settle(&self) -> Duration {
         let has_locks = || !cluster::inspect(&self.sim).0.locks.is_empty();
-        let time = |event: &Event| match (&event.call, &event.outcome) {
-            (
-                Call::Commit { .. } | Call::ClientWrite(_) | Call::Update(..) | Call::Return(None),
-                Err(Kind::Dropped | Kind::Undetermined),
-            ) if self.checker.has_locks() && has_locks() => SETTLE_AFTER_COMMIT,
+        let commits = |call: &Call| {
+            call.commits_alone() || matches!(call, Call::Commit { .. } | Call::Return(None))
+        };
+        let time = |event: &Event| match (commits(&event.call), &event.outcome) {
+            (true, Err(Kind::Dropped | Kind::Undetermined))
+                if self.checker.has_locks() && has_locks() =>
+            {
+                SETTLE_AFTER_COMMIT
+            }
             (_, Err(Kind::Dropped | Kind::DeadlineExceeded)) => SETTLE_AFTER_WAIT,
             _ => SETTLE,
         };
@@ -184,7 +183,10 @@ impl Runner<'_, '_> {
             settled.counts = self.counting.take();
             let mut events = std::mem::take(&mut self.events);
             for event in &mut events {
-                if matches!(event.call, Call::ClientWrite(_) | Call::Update(..)) {
+                if matches!(event.call, Call::DeleteInBatches(_)) {
+                    // It counts each batch, and their number is not promised.
+                    settled.counts.clear();
+                } else if matches!(event.call, Call::ClientWrite(_) | Call::Update(..)) {
                     // The start of its transaction, if that has committed. Otherwise any timestamp
                     // after the earlier ones will do.
                     let last = records.commits.keys().next_back();
@@ -265,6 +267,8 @@ impl Runner<'_, '_> {
             | Call::Read(Source::Client, _)
             | Call::ClientWrite(_)
             | Call::Update(..)
+            | Call::DeleteInBatches(_)
+            | Call::Settle
             | Call::ClientSnapshot
             | Call::StaleSnapshot
             | Call::SnapshotAt(_)
@@ -345,7 +349,7 @@ impl Runner<'_, '_> {
             Call::SetReadTimestamp(at) | Call::SnapshotAt(at) | Call::Set(Opt::CommitAfter(at)) => {
                 Some(*at)
             }
-            Call::ClientWrite(_) | Call::Update(..) => {
+            _ if call.commits_alone() => {
                 return self
                     .sim
                     .with_cluster(|cluster, now| cluster.pd_mut().next_tso(now));

@@ -16,6 +16,7 @@
 //! They also delete keys under fixed prefixes, and skip features that the stores lack. With
 //! `TRANSFERS=400` or `FEED_SECONDS=600`, those tests run long enough to restart servers meanwhile.
 
+mod anomalies;
 mod basics;
 mod feed;
 mod gc;

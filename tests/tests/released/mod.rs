@@ -1,19 +1,21 @@
 //! Format 1: the names, bytes and files that users of a release depend on.
 //!
-//! All expected values are literals, taken from the commits `764d7d0`, `56714ef7` and `e8eed29c`. If
-//! a test here fails, repair the code and keep the value. A new option or format gets a new test.
-//! The command lines have such modules in their own packages, and `io-tokio/cli/tests/copy/samples`
-//! has the export files and the checkpoint of a mirror.
+//! All expected values are literals, taken from the commits `764d7d0`, `56714ef7` and `e8eed29c`.
+//! If a test here fails, repair the code and keep the value. A new option or format gets a new
+//! test. The command lines have such modules in their own packages, and
+//! `io-tokio/cli/tests/copy/samples` has the export files and the checkpoint of a mirror.
 
 mod barriers;
 mod codec;
+mod commit_tokens;
 mod configuration;
 mod exports;
 mod keyspaces;
 
 use tikv_mock::Cluster;
 
-/// A cluster whose clients are in the keyspace 258 (`0x000102`), which shows byte order and number base.
+/// A cluster whose clients are in the keyspace 258 (`0x000102`), which shows byte order and number
+/// base.
 fn in_keyspace_258() -> Cluster {
     let ids = 1..=258;
     let cluster = ids.fold(Cluster::builder(), |builder, id| {

@@ -19,6 +19,8 @@ mod pipelined;
 mod rejections;
 pub(crate) mod safe_point;
 pub(crate) mod sent;
+mod serializable;
+mod settling;
 mod slow_commits;
 mod stale_command;
 mod waiting_commits;

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use futures_util::future::{Either, LocalBoxFuture, select};
 use tikv_core::{
-    Error, FairLocking, HttpRequest, Lock, ProtocolConfig, RawClient, ResourceGroup, Result,
-    Snapshot, Timestamp, Transaction, TransactionClient, TransactionOptions, Ttl, Update,
+    CommitToken, Error, FairLocking, HttpRequest, Lock, ProtocolConfig, RawClient, ResourceGroup,
+    Result, Snapshot, Timestamp, Transaction, TransactionClient, TransactionOptions, Ttl, Update,
 };
 use tikv_mock::sim::Sim;
 use tikv_proto::{kvrpcpb, pdpb};
 
 use super::{Fault, Network, SECOND, connect_with, long_run, timed};
-use crate::{client_with, two_phase};
+use crate::{WAY, client_with, two_phase};
 
 const SHORT: Duration = Duration::from_millis(1500);
 const LONG: Duration = Duration::from_secs(400);
@@ -47,6 +47,9 @@ const CALLS: &[Row] = table! { it;
     "TransactionClient::try_update" => it.client.try_update("k", |_| Ok(Update::put("1"))),
     "TransactionClient::transact" => it.client.transact(write),
     "TransactionClient::transact_with" => it.client.transact_with(two_phase(), write),
+    "TransactionClient::settle" => it.client.settle(&it.token),
+    "TransactionClient::delete_range_in_batches" =>
+        it.client.delete_range_in_batches("c".."z", |_, _| ()),
     "TransactionClient::send" => it.client.send(mvcc()).to_key("k"),
     "TransactionClient::ready" => it.client.ready(it.timeout),
     "TransactionClient::watch" => it.client.watch("a".."p"),
@@ -71,6 +74,7 @@ const CALLS: &[Row] = table! { it;
     "Transaction::delete" => it.txn.delete("k"),
     "Transaction::batch_put" => it.txn.batch_put(PAIRS),
     "Transaction::batch_delete" => it.txn.batch_delete(KEYS),
+    "Transaction::delete_range" => it.txn.delete_range("c".."z"),
     "Transaction::get_for_update" => it.txn.get_for_update("k"),
     "Transaction::batch_get_for_update" => it.txn.batch_get_for_update(KEYS),
     "Transaction::lock_keys" => it.txn.lock_keys(KEYS),
@@ -81,6 +85,7 @@ const CALLS: &[Row] = table! { it;
     "Transaction::commit" => it.optimistic.clone().commit(),
     "Transaction::commit" => it.two_phase.clone().commit(),
     "Transaction::commit" => it.pipelined.clone().commit(),
+    "Transaction::commit" => it.serializable.clone().commit(),
     "Transaction::flush" => it.pipelined.flush(),
     "Transaction::wait_for_release" => it.without_statement().wait_for_release(it.timeout),
     "FairLocking::retry" => it.statement.take().unwrap().retry(),
@@ -187,10 +192,13 @@ struct Handles {
     /// Pessimistic, and the holder of `lock`.
     txn: Transaction,
     lock: Lock,
-    /// These three have a write of `k` in their buffers.
+    /// These four have a write of `k` in their buffers.
     optimistic: Transaction,
     two_phase: Transaction,
     pipelined: Transaction,
+    /// It has also read another key, and `token` is that of its commit.
+    serializable: Transaction,
+    token: CommitToken,
     /// A transaction whose `statement` has locked a key.
     fair: Transaction,
     statement: Cell<Option<FairLocking>>,
@@ -216,7 +224,11 @@ impl Handles {
             let txn = client.begin_with(options).await?;
             write(txn.clone()).await.map(|()| txn)
         };
+        let serializable = writing(TransactionOptions::serializable()).await?;
+        serializable.get("a0").await?;
         Ok(Handles {
+            token: serializable.commit_token()?.unwrap(),
+            serializable,
             lock: client.locks().scan("a".."b").into_vec().await?.remove(0),
             snapshot: client.snapshot().await?,
             at: client.current_timestamp().await?,
@@ -309,11 +321,12 @@ fn run((name, call): Row, cause: Cause, fault: Fault, timeout: Duration) -> (Res
 /// The ways in which a call breaks the rule.
 fn violations(row: Row) -> Vec<String> {
     let (name, mut found, mut has_waited) = (row.0, Vec::new(), false);
+    let earlier_steps = WAY * if name.ends_with("in_batches") { 2 } else { 0 };
     for cause in [Cause::Pd, Cause::Stores, Cause::Lock] {
         let (result, took) = run(row, cause, Fault::Hang, SHORT);
         let is_right = match &result {
-            // A round of GC has the timeout for each step.
-            _ if took > SHORT && !name.starts_with("Gc::run") => false,
+            // A round of GC has the timeout for each step, and so has a deletion in batches.
+            _ if took > SHORT + earlier_steps && !name.starts_with("Gc::run") => false,
             Ok(()) => continue,
             Err(
                 error @ (Error::DeadlineExceeded(_) | Error::Undetermined(_) | Error::Locked(_)),

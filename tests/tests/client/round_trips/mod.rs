@@ -8,6 +8,7 @@ mod look_ahead;
 mod memory;
 mod one_call;
 mod scans;
+mod serializable;
 
 use tikv_mock::sim::Sim;
 

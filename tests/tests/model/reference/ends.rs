@@ -27,6 +27,7 @@ impl Txn {
             }
             Opt::WriteThrottle { percent } => is_pipelined && percent < 100,
             Opt::LockTimeout(_) | Opt::FailOnExpiredLocks(true) => self.mode == Mode::Pessimistic,
+            Opt::StartTs(_) | Opt::Filter { .. } if self.read_set.is_some() => false,
             Opt::StartTs(at) => at == At::Now && !self.is_managed,
             Opt::ResolveLocks(false) => !is_pipelined && !self.is_managed,
             Opt::FailOnLocks(true) => !self.is_managed,
@@ -87,6 +88,30 @@ impl Txn {
             .is_some_and(|it| it.2)
     }
 
+    fn is_locked(&self, key: Key) -> bool {
+        self.held(key).is_some() || self.marks.contains(&key)
+    }
+
+    fn is_filtered(&self, key: Key) -> bool {
+        key == FILTERED
+            && self.opts.has_any(Opt::Filter {
+                sees_deletions: true,
+            })
+    }
+
+    /// The write of a key that the commit sends.
+    fn sent(&self, key: Key) -> Option<Option<Val>> {
+        let is_due = self.is_locked(key) || self.unflushed_keys().contains(&key);
+        self.own(key, usize::MAX)
+            .filter(|_| is_due && !self.is_filtered(key))
+    }
+
+    /// The record that the commit leaves on a key: a write, or `Some(None)` for a lock.
+    pub(super) fn version(&self, key: Key) -> Option<Option<Option<Val>>> {
+        let write = self.sent(key).filter(|_| !self.only_checks(key));
+        (self.is_locked(key) || write.is_some()).then_some(write)
+    }
+
     /// An insertion that was deleted again is only checked.
     pub(super) fn only_checks(&self, key: Key) -> bool {
         self.inserts(key) && self.own(key, usize::MAX) == Some(None)
@@ -108,8 +133,14 @@ impl Model<'_> {
         begin: &Begin,
         is_managed: bool,
     ) -> Result<usize, Kind> {
+        let is_serializable = begin.0 == Mode::Serializable;
         let mut txn = Txn {
-            mode: begin.0,
+            mode: if is_serializable {
+                Mode::Optimistic
+            } else {
+                begin.0
+            },
+            read_set: is_serializable.then(ReadSet::default),
             start: cx.ts,
             read_ts: cx.ts,
             is_managed,
@@ -135,13 +166,9 @@ impl Model<'_> {
         let before = txn
             .own(key, txn.flushed())
             .unwrap_or_else(|| self.newest(key));
-        let is_filtered = key == FILTERED
-            && txn.opts.has_any(Opt::Filter {
-                sees_deletions: true,
-            });
         cx.refuse(
             txn.inserts(key) && before.is_some(),
-            !is_filtered,
+            !txn.is_filtered(key),
             KeyExists,
         );
         let is_pessimistic = txn.commits_pessimistically();
@@ -189,6 +216,9 @@ impl Model<'_> {
 
     pub(super) fn commit(&mut self, cx: &Choices<'_>, t: usize) -> Outcome {
         self.txns[t].has_ended = true;
+        if let Some(set) = &mut self.txns[t].read_set {
+            set.is_sealed = true;
+        }
         let txn = &self.txns[t];
         let is_flushed = !txn.flushes.is_empty();
         // A dropped commit that is still waiting for a lock call or a flush is rolled back.
@@ -204,13 +234,7 @@ impl Model<'_> {
         txn.failure.into_iter().for_each(|kind| cx.must(true, kind));
         let (mut versions, mut has_checks) = (Vec::new(), false);
         for key in KEYS {
-            let is_filtered = key == FILTERED
-                && txn.opts.has_any(Opt::Filter {
-                    sees_deletions: true,
-                });
-            let is_locked = txn.held(key).is_some() || txn.marks.contains(&key);
-            let is_sent = !is_filtered && (is_locked || txn.unflushed_keys().contains(&key));
-            let write = txn.own(key, usize::MAX).filter(|_| is_sent);
+            let (is_locked, write) = (txn.is_locked(key), txn.sent(key));
             if write.is_some() || is_locked {
                 self.check_prewrite(cx, t, key);
             }
@@ -218,10 +242,18 @@ impl Model<'_> {
             cx.must(is_shared && write.is_some(), InvalidArgument);
             let is_check = write.is_some() && txn.only_checks(key);
             has_checks |= is_check && !is_locked;
-            if is_locked || write.is_some() && !is_check {
-                versions.push((key, write.filter(|_| !is_check)));
-            }
+            versions.extend(txn.version(key).map(|it| (key, it)));
         }
+        let locked = Vec::from_iter(versions.iter().map(|it| it.0));
+        let validates = self.validate(cx, t, &locked);
+        // A later filter can remove the primary key.
+        let is_other = txn.token.is_some_and(|it| it != locked.first().copied());
+        cx.refuse(
+            is_other,
+            !txn.commits_pessimistically() && !locked.is_empty(),
+            InvalidArgument,
+        );
+        cx.must(txn.is_aborted && !locked.is_empty(), WriteConflict);
         let (writes, has) = (!versions.is_empty(), |opt| txn.opts.has(opt));
         if writes || has_checks {
             cx.must(
@@ -236,8 +268,11 @@ impl Model<'_> {
             cx.refuse(has(Opt::CommitAfter(At::Future)), writes, CommitTsLag);
             self.check_queue(cx);
         }
-        let is_plain =
-            writes && !is_flushed && !has_checks && !txn.has_lock(|it| it.kind == LockKind::Shared);
+        let is_plain = writes
+            && !validates
+            && !is_flushed
+            && !has_checks
+            && !txn.has_lock(|it| it.kind == LockKind::Shared);
         let is_async = is_plain && !has(Opt::AsyncCommit(false));
         let may_be_one = is_plain && !has(Opt::OnePc(false));
         let is_causal = has(Opt::CausalConsistency(true)) && txn.read_ts == txn.start;
@@ -262,6 +297,7 @@ impl Model<'_> {
         cx.decide()?;
         self.history
             .extend(versions.iter().map(|it| (it.0, ts, it.1)));
+        self.txns[t].commit_ts = Some(ts);
         if !cx.is_dropped {
             self.acknowledged = self.acknowledged.max(ts);
         }

@@ -50,7 +50,7 @@ impl Txn {
         self.locks
             .values_mut()
             .for_each(|lock| lock.owner = Owner::Txn);
-        self.statement = None;
+        (self.statement, self.has_reported) = (None, false);
     }
 
     pub(super) fn has_locked(&self, cx: &Choices<'_>, key: Key) -> Reply {
@@ -142,7 +142,10 @@ impl Model<'_> {
     pub(super) fn check_lock(&self, cx: &Choices<'_>, t: usize, keys: &[Key], opts: &[LockOpt]) {
         let (txn, is_shared) = (&self.txns[t], opts.contains(&LockOpt::Shared));
         cx.must(txn.has_ended, TransactionEnded);
-        cx.must(txn.mode == Mode::Pipelined, InvalidArgument);
+        cx.must(
+            txn.mode == Mode::Pipelined || txn.token.is_some(),
+            InvalidArgument,
+        );
         cx.must(
             keys.iter().any(|key| key_len(*key) > KEY_BYTES_MAX),
             KeyTooLarge,
@@ -170,6 +173,9 @@ impl Model<'_> {
                 let (is_certain, is_possible) = self.blocked(t, key, is_shared);
                 cx.refuse(is_possible, is_certain, Locked);
                 cx.may(is_possible && waits, DeadlineExceeded);
+                // A dropped call of the holder may still wait for a lock of this transaction.
+                let is_awaited = self.holders(key, Some(t)).any(|it| it.0.is_locking);
+                cx.may(is_awaited && !txn.locks.is_empty(), Deadlock);
             }
         }
     }
@@ -346,11 +352,12 @@ impl Model<'_> {
             }
         }
         if let Some((read_ts, _)) = txn.statement.filter(|_| new.len() < keys.len()) {
-            may_report |= txn
-                .locks
-                .keys()
-                .chain(&txn.skipped)
-                .any(|key| self.changed(cx, *key, read_ts).1);
+            may_report |= txn.has_reported
+                || txn
+                    .locks
+                    .keys()
+                    .chain(&txn.skipped)
+                    .any(|key| self.changed(cx, *key, read_ts).1);
         }
         let in_statement = txn.statement.is_some();
         let mut found = Vec::new();
@@ -382,10 +389,9 @@ impl Model<'_> {
             false => (LockKind::Exclusive, Owner::Txn),
         };
         self.lock_all(cx, t, &locked, how)?;
-        Ok(Reply::Locked(
-            found,
-            in_statement && cx.between(must_report, may_report),
-        ))
+        let reports = in_statement && cx.between(must_report, may_report);
+        self.txns[t].has_reported |= reports;
+        Ok(Reply::Locked(found, reports))
     }
 
     pub(super) fn take_locked(
@@ -401,7 +407,10 @@ impl Model<'_> {
         let (t, view) = (scan.view.txn.unwrap(), &scan.view);
         let (txn, skips) = (&self.txns[t], scan.opts.contains(&ScanOpt::SkipLocked));
         let is_pessimistic = txn.mode == Mode::Pessimistic;
-        cx.must(skips && !is_pessimistic, InvalidArgument);
+        cx.must(
+            skips && !is_pessimistic || txn.token.is_some(),
+            InvalidArgument,
+        );
         cx.refuse(
             txn.mode == Mode::Pipelined,
             !scan.rest.is_empty(),
@@ -488,7 +497,7 @@ impl Model<'_> {
             return Ok(());
         }
         let txn = &mut self.txns[t];
-        txn.statement = Some((cx.ts, true));
+        (txn.statement, txn.has_reported) = (Some((cx.ts, true)), false);
         txn.locks.retain(|_, lock| lock.owner != Owner::Earlier);
         let of_attempt = txn
             .locks

@@ -3,13 +3,17 @@
 
 mod ends;
 mod locks;
+mod ranges;
 mod reads;
+mod tokens;
+mod validation;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{discriminant, take};
 
 use self::reads::{Cursor, View};
+use self::validation::{Detail, ReadSet};
 use crate::calls::Kind::*;
 use crate::calls::*;
 use crate::choices::Choices;
@@ -43,6 +47,8 @@ struct Slot {
     snapshot: Option<View>,
     scan: Option<Cursor>,
     locking_scan: Option<Cursor>,
+    /// The transaction of the last commit token.
+    token: Option<usize>,
 }
 
 #[derive(Clone, Default, PartialEq)]
@@ -64,10 +70,19 @@ struct Txn {
     skipped: BTreeSet<Key>,
     /// The read timestamp of the running statement, and whether it was retried.
     statement: Option<(u64, bool)>,
+    /// Whether a call of that statement has reported a conflict. Calls on its locks may repeat it.
+    has_reported: bool,
     /// The newest timestamp of a read that may have missed a commit.
     inexact_at: Option<u64>,
     /// Whether a dropped lock call may still take locks, or remove its own.
     is_locking: bool,
+    /// `None` unless it is serializable.
+    read_set: Option<ReadSet>,
+    /// After `commit_token`, the first key that it would have committed then.
+    token: Option<Option<Key>>,
+    commit_ts: Option<u64>,
+    /// Whether `settle` has rolled it back.
+    is_aborted: bool,
     is_managed: bool,
     has_crashed: bool,
     has_ended: bool,
@@ -140,6 +155,10 @@ impl<'a> Model<'a> {
             Call::Write(write) => self.write(cx, t, write)?,
             Call::ClientWrite(write) => return self.write_alone(cx, write),
             Call::Update(key, decision) => return self.update(cx, *key, *decision),
+            Call::DeleteRange(range) => return self.delete_range(cx, t, range),
+            Call::DeleteInBatches(range) => return self.delete_in_batches(cx, s, range),
+            Call::CommitToken => return self.commit_token(cx, s, t),
+            Call::Settle => return self.settle_commit(cx, s),
             Call::BufferPut(key, value) => self.buffer_put(cx, t, *key, *value)?,
             Call::GetForUpdate(key) => return self.get_for_update(cx, t, &[*key]),
             Call::BatchGetForUpdate(keys) => return self.get_for_update(cx, t, keys),
@@ -159,7 +178,10 @@ impl<'a> Model<'a> {
             Call::Totals => return self.txns[t].totals(cx),
             Call::Getters => return Ok(self.txns[t].getters()),
             Call::Set(opt) => self.txns[t].set(cx, *opt)?,
-            Call::SetReadTimestamp(_) if (self.txns[t].start..u64::MAX).contains(&cx.ts) => {
+            Call::SetReadTimestamp(_)
+                if (self.txns[t].start..u64::MAX).contains(&cx.ts)
+                    && self.txns[t].read_set.is_none() =>
+            {
                 self.txns[t].read_ts = cx.ts;
             }
             Call::SetReadTimestamp(_) => return Err(InvalidArgument),
@@ -174,6 +196,7 @@ impl<'a> Model<'a> {
             }
             Call::FairLocking => {
                 cx.must(self.txns[t].mode != Mode::Pessimistic, InvalidArgument);
+                cx.must(self.txns[t].token.is_some(), InvalidArgument);
                 cx.must(self.txns[t].statement.is_some(), InvalidArgument);
                 self.txns[t].check_open(cx)?;
                 self.drop_handle(s, Handle::Statement);
@@ -216,13 +239,17 @@ impl<'a> Model<'a> {
             }
             Call::Take(how) => {
                 let mut scan = self.slots[s].scan.take().unwrap();
+                let before = scan.clone();
                 let outcome = self.take(cx, &mut scan, *how);
+                self.record_scan(&before, &scan, *how, &outcome);
                 self.slots[s].scan = (!matches!(how, Take::IntoVec | Take::Count)).then_some(scan);
                 return outcome;
             }
             Call::TakeLocked(how) => {
                 let mut scan = self.slots[s].locking_scan.take().unwrap();
+                let before = scan.clone();
                 let outcome = self.take_locked(cx, &mut scan, *how == Take::IntoVec);
+                self.record_scan(&before, &scan, *how, &outcome);
                 self.slots[s].locking_scan = (*how != Take::IntoVec).then_some(scan);
                 return outcome;
             }
@@ -287,6 +314,8 @@ impl<'a> Model<'a> {
             Call::ClientWrite(Write::Delete(_)) => "delete",
             Call::ClientWrite(_) => "batch_put",
             Call::Update(..) => "update",
+            Call::DeleteRange(_) => "txn_delete_range",
+            Call::Settle if self.slots[s].token.is_some() => "settle",
             _ => "",
         }
     }
@@ -295,7 +324,9 @@ impl<'a> Model<'a> {
         let result = match outcome {
             Ok(_) => "ok",
             // Without faults, a call only times out behind a lock.
-            Err(WriteConflict | Restart | KeyExists | Locked | DeadlineExceeded) => "conflict",
+            Err(WriteConflict | Restart | Deadlock | KeyExists | Locked | DeadlineExceeded) => {
+                "conflict"
+            }
             Err(TooManyRequests | CommitTsLag) => "unavailable",
             Err(Undetermined) => "undetermined",
             Err(Unsupported) => "error",

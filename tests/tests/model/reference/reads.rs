@@ -47,6 +47,11 @@ impl Cursor {
         }
     }
 
+    /// Whether the scan is read as a stream, which has ended with an error.
+    pub(super) fn has_stopped(&self, how: Take) -> bool {
+        how == Take::Stream && self.has_failed
+    }
+
     /// Moves behind the last of `rows`. A scan that has reached its end stays there.
     pub(super) fn advance(&mut self, rows: &[(Key, Val)], is_exhausted: bool) {
         let last = rows
@@ -166,7 +171,10 @@ impl Model<'_> {
     }
 
     pub(super) fn note_read(&mut self, view: &View) {
-        if let Some(t) = view.txn.filter(|&t| self.txns[t].mode != Mode::Pipelined) {
+        if let Some(t) = view
+            .txn
+            .filter(|&t| self.txns[t].mode != Mode::Pipelined && self.txns[t].read_set.is_none())
+        {
             let at = view.opts.is_inexact().then_some(view.ts);
             self.txns[t].inexact_at = self.txns[t].inexact_at.max(at);
         }
@@ -193,6 +201,14 @@ impl Model<'_> {
             cx.refuse(view.opts.is_inexact(), sends, InvalidArgument);
             cx.must(txn.has_ended, TransactionEnded);
             txn.failure.into_iter().for_each(|kind| cx.may(true, kind));
+        }
+    }
+
+    /// Notes why a serializable transaction refuses a read, even one from a cache.
+    fn check_recorded(&self, cx: &Choices<'_>, view: &View, is_certain: bool) {
+        if let Some(set) = view.txn.and_then(|t| self.txns[t].read_set.as_ref()) {
+            cx.refuse(view.opts.is_inexact(), is_certain, InvalidArgument);
+            cx.refuse(set.is_sealed, is_certain, TransactionEnded);
         }
     }
 
@@ -241,8 +257,17 @@ impl Model<'_> {
             .for_each(|key| self.check_read(cx, &view, *key, is_new(key)));
         if !stored.is_empty() {
             self.note_read(&view);
+            self.check_recorded(cx, &view, true);
         }
         let result = cx.wait();
+        if result.is_ok() {
+            let detail = if with_ts {
+                Detail::Version
+            } else {
+                Detail::Value
+            };
+            self.record(&view, &stored, detail, true);
+        }
         // A batch that fails may have read some of its keys.
         if view.ts < FUTURE && (result.is_ok() || stored.len() > 1) {
             self.cached.extend(stored.iter().map(|key| (*key, view.ts)));
@@ -275,8 +300,13 @@ impl Model<'_> {
     pub(super) fn take(&self, cx: &Choices<'_>, scan: &mut Cursor, how: Take) -> Outcome {
         let is_first = self.start(scan);
         let (view, samples) = (&scan.view, scan.opts.contains(&ScanOpt::Sample));
-        let has_stopped = how == Take::Stream && scan.has_failed;
+        let has_stopped = scan.has_stopped(how);
         let (mut rows, mut is_needed) = (Vec::new(), true);
+        self.check_recorded(
+            cx,
+            view,
+            scan.left > 0 && !has_stopped && !scan.rest.is_empty(),
+        );
         if scan.left > 0 && !has_stopped && cx.between(!scan.rest.is_empty(), true) {
             // It needs no request for a range in which the transaction has deleted every row.
             let deletes = scan

@@ -51,6 +51,7 @@ impl Txn {
 
     fn check_entry(&self, cx: &Choices<'_>, key: Key, value: Option<Val>) {
         cx.must(self.has_ended, TransactionEnded);
+        cx.must(self.token.is_some(), InvalidArgument);
         cx.must(key_len(key) > KEY_BYTES_MAX, KeyTooLarge);
         cx.must(
             key_len(key) + value.map_or(0, |it| it.len) > ENTRY_BYTES_MAX,
@@ -78,6 +79,7 @@ impl Model<'_> {
         }
         let txn = &self.txns[t];
         cx.must(txn.has_ended, TransactionEnded);
+        cx.must(txn.token.is_some(), InvalidArgument);
         pairs.iter().for_each(|it| txn.check_entry(cx, it.0, it.1));
         if let Some(kind) = txn.failure {
             cx.refuse(true, earlier_failure.is_some() && !self.is_busy, kind);
@@ -158,7 +160,10 @@ impl Model<'_> {
         back: usize,
     ) -> Result<(), Kind> {
         let (of, len) = self.savepoints[self.savepoints.len() - 1 - back];
-        cx.must(of != t || len.is_none(), InvalidArgument);
+        cx.must(
+            of != t || len.is_none() || self.txns[t].token.is_some(),
+            InvalidArgument,
+        );
         self.txns[t].check_open(cx)?;
         let len = len.unwrap();
         self.txns[t].log.truncate(len);

@@ -1,0 +1,99 @@
+//! Deletions of ranges.
+
+use super::*;
+
+impl Model<'_> {
+    pub(super) fn delete_range(
+        &mut self,
+        cx: &Choices<'_>,
+        t: usize,
+        range: &[ScanOpt],
+    ) -> Outcome {
+        let txn = &self.txns[t];
+        cx.must(
+            txn.mode == Mode::Pipelined || txn.token.is_some(),
+            InvalidArgument,
+        );
+        txn.check_open(cx)?;
+        let view = View {
+            ts: txn.read_ts,
+            ..self.view_for_update(t)
+        };
+        let scan = Cursor::new(view, &[range, &[ScanOpt::KeysOnly]].concat());
+        let mut keys = self.list_keys(cx, &scan);
+        // A row that a lock has found may be newer than the read timestamp.
+        for &key in scan
+            .rest
+            .iter()
+            .filter(|key| txn.own(**key, usize::MAX).is_none())
+        {
+            if let Some(lock) = txn.held(key).filter(|_| !keys.contains(&key))
+                && self.stored(key, u64::MAX, lock.since).is_some()
+                && cx.between(!lock.is_pending, true)
+            {
+                keys.push(key);
+            }
+        }
+        let size: usize = keys.iter().copied().map(key_len).sum();
+        cx.may(size > self.setup.max_bytes, TransactionTooLarge);
+        let has_locked = txn.mode == Mode::Pessimistic && cx.either();
+        let listed = if has_locked { cx.decide() } else { cx.wait() };
+        self.record_scan(&scan, &scan, Take::IntoVec, &listed.map(|()| Reply::Done));
+        listed?;
+        self.write(cx, t, &Write::BatchDelete(keys.clone()))?;
+        Ok(Reply::Count(keys.len()))
+    }
+
+    /// The keys of the rows in a range. Notes why they can't be read.
+    fn list_keys(&self, cx: &Choices<'_>, scan: &Cursor) -> Vec<Key> {
+        let (view, is_stored) = (&scan.view, |key| self.own(&scan.view, key).is_none());
+        self.check_view(
+            cx,
+            view,
+            !scan.rest.is_empty() && scan.rest.iter().all(|key| is_stored(*key)),
+        );
+        for &key in &scan.rest {
+            self.check_read(cx, view, key, is_stored(key));
+        }
+        let exists = |key: &Key| !self.values(scan, *key).contains(&None);
+        scan.rest.iter().copied().filter(exists).collect()
+    }
+
+    /// The batches are not promised, so it may fail after any row before the first locked key.
+    pub(super) fn delete_in_batches(
+        &mut self,
+        cx: &Choices<'_>,
+        s: usize,
+        range: &[ScanOpt],
+    ) -> Outcome {
+        let scan = Cursor::new(
+            View {
+                ts: cx.ts,
+                ..self.view(s, Source::Client)
+            },
+            range,
+        );
+        let keys = self.list_keys(cx, &scan);
+        self.txns.push(Txn {
+            start: cx.ts,
+            ..Txn::default()
+        });
+        let t = self.txns.len() - 1;
+        keys.iter().for_each(|key| self.check_prewrite(cx, t, *key));
+        let result = cx.wait();
+        let free = keys
+            .iter()
+            .take_while(|key| !self.blocked(t, **key, false).0)
+            .count();
+        let deleted = if result.is_ok() {
+            keys.len()
+        } else {
+            cx.below(free + 1)
+        };
+        for key in &keys[..deleted] {
+            self.history
+                .push((*key, cx.records.newest[key], Some(None)));
+        }
+        result.map(|()| Reply::Count(deleted))
+    }
+}

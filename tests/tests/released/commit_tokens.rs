@@ -1,0 +1,61 @@
+//! Version 1 of commit tokens. The checksums of the samples are those of zlib's `crc32`.
+
+use std::time::Duration;
+
+use tikv::{CommitToken, Error, Outcome, Result, TransactionClient, TransactionOptions};
+use tikv_mock::Cluster;
+
+const PLAIN: &str = "tikv-commit.1.1.none.445644799000000001.6f726465722f00ff.eb8a77c1";
+const IN_KEYSPACE: &str = "tikv-commit.1.1.258.445644799000000001.6f726465722f00ff.52180ebf";
+
+#[tokio::test]
+async fn a_token_is_written_and_read_as_in_version_1() -> Result<()> {
+    for (cluster, sample) in [
+        (Cluster::start(), PLAIN),
+        (super::in_keyspace_258(), IN_KEYSPACE),
+    ] {
+        let mut config = cluster.client_config();
+        config.txn.max_age = Duration::from_secs(u32::MAX.into());
+        let client =
+            TransactionClient::connect_on(cluster.driver(), cluster.pd_endpoints(), config).await?;
+        let options = TransactionOptions::optimistic().start_ts(445_644_799_000_000_001.into());
+        let txn = client.begin_with(options).await?;
+        txn.put(b"order/\x00\xff", "paid").await?;
+        assert_eq!(txn.commit_token()?.unwrap().to_string(), sample);
+        let committed = Outcome::Committed(txn.commit().await?.commit_ts.unwrap());
+        assert_eq!(client.settle(&sample.parse()?).await?, committed);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_token_is_read_as_people_paste_it() -> Result<()> {
+    for text in [
+        format!("{PLAIN}\r\n"),
+        format!("\u{feff} \"{PLAIN}\""),
+        PLAIN.to_uppercase(),
+    ] {
+        assert_eq!(text.parse::<CommitToken>()?.to_string(), PLAIN);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_damaged_token_is_refused_without_its_key() {
+    let refusal = |text: &str| match text.parse::<CommitToken>() {
+        Err(Error::InvalidArgument { message }) if !message.contains("6f72") => message,
+        other => panic!("{text}: {other:?}"),
+    };
+    for at in 0..PLAIN.len() {
+        let (before, after) = (&PLAIN[..at], &PLAIN[at + 1..]);
+        refusal(before);
+        for other in ["", "0", "1", "+", ".", "é"] {
+            if other != &PLAIN[at..=at] {
+                refusal(&format!("{before}{other}{after}"));
+            }
+        }
+    }
+    assert!(refusal("order/7").contains("not a commit token"));
+    assert!(refusal("tikv-commit.2.any").contains("version 2"));
+    assert!(refusal(&format!("{PLAIN}.0")).contains("damaged"));
+}
