@@ -14,6 +14,9 @@ impl TransactionClient {
     /// round trips, and does not wait for locks to expire. Once GC has reached the start of the
     /// transaction, it may return [`TooOld`](Outcome::TooOld).
     ///
+    /// If a pessimistic transaction has written keys through [`buffer`](crate::Transaction::buffer)
+    /// without locking them, the call may wait up to its `txn.safe_window` (2 s).
+    ///
     /// [`Gc::delete_range`](crate::Gc::delete_range) and
     /// [`unsafe_destroy_range`](crate::Gc::unsafe_destroy_range) erase the records of commits.
     /// After one over a key of the transaction, `NotCommitted` may be wrong.
@@ -63,10 +66,7 @@ impl TransactionClient {
                     }
                     other => other,
                 })?;
-            services
-                .resolver
-                .settle(call, &token.primary, token.start_ts)
-                .await
+            services.resolver.settle(call, token).await
         });
         boxed(settle).await
     }

@@ -284,6 +284,8 @@ planted_bugs! {
     SettleSkipsSafePoint = "settle-skips-safe-point",
     /// Settles without the safe point if it finds a rollback record.
     SettleTrustsRollbackRecord = "settle-trusts-rollback-record",
+    /// Settles a pessimistic async commit while the prewrite of an unlocked key can complete it.
+    SettleTrustsUnlockedKeys = "settle-trusts-unlocked-keys",
 }
 
 /// Whether this bug is enabled on the current thread.

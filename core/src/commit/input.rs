@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tikv_proto::kvrpcpb;
+use tikv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 
 use super::commit_after::CommitAfter;
 use super::flushed::FlushedLocks;
@@ -35,6 +36,8 @@ pub(crate) struct CommitInput {
     pub(crate) start_ts: Timestamp,
     /// Whether the application has chosen `start_ts`.
     pub(crate) has_given_start_ts: bool,
+    /// Whether the application has taken the commit token.
+    pub(crate) has_token: bool,
     pub(crate) call_options: Arc<CallOptions>,
     /// The mutations to commit; only the primary if all were flushed.
     pub(crate) mutations: Mutations,
@@ -86,6 +89,15 @@ impl CommitInput {
         self.for_update_ts != OPTIMISTIC
     }
 
+    /// Whether TiKV prewrites one of its keys without looking for a rollback record. See
+    /// `txn::resolver::late_prewrites`.
+    pub(super) fn ignores_rollbacks(&self) -> bool {
+        plant!(SettleTrustsUnlockedKeys => false);
+        let is_unchecked =
+            |item| self.mutations.check(item) == PessimisticAction::SkipPessimisticCheck;
+        self.is_pessimistic() && (0..self.mutations.len()).any(is_unchecked)
+    }
+
     /// Whether prewrites that may commit the transaction need a new timestamp from PD first.
     pub(super) fn needs_timestamp(&self) -> bool {
         plant!(PrewriteWithoutTimestamp => false);
@@ -109,6 +121,7 @@ pub(crate) fn token_of(cluster: &Cluster, start_ts: Timestamp, primary: &Key) ->
         cluster_id: cluster.pd.cluster_id(),
         keyspace_id: cluster.regions.codec().keyspace(),
         start_ts,
+        max_commit_ts: Timestamp::ZERO,
         primary: copy_key(primary),
     }
 }

@@ -34,6 +34,8 @@ pub(super) struct Exclusions {
     pub(super) has_refuted_assertion: bool,
     /// It is serializable, and validates its reads after the prewrites.
     pub(super) validates_reads: bool,
+    /// `settle` would need its `max_commit_ts`, and the token was taken before that was known.
+    pub(super) has_early_token: bool,
 }
 
 impl AllowedModes {
@@ -57,6 +59,7 @@ impl AllowedModes {
         if exclusions.is_pipelined
             || exclusions.has_refuted_assertion
             || exclusions.validates_reads
+            || exclusions.has_early_token
             || mutations.items().iter().any(is_excluded)
         {
             return AllowedModes::NONE;
@@ -247,11 +250,12 @@ mod tests {
             let found = (modes.async_commit, modes.one_phase);
             assert_eq!(found, expected, "{config:?}");
         }
-        for index in 0..3 {
+        for index in 0..4 {
             let exclusions = Exclusions {
                 is_pipelined: index == 0,
                 has_refuted_assertion: index == 1,
                 validates_reads: index == 2,
+                has_early_token: index == 3,
             };
             let modes = AllowedModes::of(&mutations, BOTH, exclusions, &TxnConfig::default());
             assert_eq!(modes, AllowedModes::NONE, "{exclusions:?}");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tikv::{Error, Result, Transaction, TransactionClient, TransactionOptions};
+use tokio::time::{Instant, sleep, timeout_at};
 
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 /// The number of the last election.
@@ -35,16 +36,19 @@ impl Lease {
             .await
     }
 
-    /// Renews the lease, and returns when it is lost. Run it beside the holder's work.
+    /// Renews the lease. Returns when it is lost, or has not been renewed for its whole time, as in
+    /// an outage. Run it beside the holder's work, right after the election.
     pub(crate) async fn keep(&self) -> Result<()> {
+        let mut renewed = Instant::now();
         loop {
-            tokio::time::sleep(TTL / 3).await;
-            match self.transact(extend).await {
-                Ok(Some(())) => {}
-                Ok(None) => return Ok(()),
+            sleep(TTL / 4).await;
+            let began = Instant::now();
+            match timeout_at(renewed + TTL, self.transact(extend)).await {
+                Ok(Ok(Some(()))) => renewed = began,
+                Ok(Ok(None)) | Err(_) => return Ok(()),
                 // The next renewal shows whether it is still held.
-                Err(error) if error.is_temporary() || error.is_undetermined() => {}
-                Err(error) => return Err(error),
+                Ok(Err(error)) if error.is_temporary() || error.is_undetermined() => {}
+                Ok(Err(error)) => return Err(error),
             }
         }
     }

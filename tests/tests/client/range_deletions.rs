@@ -153,3 +153,23 @@ fn batches_continue_when_gc_passes_their_snapshot() {
         Ok(())
     });
 }
+
+#[test]
+fn a_pessimistic_deletion_counts_the_rows_that_its_locks_find() {
+    for in_statement in [false, true] {
+        calm(&[]).run(async |sim| {
+            let client = load(&sim, 3).await?;
+            let txn = client.begin_pessimistic().await?;
+            client.delete("k/0000").await?;
+            client.put("k/new", "v").await?;
+            let statement = in_statement.then(|| txn.fair_locking()).transpose()?;
+            txn.lock_keys(["k/new"]).await?;
+            assert_eq!(txn.delete_range(rows()).await?, 3);
+            assert_eq!(txn.scan(rows()).count().await?, 0);
+            drop(statement);
+            txn.commit().await?;
+            assert_eq!(count(&client).await?, 2);
+            Ok(())
+        });
+    }
+}

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tikv::{CommitToken, Error, Outcome, Result, TransactionClient, TransactionOptions};
 use tikv_mock::Cluster;
 
-const PLAIN: &str = "tikv-commit.1.1.none.445644799000000001.6f726465722f00ff.eb8a77c1";
-const IN_KEYSPACE: &str = "tikv-commit.1.1.258.445644799000000001.6f726465722f00ff.52180ebf";
+const PLAIN: &str = "tikv-commit.1.1.none.445644799000000001.0.6f726465722f00ff.41f9c8c6";
+const IN_KEYSPACE: &str = "tikv-commit.1.1.258.445644799000000001.0.6f726465722f00ff.d99cecb4";
 
 #[tokio::test]
 async fn a_token_is_written_and_read_as_in_version_1() -> Result<()> {

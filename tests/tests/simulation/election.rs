@@ -60,7 +60,7 @@ fn a_holder_that_is_paused_at_any_request_does_not_commit_after_its_successor() 
 }
 
 #[test]
-fn a_renewed_lease_outlasts_long_work() {
+fn a_renewed_lease_outlasts_long_work_but_not_an_outage() {
     Simulation::seed(1).start_without_faults().run(async |sim| {
         let (first, second) = (sim.client().await?, sim.client().await?);
         let lease = Lease::acquire(&first).await?.unwrap();
@@ -74,6 +74,8 @@ fn a_renewed_lease_outlasts_long_work() {
             worked = lease.transact(work) => assert_eq!(worked?, Some(())),
             lost = lease.keep() => panic!("the lease is lost: {lost:?}"),
         }
+        let _outage = sim.cluster().stop_pd();
+        tokio::time::timeout(TTL * 11 / 10, lease.keep()).await??;
         Ok(())
     });
 }

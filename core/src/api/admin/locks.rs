@@ -512,6 +512,9 @@ impl ResolveLocks {
     /// commit, unless another transaction writes one of those keys first or the GC safe point
     /// passes its start.
     ///
+    /// A pessimistic transaction that is in an async commit gets `Config::txn.safe_window` (2 s) to
+    /// finish it. That option must be at least as long as in the transaction's own client.
+    ///
     /// Prewrites of these transactions may still arrive. So before garbage is collected up to their
     /// start, wait for `Config::txn.safe_window`.
     #[doc(alias("BatchResolveLocks", "ForceResolveLock"))]

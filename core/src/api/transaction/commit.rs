@@ -275,6 +275,7 @@ impl Transaction {
             safe_point: services.safe_point.clone(),
             removals: self.inner.removals.clone(),
             start_ts: self.inner.start_ts,
+            has_token: self.inner.token.get().is_some(),
             has_given_start_ts: options.start_ts.is_some(),
             assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use super::call::{TxnCall, txn_call};
+use super::writes::store;
 use super::{Mode, Transaction};
-use crate::base::{Error, KeyRange, Result, boxed};
-use crate::txn::buffer::{KeyFlags, KeyWrite};
+use crate::base::{Error, Key, KeyRange, Result, boxed};
+use crate::txn::buffer::KeyWrite;
+use crate::txn::buffer::merge::Overlay;
 use crate::txn::snapshot::LockedRows;
 
 /// # Deleting a range
@@ -23,7 +25,8 @@ impl Transaction {
     /// | pessimistic | stays, unless this one has locked it | is locked and deleted |
     ///
     /// "Meanwhile" begins at the [read timestamp](Self::read_timestamp). A serializable transaction
-    /// that finds no row and writes nothing else takes effect at its start, without a conflict.
+    /// that finds no row and writes nothing else takes effect at its start, without a conflict. A
+    /// pessimistic one does not count the rows that another has deleted meanwhile.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -38,7 +41,8 @@ impl Transaction {
     /// # Errors
     ///
     /// As [`Scan::try_next`](crate::Scan::try_next) and [`batch_delete`](Self::batch_delete): after
-    /// an error no row is deleted. A timeout covers the whole call.
+    /// an error no row is deleted, unless it is that of a
+    /// [`memory_hook`](super::TransactionOptions::memory_hook). A timeout covers the whole call.
     ///
     /// - [`Error::TransactionTooLarge`]: the keys exceed `txn.max_bytes`. Use
     ///   [`delete_range_in_batches`](crate::TransactionClient::delete_range_in_batches);
@@ -67,17 +71,17 @@ impl TxnCall<'_> {
             ));
         }
         let mut deletions = self.scan_deletions(range.clone()).await?;
-        if txn.is_pessimistic() {
-            deletions.extend(self.locked_rows(range));
-            deletions.sort_by(|one, other| one.0.cmp(&other.0));
-            deletions.dedup();
-            self.lock_and_write(&deletions, false).await?;
-        } else {
-            let mut buffer = txn.buffer();
-            buffer.check_open()?;
-            buffer.write_all(&deletions, &[])?;
-        }
-        txn.check_memory().map(|()| deletions.len() as u64)
+        let rows = match txn.inner.written.locks() {
+            Some(locks) => {
+                deletions.extend(locks.locked_rows(range).into_iter().map(|key| (key, None)));
+                deletions.sort_by(|one, other| one.0.cmp(&other.0));
+                deletions.dedup();
+                self.lock_and_count(&deletions).await?
+            }
+            None => deletions.len(),
+        };
+        store(&mut txn.buffer(), &deletions, None)?;
+        txn.check_memory().map(|()| rows as u64)
     }
 
     /// A deletion for each row at the read timestamp. Stops as soon as they alone are too large.
@@ -101,13 +105,16 @@ impl TxnCall<'_> {
         Ok(deletions)
     }
 
-    /// A deletion for each row that a lock has found. It may be newer than the read timestamp.
-    fn locked_rows(&self, range: KeyRange) -> Vec<KeyWrite> {
+    /// Locks the keys of deletions, and returns the number of those that still have a row.
+    async fn lock_and_count(&self, deletions: &[KeyWrite]) -> Result<usize> {
+        self.txn.buffer().check_writes(deletions)?;
+        let keys: Vec<Key> = deletions.iter().map(|(key, _)| key.clone()).collect();
+        let locked = self.lock(&keys, self.txn.permanent_locks()).await?;
         let buffer = self.txn.lock();
-        let unwritten = buffer
-            .iter_with_flags(range)
-            .filter(|it| it.value().is_none());
-        let rows = unwritten.filter(|it| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS));
-        rows.map(|it| (it.to_key(), None)).collect()
+        let has_row = |key: &&Key| match buffer.lookup(key) {
+            Ok(Overlay::Unknown) => locked.get(*key).is_some_and(|it| it.exists),
+            own => matches!(own, Ok(Overlay::Value(_))),
+        };
+        Ok(keys.iter().filter(has_row).count())
     }
 }

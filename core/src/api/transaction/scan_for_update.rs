@@ -89,6 +89,12 @@ impl ScanForUpdate {
 
     /// Returns the rows in descending order.
     pub fn reverse(mut self) -> Self {
+        if self.recording.is_some() && !self.found.reverse {
+            // The read set needs the rows in order, also those that are already found.
+            self.position = ScanPosition::new(self.rest());
+            self.found.restart(self.rest());
+            self.locked.clear();
+        }
         self.found.reverse = true;
         self
     }

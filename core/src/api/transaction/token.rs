@@ -17,7 +17,8 @@ impl Transaction {
     /// [`rollback_to`](Self::rollback_to) fail as [invalid](Error::InvalidArgument). Plain reads,
     /// the commit and a rollback still work, and another call returns the same token. If the
     /// primary key changes all the same, through a running lock call, the buffer's flags or a
-    /// write filter, the commit fails as invalid.
+    /// write filter, the commit fails as invalid. A pessimistic transaction that has written keys
+    /// without locking them commits in two phases.
     ///
     /// ```
     /// # fn save(_: String) {}

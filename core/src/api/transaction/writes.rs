@@ -156,7 +156,7 @@ impl Transaction {
 }
 
 impl TxnCall<'_> {
-    pub(super) async fn lock_and_write(&self, writes: &[KeyWrite], is_insert: bool) -> Result<()> {
+    async fn lock_and_write(&self, writes: &[KeyWrite], is_insert: bool) -> Result<()> {
         let must_not_exist = {
             let buffer = self.txn.buffer();
             buffer.check_writes(writes)?;
@@ -195,7 +195,11 @@ impl TxnCall<'_> {
 }
 
 /// Stores writes. For an insertion, `below` is the transaction's write that the buffer lacks.
-fn store(buffer: &mut MemBuffer, writes: &[KeyWrite], below: Option<Overlay>) -> Result<()> {
+pub(super) fn store(
+    buffer: &mut MemBuffer,
+    writes: &[KeyWrite],
+    below: Option<Overlay>,
+) -> Result<()> {
     buffer.check_open()?;
     match below.map_or(Ok(false), |below| is_unwritten(buffer, writes, below))? {
         // TiKV checks that when it receives the write.

@@ -17,14 +17,14 @@ const NO_KEYSPACE: &str = "none";
 /// It comes from [`Undetermined::token`](super::Undetermined::token) or
 /// [`Transaction::commit_token`](crate::Transaction::commit_token). Store it as text: `Display`
 /// writes ASCII that is safe in a URL, and `FromStr` of this and all later releases reads it.
-/// The text has up to 75 bytes, and two for each byte of the primary key.
+/// The text has up to 96 bytes, and two for each byte of the primary key.
 ///
 /// **The text contains a key of the transaction**, whatever [`redact_keys`](crate::redact_keys)
 /// says. `Debug` leaves that key out.
 ///
 /// ```
 /// # use tikv_core::CommitToken;
-/// let text = "tikv-commit.1.7.none.463963668480000001.6b.a93ee320";
+/// let text = "tikv-commit.1.7.none.463963668480000001.0.6b.9b1596d8";
 /// let token: CommitToken = text.parse()?;
 /// assert_eq!(token.to_string(), text);
 /// assert!(text.replace(".6b.", ".6c.").parse::<CommitToken>().is_err());
@@ -35,6 +35,8 @@ pub struct CommitToken {
     pub(crate) cluster_id: u64,
     pub(crate) keyspace_id: Option<u32>,
     pub(crate) start_ts: Timestamp,
+    /// That of an async commit with a prewrite that ignores rollback records; otherwise zero.
+    pub(crate) max_commit_ts: Timestamp,
     /// Without the prefix of the keyspace.
     pub(crate) primary: Key,
 }
@@ -72,6 +74,7 @@ impl CommitToken {
             .ok()
             .filter(|ts| *ts > 0)?
             .into();
+        let max_commit_ts = fields.next()?.parse::<u64>().ok()?.into();
         let hex = fields.next()?;
         let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
         let primary = (0..hex.len())
@@ -83,6 +86,7 @@ impl CommitToken {
             cluster_id,
             keyspace_id,
             start_ts,
+            max_commit_ts,
             primary,
         })
     }
@@ -95,6 +99,7 @@ impl fmt::Display for CommitToken {
             .map_or(NO_KEYSPACE.into(), |id| id.to_string());
         let (cluster, start_ts) = (self.cluster_id, self.start_ts.as_u64());
         let mut text = format!("{PREFIX}.{VERSION}.{cluster}.{keyspace}.{start_ts}.");
+        write!(text, "{}.", self.max_commit_ts.as_u64())?;
         self.primary
             .iter()
             .try_for_each(|byte| write!(text, "{byte:02x}"))?;
@@ -153,12 +158,13 @@ mod tests {
         fn a_token_survives_as_text(ids: (u64, Option<u32>), ts: u64, key: Vec<u8>) -> bool {
             let (cluster_id, keyspace_id) = ids;
             let (start_ts, primary) = (ts.max(1).into(), Key::from(key));
-            let token = CommitToken { cluster_id, keyspace_id, start_ts, primary };
+            let max_commit_ts = (ts / 2).into();
+            let token = CommitToken { cluster_id, keyspace_id, start_ts, max_commit_ts, primary };
             token.to_string().parse() == Ok(token)
         }
 
         fn other_text_is_refused(rest: String) -> bool {
-            format!("tikv-commit.1.7.none.9.{rest}").parse::<CommitToken>().is_err()
+            format!("tikv-commit.1.7.none.9.0.{rest}").parse::<CommitToken>().is_err()
         }
     }
 }

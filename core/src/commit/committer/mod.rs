@@ -86,6 +86,7 @@ pub(crate) async fn commit(
         sent: SentItems::none_of(input.mutations.len()),
         abandoned: Abandoned::default(),
         tried: OnceLock::new(),
+        max_commit_ts: Mutex::default(),
         task: AwaitedTasks::default(),
         input,
         start_ts,
@@ -144,7 +145,12 @@ impl CallerGuard {
     fn with_token(&self, mut error: Error) -> Error {
         if let (Error::Undetermined(commit), Some(it)) = (&mut error, &self.0) {
             let primary = it.input.mutations.primary_key();
-            commit.token = Some(token_of(&it.input.cluster, it.start_ts, &primary));
+            let token = commit
+                .token
+                .insert(token_of(&it.input.cluster, it.start_ts, &primary));
+            if it.input.ignores_rollbacks() {
+                token.max_commit_ts = *it.max_commit_ts.lock();
+            }
         }
         error
     }
@@ -172,6 +178,8 @@ struct Committer {
     /// The reads that must be unchanged at the commit timestamp.
     validation: Option<Box<ValidationPlan>>,
     start_ts: Timestamp,
+    /// That of the prewrites, for the token.
+    max_commit_ts: Mutex<Timestamp>,
     /// The caller's deadline.
     deadline: Option<Instant>,
     point: Arc<CommitPoint>,
@@ -243,6 +251,7 @@ impl Committer {
             match self.check(limited.max_commit_ts) {
                 Ok(()) => {
                     params = limited;
+                    *self.max_commit_ts.lock() = limited.max_commit_ts;
                     self.point.decide_by_prewrites(mutations.len());
                 }
                 Err(panicked @ Error::Panicked { .. }) => {
@@ -273,6 +282,7 @@ impl Committer {
             is_pipelined: self.input.flushed.is_some(),
             has_refuted_assertion: self.refuted_assertion().is_some(),
             validates_reads: self.validation.is_some(),
+            has_early_token: self.input.has_token && self.input.ignores_rollbacks(),
         };
         let mut modes = AllowedModes::of(mutations, self.input.modes, exclusions, config);
         if modes.one_phase

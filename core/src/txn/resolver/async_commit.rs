@@ -43,6 +43,11 @@ impl LockResolver {
         else {
             return Ok(status.clone());
         };
+        if caller == LockCaller::RollBackOpen
+            && boxed(self.misses_safe_window(call, primary)).await?
+        {
+            return boxed(self.status_of(call, lock, caller, true)).await;
+        }
         // The timeout grows: a fallback to two-phase commit is not cached, so a slow check could
         // always time out.
         let mut timeout = Duration::from_millis(SHARED_MS);

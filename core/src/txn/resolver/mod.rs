@@ -10,9 +10,11 @@
 //! | `status` | status checks on the primary |
 //! | `async_commit` | recovery of an async commit from its secondaries |
 //! | `settle` | the decision of a transaction before its locks expire |
+//! | `late_prewrites` | the wait before such a decision, if a prewrite can ignore it |
 //! | `waits` | the list of locks that calls wait for |
 
 mod async_commit;
+mod late_prewrites;
 mod settle;
 mod status;
 mod waits;

@@ -44,8 +44,8 @@ const SLOWER: u32 = 10;
 const DISABLING_NOTICED: Duration = Duration::from_secs(75);
 /// The pause between the calls of a client that is expected to notice it.
 const CALL_INTERVAL: Duration = Duration::from_secs(15);
-/// The number of the slowest messages in which a commit has removed its locks, if nothing fails.
-const MESSAGES_TO_UNLOCK: u32 = 16;
+/// The number of the slowest messages in which a commit has removed a lock, if nothing fails.
+const MESSAGES_TO_UNLOCK: usize = 16;
 
 /// Keys at which regions may start. Those of a keyspace are split by the workload.
 pub(super) fn split_keys() -> Vec<Bytes> {
@@ -237,7 +237,8 @@ async fn wait_for_own_locks(sim: &Sim, keys: &[Key]) {
         // A lock's key has the prefix of its keyspace.
         locks.any(|(locked, _)| keys.iter().any(|key| locked.ends_with(key)))
     };
-    for _ in 0..MESSAGES_TO_UNLOCK {
+    // With a `commit_concurrency` of one, the keys are committed one after the other.
+    for _ in 0..MESSAGES_TO_UNLOCK * keys.len() {
         if !is_locked() {
             return;
         }

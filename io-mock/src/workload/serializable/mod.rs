@@ -14,7 +14,7 @@ use tikv_core::{
     TransactionClient, TransactionOptions, codec,
 };
 
-use self::steps::{Steps, key, some_range, unique_value};
+use self::steps::{Steps, index_of, key, some_range, unique_value};
 use super::calls::{Caller, call};
 use super::errors::Given;
 use super::recorded_client::RecordedClient;
@@ -31,7 +31,9 @@ type Connection = (Caller, TransactionClient);
 
 /// Keys at which regions may start.
 pub(super) fn split_keys() -> Vec<Bytes> {
-    (0..KEYS_MAX).map(|it| codec::encode(&key(it))).collect()
+    let rows = || (0..KEYS_MAX).map(key);
+    let keys = rows().map(|row| index_of(&row)).chain(rows());
+    keys.map(|key| codec::encode(&key)).collect()
 }
 
 /// Runs the workload and all its checks.

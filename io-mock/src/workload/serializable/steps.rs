@@ -11,6 +11,12 @@ pub(super) fn key(number: u64) -> Key {
     Key::from(format!("isolated/{number:02}"))
 }
 
+/// The key that pessimistic transactions write without a lock, as TiDB does with an index. Such
+/// writes are outside of the promise, so nothing reads it.
+pub(super) fn index_of(row: &Key) -> Key {
+    format!("index/{row}").into()
+}
+
 pub(super) fn some_range(rng: &mut SimRng, keys: u64) -> KeyRange {
     let start = rng.below(keys);
     (key(start)..key(start + rng.log_uniform(1..=keys))).into()
@@ -81,6 +87,11 @@ impl<'a> Steps<'a> {
         match &value {
             Some(value) => call!(self.caller, txn.put(&key, value.clone())).await?,
             None => call!(self.caller, txn.delete(&key)).await?,
+        }
+        if txn.mode() == Mode::Pessimistic && self.rng.bool() {
+            txn.buffer().put(&index_of(&key), b"1")?;
+            self.operations
+                .push(Operation::Write(index_of(&key), Some("1".into())));
         }
         self.operations.push(Operation::Write(key, value));
         Ok(())

@@ -276,3 +276,31 @@ fn a_read_that_ends_after_the_commit_has_begun_fails() {
         Ok(())
     });
 }
+
+#[test]
+fn a_scan_whose_options_change_records_what_it_returns() {
+    let started = async |txn: &Transaction| {
+        let mut scan = txn.scan("d"..="g");
+        scan.try_next().await.map(|_| scan)
+    };
+    let without_values = async |txn: &Transaction| {
+        // It was fetched with its value.
+        let row = started(txn).await?.keys_only().try_next().await?;
+        assert_eq!(&row.unwrap().value()[..], b"old");
+        Ok(())
+    };
+    assert_eq!(conflicts(Some("new"), without_values), "def");
+    let reversed = async |txn: &Transaction| {
+        txn.put("e", "own").await?;
+        let row = started(txn).await?.reverse().try_next().await?;
+        assert_eq!(row.unwrap().key().to_string(), "f");
+        Ok(())
+    };
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        client.batch_put([("d", "v"), ("f", "v")]).await?;
+        let txn = copying(&client, "z", "z").await?;
+        Result::<()>::and(reversed(&txn).await, txn.commit().await)?;
+        Ok(())
+    });
+}

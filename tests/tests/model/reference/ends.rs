@@ -268,8 +268,10 @@ impl Model<'_> {
             cx.refuse(has(Opt::CommitAfter(At::Future)), writes, CommitTsLag);
             self.check_queue(cx);
         }
+        let is_unlocked = |key: &Key| txn.commits_pessimistically() && txn.held(*key).is_none();
+        let is_excluded = validates || txn.token.is_some() && locked.iter().any(is_unlocked);
         let is_plain = writes
-            && !validates
+            && !is_excluded
             && !is_flushed
             && !has_checks
             && !txn.has_lock(|it| it.kind == LockKind::Shared);

@@ -29,19 +29,25 @@ impl Model<'_> {
         {
             if let Some(lock) = txn.held(key).filter(|_| !keys.contains(&key))
                 && self.stored(key, u64::MAX, lock.since).is_some()
-                && cx.between(!lock.is_pending, true)
+                && cx.between(!(lock.is_pending && self.is_busy), true)
             {
                 keys.push(key);
             }
         }
         let size: usize = keys.iter().copied().map(key_len).sum();
         cx.may(size > self.setup.max_bytes, TransactionTooLarge);
+        let is_gone = |key: Key| {
+            txn.mode == Mode::Pessimistic
+                && txn.own(key, usize::MAX).is_none()
+                && self.locked_value(cx, t, key).is_none()
+        };
+        let rows = keys.iter().filter(|key| !is_gone(**key)).count();
         let has_locked = txn.mode == Mode::Pessimistic && cx.either();
         let listed = if has_locked { cx.decide() } else { cx.wait() };
         self.record_scan(&scan, &scan, Take::IntoVec, &listed.map(|()| Reply::Done));
         listed?;
-        self.write(cx, t, &Write::BatchDelete(keys.clone()))?;
-        Ok(Reply::Count(keys.len()))
+        self.write(cx, t, &Write::BatchDelete(keys))?;
+        Ok(Reply::Count(rows))
     }
 
     /// The keys of the rows in a range. Notes why they can't be read.

@@ -170,6 +170,12 @@ impl Scan {
     /// Returns the rows in descending key order.
     #[doc(alias("IterReverse", "ReverseScan"))]
     pub fn reverse(mut self) -> Self {
+        if let Some(recording) = &self.recording
+            && !self.cursor.reverse
+        {
+            // The read set needs the rows in order, also those that are already fetched.
+            self.restart(recording.rest.clone());
+        }
         self.cursor.reverse = true;
         self.fetcher.parts.clear();
         self
@@ -440,15 +446,20 @@ impl Scan {
 
     fn rewind_if_undone(&mut self) {
         if let Some(rest) = self.undone_range() {
-            self.rows.clear();
-            if let Some(recording) = &mut self.recording {
-                recording.own_rows.clear();
-            }
-            (self.fetcher.fetch, self.fetcher.parts) = (None, [].into());
-            (self.cursor.done, self.cursor.rest) = (rest.is_empty(), rest);
+            self.restart(rest);
             // Another undo may follow soon, so keep the pages small.
             self.plan.page_size.on_error();
         }
+    }
+
+    /// Discards all rows that were fetched, and continues with this range.
+    fn restart(&mut self, rest: KeyRange) {
+        self.rows.clear();
+        if let Some(recording) = &mut self.recording {
+            recording.own_rows.clear();
+        }
+        (self.fetcher.fetch, self.fetcher.parts) = (None, [].into());
+        (self.cursor.done, self.cursor.rest) = (rest.is_empty(), rest);
     }
 
     /// Moves the scan past keys whose rows depend on the writes of `mark`.

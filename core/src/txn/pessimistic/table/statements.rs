@@ -15,7 +15,7 @@ impl LockTable {
         self.statement.as_ref().is_some_and(|it| !it.is_dropped())
     }
 
-    pub(super) fn statement_keys(&self) -> impl Iterator<Item = &Key> {
+    pub(crate) fn statement_keys(&self) -> impl Iterator<Item = &Key> {
         self.statement.iter().flat_map(|statement| statement.keys())
     }
 

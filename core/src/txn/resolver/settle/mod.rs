@@ -1,7 +1,7 @@
 //! Decides a transaction at once, without waiting for its locks to expire.
 //!
 //! Each request that finds no commit also leaves a protected rollback record, so that no late
-//! request of the transaction can change the outcome.
+//! request of the transaction can change the outcome. `late_prewrites` handles the one exception.
 
 mod planted;
 
@@ -11,7 +11,7 @@ use tikv_proto::kvrpcpb::CheckTxnStatusRequest;
 
 use super::status::status_error;
 use super::{Cleanups, LockResolver};
-use crate::base::{BackoffKind, Error, Key, Outcome, Result, Timestamp, boxed};
+use crate::base::{BackoffKind, CommitToken, Error, Key, Outcome, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::plant;
 use crate::routing::CachedRegion;
@@ -25,11 +25,11 @@ impl LockResolver {
     pub(crate) async fn settle(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        primary: &Key,
-        txn: Timestamp,
+        token: &CommitToken,
     ) -> Result<Outcome> {
-        plant!(boxed(planted::settle(self, call, primary, txn)).await);
-        let (ending, locked_keys) = self.decide(call, primary, txn).await?;
+        plant!(boxed(planted::settle(self, call, &token.primary, token.start_ts)).await);
+        let txn = token.start_ts;
+        let (ending, locked_keys) = self.decide(call, token).await?;
         let outcome = match ending {
             TxnOutcome::Committed(commit_ts) => Outcome::Committed(commit_ts),
             // TiKV also reports a rollback if GC has removed the commit record. GC advances the
@@ -51,30 +51,39 @@ impl LockResolver {
     async fn decide(
         &self,
         call: &mut Call<'_>,
-        primary: &Key,
-        txn: Timestamp,
+        token: &CommitToken,
     ) -> Result<(TxnOutcome, Vec<Key>)> {
         let lock = match self
-            .end_on_primary(call, status_request(primary, txn))
+            .end_on_primary(call, status_request(&token.primary, token.start_ts))
             .await?
         {
             PrimaryState::Ended(ending) => return Ok((ending, Vec::new())),
             PrimaryState::AsyncLock(lock) => lock,
         };
-        if let Some((ending, mut keys)) = self.check_secondaries(call, &lock).await? {
-            keys.push(primary.clone());
-            return Ok((ending, keys));
+        if !token.max_commit_ts.is_zero() {
+            self.end_safe_window(call, &lock, token.max_commit_ts)
+                .await?;
         }
-        Ok((
-            self.end_after_fallback(call, &lock).await?,
-            lock.secondaries,
-        ))
+        let ending = match self.check_secondaries(call, &lock).await? {
+            Some((committed @ TxnOutcome::Committed(_), mut keys)) => {
+                keys.push(token.primary.clone());
+                return Ok((committed, keys));
+            }
+            // The prewrite of the missing lock may still fall back.
+            Some((TxnOutcome::RolledBack, _)) => self.end_as_two_phase(call, &lock).await?,
+            None => self.end_after_fallback(call, &lock).await?,
+        };
+        Ok((ending, lock.secondaries))
     }
 
-    /// Decides a transaction that has an async lock on its primary and an ordinary one on another
-    /// key. It has fallen back to two-phase commit, so its primary decides.
+    /// Decides a transaction with an async lock on its primary, and an ordinary one on another key.
     async fn end_after_fallback(&self, call: &mut Call<'_>, lock: &TxnLock) -> Result<TxnOutcome> {
         plant!(SettleIgnoresFallback => Ok(TxnOutcome::Committed(lock.min_commit_ts)));
+        self.end_as_two_phase(call, lock).await
+    }
+
+    /// Decides by its primary a transaction that its prewrites can no longer commit.
+    async fn end_as_two_phase(&self, call: &mut Call<'_>, lock: &TxnLock) -> Result<TxnOutcome> {
         let request = CheckTxnStatusRequest {
             force_sync_commit: true,
             ..status_request(&lock.key, lock.txn)

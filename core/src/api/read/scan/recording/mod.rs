@@ -60,7 +60,8 @@ impl ScanRecording {
         self.own_rows = own_rows;
         self.advance(rows.last_key(), of.reverse, |set| {
             for (key, value) in stored {
-                match of.keys_only {
+                // Rows from before `keys_only` was set have their values.
+                match of.keys_only && value.is_empty() {
                     true => set.add_row(key, Observed::Present),
                     false => set.add_row(key, Observed::of_value(value)),
                 }
