@@ -155,19 +155,23 @@ async fn the_last_seat_is_booked_once() -> Result<()> {
 }
 
 // ANCHOR: settle
-/// Returns whether a write has taken effect, given its result.
-async fn has_committed<T>(client: &TransactionClient, result: Result<T>) -> Result<bool> {
-    if let Err(tikv::Error::Undetermined(commit)) = &result
-        && let Some(token) = commit.token()
-    {
-        match client.settle(token).await {
-            Ok(tikv::Outcome::Committed(_)) => return Ok(true),
-            Ok(tikv::Outcome::NotCommitted) => return Ok(false),
-            // It stays undetermined. After an error, `settle` can be called again.
-            Ok(tikv::Outcome::TooOld) | Err(_) => {}
+/// Books a seat, and retries an undetermined commit only if it has not taken effect.
+async fn book_and_settle(client: &TransactionClient, name: &str) -> Result<bool> {
+    loop {
+        let result = book(client, name).await;
+        if let Err(tikv::Error::Undetermined(commit)) = &result
+            && let Some(token) = commit.token()
+        {
+            match client.settle(token).await {
+                // Only a transaction that writes can be undetermined, so there was room.
+                Ok(tikv::Outcome::Committed(_)) => return Ok(true),
+                Ok(tikv::Outcome::NotCommitted) => continue,
+                // It stays undetermined. After an error, `settle` can be called again.
+                Ok(tikv::Outcome::TooOld) | Err(_) => {}
+            }
         }
+        return result;
     }
-    result.map(|_| true)
 }
 // ANCHOR_END: settle
 
@@ -175,9 +179,9 @@ async fn has_committed<T>(client: &TransactionClient, result: Result<T>) -> Resu
 async fn a_write_whose_response_is_lost_has_committed() -> Result<()> {
     let cluster = Cluster::start();
     let client = cluster.client().await?.with_timeout(Duration::from_secs(1));
-    cluster.on_request(|request| (request.command == "Prewrite").then_some(Failure::LoseReply));
-    let result = client.put("k", "v").await;
-    assert!(result.is_err() && has_committed(&client, result).await?);
+    cluster.on_request(|request| (request.command == "Commit").then_some(Failure::LoseReply));
+    assert!(book(&client, "a").await.unwrap_err().is_undetermined());
+    assert!(book_and_settle(&client, "b").await?);
     Ok(())
 }
 

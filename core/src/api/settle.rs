@@ -6,7 +6,7 @@ use crate::call::counted;
 
 /// # Undetermined commits
 impl TransactionClient {
-    /// Returns whether a transaction is committed, and **aborts it if that is still open**.
+    /// Returns whether a transaction is committed, and **aborts it if it is undecided**.
     ///
     /// [`Committed`](Outcome::Committed) and [`NotCommitted`](Outcome::NotCommitted) are final. Any
     /// client of the same cluster and keyspace may call this, repeatedly, and even before or during

@@ -20,7 +20,7 @@
 //!     └──────────────────────► Ended ◄──────────────────────────────┘
 //!
 //! FetchingCommitTs ──CommitTsToValidate──► Validating ──Validated──► CommittingPrimary
-//!                                              └──NoCommitTs──► Ended
+//!                                              └──ValidationFailed──► Ended
 //! ```
 //!
 //! The lower path is that of a serializable transaction that has read more than it locks.

@@ -55,11 +55,12 @@ impl Lease {
 
     /// Runs a transaction that begins within the lease, and commits before the next election or not
     /// at all, however long the process is paused. Returns `None` if the lease has ended.
-    pub(crate) async fn transact<T>(
+    pub(crate) async fn transact<T, F: Future<Output = Result<T>>>(
         &self,
-        work: impl AsyncFn(Transaction) -> Result<T>,
+        work: impl Fn(Transaction) -> F,
     ) -> Result<Option<T>> {
-        let checked = async |txn: Transaction| {
+        let work = &work;
+        let checked = move |txn: Transaction| async move {
             // The commit validates this read, so it can't follow another election.
             let term = number(txn.get(TERM).await?.as_deref())?;
             // It does not validate this one, so the work may take longer than many renewals.

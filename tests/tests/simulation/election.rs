@@ -42,7 +42,13 @@ fn a_holder_that_is_paused_at_any_request_does_not_commit_after_its_successor() 
                 let is_of_work = request.store.is_some() && !request.keys().is_empty();
                 (is_of_work && left.fetch_sub(1, Relaxed) == 0).then_some(Failure::Delay(TTL * 3))
             });
-            let work = lease.transact(async |txn| txn.put(key_of(1), "v").await);
+            let value = "v";
+            let work = tokio::spawn(async move {
+                lease
+                    .transact(async |txn| txn.put(key_of(1), value).await)
+                    .await
+            });
+            let work = async { work.await.unwrap() };
             let successor = async {
                 sleep(TTL).await;
                 Lease::acquire(&second).await

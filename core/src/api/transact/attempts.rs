@@ -56,9 +56,8 @@ pub(super) struct Lost(LossReason, Option<Error>);
 impl Lost {
     pub(super) fn with(error: Error) -> Self {
         match &error {
-            // Neither a turn nor locks on the keys that it writes would protect that read.
             Error::WriteConflict(conflict) if conflict.reason == ConflictReason::ReadChanged => {
-                Lost(LossReason::Other, Some(error))
+                Lost(LossReason::ReadChanged, Some(error))
             }
             Error::WriteConflict(conflict) if conflict.conflict_commit_ts.is_zero() => {
                 Lost(LossReason::Locked, Some(error))
@@ -330,7 +329,7 @@ impl<'a> TxnAttempts<'a> {
             loss = LossReason::Stalled;
         }
         let key = match &cause {
-            Some(Error::WriteConflict(it)) if it.reason != ConflictReason::ReadChanged => {
+            Some(Error::WriteConflict(it)) if loss != LossReason::ReadChanged => {
                 Some(it.key.clone())
             }
             _ => self.turn.as_ref().map(|turn| turn.key.clone()),
@@ -357,9 +356,10 @@ impl<'a> TxnAttempts<'a> {
         match loss {
             LossReason::Stalled => self.turn.take().into_iter().for_each(KeyTurn::expire),
             LossReason::Yielded => {}
-            LossReason::Conflict | LossReason::Locked | LossReason::Other => {
-                self.keep_turn_or_enter(key)
-            }
+            LossReason::Conflict
+            | LossReason::Locked
+            | LossReason::ReadChanged
+            | LossReason::Other => self.keep_turn_or_enter(key),
         }
         self.wait_for_turn().await?;
         self.began = self.io.now();

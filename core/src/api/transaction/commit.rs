@@ -41,7 +41,7 @@ impl Transaction {
     /// match txn.commit().await {
     ///     Ok(committed) => println!("committed at {:?}", committed.commit_ts),
     ///     Err(error) if error.is_undetermined() => {
-    ///         // It may still take effect, even after a read has not found it.
+    ///         // It may still take effect, even after a read has not found it. See `settle`.
     ///         eprintln!("order 7 may be paid, now or later");
     ///         return Err(error);
     ///     }
@@ -77,7 +77,8 @@ impl Transaction {
     ///
     /// The commit normally continues, and may succeed. But if it is still waiting for a lock call,
     /// a flush or a local latch, the transaction is rolled back. It stops after `txn.lock_ttl`
-    /// without progress, or sooner if `txn.max_stalled_tasks` is reached.
+    /// without progress, or sooner if `txn.max_stalled_tasks` is reached. To learn the outcome,
+    /// take the [`commit_token`](Self::commit_token) beforehand.
     #[doc(alias("ErrMsg", "Execute", "SetCommitCallback"))]
     pub async fn commit(self) -> Result<Committed> {
         self.end(Purpose::Commit, None, Contention::Wait).await
@@ -252,7 +253,10 @@ impl Transaction {
         if let Some(primary) = &primary {
             mutations.set_primary(primary)?;
         }
-        self.check_token(&mutations)?;
+        let token = self.inner.token.get();
+        if let Some(token) = token {
+            super::token::check_primary(token.as_deref(), &mutations)?;
+        }
         if purpose == Purpose::Commit && flushed.is_none() && io.measures() {
             measure::assertions(io, &mutations, &self.lock());
         }
@@ -275,7 +279,7 @@ impl Transaction {
             safe_point: services.safe_point.clone(),
             removals: self.inner.removals.clone(),
             start_ts: self.inner.start_ts,
-            has_token: self.inner.token.get().is_some(),
+            has_token: token.is_some(),
             has_given_start_ts: options.start_ts.is_some(),
             assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,

@@ -44,7 +44,8 @@ impl Transaction {
     /// an error no row is deleted, unless it is that of a
     /// [`memory_hook`](super::TransactionOptions::memory_hook). A timeout covers the whole call.
     ///
-    /// - [`Error::TransactionTooLarge`]: the keys exceed `txn.max_bytes`. Use
+    /// - [`Error::TransactionTooLarge`]: the keys exceed `txn.max_bytes`. The commit of a
+    ///   serializable transaction also fails if they exceed `txn.read_set_max_bytes`. Use
     ///   [`delete_range_in_batches`](crate::TransactionClient::delete_range_in_batches);
     /// - [`Error::InvalidArgument`] in a pipelined transaction, which can't scan its own writes.
     ///

@@ -125,8 +125,8 @@ impl TransactionOptions {
     /// If a read has changed, the commit fails with an [`Error::WriteConflict`] that names the key
     /// and has the reason [`ReadChanged`](crate::error::ConflictReason::ReadChanged).
     /// [`transact_with`](crate::TransactionClient::transact_with) retries it. Values are compared,
-    /// so one that was changed and restored is no conflict. A scan counts up to the last row that
-    /// it has returned; with `keys_only` or `count`, only its keys do.
+    /// so one that was changed and restored is no conflict. A scan is validated up to the last row
+    /// that it has returned; with `keys_only` or `count`, only its keys are.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -155,7 +155,7 @@ impl TransactionOptions {
     ///
     /// **A wide scan of a busy range can starve**: every attempt may find a change. The same holds
     /// for a busy key that is only read, unless you read it with
-    /// [`get_for_update`](crate::Transaction::get_for_update). Set a timeout.
+    /// [`get_for_update`](crate::Transaction::get_for_update). Set a timeout. If many calls write to the range that they scan, let each begin with a `get_for_update` of one common key: they then take turns.
     ///
     /// # Limits
     ///
@@ -490,8 +490,7 @@ impl TransactionOptions {
         } else if self.is_serializable && self.start_ts.is_some() {
             "a serializable transaction needs a new timestamp: `start_ts` can't be set"
         } else if self.is_serializable && self.hooks.mutation_filter.is_some() {
-            "a serializable transaction commits all writes that it has read: it can't have a \
-             `write_filter` or a `mutation_filter`"
+            "a serializable transaction can't have a `write_filter` or a `mutation_filter`"
         } else if pipeline.flush_concurrency == 0 || pipeline.resolve_concurrency == 0 {
             "`flush_concurrency` and `resolve_concurrency` must not be zero"
         } else if !(0.0..1.0).contains(&pipeline.write_throttle) {

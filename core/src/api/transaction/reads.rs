@@ -90,7 +90,8 @@ impl Transaction {
 
     /// Returns a snapshot with the transaction's current [read timestamp](Self::read_timestamp) and
     /// read options, but without its writes. Options that are set on one do not change the other
-    /// (client-go: `GetSnapshot`). A serializable transaction does not validate its reads.
+    /// (client-go: `GetSnapshot`). The commit of a serializable transaction does not validate reads
+    /// through this snapshot.
     #[doc(alias = "GetSnapshot")]
     pub fn snapshot(&self) -> Snapshot {
         let mut call_options = self.options();

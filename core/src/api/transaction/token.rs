@@ -89,19 +89,15 @@ impl Transaction {
             .get()
             .map_or(Ok(()), |_| Err(MemBuffer::frozen()))
     }
+}
 
-    /// Checks that a token that was handed out describes the commit of these mutations.
-    pub(super) fn check_token(&self, mutations: &Mutations) -> Result<()> {
-        match self.inner.token.get() {
-            Some(token)
-                if token.as_ref().map(|it| it.primary.clone()) != mutations.committed_primary() =>
-            {
-                Err(Error::invalid_argument(
-                    "the primary key has changed since `commit_token`, so the token would not find \
-                     this commit: take it after all writes and lock calls have ended",
-                ))
-            }
-            _ => Ok(()),
-        }
+/// Checks that the result of `commit_token` describes the commit of these mutations.
+pub(super) fn check_primary(token: Option<&CommitToken>, mutations: &Mutations) -> Result<()> {
+    match token.map(|it| &it.primary) == mutations.committed_primary().as_ref() {
+        true => Ok(()),
+        false => Err(Error::invalid_argument(
+            "the primary key has changed since `commit_token`, so the token would not find this \
+             commit: take it after all writes and lock calls have ended",
+        )),
     }
 }

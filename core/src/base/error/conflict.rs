@@ -50,7 +50,7 @@ impl fmt::Display for WriteConflict {
         match self.conflict_commit_ts {
             _ if self.reason == ConflictReason::SelfRolledBack => write!(
                 f,
-                "transaction {start_ts} was rolled back, usually because its locks expired"
+                "transaction {start_ts} was rolled back, usually because its locks expired, or by `settle`"
             ),
             _ if self.reason == ConflictReason::ReadCommittedCheck => {
                 return write!(
@@ -60,11 +60,11 @@ impl fmt::Display for WriteConflict {
             }
             _ if self.reason == ConflictReason::ReadChanged && other.is_zero() => write!(
                 f,
-                "it has changed since serializable transaction {start_ts} read it, or a range with it"
+                "it has changed since serializable transaction {start_ts} read it, or a range that contains it"
             ),
             _ if self.reason == ConflictReason::ReadChanged => write!(
                 f,
-                "transaction {other} is committing it, and serializable transaction {start_ts} has read it, or a range with it"
+                "transaction {other} is committing it, and serializable transaction {start_ts} has read it, or a range that contains it"
             ),
             Timestamp::ZERO => write!(
                 f,

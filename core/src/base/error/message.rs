@@ -74,8 +74,8 @@ impl Display for Unescaped<'_, Error> {
             Error::TransactionTooLarge { size, limit } => write!(
                 f,
                 "transaction of {size} bytes is too large, the limit is {limit} (Config::txn.max_bytes); pipelined \
-                 transactions have no size limit; if a serializable commit has failed, the limit is that of \
-                 its reads (Config::txn.read_set_max_bytes)"
+                 transactions have no size limit; from a serializable commit, this is instead the size of \
+                 its reads, and the limit is Config::txn.read_set_max_bytes"
             ),
             Error::EmptyValue { key } => write!(
                 f,

@@ -11,6 +11,8 @@ mod validating;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -86,7 +88,7 @@ pub(crate) async fn commit(
         sent: SentItems::none_of(input.mutations.len()),
         abandoned: Abandoned::default(),
         tried: OnceLock::new(),
-        max_commit_ts: Mutex::default(),
+        max_commit_ts: AtomicU64::new(0),
         task: AwaitedTasks::default(),
         input,
         start_ts,
@@ -149,7 +151,7 @@ impl CallerGuard {
                 .token
                 .insert(token_of(&it.input.cluster, it.start_ts, &primary));
             if it.input.ignores_rollbacks() {
-                token.max_commit_ts = *it.max_commit_ts.lock();
+                token.max_commit_ts = it.max_commit_ts.load(Acquire).into();
             }
         }
         error
@@ -179,7 +181,7 @@ struct Committer {
     validation: Option<Box<ValidationPlan>>,
     start_ts: Timestamp,
     /// That of the prewrites, for the token.
-    max_commit_ts: Mutex<Timestamp>,
+    max_commit_ts: AtomicU64,
     /// The caller's deadline.
     deadline: Option<Instant>,
     point: Arc<CommitPoint>,
@@ -251,7 +253,8 @@ impl Committer {
             match self.check(limited.max_commit_ts) {
                 Ok(()) => {
                     params = limited;
-                    *self.max_commit_ts.lock() = limited.max_commit_ts;
+                    self.max_commit_ts
+                        .store(limited.max_commit_ts.as_u64(), Release);
                     self.point.decide_by_prewrites(mutations.len());
                 }
                 Err(panicked @ Error::Panicked { .. }) => {
@@ -394,7 +397,7 @@ impl Committer {
                 }
                 Step::Validate(commit_ts) => match boxed(self.validate(call, commit_ts)).await {
                     Ok(()) => step(CommitEvent::Validated)?,
-                    Err(error) => step(CommitEvent::NoCommitTs(error))?,
+                    Err(error) => step(CommitEvent::ValidationFailed(error))?,
                 },
                 Step::CommitPrimary(commit_ts) => {
                     let timer = call.timer();

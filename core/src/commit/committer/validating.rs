@@ -21,7 +21,7 @@ use crate::dispatch::{ScanCursor, concurrency};
 use crate::plant;
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::read_set::{ExpectedRange, ExpectedRow, ValidationPlan};
-use crate::txn::snapshot::{LockedRows, SnapshotReader, Validator, ValueRequest};
+use crate::txn::snapshot::{LockedRows, SnapshotReader, ValidationWaits, ValueRequest};
 
 /// The most scan requests in flight.
 const SCAN_CONCURRENCY: usize = 128;
@@ -108,7 +108,7 @@ impl Committer {
     }
 }
 
-impl Validator for Committer {
+impl ValidationWaits for Committer {
     fn before_resolution(&self, lock: &TxnLock) -> Result<()> {
         match self.input.locks_conflict {
             true => Err(read_changed(&self.input, lock.key.clone(), lock.txn)),

@@ -48,7 +48,9 @@ pub(crate) enum CommitEvent {
     CommitTsToValidate(Timestamp),
     /// The reads are unchanged at the commit timestamp.
     Validated,
-    /// No timestamp, or a check or the validation does not permit its use.
+    /// A read has changed, or could not be repeated.
+    ValidationFailed(Error),
+    /// No timestamp, or no permission to use it.
     NoCommitTs(Error),
     /// The primary is committed.
     PrimaryCommitted,
@@ -108,7 +110,8 @@ impl Phase {
             (Prewriting, CommittedByPrewrites(commit_ts)) => (Ended, Finish(commit_ts)),
             (Prewriting, PrewriteFailed(error)) => (Ended, RollBack(error)),
             (Prewriting, PrewriteUncertain(error)) => (Ended, leave(Timestamp::ZERO, error)),
-            (FetchingCommitTs | Validating(_), NoCommitTs(error)) => (Ended, RollBack(error)),
+            (Validating(_), ValidationFailed(error)) => (Ended, RollBack(error)),
+            (FetchingCommitTs, NoCommitTs(error)) => (Ended, RollBack(error)),
             (FetchingCommitTs, CommitTsToValidate(ts)) => (Validating(ts), Validate(ts)),
             (Validating(ts), Validated) => (CommittingPrimary(*ts), CommitPrimary(*ts)),
             (FetchingCommitTs, CommitTs(ts)) => (CommittingPrimary(ts), CommitPrimary(ts)),
@@ -222,7 +225,7 @@ mod tests {
         check(FetchingCommitTs, &rows);
         let rows = [
             (Validated, CommittingPrimary(TS), CommitPrimary(TS)),
-            (NoCommitTs(error()), Ended, RollBack(error())),
+            (ValidationFailed(error()), Ended, RollBack(error())),
         ];
         check(Validating(TS), &rows);
         let pushed_to = |ts| {

@@ -24,6 +24,8 @@ const BACKOFF_BASE_MAX: Duration = Duration::from_millis(20);
 const CONSTANT_BACKOFFS: u32 = 8;
 /// The window doubles every second backoff, this many times.
 const DOUBLINGS_MAX: u32 = 6;
+/// The longest backoff window after a failed validation.
+const GROWING_WINDOW_MAX: Duration = Duration::from_secs(10);
 
 /// The way in which an attempt competes for its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,8 @@ pub(crate) enum LossReason {
     Locked,
     /// It has held its locks for too long, or so has the transaction that it waited for.
     Stalled,
+    /// A read of a serializable attempt has changed. Neither a turn nor locks protect it.
+    ReadChanged,
     /// Any other retryable error, such as a deadlock.
     Other,
 }
@@ -180,7 +184,7 @@ impl Retries {
             (LossReason::Stalled, _) => (Approach::Unordered, false),
             (LossReason::Locked, Approach::Locking) => (Approach::Locking, false),
             (_, Approach::Locking) => (Approach::Locking, true),
-            (LossReason::Other, _) => (Approach::InTurn, true),
+            (LossReason::ReadChanged | LossReason::Other, _) => (Approach::InTurn, true),
             _ if !self.is_optimistic => (Approach::InTurn, true),
             _ if self.has_lost_often() => (Approach::Locking, false),
             _ if self.is_blind => (Approach::InTurn, false),
@@ -190,7 +194,10 @@ impl Retries {
             }
             (LossReason::Conflict | LossReason::Locked, _) => (Approach::InTurn, false),
         };
-        let backoff = backs_off.then(|| window(self.longest, self.backoffs));
+        let backoff = backs_off.then(|| match loss {
+            LossReason::ReadChanged => growing_window(self.longest, self.backoffs, left),
+            _ => window(self.longest, self.backoffs),
+        });
         self.backoffs = self.backoffs.saturating_add(backs_off.into());
         NextAttempt { approach, backoff }
     }
@@ -206,6 +213,13 @@ fn window(took: Duration, earlier: u32) -> Duration {
         .checked_sub(CONSTANT_BACKOFFS)
         .map_or(0, |later| later / 2 + 1);
     took.min(BACKOFF_BASE_MAX) * (1 << doublings.min(DOUBLINGS_MAX))
+}
+
+/// The backoff window after a failed validation. No queue limits the number of such attempts, and
+/// their locks block each other, so it grows from the first failure. It leaves half of the time.
+fn growing_window(took: Duration, earlier: u32, left: Duration) -> Duration {
+    let window = took.saturating_mul(3_u32.saturating_pow(earlier.saturating_add(1)));
+    window.min(GROWING_WINDOW_MAX).min((left / 2).max(took))
 }
 
 #[cfg(test)]
@@ -328,6 +342,20 @@ mod tests {
         ] {
             let window = window(Duration::from_millis(took_ms), earlier);
             assert_eq!(window.as_millis(), window_ms, "{took_ms} ms, {earlier}");
+        }
+    }
+
+    #[test]
+    fn the_window_after_failed_validations_grows_within_the_time_left() {
+        let ms = Duration::from_millis;
+        for (earlier, left, expected) in [
+            (0, 60_000, 30),
+            (2, 60_000, 270),
+            (u32::MAX, 60_000, 10_000),
+            (9, 1_000, 500),
+            (9, 1, 10),
+        ] {
+            assert_eq!(growing_window(ms(10), earlier, ms(left)), ms(expected));
         }
     }
 }

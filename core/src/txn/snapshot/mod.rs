@@ -30,7 +30,7 @@ use tikv_proto::kvrpcpb;
 use self::known_locks::{Bypass, KnownLocks, ReadLocks};
 use self::services::LockRetry;
 pub(crate) use self::services::{FRESH_COMMIT_BACKOFF, ReadServices};
-pub(crate) use self::validator::Validator;
+pub(crate) use self::validator::ValidationWaits;
 pub(crate) use self::values::{ReadValue, ValueCache, ValueRequest};
 use crate::base::{Error, Instant, Key, KvPair, Mutex, Result, Timestamp, boxed};
 use crate::call::Call;
@@ -68,7 +68,7 @@ pub(crate) struct SnapshotReader {
     /// Whether PD's time is known to have reached this version.
     is_reached: AtomicBool,
     /// The commit whose reads it validates, if any.
-    validator: Option<Arc<dyn Validator>>,
+    validator: Option<Arc<dyn ValidationWaits>>,
 }
 
 /// The handling of scanned rows that another transaction is committing.

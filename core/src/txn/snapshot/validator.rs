@@ -9,12 +9,12 @@ use crate::call::Call;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{TxnLock, locked};
 
-/// A commit that reads while it holds locks, and so may not wait for every other transaction.
-pub(crate) trait Validator: Send + Sync {
+/// The lock waits of a commit that reads while it holds locks, and so may not wait for all others.
+pub(crate) trait ValidationWaits: Send + Sync {
     /// Fails if the commit does not resolve the lock.
     fn before_resolution(&self, lock: &TxnLock) -> Result<()>;
 
-    /// Fails if the commit does not wait, or no longer, for a lock that it can't bypass.
+    /// Fails if the commit must not wait for a lock that it can't bypass, or has waited too long.
     fn before_wait(&self, call: &Call<'_>, lock: &TxnLock, since: Instant) -> Result<()>;
 }
 
@@ -25,7 +25,7 @@ impl SnapshotReader {
         &self,
         version: Timestamp,
         own: Timestamp,
-        validator: Arc<dyn Validator>,
+        validator: Arc<dyn ValidationWaits>,
     ) -> Self {
         let mut reader = SnapshotReader::new(self.shared.clone(), version);
         reader.ignore_locks_of(own, &Arc::default());
@@ -36,7 +36,7 @@ impl SnapshotReader {
     /// Resolves the locks that blocked a validation, and backs off if it may wait for them.
     pub(super) async fn resolve_for_validation(
         &self,
-        validator: &dyn Validator,
+        validator: &dyn ValidationWaits,
         call: &mut Call<'_>,
         met: &mut EncounteredLocks,
         locks: Vec<TxnLock>,

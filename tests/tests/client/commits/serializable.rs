@@ -304,3 +304,25 @@ fn a_scan_whose_options_change_records_what_it_returns() {
         Ok(())
     });
 }
+
+#[test]
+fn a_crowd_that_writes_to_the_range_that_it_scans_needs_few_attempts() {
+    uneven(1).run(async |sim| {
+        let client = sim.client().await?.with_timeout(SECOND * 60);
+        let attempts = &std::cell::Cell::new(0);
+        let book = async |caller: usize| {
+            let body = async |txn: Transaction| {
+                attempts.set(attempts.get() + 1);
+                txn.scan(KeyRange::prefix("seat/")).count().await?;
+                txn.put(format!("seat/{caller}"), "v").await
+            };
+            client
+                .transact_with(TransactionOptions::serializable(), body)
+                .await
+                .unwrap();
+        };
+        sim.race(50, book).await;
+        assert!(attempts.get() <= 50 * 6, "{attempts:?}");
+        Ok(())
+    });
+}
