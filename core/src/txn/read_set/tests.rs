@@ -2,6 +2,7 @@ use quickcheck::quickcheck;
 
 use super::plan::{PART_BYTES, PART_ROWS_MAX};
 use super::*;
+use crate::base::Key;
 use crate::base::KvPair;
 use crate::dispatch::Page;
 

@@ -21,8 +21,12 @@ pub(crate) enum Operation {
     /// `None` is a deletion.
     Write(Key, Option<Value>),
     Insert(Key, Value),
-    /// With the number of deleted rows.
-    DeleteRange(KeyRange, u64),
+    DeleteRange {
+        range: KeyRange,
+        count: u64,
+        /// If so, the count omits the rows that others have deleted since the snapshot.
+        is_pessimistic: bool,
+    },
     Savepoint,
     /// A rollback to the last savepoint.
     Undo,
@@ -50,7 +54,7 @@ impl Operation {
                 range.contains(key) && (rows.len() < *limit || rows.last().is_some_and(is_reached))
             }
             Operation::Insert(inserted, _) => inserted == key,
-            Operation::DeleteRange(range, _) => range.contains(key),
+            Operation::DeleteRange { range, .. } => range.contains(key),
             Operation::Write(..) | Operation::Savepoint | Operation::Undo => false,
         }
     }
@@ -97,9 +101,14 @@ impl Effect {
                         effect.inserted.insert(key.clone());
                     }
                 }
-                Operation::DeleteRange(range, count) => {
+                Operation::DeleteRange {
+                    range,
+                    count,
+                    is_pessimistic,
+                } => {
                     visible.retain(|key, _| range.contains(key));
-                    if visible.len() as u64 != *count {
+                    let rows = visible.len() as u64;
+                    if *count > rows || (*count < rows && !is_pessimistic) {
                         return Err(format!("{operation:?} should delete {visible:?}"));
                     }
                     effect

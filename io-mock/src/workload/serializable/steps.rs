@@ -107,10 +107,14 @@ impl<'a> Steps<'a> {
                 self.put(key, Some("1".into())).await?;
                 call!(self.caller, txn.flush()).await
             }
-            (_, 3) => {
+            (mode, 3) => {
                 let range = some_range(&mut self.rng, self.keys);
-                let rows = call!(self.caller, txn.delete_range(range.clone())).await?;
-                self.operations.push(Operation::DeleteRange(range, rows));
+                let count = call!(self.caller, txn.delete_range(range.clone())).await?;
+                self.operations.push(Operation::DeleteRange {
+                    range,
+                    count,
+                    is_pessimistic: mode == Mode::Pessimistic,
+                });
                 Ok(())
             }
             (Mode::Optimistic, 4 | 5) => {
