@@ -9,7 +9,7 @@
 //! A case draws the server version, region borders, size limits, modes, options, expired locks and
 //! dropped futures, and uses handles after their transaction has ended. A failure is shrunk to a
 //! few calls, which are printed with the result that was found and those that were allowed.
-//! `TIKV_MODEL_CASES` sets the number of cases, by default 1,000, and `TIKV_MODEL_SEED` the first
+//! `TIKV_MODEL_CASES` sets the number of cases, by default 1,500, and `TIKV_MODEL_SEED` the first
 //! seed.
 //!
 //! Calls run one after the other, on seven keys. So the model has no lock wait that
@@ -48,7 +48,7 @@ use crate::cases::Case;
 use crate::check::Failure;
 use crate::reach::Reached;
 
-const CASES: u64 = 1_000;
+const CASES: u64 = 1_500;
 /// Bounds the time of a failing test.
 const SHRINK_RUNS_MAX: usize = 2_000;
 

@@ -137,7 +137,7 @@ impl TransactionOptions {
     ///     if has_room {
     ///         txn.put("flight/7/Ada", "booked").await?;
     ///     }
-    ///     tikv_core::Result::Ok(has_room)
+    ///     Ok::<_, tikv_core::Error>(has_room)
     /// };
     /// let is_booked = client.transact_with(TransactionOptions::serializable(), book).await?;
     /// # Ok(())
@@ -155,7 +155,9 @@ impl TransactionOptions {
     ///
     /// **A wide scan of a busy range can starve**: every attempt may find a change. The same holds
     /// for a busy key that is only read, unless you read it with
-    /// [`get_for_update`](crate::Transaction::get_for_update). Set a timeout. If many calls write to the range that they scan, let each begin with a `get_for_update` of one common key: they then take turns.
+    /// [`get_for_update`](crate::Transaction::get_for_update). Set a timeout. If many calls write
+    /// to the range that they scan, let each begin with a `get_for_update` of one common key: they
+    /// then take turns.
     ///
     /// # Limits
     ///

@@ -197,6 +197,9 @@ impl Transaction {
     pub(super) fn scan_at_read_timestamp(&self, range: KeyRange) -> Scan {
         let mut call_options = self.options();
         match self.begin_read(ReadPurpose::Plain, &mut call_options) {
+            Ok(reads) if self.is_serializable() => self
+                .scan_of(reads, call_options, range, LockedRows::Wait)
+                .recorded(),
             Err(_) if self.is_serializable() => {
                 let source = ScanSource::Refused(INEXACT_IN_SERIALIZABLE);
                 Scan::new(self.inner.driver.clone(), source, range, call_options)
@@ -205,7 +208,6 @@ impl Transaction {
             reads => {
                 let reads = reads.unwrap_or_else(|_| self.reader());
                 self.scan_of(reads, call_options, range, LockedRows::Wait)
-                    .recorded()
             }
         }
     }

@@ -35,7 +35,7 @@ pub struct CommitToken {
     pub(crate) cluster_id: u64,
     pub(crate) keyspace_id: Option<u32>,
     pub(crate) start_ts: Timestamp,
-    /// That of an async commit with a prewrite that ignores rollback records; otherwise zero.
+    /// The limit of an async commit with a prewrite that ignores rollback records; otherwise zero.
     pub(crate) max_commit_ts: Timestamp,
     /// Without the prefix of the keyspace.
     pub(crate) primary: Key,

@@ -180,7 +180,7 @@ struct Committer {
     /// The reads that must be unchanged at the commit timestamp.
     validation: Option<Box<ValidationPlan>>,
     start_ts: Timestamp,
-    /// That of the prewrites, for the token.
+    /// The limit that the prewrites carry, for the token.
     max_commit_ts: AtomicU64,
     /// The caller's deadline.
     deadline: Option<Instant>,

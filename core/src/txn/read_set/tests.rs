@@ -2,8 +2,7 @@ use quickcheck::quickcheck;
 
 use super::plan::{PART_BYTES, PART_ROWS_MAX};
 use super::*;
-use crate::base::Key;
-use crate::base::KvPair;
+use crate::base::{Key, KvPair};
 use crate::dispatch::Page;
 
 /// A set from words: `a=1` is a value, `a@1` has a commit timestamp, `a+` is present, `a-` absent,

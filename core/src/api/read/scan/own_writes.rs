@@ -33,7 +33,6 @@ pub(crate) struct TxnSource {
 
 /// A page, while it is read and after that.
 pub(super) struct Fetched {
-    pub(super) requests: Requests,
     pub(super) page: Page,
     /// The position after the page.
     pub(super) cursor: ScanCursor,
@@ -52,7 +51,13 @@ impl TxnSource {
 
     /// Merges the writes into the stored rows from `before` on. Returns the keys of the rows that
     /// lack their values.
-    pub(super) fn merge(&self, before: &ScanCursor, to: &mut Fetched, now: Instant) -> Vec<Key> {
+    pub(super) fn merge(
+        &self,
+        before: &ScanCursor,
+        to: &mut Fetched,
+        requests: &Requests,
+        now: Instant,
+    ) -> Vec<Key> {
         let (mut buffer, page, facts) = (self.buffer.lock(), &mut to.page, &mut to.facts);
         if buffer.has_deletions()
             && let Some(last) = page.last_key()
@@ -62,7 +67,7 @@ impl TxnSource {
         if let Some(read_set) = &self.read_set {
             record_hidden(read_set, &buffer, page);
         }
-        let merged = overlay(&buffer, before, &mut to.cursor, page, to.requests.wanted);
+        let merged = overlay(&buffer, before, &mut to.cursor, page, requests.wanted);
         if self.read_set.is_some() {
             to.own_rows = written_keys(&buffer, page);
         }
@@ -83,7 +88,7 @@ impl TxnSource {
             let ahead = ahead.take(writes_ahead(facts.stored));
             facts.deletions_ahead = Some(ahead.filter(Entry::is_delete).count());
         }
-        let rows = page.len() * usize::from(to.requests.keys_first);
+        let rows = page.len() * usize::from(requests.keys_first);
         let is_stored = |key: &Key| buffer.lookup(key) == Ok(Overlay::Unknown);
         let keys = (0..rows).filter_map(|index| page.key(index));
         keys.filter(is_stored).collect()

@@ -78,29 +78,28 @@ impl ScanSource {
         call: &mut Call<'_>,
         cursor: ScanCursor,
         part: Option<Box<Part>>,
-        requests: Requests,
+        mut requests: Requests,
     ) -> Result<Fetched> {
         let (ended, keys_only) = (cursor.listing.ended, cursor.keys_only);
         let before = self.txn().map(|txn| (txn, cursor.clone()));
         let mut to = Fetched {
-            requests,
             page: Page::owned(Vec::new()),
             cursor,
             facts: PageFacts::default(),
             mark: None,
             own_rows: Vec::new(),
         };
-        to.requests.keys_first |= !keys_only && part.as_ref().is_some_and(|it| it.keys.keys_only);
-        to.cursor.keys_only |= to.requests.keys_first;
+        requests.keys_first |= !keys_only && part.as_ref().is_some_and(|it| it.keys.keys_only);
+        to.cursor.keys_only |= requests.keys_first;
         if part.is_some() || to.cursor.listing.is_due() || requests.skips_deletions {
-            boxed(self.later_page(call, &mut to, part)).await?;
+            boxed(self.later_page(call, &mut to, part, &requests)).await?;
         } else {
             to.page = self.read(call, &mut to.cursor, requests.limit).await?;
         }
         (to.cursor.keys_only, to.facts.requested) = (keys_only, requests.limit);
         (to.facts.stored, to.facts.bytes) = (to.page.len(), to.page.size());
         if let Some((txn, before)) = before
-            && let keys = txn.merge(&before, &mut to, call.now())
+            && let keys = txn.merge(&before, &mut to, &requests, call.now())
             && !keys.is_empty()
         {
             to.page = boxed(txn.reads.read_values(call, to.page, keys)).await?;
@@ -118,8 +117,9 @@ impl ScanSource {
         call: &mut Call<'_>,
         to: &mut Fetched,
         part: Option<Box<Part>>,
+        requests: &Requests,
     ) -> Result<()> {
-        let mut limit = to.requests.limit;
+        let mut limit = requests.limit;
         if let Some(part) = part {
             let result = match part.deadline == call.deadline() {
                 // Its own error names the cause.
@@ -144,7 +144,7 @@ impl ScanSource {
             }
         } else if let Some(cluster) = self.cluster() {
             to.cursor.list_ahead(cluster, call).await;
-            if let Some(txn) = self.txn().filter(|_| to.requests.skips_deletions)
+            if let Some(txn) = self.txn().filter(|_| requests.skips_deletions)
                 && txn.locked_rows == LockedRows::ReturnKeys
                 && txn.skip_deleted(call, to).await?
             {
