@@ -521,7 +521,14 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
             weight(
                 5,
                 20,
-                &[LockingScans, Transact, Timestamps, Locks, Validation],
+                &[
+                    LockingScans,
+                    Transact,
+                    Timestamps,
+                    Locks,
+                    Validation,
+                    Pipelines,
+                ],
             ),
             (valid_key(), value())
                 .prop_map(|(key, value)| Call::OtherPut(key, value))

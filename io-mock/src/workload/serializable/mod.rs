@@ -343,7 +343,10 @@ mod tests {
     fn the_checker_rejects_snapshot_isolation() {
         let rule = |options: TransactionOptions, seed| {
             let run = Workload::Serializable.simulation(seed, &RunLimits::faults(Faults::none()));
-            let ended = run.try_run(async |sim| run_with(sim, options).await);
+            let ended = run.try_run(async |sim| {
+                sim.watch_lock_expiry();
+                run_with(sim, options).await
+            });
             ended.err().map(|failure| failure.kind.rule().to_owned())
         };
         for seed in 0..3 {
