@@ -15,7 +15,9 @@ impl TransactionClient {
     /// transaction, it may return [`TooOld`](Outcome::TooOld).
     ///
     /// If a pessimistic transaction has written keys through [`buffer`](crate::Transaction::buffer)
-    /// without locking them, the call may wait up to its `txn.safe_window` (2 s).
+    /// without locking them, the call may wait up to its `txn.safe_window` (2 s). If client-go
+    /// or TiDB can meet its locks, turn off async commit for such a transaction: they may roll back
+    /// its expired locks while a late prewrite commits the other keys.
     ///
     /// [`Gc::delete_range`](crate::Gc::delete_range) and
     /// [`unsafe_destroy_range`](crate::Gc::unsafe_destroy_range) erase the records of commits.

@@ -109,7 +109,7 @@ impl PrewriteParams {
         let max_ms = now_ms.saturating_add(millis(window));
         PrewriteParams {
             max_commit_ts: Timestamp::new(max_ms, 0),
-            // A lock expires only once a late prewrite can no longer commit the transaction.
+            // A lock expires only after `max_commit_ts`: `resolver::late_prewrites` relies on that.
             lock_ttl_ms: self.lock_ttl_ms.max(max_ms.saturating_sub(start_ms) + 1),
             ..self
         }

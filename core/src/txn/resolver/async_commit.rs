@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
 
+use super::late_prewrites::may_ignore_rollbacks;
 use super::status::PrimaryRecord;
 use super::{Cleanups, LockResolver, copy_keys, count_task};
 use crate::backoff::budget;
@@ -43,11 +44,6 @@ impl LockResolver {
         else {
             return Ok(status.clone());
         };
-        if caller == LockCaller::RollBackOpen
-            && boxed(self.misses_safe_window(call, primary)).await?
-        {
-            return boxed(self.status_of(call, lock, caller, true)).await;
-        }
         // The timeout grows: a fallback to two-phase commit is not cached, so a slow check could
         // always time out.
         let mut timeout = Duration::from_millis(SHARED_MS);
@@ -115,6 +111,9 @@ impl LockResolver {
         primary: &TxnLock,
     ) -> Result<Option<LockHolderStatus>> {
         let mut call = Call::new(io, &self.cluster.call_options, budget::ASYNC_RESOLVE_MS);
+        if may_ignore_rollbacks(primary) {
+            self.raise_max_ts(&mut call, primary).await?;
+        }
         let Some((mut ending, keys)) = self.check_secondaries(&mut call, primary).await? else {
             return Ok(None);
         };
@@ -125,6 +124,10 @@ impl LockResolver {
                 self.primary_record(&mut call, &primary.key, primary.txn, primary.is_txn_file);
             match record.await? {
                 PrimaryRecord::Committed(commit_ts) => ending = TxnOutcome::Committed(commit_ts),
+                // The prewrite of the missing lock may still fall back.
+                PrimaryRecord::NotCommitted if may_ignore_rollbacks(primary) => {
+                    ending = self.end_as_two_phase(&mut call, primary).await?;
+                }
                 PrimaryRecord::NotCommitted => {}
                 PrimaryRecord::Missing => return Ok(Some(LockHolderStatus::Unknown)),
             }

@@ -1,25 +1,55 @@
-//! Keeps late prewrites from completing an async commit that is ended before its locks expire.
+//! Keeps late prewrites from completing an async commit that another client ends.
 //!
 //! A rollback record stops a prewrite, with one exception: TiKV does not look for it on a key that
 //! a pessimistic transaction writes without a lock. Such a prewrite can't be refused. But once the
 //! store's `max_ts` has passed the commit's `max_commit_ts`, it falls back to two-phase commit, and
-//! the primary decides.
+//! the primary decides. So ending such a commit takes these steps, in this order:
+//!
+//! 1. PD's time passes `max_commit_ts`. That is the case if the lock has expired.
+//! 2. The resolver raises `max_ts`, which can lag by many seconds on a store without reads.
+//! 3. It checks the secondaries.
+//! 4. If one is missing, it rolls back the primary, which the owner may still commit first.
 
 use std::time::Duration;
 
 use tikv_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse};
 
-use super::LockResolver;
+use super::{LockResolver, Statuses};
 use crate::base::{BackoffKind, Key, Mutex, Result, Timestamp, Why};
 use crate::call::Call;
 use crate::dispatch::to_bytes;
 use crate::txn::key_error::check_key_error;
-use crate::txn::lock::verdict::TxnOutcome;
+use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::{TxnLock, locked};
 
 impl LockResolver {
-    /// Waits until PD has passed `max_commit_ts`, and raises `max_ts` for all secondaries.
-    pub(super) async fn end_safe_window(
+    /// Waits once for the safe windows of all these transactions, before a forced rollback. A lock
+    /// does not show the length of its window, which is taken to be this client's.
+    pub(super) async fn wait_for_open_commits(
+        &self,
+        call: &mut Call<'_>,
+        statuses: &Statuses,
+    ) -> Result<()> {
+        let primaries = statuses
+            .values()
+            .filter_map(|checked| match &checked.status {
+                LockHolderStatus::Alive { primary, .. } => primary.as_deref(),
+                _ => None,
+            });
+        let last = primaries
+            .filter(|it| may_ignore_rollbacks(it))
+            .max_by_key(|it| expiry_ms(it));
+        let Some(last) = last else {
+            return Ok(());
+        };
+        let now_ms = self.cluster.oracle.timestamp(call).await?.physical_ms();
+        let window_ms = call.config().txn.safe_window.as_millis() as u64;
+        let end = Timestamp::new(now_ms.saturating_add(window_ms), 0);
+        self.wait_for_safe_window(call, last, end).await
+    }
+
+    /// Waits until PD has passed `max_commit_ts`.
+    pub(super) async fn wait_for_safe_window(
         &self,
         call: &mut Call<'_>,
         primary: &TxnLock,
@@ -43,21 +73,18 @@ impl LockResolver {
             }
             now = self.cluster.oracle.timestamp(call).await?;
         }
-        self.raise_max_ts(call, primary.secondaries.clone(), now)
-            .await
+        Ok(())
     }
 
-    /// Reads keys on their leaders. A later leader takes its `max_ts` from PD.
-    async fn raise_max_ts(
-        &self,
-        call: &mut Call<'_>,
-        mut keys: Vec<Key>,
-        to: Timestamp,
-    ) -> Result<()> {
+    /// Reads the secondaries on their leaders, at a new timestamp. A later leader takes its
+    /// `max_ts` from PD.
+    pub(super) async fn raise_max_ts(&self, call: &mut Call<'_>, primary: &TxnLock) -> Result<()> {
+        let now = self.cluster.oracle.timestamp(call).await?;
+        let mut keys = primary.secondaries.clone();
         keys.sort();
         let request = |keys: Vec<&Key>| BatchGetRequest {
             keys: to_bytes(keys),
-            version: to.as_u64(),
+            version: now.as_u64(),
             ..Default::default()
         };
         loop {
@@ -77,29 +104,11 @@ impl LockResolver {
             }
         }
     }
+}
 
-    /// Whether a forced rollback has to decide an async commit by its primary, since that is
-    /// pessimistic, unexpired, and not committed at the end of its safe window.
-    ///
-    /// The lock shows neither unlocked keys nor the window, which is taken to be this client's.
-    pub(super) async fn misses_safe_window(
-        &self,
-        call: &mut Call<'_>,
-        primary: &TxnLock,
-    ) -> Result<bool> {
-        if primary.for_update_ts.is_none() || primary.secondaries.is_empty() {
-            return Ok(false);
-        }
-        let now_ms = self.cluster.oracle.timestamp(call).await?.physical_ms();
-        if now_ms > expiry_ms(primary) {
-            return Ok(false);
-        }
-        let window_ms = call.config().txn.safe_window.as_millis() as u64;
-        let end = Timestamp::new(now_ms.saturating_add(window_ms), 0);
-        self.end_safe_window(call, primary, end).await?;
-        let checked = self.check_secondaries(call, primary).await?;
-        Ok(!matches!(checked, Some((TxnOutcome::Committed(_), _))))
-    }
+/// Whether an async commit may have keys that were not locked. Its primary lock does not show them.
+pub(super) fn may_ignore_rollbacks(primary: &TxnLock) -> bool {
+    primary.for_update_ts.is_some() && !primary.secondaries.is_empty()
 }
 
 fn expiry_ms(lock: &TxnLock) -> u64 {

@@ -329,6 +329,9 @@ impl LockResolver {
         let mut resolved = Resolved::default();
         let mut cleanups = Cleanups::default();
         let statuses = self.check_primaries(call, caller, &locks).await?;
+        if caller == LockCaller::RollBackOpen {
+            boxed(self.wait_for_open_commits(call, &statuses)).await?;
+        }
         for lock in locks {
             let Some(checked) = statuses.get(&status_query(&lock)) else {
                 continue;

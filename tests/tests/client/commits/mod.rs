@@ -13,6 +13,7 @@ mod flushes;
 mod isolation;
 mod latches;
 mod late_options;
+mod late_prewrites;
 mod mutations;
 mod options;
 mod pipelined;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join;
 use tikv_core::error::Undetermined;
 use tikv_core::{
     CommitToken, Error, Outcome, Result, Transaction, TransactionClient, TransactionOptions, Update,
@@ -166,75 +165,4 @@ fn a_commit_with_another_primary_than_its_token_is_refused() {
         assert_eq!(sim.cluster().get("b"), None);
         Ok(())
     });
-}
-
-/// The call that ends a commit before its locks expire.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum EarlyEnd {
-    TokenBefore,
-    TokenOfError,
-    RollBackOpen,
-}
-
-/// TiKV prewrites such a key without looking for a rollback record.
-fn check_late_prewrite_of_unlocked_key(end: EarlyEnd) {
-    for delay in [SECOND, SECOND * 9 / 4, SECOND * 4] {
-        calm(&["m"]).run(async |sim| {
-            let (client, other) = (sim.client().await?, sim.client().await?);
-            let timeout = if end == EarlyEnd::TokenOfError {
-                SECOND / 5
-            } else {
-                SECOND * 20
-            };
-            let txn = client.with_timeout(timeout).begin_pessimistic().await?;
-            txn.put("a", "v").await?;
-            txn.buffer().put(b"z", b"v")?;
-            sim.cluster().on_request(move |it| {
-                (it.command == "Prewrite" && it.keys() == [tikv_core::Key::from("z")])
-                    .then_some(Failure::Delay(delay))
-            });
-            let token =
-                (end == EarlyEnd::TokenBefore).then(|| txn.commit_token().unwrap().unwrap());
-            let interrupt = async {
-                sim.sleep(SECOND / 4).await;
-                match (end, token) {
-                    (_, Some(token)) => {
-                        assert_eq!(other.settle(&token).await?, Outcome::NotCommitted)
-                    }
-                    (EarlyEnd::RollBackOpen, _) => {
-                        _ = other.locks().resolve(..).roll_back_open().await?
-                    }
-                    _ => {}
-                }
-                Ok::<_, Error>(())
-            };
-            let (committed, interrupted) = join(txn.commit(), interrupt).await;
-            let is_committed = match interrupted.map(|()| committed)? {
-                Err(Error::Undetermined(it)) => {
-                    let token = it.token().unwrap().to_string().parse()?;
-                    other.settle(&token).await? != Outcome::NotCommitted
-                }
-                committed => committed.is_ok(),
-            };
-            sim.sleep(SECOND * 30).await;
-            let rows = other.snapshot().await?.scan(..).count().await?;
-            assert_eq!(rows, if is_committed { 2 } else { 0 }, "{end:?} {delay:?}");
-            Ok(())
-        });
-    }
-}
-
-#[test]
-fn an_unlocked_key_is_not_committed_after_its_token_is_settled() {
-    check_late_prewrite_of_unlocked_key(EarlyEnd::TokenBefore);
-}
-
-#[test]
-fn an_unlocked_key_is_not_committed_after_its_error_is_settled() {
-    check_late_prewrite_of_unlocked_key(EarlyEnd::TokenOfError);
-}
-
-#[test]
-fn an_unlocked_key_is_not_committed_after_a_forced_rollback() {
-    check_late_prewrite_of_unlocked_key(EarlyEnd::RollBackOpen);
 }

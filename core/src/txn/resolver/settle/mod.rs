@@ -61,8 +61,9 @@ impl LockResolver {
             PrimaryState::AsyncLock(lock) => lock,
         };
         if !token.max_commit_ts.is_zero() {
-            self.end_safe_window(call, &lock, token.max_commit_ts)
+            self.wait_for_safe_window(call, &lock, token.max_commit_ts)
                 .await?;
+            self.raise_max_ts(call, &lock).await?;
         }
         let ending = match self.check_secondaries(call, &lock).await? {
             Some((committed @ TxnOutcome::Committed(_), mut keys)) => {
@@ -83,7 +84,11 @@ impl LockResolver {
     }
 
     /// Decides by its primary a transaction that its prewrites can no longer commit.
-    async fn end_as_two_phase(&self, call: &mut Call<'_>, lock: &TxnLock) -> Result<TxnOutcome> {
+    pub(super) async fn end_as_two_phase(
+        &self,
+        call: &mut Call<'_>,
+        lock: &TxnLock,
+    ) -> Result<TxnOutcome> {
         let request = CheckTxnStatusRequest {
             force_sync_commit: true,
             ..status_request(&lock.key, lock.txn)

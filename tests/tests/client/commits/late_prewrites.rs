@@ -1,0 +1,178 @@
+//! Commits that others end while the prewrite of an unlocked key is in flight. In a pessimistic
+//! transaction, TiKV prewrites such a key without looking for a rollback record.
+//!
+//! That key is `z`. Its leader is on another store than the primary's, with its own `max_ts`.
+
+use std::time::Duration;
+
+use futures_util::future::join;
+use tikv_core::{Error, Key, Outcome, TransactionOptions};
+use tikv_mock::Failure;
+
+use crate::calm;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The call that ends a commit before its locks expire.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum EarlyEnd {
+    TokenBefore,
+    TokenOfError,
+    RollBackOpen,
+}
+
+fn check_late_prewrite_of_unlocked_key(end: EarlyEnd) {
+    for delay in [SECOND, SECOND * 9 / 4, SECOND * 4] {
+        calm(&["m"]).run(async |sim| {
+            sim.cluster().move_leader_of("z");
+            let (client, other) = (sim.client().await?, sim.client().await?);
+            let timeout = if end == EarlyEnd::TokenOfError {
+                SECOND / 5
+            } else {
+                SECOND * 20
+            };
+            let txn = client.with_timeout(timeout).begin_pessimistic().await?;
+            txn.put("a", "v").await?;
+            txn.buffer().put(b"z", b"v")?;
+            sim.cluster().on_request(move |it| {
+                (it.command == "Prewrite" && it.keys() == [Key::from("z")])
+                    .then_some(Failure::Delay(delay))
+            });
+            let token =
+                (end == EarlyEnd::TokenBefore).then(|| txn.commit_token().unwrap().unwrap());
+            let interrupt = async {
+                sim.sleep(SECOND / 4).await;
+                match (end, token) {
+                    (_, Some(token)) => {
+                        assert_eq!(other.settle(&token).await?, Outcome::NotCommitted)
+                    }
+                    (EarlyEnd::RollBackOpen, _) => {
+                        _ = other.locks().resolve(..).roll_back_open().await?
+                    }
+                    _ => {}
+                }
+                Ok::<_, Error>(())
+            };
+            let (committed, interrupted) = join(txn.commit(), interrupt).await;
+            let is_committed = match interrupted.map(|()| committed)? {
+                Err(Error::Undetermined(it)) => {
+                    let token = it.token().unwrap().to_string().parse()?;
+                    other.settle(&token).await? != Outcome::NotCommitted
+                }
+                committed => committed.is_ok(),
+            };
+            sim.sleep(SECOND * 30).await;
+            let rows = other.snapshot().await?.scan(..).count().await?;
+            assert_eq!(rows, if is_committed { 2 } else { 0 }, "{end:?} {delay:?}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn an_unlocked_key_is_not_committed_after_its_token_is_settled() {
+    check_late_prewrite_of_unlocked_key(EarlyEnd::TokenBefore);
+}
+
+#[test]
+fn an_unlocked_key_is_not_committed_after_its_error_is_settled() {
+    check_late_prewrite_of_unlocked_key(EarlyEnd::TokenOfError);
+}
+
+#[test]
+fn an_unlocked_key_is_not_committed_after_a_forced_rollback() {
+    check_late_prewrite_of_unlocked_key(EarlyEnd::RollBackOpen);
+}
+
+/// Resolves the expired primary lock, shortly before or after the last prewrite arrives. With
+/// `falls_back`, that prewrite makes it a two-phase commit, which races with the rollback.
+fn check_expired(is_forced: bool, falls_back: bool) {
+    let mut outcomes = Vec::new();
+    for delay_ms in (4_980..5_300).step_by(20).chain([6_000]) {
+        calm(&["m"]).run(async |sim| {
+            sim.cluster().move_leader_of("z");
+            let (client, other) = (sim.client().await?, sim.client().await?);
+            // Stores raise `max_ts` by themselves every 20 s, which must not happen in the commit.
+            sim.sleep(SECOND * 5).await;
+            let options = TransactionOptions::pessimistic().heartbeats(false);
+            let txn = client.begin_with(options).await?;
+            txn.put("a", "v").await?;
+            txn.buffer().put(b"z", b"v")?;
+            sim.sleep(SECOND * 18).await;
+            sim.cluster().on_request(
+                move |it| match (it.command, it.keys() == [Key::from("z")]) {
+                    ("Prewrite", true) => Some(Failure::Delay(Duration::from_millis(delay_ms))),
+                    ("ResolveLock", false) | ("Commit", true) if falls_back => {
+                        Some(Failure::Delay(SECOND * 3))
+                    }
+                    _ => None,
+                },
+            );
+            let resolve = async {
+                sim.sleep(SECOND * 5).await;
+                let snapshot = other.snapshot().await?;
+                if falls_back {
+                    snapshot.get("y").await?;
+                }
+                match is_forced {
+                    true => _ = other.locks().resolve(.."b").roll_back_open().await?,
+                    false => _ = snapshot.get("a").await?,
+                }
+                sim.sleep(SECOND * 2).await;
+                snapshot.get("z").await
+            };
+            let (committed, resolved) = join(txn.commit(), resolve).await;
+            resolved?;
+            sim.sleep(SECOND * 30).await;
+            let rows = sim
+                .client()
+                .await?
+                .snapshot()
+                .await?
+                .scan(..)
+                .count()
+                .await?;
+            assert_eq!(rows, if committed.is_ok() { 2 } else { 0 }, "{delay_ms} ms");
+            outcomes.push(rows);
+            Ok(())
+        });
+    }
+    assert!(
+        outcomes.contains(&0) && outcomes.contains(&2),
+        "{outcomes:?}"
+    );
+}
+
+#[test]
+fn an_expired_commit_is_not_completed_on_a_store_without_reads() {
+    check_expired(false, false);
+    check_expired(true, false);
+}
+
+#[test]
+fn an_expired_commit_that_falls_back_is_decided_by_its_primary() {
+    check_expired(false, true);
+    check_expired(true, true);
+}
+
+#[test]
+fn a_forced_rollback_waits_one_safe_window_for_many_commits() {
+    calm(&[]).run(async |sim| {
+        let (client, other) = (sim.client().await?, sim.client().await?);
+        sim.cluster()
+            .on_request(|it| (it.command == "Commit").then_some(Failure::Delay(SECOND * 10)));
+        for number in 0..4 {
+            let txn = client
+                .begin_with(TransactionOptions::pessimistic().one_pc(false))
+                .await?;
+            txn.batch_put((0..4).map(|row| (format!("{number}/{row}"), "v")))
+                .await?;
+            txn.commit().await?;
+        }
+        let began = sim.now();
+        assert_eq!(other.locks().resolve(..).roll_back_open().await?, 16);
+        assert!(sim.now() < began + SECOND * 3);
+        assert_eq!(other.snapshot().await?.scan(..).count().await?, 16);
+        Ok(())
+    });
+}
