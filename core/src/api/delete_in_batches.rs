@@ -22,7 +22,8 @@ impl TransactionClient {
     /// memory: up to 1,024 keys of one region. That number may change.
     ///
     /// After each batch, `on_progress` gets the number of rows that are deleted so far, and the
-    /// range that is left. The client's timeout applies to each read and each batch.
+    /// range that is left. That number includes rows that others have deleted since the call began.
+    /// The client's timeout applies to each read and each batch.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

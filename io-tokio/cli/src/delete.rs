@@ -88,7 +88,8 @@ async fn confirm(args: &Args, prefix: &Key) -> Result<(), Failure> {
 }
 
 async fn delete_in_batches(args: &Args, out: Output, prefix: &Key) -> Result<(), Failure> {
-    let client = args.client().await?;
+    // The first read of a repeated command steps over all rows that are already deleted.
+    let client = args.client().await?.with_timeout(args.copy_timeout());
     let (stop, mut progress) = (stop_signal(CLOSE_TIME * 2)?, Progress::new());
     let deletion =
         client.delete_range_in_batches(KeyRange::prefix(prefix), |rows, _| progress.set(rows));

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use tikv::{Error, Result, Transaction, TransactionClient, TransactionOptions};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
+/// The length of a lease. It must be longer than two renewals take on a slow cluster.
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 /// The number of the last election.
 pub(crate) const TERM: &str = "election/term";
@@ -39,10 +40,10 @@ impl Lease {
     /// Renews the lease. Returns when it is lost, or has not been renewed for its whole time, as in
     /// an outage. Run it beside the holder's work, right after the election.
     pub(crate) async fn keep(&self) -> Result<()> {
-        let mut renewed = Instant::now();
+        let (mut renewed, mut began) = (Instant::now(), Instant::now());
         loop {
-            sleep(TTL / 4).await;
-            let began = Instant::now();
+            sleep_until(began + TTL / 4).await;
+            began = Instant::now();
             match timeout_at(renewed + TTL, self.transact(extend)).await {
                 Ok(Ok(Some(()))) => renewed = began,
                 Ok(Ok(None)) | Err(_) => return Ok(()),

@@ -86,6 +86,17 @@ fn a_renewed_lease_outlasts_long_work_but_not_an_outage() {
     });
 }
 
+#[test]
+fn a_lease_is_kept_while_renewals_take_almost_half_of_its_time() {
+    Simulation::seed(1).start_without_faults().run(async |sim| {
+        let lease = Lease::acquire(&sim.client().await?).await?.unwrap();
+        sim.cluster()
+            .on_request(|it| (it.command == "Prewrite").then_some(Failure::Delay(TTL * 2 / 5)));
+        assert!(tokio::time::timeout(TTL * 10, lease.keep()).await.is_err());
+        Ok(())
+    });
+}
+
 /// Leads for a while, and then pauses inside a transaction. Returns whether that was committed.
 async fn lead_and_pause(lease: &Lease) -> Result<bool> {
     let write_after = async |time| {

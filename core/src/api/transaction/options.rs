@@ -149,8 +149,8 @@ impl TransactionOptions {
     /// The commit sends nothing if the transaction only reads, and is as usual if it has no scan
     /// and writes or locks each key that it has read. Otherwise it takes four round trips, and
     /// transfers the reads again; `async_commit`, `one_pc` and `causal_consistency` have no effect
-    /// then. Readers of the written keys wait for such a commit, or after a crash until its locks
-    /// expire. The reads are kept in memory, up to
+    /// then. Readers of the written keys wait for such a commit. Its locks expire after a crash,
+    /// and after twice `txn.lock_ttl` without progress. The reads are kept in memory, up to
     /// [`read_set_max_bytes`](crate::config::TxnConfig::read_set_max_bytes).
     ///
     /// **A wide scan of a busy range can starve**: every attempt may find a change. The same holds

@@ -267,7 +267,10 @@ impl Committer {
         let (primary, due) = self.first_heartbeat(&call, ttl_left);
         drop(self.input.heartbeats.lock().take());
         let alive = async {
-            let may_send = || self.lock_waits.lock().allow_heartbeat(io.now());
+            let may_send = || {
+                !self.blocks_readers_without_progress(io)
+                    && self.lock_waits.lock().allow_heartbeat(io.now())
+            };
             keep_alive(&call, &self.input.cluster, primary, due, may_send, drop).await;
             pending().await
         };

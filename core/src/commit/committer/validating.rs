@@ -18,15 +18,27 @@ use crate::call::Call;
 use crate::commit::mode::AllowedModes;
 use crate::commit::validation::{read_changed, waits_for};
 use crate::dispatch::{ScanCursor, concurrency};
+use crate::driver::Io;
 use crate::plant;
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::read_set::{ExpectedRange, ExpectedRow, ValidationPlan};
 use crate::txn::snapshot::{LockedRows, SnapshotReader, ValidationWaits, ValueRequest};
+use crate::txn::unattended::progress_timeout;
 
 /// The most scan requests in flight.
 const SCAN_CONCURRENCY: usize = 128;
 
 impl Committer {
+    /// Whether it should let its locks expire. Otherwise one slow store would make its keys on all
+    /// others unreadable, for as long as it retries.
+    pub(super) fn blocks_readers_without_progress(&self, io: &Io<'_>) -> bool {
+        let Some(progress) = io.task_progress().filter(|_| self.validation.is_some()) else {
+            return false;
+        };
+        let idle = io.now().since(progress.state().advanced_at.max(io.began()));
+        idle >= progress_timeout(&self.input.call_options.config)
+    }
+
     pub(super) async fn validate(self: &Arc<Self>, call: &Call<'_>, at: Timestamp) -> Result<()> {
         plant!(boxed(planted::validate(self, call, at)).await);
         // A new reader: a transaction that the old one has pushed may have committed below `at`.

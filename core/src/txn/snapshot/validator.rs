@@ -1,5 +1,6 @@
 //! The reader with which a serializable commit validates its reads, and its waits for locks.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,9 @@ use crate::base::{BackoffKind, Instant, Result, Timestamp};
 use crate::call::Call;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{TxnLock, locked};
+
+/// Lock holders are checked in groups, each this many times as large as the one before.
+const GROUP_GROWTH: usize = 8;
 
 /// The lock waits of a commit that reads while it holds locks, and so may not wait for all others.
 pub(crate) trait ValidationWaits: Send + Sync {
@@ -39,7 +43,7 @@ impl SnapshotReader {
         validator: &dyn ValidationWaits,
         call: &mut Call<'_>,
         met: &mut EncounteredLocks,
-        locks: Vec<TxnLock>,
+        mut locks: Vec<TxnLock>,
     ) -> Result<()> {
         locks
             .iter()
@@ -48,26 +52,31 @@ impl SnapshotReader {
             ts: self.version,
             lite: false,
         };
-        let resolved = self
-            .shared
-            .resolver
-            .resolve(call, caller, locks.clone())
-            .await?;
-        for lock in locks
-            .iter()
-            .filter(|lock| resolved.live.contains(&lock.txn))
-        {
-            validator.before_wait(call, lock, *met.blocked_since.get_or_insert(call.now()))?;
+        // One live lock decides, and most likely that of the youngest transaction. If each of many
+        // concurrent commits checked all the others, their requests would be quadratic.
+        locks.sort_by_key(|lock| Reverse(lock.txn));
+        let (mut rest, mut group_len) = (&locks[..], 1);
+        let (mut can_bypass_more, mut wait_ms) = (false, None);
+        while !rest.is_empty() && wait_ms.is_none() {
+            let transactions = rest.chunk_by(|one, other| one.txn == other.txn);
+            let group;
+            (group, rest) = rest.split_at(transactions.take(group_len).map(<[_]>::len).sum());
+            group_len *= GROUP_GROWTH;
+            let resolver = &self.shared.resolver;
+            let resolved = resolver.resolve(call, caller, group.to_vec()).await?;
+            for lock in group.iter().filter(|it| resolved.live.contains(&it.txn)) {
+                validator.before_wait(call, lock, *met.blocked_since.get_or_insert(call.now()))?;
+            }
+            wait_ms = resolved.wait_ms;
+            can_bypass_more |= self.record(met, resolved);
+        }
+        if can_bypass_more && wait_ms.is_none() {
+            return Ok(());
         }
         let kind = BackoffKind::TxnLockFast;
         let limit = call.options().commit_lock_timeout.unwrap_or(Duration::MAX);
         let left = limit.saturating_sub(call.backed_off(kind));
-        let cap = resolved
-            .wait_ms
-            .map(|ms| Duration::from_millis(ms).min(left));
-        match self.record(met, resolved) && cap.is_none() {
-            true => Ok(()),
-            false => call.back_off_at_most(cap, kind, locked(&locks)).await,
-        }
+        let cap = wait_ms.map(|ms| Duration::from_millis(ms).min(left));
+        call.back_off_at_most(cap, kind, locked(&locks)).await
     }
 }

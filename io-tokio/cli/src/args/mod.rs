@@ -57,7 +57,7 @@ pub(crate) struct Args {
     address_map: Vec<(String, String)>,
     /// How long connecting may take, and each call with its retries.
     ///
-    /// It limits neither the writes of `mirror`, nor `watch` after its start. Without this option, `export` and `import` wait 10m for each call once they have started.
+    /// It limits neither the writes of `mirror`, nor `watch` after its start. Without this option, `export`, `import` and `delete --prefix` wait 10m for each call once they have started.
     #[arg(long, default_value = "30s", value_parser = duration, global = true)]
     pub(crate) timeout: Duration,
     #[arg(skip)]
@@ -587,7 +587,8 @@ impl Args {
         (self.timeout / 2).clamp(Duration::from_millis(1), Duration::from_secs(2))
     }
 
-    /// The timeout of each call of an export or import that has started. The default outlasts the restart of a store, since a pipe can't be resumed.
+    /// The timeout of each call of an export, an import or a deletion in batches that has started.
+    /// The default outlasts the restart of a store, since a pipe can't be resumed.
     pub(crate) fn copy_timeout(&self) -> Duration {
         match self.has_default_timeout {
             true => Duration::from_secs(600),

@@ -154,6 +154,53 @@ fn a_reader_waits_for_a_slow_validation_and_does_not_abort_it() {
 }
 
 #[test]
+fn a_commit_without_progress_does_not_block_readers_for_long() {
+    for (command, key) in [("BatchGet", "a"), ("Prewrite", "z")] {
+        calm(&["m"]).run(async |sim| {
+            let (client, other) = (sim.client().await?, sim.client().await?);
+            let txn = copying(&client, "a", "b").await?;
+            txn.put("z", "v").await?;
+            sim.cluster().on_request(move |it| {
+                let is_slow = it.command == command && it.keys() == [tikv_core::Key::from(key)];
+                is_slow.then_some(Failure::Delay(SECOND * 100))
+            });
+            let read = async {
+                sim.sleep(SECOND).await;
+                let snapshot = other.with_timeout(SECOND * 40).snapshot().await?;
+                let exists = snapshot.key_exists("b").await;
+                sim.cluster().on_request(|_| None);
+                exists
+            };
+            let (committed, exists) = join(txn.commit(), read).await;
+            assert_eq!(exists, Ok(false));
+            assert!(committed.unwrap_err().is_retryable());
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn concurrent_validations_send_a_linear_number_of_requests() {
+    calm(&[]).run(async |sim| {
+        let (client, mut commits) = (sim.client().await?, Vec::new());
+        for number in 0..100 {
+            let txn = client
+                .begin_with(TransactionOptions::serializable())
+                .await?;
+            txn.scan(..).count().await?;
+            txn.put(number.to_string(), "v").await?;
+            commits.push(txn.commit());
+        }
+        let before = sim.cluster().requests();
+        let results = futures_util::future::join_all(commits).await;
+        assert_eq!(results.into_iter().filter_map(changed_key).count(), 99);
+        let requests = sim.cluster().requests() - before;
+        assert!(requests <= 100 * 8, "{requests}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_wait_for_an_older_writer_ends_with_its_lock_or_with_a_limit() {
     let options = TransactionOptions::serializable;
     for (options, timeout, expected) in [
