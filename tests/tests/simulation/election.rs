@@ -20,7 +20,12 @@ fn key_of(term: u64) -> Key {
 fn assert_within_terms(sim: &Sim) {
     let truth = sim.ground_truth();
     for (key, versions) in truth.keys().filter(|it| it.0.starts_with(b"work/")) {
-        for version in versions {
+        // The simulator's competing transactions lock a key, or write its value again.
+        let value = |at| truth.value(key, at);
+        for version in versions
+            .iter()
+            .filter(|it| value(it.commit_ts) != value((it.commit_ts.as_u64() - 1).into()))
+        {
             let term = truth.value(&TERM.into(), version.commit_ts);
             let term = number(term.map(|it| &it[..])).unwrap();
             assert_eq!(key_of(term), *key, "{version:?}");
@@ -102,7 +107,8 @@ async fn lead_and_pause(lease: &Lease) -> Result<bool> {
     let write_after = async |time| {
         let write = async |txn: Transaction| {
             sleep(time).await;
-            txn.put(key_of(lease.term), "v").await
+            txn.put(key_of(lease.term), txn.read_timestamp().to_string())
+                .await
         };
         Result::<bool>::Ok(lease.transact(write).await?.is_some())
     };

@@ -102,10 +102,16 @@ impl Committer {
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let mut cursor = ScanCursor::new(expected.range.clone(), false, expected.keys_only);
+            let mut pages = 0;
             while !cursor.done {
                 let (before, call) = (cursor.clone(), &mut call.step(budget::READ_MS));
                 let page = reader
-                    .scan_page(call, &mut cursor, expected.row_limit(), LockedRows::Wait)
+                    .scan_page(
+                        call,
+                        &mut cursor,
+                        expected.row_limit(pages),
+                        LockedRows::Wait,
+                    )
                     .await?;
                 let is_locked = |key: &[u8]| self.input.mutations.locks(key);
                 if let Some(key) =
@@ -113,6 +119,7 @@ impl Committer {
                 {
                     return Err(read_changed(&self.input, key, Timestamp::ZERO));
                 }
+                pages += 1;
                 call.io().advance();
             }
             Ok(())

@@ -42,8 +42,12 @@ pub(crate) struct ExpectedRange {
 
 impl ExpectedRange {
     /// The row limit with which one response shows that there is no further row.
-    pub(crate) fn row_limit(&self) -> u32 {
-        self.rows.len().min(PART_ROWS_MAX) as u32 + 1
+    ///
+    /// The locks of other transactions count as rows, too. So the limit grows with the number of
+    /// `earlier` pages: otherwise a validation would wait for these locks one by one.
+    pub(crate) fn row_limit(&self, earlier: u32) -> u32 {
+        let limit = (self.rows.len() + 1).saturating_mul(16_usize.saturating_pow(earlier));
+        limit.min(PART_ROWS_MAX + 1) as u32
     }
 
     /// A key that was added, changed or deleted, given the `page` with all rows of `covered`.

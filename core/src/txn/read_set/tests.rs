@@ -106,7 +106,7 @@ fn parts_are_bounded_in_rows_and_in_bytes() {
         }
         let parts = plan(reads).unwrap().ranges;
         assert_eq!(
-            Vec::from_iter(parts.iter().map(ExpectedRange::row_limit)),
+            Vec::from_iter(parts.iter().map(|part| part.row_limit(0))),
             limits
         );
         assert_eq!(parts[0].range.end(), Some(parts[1].range.start()));

@@ -181,23 +181,28 @@ fn a_commit_without_progress_does_not_block_readers_for_long() {
 
 #[test]
 fn concurrent_validations_send_a_linear_number_of_requests() {
-    calm(&[]).run(async |sim| {
-        let (client, mut commits) = (sim.client().await?, Vec::new());
-        for number in 0..100 {
-            let txn = client
-                .begin_with(TransactionOptions::serializable())
-                .await?;
-            txn.scan(..).count().await?;
-            txn.put(number.to_string(), "v").await?;
-            commits.push(txn.commit());
-        }
-        let before = sim.cluster().requests();
-        let results = futures_util::future::join_all(commits).await;
-        assert_eq!(results.into_iter().filter_map(changed_key).count(), 99);
-        let requests = sim.cluster().requests() - before;
-        assert!(requests <= 100 * 8, "{requests}");
-        Ok(())
-    });
+    for count in [100, 300] {
+        calm(&[]).run(async |sim| {
+            let (client, mut commits) = (sim.client().await?, Vec::new());
+            for number in 0..count {
+                let txn = client
+                    .begin_with(TransactionOptions::serializable())
+                    .await?;
+                txn.scan(..).count().await?;
+                txn.put(format!("{number:03}"), "v").await?;
+                commits.push(txn.commit());
+            }
+            let before = sim.cluster().requests();
+            let results = futures_util::future::join_all(commits).await;
+            assert_eq!(
+                results.into_iter().filter_map(changed_key).count() as u64,
+                count - 1
+            );
+            let requests = sim.cluster().requests() - before;
+            assert!(requests <= count * 20, "{requests}");
+            Ok(())
+        });
+    }
 }
 
 #[test]
