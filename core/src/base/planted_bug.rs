@@ -245,7 +245,7 @@ planted_bugs! {
     /// Validates the rows that a scan has returned, but not the gaps between them.
     RereadOnlyRows = "reread-only-rows",
     /// Does not validate the keys that a read has found absent.
-    ForgetAbsentKeys = "forget-absent-keys",
+    OmitAbsentKeys = "omit-absent-keys",
     /// Does not validate the last row of a scan with a limit.
     IntervalOmitsLastRow = "interval-omits-last-row",
     /// Validates and commits at a timestamp from before the prewrites.
@@ -265,7 +265,7 @@ planted_bugs! {
     /// Waits for the locks of younger transactions during a validation, instead of older ones.
     WaitForYounger = "wait-for-younger",
     /// Clears the read set at a rollback to a savepoint.
-    UndoForgetsReads = "undo-forgets-reads",
+    UndoClearsReads = "undo-clears-reads",
     /// Takes a row that an undone write had hidden from a scan for a new one.
     CompareHiddenRows = "compare-hidden-rows",
     /// Validates rows that a scan has fetched but not returned.

@@ -7,7 +7,7 @@ use crate::txn::read_set::ReadRecorder;
 
 /// Clears the read set. The rollback itself continues.
 pub(super) fn rollback_to(txn: &Transaction) -> Option<Result<()>> {
-    if planted(Bug::UndoForgetsReads) {
+    if planted(Bug::UndoClearsReads) {
         *txn.inner.read_set.as_ref()?.lock() = ReadRecorder::new(usize::MAX);
     }
     None

@@ -44,7 +44,7 @@ pub(crate) enum Observed {
 impl Observed {
     /// The result of a point read.
     pub(crate) fn of_read(found: Option<&ReadValue>, wanted: ValueRequest) -> Self {
-        plant!(ForgetAbsentKeys => found.map_or(Observed::Hidden, |it| Self::of_value(&it.value)));
+        plant!(OmitAbsentKeys => found.map_or(Observed::Hidden, |it| Self::of_value(&it.value)));
         match (found, wanted) {
             (None, _) => Observed::Absent,
             (Some(it), ValueRequest::Value) => Self::of_value(&it.value),
