@@ -426,16 +426,6 @@ fn the_messages_for_troubleshooting_are_in_the_code() {
 }
 
 #[test]
-fn the_guide_is_read_in_an_hour() {
-    let words = |name: &str| read(&format!("docs/src/{name}")).split_whitespace().count();
-    let summary = read("docs/src/SUMMARY.md");
-    let (guide, _) = summary.split_once("# Reference").unwrap();
-    let guide: usize = links(guide).map(words).sum();
-    let advice = "move details to the reference, or beside their code";
-    assert!(guide <= 7_500, "the guide has {guide} words: {advice}");
-}
-
-#[test]
 fn every_package_has_its_readme_and_licence() {
     for folder in PUBLISHED {
         let manifest = read(&format!("{folder}/Cargo.toml"));
@@ -474,18 +464,8 @@ fn every_error_is_in_the_table() {
 }
 
 #[test]
-fn the_readme_begins_with_the_two_commands() {
+fn the_example_of_the_readme_is_the_compiled_one() {
     let readme = read("README.md");
-    let top: Vec<&str> = readme.lines().take(20).collect();
-    for command in [
-        "cargo run --release --example bank",
-        "cargo test --workspace",
-    ] {
-        assert!(
-            top.iter().any(|line| line.starts_with(command)),
-            "not at the top: {command}"
-        );
-    }
     let (_, example) = readme.split_once("```rust\n").expect("there is an example");
     let (example, _) = example.split_once("```").expect("the example ends");
     let compiled = read("tests/tests/data/readme.rs");

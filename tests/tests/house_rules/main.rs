@@ -2,8 +2,8 @@
 
 mod imports;
 mod layout;
+mod leftovers;
 mod source;
-mod words;
 
 use std::fs;
 use std::process::Command;
