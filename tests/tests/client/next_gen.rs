@@ -11,7 +11,7 @@ use tikv_proto::kvrpcpb::PessimisticLockWakeUpMode;
 use crate::{calm, client_with, leader_of};
 
 #[test]
-fn next_gen_read_features_disabled() {
+fn the_read_options_of_a_snapshot_do_not_leave_the_leader() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |config| config.next_gen = true).await?;
         let (leader, _) = sim.with_cluster(|cluster, _| leader_of(cluster, "a"));

@@ -118,7 +118,7 @@ fn a_group_that_does_not_exist_is_an_error_before_anything_is_sent() {
 }
 
 #[test]
-fn on_send_fail_by_resource_group_throttled() {
+fn a_throttled_commit_sends_nothing_and_names_its_wait() {
     let requests = Requests::default();
     let seen = requests.clone();
     calm(&[]).event_log(requests).run(async move |sim| {

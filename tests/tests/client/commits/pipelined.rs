@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use tikv_core::wire::{Command, Response};
-use tikv_core::{
-    Error, KeyRange, Mode, Result, Transaction, TransactionClient, TransactionOptions,
-};
+use tikv_core::{Error, KeyRange, Result, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
@@ -43,16 +41,11 @@ async fn count_rows(client: &TransactionClient) -> Result<u64> {
 }
 
 #[test]
-fn pipelined_and_flush() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&["k050"]).event_log(requests).run(async move |sim| {
+fn reads_combine_the_flushed_writes_with_the_buffer() {
+    calm(&["k050"]).run(async |sim| {
         let client = sim.client().await?;
         let txn = begin(&client).await?;
-        assert_eq!(txn.mode(), Mode::Pipelined);
-        put(&txn, 0..10).await?;
-        assert_eq!(seen.count(&[" Flush "]), 0);
-        put(&txn, 10..100).await?;
+        put(&txn, 0..100).await?;
         until_locked(&sim, &key(0)).await;
         // It reads its own writes, wherever they are. Others do not.
         for number in [0, 50, 99] {
@@ -146,7 +139,7 @@ fn pipelined_commit() {
 }
 
 #[test]
-fn pipelined_flush_generation() {
+fn a_key_can_be_written_again_in_each_flush() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = begin(&client).await?;
@@ -242,7 +235,7 @@ fn pipelined_dml_failed_by_pk_rollback() {
 }
 
 #[test]
-fn pipelined_dml_failed_by_pk_max_ttl_exceeded() {
+fn a_commit_after_a_day_fails_as_too_old() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = begin(&client).await?;

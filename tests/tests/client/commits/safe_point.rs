@@ -22,7 +22,7 @@ pub(crate) fn collect_garbage(sim: &Sim, safe_point: Timestamp) {
 }
 
 #[test]
-fn safe_point() {
+fn snapshots_below_the_safe_point_cannot_read() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let write = async |value: &'static str| {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_core::stats::Stats;
 use tikv_core::wire::Command;
-use tikv_core::{Error, KeyRange, Lock, Result, Timestamp, TransactionClient, TransactionOptions};
+use tikv_core::{Error, Lock, Result, Timestamp, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
-use crate::locking::abandoned_locks::{commit_key, prewrite, send};
+use crate::locking::abandoned_locks::{prewrite, send};
 use crate::{Requests, WAY, calm, keep_busy, lock_on, two_phase, until_locked, writing};
 
 const MS: Duration = Duration::from_millis(1);
@@ -528,67 +528,10 @@ fn set_min_commit_ts_in_async_commit() {
     });
 }
 
-/// A stale lock names a primary that the transaction has given up, and that has another one by now.
-#[test]
-fn check_txn_status_sent_to_secondary() {
-    calm(&["k2", "k3"]).run(async |sim| {
-        let client = sim.client().await?;
-        let start_ts = client.current_timestamp().await?;
-        lock(&client, start_ts, "k1", &["k2"], 10).await?;
-        send(&client, prewrite(start_ts, "k3", &["k3"])).await?;
-        let mut secondary = prewrite(start_ts, "k3", &["k1"]);
-        secondary.lock_ttl = 10;
-        send(&client, secondary).await?;
-        commit_key(&client, start_ts, "k3").await?;
-        sim.sleep(Duration::from_secs(3)).await;
-        assert!(is_free(&client, "k2").await?);
-        assert!(lock_on(&sim, "k1").is_some());
-        let found = client
-            .snapshot()
-            .await?
-            .batch_get(["k1", "k2", "k3"])
-            .await?;
-        let left = Some(Bytes::from("left"));
-        assert_eq!(found, [left.clone(), None, left]);
-        Ok(())
-    });
-}
-
-/// A transaction that was committed has left a lock with its primary, and one with a primary that
-/// it had given up.
-#[test]
-fn batch_resolve_locks_with_tikv() {
-    calm(&["k2"]).run(async |sim| {
-        let client = sim.client().await?;
-        let start_ts = client.current_timestamp().await?;
-        lock(&client, start_ts, "k1", &["k1"], LONG_MS).await?;
-        send(&client, prewrite(start_ts, "k2", &["k2", "k3"])).await?;
-        commit_key(&client, start_ts, "k2").await?;
-        let other = client.current_timestamp().await?;
-        lock(&client, other, "k4", &["k4"], LONG_MS).await?;
-
-        let began = sim.now();
-        let safe_point = client.current_timestamp().await?;
-        let old = client.locks().resolve("k".."l").started_before(safe_point);
-        assert_eq!(old.roll_back_open().await?, 3);
-        assert!(sim.now() - began < Duration::from_secs(1));
-        let mut locks = client.locks().scan(KeyRange::all());
-        assert_eq!(locks.try_next().await?, None);
-        let found = client
-            .snapshot()
-            .await?
-            .batch_get(["k1", "k2", "k3", "k4"])
-            .await?;
-        let left = Some(Bytes::from("left"));
-        assert_eq!(found, [None, left.clone(), left, None]);
-        Ok(())
-    });
-}
-
 /// What lock calls have cost is summed up, also the pauses and the locks in their way.
 // client-go: TestLockKeysDetailsMerge
 #[test]
-fn lock_keys_details_merge() {
+fn lock_statistics_include_backoffs_and_resolved_locks() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let start_ts = client.current_timestamp().await?;

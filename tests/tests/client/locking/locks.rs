@@ -140,7 +140,7 @@ fn locks_can_be_listed_while_others_commit() {
 }
 
 #[test]
-fn batch_resolve_locks() {
+fn an_open_transaction_is_rolled_back_only_on_request() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let prewrite = kvrpcpb::PrewriteRequest {

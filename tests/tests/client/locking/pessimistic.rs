@@ -207,7 +207,7 @@ fn a_savepoint_undoes_writes_and_keeps_locks() {
 
 /// The locks live for 20 s, counted from the start of the transaction.
 #[test]
-fn pessimistic_ttl() {
+fn heartbeats_keep_the_locks_alive_until_the_commit() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;

@@ -316,10 +316,12 @@ fn batch_resolve_locks_with_tikv() {
         }
         assert_eq!(left.try_next().await?, None);
 
+        let began = sim.now();
         let safe_point = client.current_timestamp().await?;
         let old = client.locks().resolve("k".."l").started_before(safe_point);
         assert_eq!(old.roll_back_open().await?, 3);
-        assert_eq!(client.locks().scan("k".."l").try_next().await?, None);
+        assert!(sim.now() - began < SECOND, "it waits for no lock to expire");
+        assert_eq!(client.locks().scan(KeyRange::all()).try_next().await?, None);
         let snapshot = client.snapshot().await?;
         let found = snapshot.batch_get(["k1", "k2", "k3", "k4"]).await?;
         assert_eq!(found, [None, Some("v2".into()), Some("v3".into()), None]);

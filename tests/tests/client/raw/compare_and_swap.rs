@@ -10,7 +10,7 @@ use tikv_mock::sim::{Sim, Simulation};
 use tikv_mock::{Cluster, Failure};
 
 #[test]
-fn test_compare_and_swap() -> Result<()> {
+fn compare_and_swap() -> Result<()> {
     let cluster = Cluster::builder().split_raw_at(["b"]).start();
     pollster::block_on(async {
         let plain = cluster.raw_client().await?;

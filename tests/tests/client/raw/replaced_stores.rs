@@ -1,7 +1,7 @@
 //! Stores that change their addresses, and others that take these over, under a client that knows
 //! the old ones. (client-go: `rawkv_test.go`)
 
-use tikv_core::{ColumnFamily, KeyRange, RawClient, Result, Swap};
+use tikv_core::{ColumnFamily, KeyRange, RawClient, Result};
 use tikv_mock::cluster::ClusterState;
 use tikv_mock::cluster::region::{RegionId, StoreId};
 use tikv_mock::sim::Sim;
@@ -225,22 +225,6 @@ fn delete_range_empty_keys_multi_region() {
         assert_eq!(rows(&raw).await?, pairs(ROWS));
         raw.delete_range(KeyRange::all()).await?;
         assert_eq!(rows(&raw).await?, []);
-        Ok(())
-    });
-}
-
-#[test]
-fn compare_and_swap() {
-    calm_raw(&[]).run(async |sim| {
-        let raw = with_rows(&sim).await?.with_atomic();
-        for (from, swapped) in [("TiDB", false), ("TiKV", true)] {
-            let swap: Swap = raw.compare_and_swap("kv", Some(from), "new").await?;
-            assert_eq!(
-                (swap.swapped, swap.previous),
-                (swapped, Some("TiKV".into()))
-            );
-        }
-        assert_eq!(get(&raw, "kv").await?.as_deref(), Some("new"));
         Ok(())
     });
 }

@@ -20,7 +20,7 @@ async fn client(sim: &Sim, change: impl FnOnce(&mut ProtocolConfig)) -> Result<T
 }
 
 #[test]
-fn forwarding() {
+fn a_leader_behind_a_partition_is_reached_through_another_store() {
     calm(&[]).run(async |sim| {
         let direct = client(&sim, |_| {}).await?;
         let forwarding = client(&sim, |config| config.forwarding = true).await?;

@@ -212,7 +212,7 @@ fn a_busy_replica_is_passed_over_and_the_leader_answers_if_all_are_busy() {
 }
 
 #[test]
-fn ti_kv_client_read_timeout() {
+fn a_read_that_times_out_tries_each_replica() {
     let seen = Requests::default();
     zones(&seen.clone()).run(async move |sim| {
         let client = sim.client().await?;
@@ -264,7 +264,7 @@ fn locks_that_a_replica_read_meets_are_resolved_at_the_leader() {
 }
 
 #[test]
-fn replica_read_adjuster() {
+fn the_number_of_keys_can_choose_the_replica() {
     let seen = Requests::default();
     zones(&seen.clone()).run(async move |sim| {
         let client = sim.client().await?;

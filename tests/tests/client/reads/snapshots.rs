@@ -131,7 +131,7 @@ fn skip_large_txn_lock() {
 
 /// A lock that an earlier snapshot could ignore is not ignored by a later one.
 #[test]
-fn reset_snapshot_ts() {
+fn each_snapshot_has_its_own_bypassed_locks() {
     calm(&["b"]).run(async |sim| {
         let client = sim.client().await?;
         keep_busy(&sim, "a", "Commit", 1);

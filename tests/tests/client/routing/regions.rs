@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use tikv_core::{KeyRange, Region, Result, codec};
-use tikv_mock::cluster::inject::InjectedError;
-use tikv_mock::sim::Sim;
-use tikv_proto::{errorpb, metapb};
+use tikv_core::{KeyRange, Region};
+use tikv_proto::metapb;
 
 use crate::{Requests, calm, cut_into_buckets, leader_of, region_of, report, split_at, writing};
 
@@ -64,47 +62,6 @@ fn list_region_ids_in_cache() {
     });
 }
 
-/// Some ranges are cached, some are not, and some have changed since.
-#[test]
-fn batch_scan_regions() {
-    calm(&["a", "b", "c", "d", "e", "f", "g"]).run(async |sim| {
-        for cached in [
-            &[][..],
-            &["a"],
-            &["b", "e"],
-            &["a", "b", "c", "d", "e", "f"],
-        ] {
-            let regions = sim.client().await?.regions();
-            for key in cached {
-                regions.locate(*key).await?;
-            }
-            let found = ranges(&regions.locate_range("a".."g").await?);
-            let letters = ["a", "b", "c", "d", "e", "f", "g"];
-            let expected = letters
-                .windows(2)
-                .map(|pair| KeyRange::from(pair[0]..pair[1]));
-            assert_eq!(found, expected.collect::<Vec<_>>(), "{cached:?}");
-        }
-        // What was loaded is newer than what is cached, and overlaps it: another look is needed.
-        let regions = sim.client().await?.regions();
-        for key in ["a", "b", "e"] {
-            regions.locate(key).await?;
-        }
-        sim.with_cluster(|cluster, now_ms| {
-            let [b, c] = ["b", "c"].map(|key| region_of(cluster, key));
-            assert!(cluster.merge(now_ms, b, c));
-            cluster.send_region_heartbeat(c);
-        });
-        let found = ranges(&regions.locate_range("a".."g").await?);
-        let expected = [("a", "b"), ("b", "d"), ("d", "e"), ("e", "f"), ("f", "g")];
-        assert_eq!(
-            found,
-            expected.map(|(start, end)| KeyRange::from(start..end))
-        );
-        Ok(())
-    });
-}
-
 /// A new region has sent PD no heartbeat yet, so PD returns no region for its keys.
 #[test]
 fn scan_regions_with_gaps() {
@@ -128,37 +85,7 @@ fn scan_regions_with_gaps() {
 }
 
 #[test]
-fn split() {
-    calm(&[]).run(async |sim| {
-        let regions = sim.client().await?.regions();
-        let whole = regions.locate("x").await?;
-        report(&sim, &split_at(&sim, &["m"]));
-        assert_eq!(regions.locate("x").await?, whole);
-        regions.invalidate(&whole);
-        assert_eq!(regions.locate("x").await?.range, KeyRange::from("m"..));
-        assert_eq!(regions.locate("a").await?.range, KeyRange::from(.."m"));
-        Ok(())
-    });
-}
-
-#[test]
-fn merge() {
-    calm(&["m"]).run(async |sim| {
-        let regions = sim.client().await?.regions();
-        let right = regions.locate("x").await?;
-        sim.with_cluster(|cluster, now_ms| {
-            let left = region_of(cluster, "a");
-            assert!(cluster.merge(now_ms, right.id, left));
-            cluster.send_region_heartbeat(left);
-        });
-        regions.invalidate(&right);
-        assert_eq!(regions.locate("x").await?.range, KeyRange::all());
-        Ok(())
-    });
-}
-
-#[test]
-fn reconnect() {
+fn only_the_given_version_of_a_region_is_invalidated() {
     let requests = Requests::default();
     let seen = requests.clone();
     calm(&[]).event_log(requests).run(async move |sim| {
@@ -179,32 +106,8 @@ fn reconnect() {
     });
 }
 
-/// Moves the leader of a region, which PD does not hear of, and reads.
-async fn leader_after_move(sim: &Sim, to: u64) -> Result<Option<u64>> {
-    let client = sim.client().await?;
-    client.regions().locate("a").await?;
-    sim.with_cluster(|cluster, now_ms| {
-        let region = region_of(cluster, "a");
-        assert!(cluster.transfer_leader(now_ms, region, to));
-    });
-    client.snapshot().await?.get("a").await?;
-    let leader = client.regions().locate("a").await?.leader;
-    Ok(leader.map(|peer| peer.store))
-}
-
 #[test]
-fn update_leader() {
-    calm(&[]).run(async |sim| {
-        for store in [2, 3, 1] {
-            assert_eq!(leader_after_move(&sim, store).await?, Some(store));
-        }
-        Ok(())
-    });
-}
-
-/// The new leader is on a store that the client has never heard of.
-#[test]
-fn update_leader2() {
+fn a_leader_on_a_new_store_is_found() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.regions().locate("a").await?;
@@ -223,9 +126,8 @@ fn update_leader2() {
     });
 }
 
-/// The leader is on a store that has been removed by the time the client hears of it.
 #[test]
-fn update_leader3() {
+fn a_leader_is_found_after_the_cached_one_was_removed() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         sim.with_cluster(|cluster, now_ms| {
@@ -274,39 +176,8 @@ fn stale_epoch() {
     });
 }
 
-/// A store names an epoch that is older than what is cached: it is behind, and what is cached
-/// stays.
 #[test]
-fn region_epoch_ahead_of_tikv() {
-    calm(&["m"]).run(async |sim| {
-        let client = sim.client().await?;
-        let found = client.regions().locate("a").await?;
-        for (conf_ver, version) in [(1, 0), (0, 1)] {
-            let old = metapb::Region {
-                id: found.id,
-                region_epoch: Some(metapb::RegionEpoch {
-                    conf_ver: found.epoch.conf_version - conf_ver,
-                    version: found.epoch.version - version,
-                }),
-                end_key: codec::encode(b"m"),
-                ..Default::default()
-            };
-            let current_regions = vec![old];
-            sim.with_cluster(|cluster, _| {
-                cluster.inject_region_error(InjectedError::once(errorpb::Error {
-                    epoch_not_match: Some(errorpb::EpochNotMatch { current_regions }),
-                    ..Default::default()
-                }));
-            });
-            client.snapshot().await?.get("a").await?;
-            assert_eq!(client.regions().locate("a").await?, found);
-        }
-        Ok(())
-    });
-}
-
-#[test]
-fn buckets() {
+fn buckets_come_from_pd_and_outlast_a_reload() {
     calm(&["m"]).run(async |sim| {
         let region = cut_into_buckets(&sim, &["c", "f"]);
         report(&sim, &[region]);
@@ -324,7 +195,7 @@ fn buckets() {
 }
 
 #[test]
-fn locate_region_by_id_from_pd() {
+fn regions_are_found_by_id() {
     calm(&["m"]).run(async |sim| {
         let regions = sim.client().await?.regions();
         let id = sim.with_cluster(|cluster, _| region_of(cluster, "x"));

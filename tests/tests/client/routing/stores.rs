@@ -134,9 +134,8 @@ async fn store(client: &TransactionClient, id: u64) -> tikv_core::Result<Store> 
         .expect("it is listed"))
 }
 
-/// A store that does not answer comes back with another address and other labels.
 #[test]
-fn health_check_with_address_change() {
+fn a_store_comes_back_with_another_address_and_labels() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.snapshot().await?.get("a").await?;

@@ -28,6 +28,7 @@ fn split() {
     assert_eq!(whole.id(), 1);
     world.assert_roles("x", 1, &[2]);
     world.servers().split("m");
+    assert!(Arc::ptr_eq(&world.locate("x"), &whole));
     world.invalidate(&whole);
     assert!(world.cached().is_empty());
     assert_eq!(world.locate("x").id(), 2);
@@ -35,6 +36,8 @@ fn split() {
     assert_eq!(world.cached(), [2]);
     assert_eq!(world.locate_end("m").id(), 1);
     assert_eq!(world.cached(), [1, 2]);
+    assert_eq!(world.locate("x").range(), &range("m-"));
+    assert_eq!(world.locate("a").range(), &range("-m"));
 }
 
 /// (client-go: `TestMerge`)
@@ -47,6 +50,7 @@ fn merge() {
     world.invalidate(&right);
     assert!(world.cached().is_empty());
     assert_eq!(world.locate("x").id(), 1);
+    assert_eq!(world.locate("x").range(), &KeyRange::all());
     assert_eq!(world.cached(), [1]);
 }
 
@@ -137,8 +141,9 @@ fn batch_scan_regions() {
     };
     check("A-B C-D E-F", "-a", |_| {}, &[1]);
     check("A-B C-D E-F G-c", "-c", |_| {}, &[1, 2, 3]);
-    check("a-g", "", |_| {}, &[2, 3, 4, 5, 6, 7]);
-    check("a-g", "a-d", |_| {}, &[2, 3, 4, 5, 6, 7]);
+    for cached in ["", "a-b", "a-d", "b-c e-f", "a-g"] {
+        check("a-g", cached, |_| {}, &[2, 3, 4, 5, 6, 7]);
+    }
     check("a-d e-g", "a-d", |_| {}, &[2, 3, 4, 6, 7]);
     check("a-d e-g", "a-b e-f", |_| {}, &[2, 3, 4, 6, 7]);
     // A loaded region replaces the cached one that it covers.
@@ -149,6 +154,15 @@ fn batch_scan_regions() {
         servers.split("d2 e1");
     };
     check("a-d3 e-g", "a-c e-f", move_bounds, &[2, 4, 5, 9, 6, 7]);
+
+    // A loaded region that begins before the gap replaces the cached one there.
+    let world = World::split_at("a b c d e f g");
+    world.cover("a-c e-f");
+    world.servers().merge_next(3);
+    let regions = world.client.regions();
+    let found = world.driver.block_on(regions.locate_range("a".."g"));
+    let found = Vec::from_iter(found.unwrap().into_iter().map(|region| region.range));
+    assert_eq!(found, ranges("a-b b-d d-e e-f f-g"));
 }
 
 /// Every supported PD has `BatchScanRegions`, so there is no fallback to `ScanRegions`. (client-go:

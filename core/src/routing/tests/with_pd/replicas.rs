@@ -44,6 +44,12 @@ fn update_leader() {
     world.assert_roles("a", 2, &[1]);
     world.assert_roles("z", 2, &[1]);
     assert_eq!(world.lookups(), 1);
+
+    let world = three_replicas();
+    for (from, to) in [(1, 2), (2, 3), (3, 1)] {
+        assert_eq!(read_with(&world, [Fault::not_leader(Some(to))]), [from, to]);
+        assert_eq!(leader(&world.locate("a")), Some(peer(1, to)));
+    }
 }
 
 /// The new leader is a peer that the cached region lacks. (client-go: `TestUpdateLeader2`)
