@@ -129,6 +129,79 @@ async fn two_workers_take_different_jobs() -> Result<()> {
     Ok(())
 }
 
+// ANCHOR: lock_options
+/// Uses a coupon, unless it is missing or the price has changed since it was read.
+async fn redeem(txn: &Transaction) -> Result<bool> {
+    let read_at = txn.read_timestamp();
+    let price = txn.get("price/7").await?.unwrap_or_default();
+
+    // A missing coupon is not locked, so another transaction can still create it.
+    let locked = txn.lock_keys(["coupon/7"]).only_if_exists().await?;
+    if locked.into_value("coupon/7").is_none() {
+        return Ok(false);
+    }
+    // Fails with `WriteConflict` if the price was written after `read_at`.
+    txn.lock_keys(["price/7"]).for_update_ts(read_at).await?;
+
+    txn.delete("coupon/7").await?;
+    txn.put("refund/7", price).await?;
+    Ok(true)
+}
+// ANCHOR_END: lock_options
+
+#[tokio::test]
+async fn a_coupon_is_used_once_at_the_current_price() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    let rows = [("price/7", "5"), ("coupon/7", "valid")];
+    client.batch_put(rows).await?;
+    let outdated = client.begin_pessimistic().await?;
+    client.put("price/7", "6").await?;
+    let error = redeem(&outdated).await.unwrap_err();
+    assert!(matches!(error, tikv::Error::WriteConflict(_)), "{error}");
+    outdated.rollback().await?;
+
+    for is_redeemed in [true, false] {
+        let txn = client.begin_pessimistic().await?;
+        assert_eq!(redeem(&txn).await?, is_redeemed);
+        txn.commit().await?;
+    }
+    assert_eq!(client.get("refund/7").await?, Some("6".into()));
+    Ok(())
+}
+
+// ANCHOR: fair_locking
+/// Appends to a value, as one statement of a pessimistic transaction.
+async fn append(txn: &Transaction, key: &str, suffix: &[u8]) -> Result<()> {
+    let statement = txn.fair_locking()?;
+    let old = loop {
+        txn.set_read_timestamp(txn.for_update_timestamp())?;
+        let old = txn.get(key).await?.unwrap_or_default();
+        // Locks the key, even if another transaction has written it meanwhile.
+        let locked = txn.lock_keys([key]).await?;
+        if locked.max_conflict_ts().is_none() {
+            break old;
+        }
+        // `old` is outdated. The key stays locked during the next attempt.
+        statement.retry().await?;
+    };
+    txn.put(key, [&old[..], suffix].concat()).await?;
+    statement.finish().await
+}
+// ANCHOR_END: fair_locking
+
+#[tokio::test]
+async fn a_statement_is_retried_with_the_newer_value() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    client.put("log", "a").await?;
+    let txn = client.begin_pessimistic().await?;
+    client.put("log", "ab").await?;
+    append(&txn, "log", b"c").await?;
+    append(&txn, "log", b"d").await?;
+    txn.commit().await?;
+    assert_eq!(client.get("log").await?, Some("abcd".into()));
+    Ok(())
+}
+
 // ANCHOR: serializable
 /// Books a seat. No number of concurrent calls can overbook the flight.
 async fn book(client: &TransactionClient, name: &str) -> Result<bool> {
