@@ -7,18 +7,19 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::read_options::writes_after_inexact_reads;
-use super::{Mode, Reservation, Transaction, TransactionInner};
+use super::{Mode, Reservation, Transaction, TransactionInner, TransactionOptions};
 use crate::backoff::budget;
 use crate::base::{
     Committed, Error, Instant, Key, Mutex, OnDrop, Result, Timestamp, Why, boxed, earliest,
 };
-use crate::call::{Call, counted};
+use crate::call::{Call, CallOptions, counted};
 use crate::commit::latch::Latched;
 use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit, measure};
 use crate::driver::Io;
 use crate::driver::io::spawn;
 use crate::task::{detached, until};
 use crate::telemetry::metrics::Measure;
+use crate::txn::snapshot::SnapshotReader;
 
 /// The way in which an optimistic commit treats the pessimistic locks of other transactions.
 #[derive(Clone, Copy)]
@@ -192,11 +193,8 @@ impl Transaction {
         if until.is_some() {
             Arc::make_mut(&mut call_options).until = until;
         }
-        let read_set = self
-            .inner
-            .read_set
-            .as_ref()
-            .map(|it| it.lock().seal().map(Box::new));
+        let recorder = self.inner.read_set.as_ref();
+        let read_set = recorder.map(|it| it.lock().seal().map(Box::new));
         let flushed = match self.inner.written.pipeline() {
             Some(pipeline) => pipeline.finish(io, &call_options).await?,
             None => None,
@@ -216,13 +214,9 @@ impl Transaction {
         let primary = locks.and_then(|locks| locks.primary());
         let (mutations, flushed) = match flushed {
             Some(all) => (Some(Mutations::of_primary(all.primary)), Some(all.locks)),
-            None if purpose == Purpose::CheckLocks => (Mutations::of_locks(&self.lock()), None),
             None => {
-                let mut buffer = self.lock();
-                buffer.seal();
-                let filter = options.hooks.mutation_filter.as_ref();
-                let mutations = Mutations::collect_filtered(&buffer, primary.is_some(), filter);
-                (mutations?, None)
+                let buffered = self.buffered_mutations(purpose, &options, primary.is_some())?;
+                (buffered, None)
             }
         };
         let Some(mut mutations) = mutations else {
@@ -230,47 +224,25 @@ impl Transaction {
         };
         self.check_writable()?;
         let read_set = read_set.transpose()?;
-        let (reads, has_moved) = {
-            let state = self.inner.reads.lock();
-            if state.inexact_at.is_some() && !self.is_pessimistic() {
-                return Err(writes_after_inexact_reads());
-            }
-            (state.reader.clone(), state.has_moved)
-        };
-        if let Some(locks) = locks.filter(|locks| locks.is_releasing()) {
+        let (reads, has_moved) = self.reader_for_commit()?;
+        if let Some(locks) = locks
+            && locks.is_releasing()
+        {
             // TiKV refuses an optimistic prewrite at the transaction's own pessimistic lock, and a
             // pessimistic one would skip the check for conflicts.
-            let keys: Vec<Key> = mutations
-                .items()
-                .iter()
-                .map(|it| it.key.clone().into())
-                .collect();
+            let keys = keys_of(&mutations);
             locks.until_released(io, &call_options, &keys).await?;
         }
         if self.inner.shared.cluster.background.is_closed() {
             return Err(Error::Closed);
         }
-        if let Some(primary) = &primary {
-            mutations.set_primary(primary)?;
-        }
-        let token = self.inner.token.get();
-        if let Some(token) = token {
-            super::token::check_primary(token.as_deref(), &mutations)?;
-        }
+        let has_token = self.choose_primary(&mut mutations, primary.as_ref())?;
         if purpose == Purpose::Commit && flushed.is_none() && io.measures() {
             measure::assertions(io, &mutations, &self.lock());
         }
         let handed_over = locks.map(|locks| locks.hand_over());
         let handed_over = handed_over.filter(|_| primary.is_some());
         drop(turn);
-        let config = &call_options.config.txn;
-        let modes = match purpose {
-            Purpose::Commit => AllowedModes {
-                async_commit: options.async_commit.unwrap_or(config.async_commit),
-                one_phase: options.one_pc.unwrap_or(config.one_pc),
-            },
-            Purpose::CheckLocks => AllowedModes::NONE,
-        };
         let services = &self.inner.shared.read_services;
         let mut input = CommitInput {
             purpose,
@@ -279,7 +251,7 @@ impl Transaction {
             safe_point: services.safe_point.clone(),
             removals: self.inner.removals.clone(),
             start_ts: self.inner.start_ts,
-            has_token: token.is_some(),
+            has_token,
             has_given_start_ts: options.start_ts.is_some(),
             assertion_level: mutations.apply_assertion_level(options.assertions.into()),
             mutations,
@@ -287,7 +259,7 @@ impl Transaction {
             for_update_ts: Timestamp::ZERO,
             heartbeats: Mutex::default(),
             late_rollback_permit: Mutex::default(),
-            modes,
+            modes: allowed_modes(purpose, &options, &call_options),
             // Only a new timestamp is certain to be above the versions that it has read.
             causal_consistency: options.causal_consistency && !has_moved,
             locks_conflict: options.locks_conflict,
@@ -302,10 +274,49 @@ impl Transaction {
         if let Contention::Reserved(reservation) = contention {
             return boxed(reservation.take_over(io, input)).await.map(Some);
         }
-        handed_over
-            .into_iter()
-            .for_each(|locks| input.take_locks(locks));
+        if let Some(locks) = handed_over {
+            input.take_locks(locks);
+        }
         Ok(Some(input))
+    }
+
+    /// The mutations of a transaction that has flushed nothing, if it has any.
+    fn buffered_mutations(
+        &self,
+        purpose: Purpose,
+        options: &TransactionOptions,
+        has_locks: bool,
+    ) -> Result<Option<Mutations>> {
+        let mut buffer = self.lock();
+        if purpose == Purpose::CheckLocks {
+            return Ok(Mutations::of_locks(&buffer));
+        }
+        buffer.seal();
+        let filter = options.hooks.mutation_filter.as_ref();
+        Mutations::collect_filtered(&buffer, has_locks, filter)
+    }
+
+    /// Makes the primary of the pessimistic locks that of the commit, and checks it against the
+    /// commit token. Returns whether the application has taken a token.
+    fn choose_primary(&self, mutations: &mut Mutations, of_locks: Option<&Key>) -> Result<bool> {
+        if let Some(primary) = of_locks {
+            mutations.set_primary(primary)?;
+        }
+        let Some(token) = self.inner.token.get() else {
+            return Ok(false);
+        };
+        super::token::check_primary(token.as_deref(), mutations)?;
+        Ok(true)
+    }
+
+    /// The transaction's reader, and whether its read timestamp has moved. Fails if the check for
+    /// conflicts could not protect writes that depend on its reads.
+    fn reader_for_commit(&self) -> Result<(Arc<SnapshotReader>, bool)> {
+        let state = self.inner.reads.lock();
+        if state.inexact_at.is_some() && !self.is_pessimistic() {
+            return Err(writes_after_inexact_reads());
+        }
+        Ok((state.reader.clone(), state.has_moved))
     }
 
     /// Discards the writes, and waits until the transaction's locks are removed.
@@ -473,4 +484,25 @@ impl TransactionInner {
         }
         self.is_rolled_back.store(true, Ordering::Release);
     }
+}
+
+/// The commit modes that the transaction's options allow, or else the client's configuration.
+fn allowed_modes(
+    purpose: Purpose,
+    options: &TransactionOptions,
+    call_options: &CallOptions,
+) -> AllowedModes {
+    let config = &call_options.config.txn;
+    match purpose {
+        Purpose::Commit => AllowedModes {
+            async_commit: options.async_commit.unwrap_or(config.async_commit),
+            one_phase: options.one_pc.unwrap_or(config.one_pc),
+        },
+        Purpose::CheckLocks => AllowedModes::NONE,
+    }
+}
+
+fn keys_of(mutations: &Mutations) -> Vec<Key> {
+    let items = mutations.items().iter();
+    items.map(|it| it.key.clone().into()).collect()
 }
