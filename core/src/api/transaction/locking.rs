@@ -82,19 +82,19 @@ impl TxnCall<'_> {
         if fails_early && txn.locks_expired() {
             return Err(lost_locks());
         }
-        let locked = match self
-            .deadline_of_first_lock(locks, &options)
-            .zip(keys.iter().min())
+        let locked = if let Some(deadline) = self.deadline_of_first_lock(locks, &options)
+            && let Some(first) = keys.iter().min()
         {
-            Some((deadline, first)) => {
-                boxed(self.lock_first(locks, keys, first, options, deadline)).await
-            }
-            None => locks.lock(self.io, &self.options, keys, options).await,
+            boxed(self.lock_first(locks, keys, first, options, deadline)).await
+        } else {
+            locks.lock(self.io, &self.options, keys, options).await
         };
-        // A commit includes the locks of the calls that it has waited for.
-        let is_void = locked.is_err() || locks.is_rolled_back();
-        let ended = txn.check_open().err().filter(|_| is_void);
-        ended.map_or(locked, Err)
+        // If the transaction has ended meanwhile, the call fails with that error. The exception is
+        // a call that succeeded before a commit: the commit has waited for it, and has its locks.
+        if locked.is_err() || locks.is_rolled_back() {
+            txn.check_open()?;
+        }
+        locked
     }
 
     /// Locks keys, and returns the transaction's own write or the newest value for each.
@@ -141,7 +141,9 @@ impl TxnCall<'_> {
         let reads = self.txn.inner.shared.reads(self.txn.for_update_timestamp());
         let mut call = self.step(budget::READ_MS);
         let found = boxed(reads.batch_get(&mut call, &keys, ValueRequest::Value)).await;
-        for (key, found) in keys.iter().zip(self.txn.check_open().and(found)?) {
+        // The end of the transaction takes precedence over an error of the read.
+        self.txn.check_open()?;
+        for (key, found) in keys.iter().zip(found?) {
             if let Some(locked) = locked.get_mut(key) {
                 locked.value = found.map(|found| found.value);
             }
