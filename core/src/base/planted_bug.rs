@@ -89,59 +89,59 @@ macro_rules! planted_bugs {
 }
 
 planted_bugs! {
-    /// Reports a plain failure when the answer to the primary's commit was lost.
+    /// Reports a definite failure when the response to the primary's commit was lost.
     FailAfterLostCommit = "fail-after-lost-commit",
     /// Reports a commit as failed if its caller stops waiting while the primary is being committed.
     UnansweredIsFailed = "unanswered-is-failed",
-    /// Reports success when the answer to the primary's commit was lost.
+    /// Reports success when the response to the primary's commit was lost.
     SucceedAfterLostCommit = "succeed-after-lost-commit",
-    /// Reports success once all keys are locked, and commits behind the caller's back.
+    /// Reports success once all keys are prewritten, and commits the primary in the background.
     AcknowledgeBeforeCommit = "acknowledge-before-commit",
-    /// Commits right above the start instead of at a new timestamp.
+    /// Commits just above the start timestamp instead of at a new timestamp from PD.
     CommitWithoutTimestamp = "commit-without-timestamp",
-    /// Does not ask for a timestamp before a prewrite that may commit.
+    /// Does not get a new timestamp before the prewrites of an async or one-phase commit.
     PrewriteWithoutTimestamp = "prewrite-without-timestamp",
-    /// Commits by locks at the lowest of the timestamps that they demand.
+    /// Commits an async commit at the lowest `min_commit_ts` of its locks instead of the highest.
     CommitAtLowestMinimum = "commit-at-lowest-minimum",
-    /// Leaves a key out of the list in the primary's lock of an async commit.
+    /// Omits a key from the secondaries in the primary lock of an async commit.
     OmitSecondaries = "omit-secondaries",
-    /// Commits the other keys right above the primary's timestamp.
+    /// Commits the secondary keys just above the primary's commit timestamp.
     SecondariesAtAnotherTime = "secondaries-at-another-time",
-    /// Takes a prewrite that met a newer commit for done.
+    /// Treats a prewrite that failed with a write conflict as successful.
     IgnoreWriteConflict = "ignore-write-conflict",
-    /// Takes an insertion of a key that is there for done.
+    /// Treats an insert that failed because its key exists as successful.
     IgnoreKeyExists = "ignore-key-exists",
-    /// Writes an inserted key whether it is there or not.
+    /// Sends an insert as a put, which does not check that the key is absent.
     InsertAsPut = "insert-as-put",
-    /// Leaves deletions out of a commit.
+    /// Omits deletions from a commit.
     OmitDeletes = "omit-deletes",
-    /// Leaves keys that were only locked out of a commit.
+    /// Omits from a commit the keys that were locked but not written.
     OmitLockedKeys = "omit-locked-keys",
-    /// Reads past the locks of transactions that are about to commit.
+    /// Ignores, in reads, the locks of transactions that are about to commit.
     SkipLockResolution = "skip-lock-resolution",
-    /// Reads past the lock of a transaction that has committed before the read.
+    /// Ignores the lock of a transaction that committed before the read timestamp.
     PassCommittedLocks = "pass-committed-locks",
     /// Ignores, in reads of the latest version, all locks that an earlier read could ignore.
     LatestRemembersLocks = "latest-remembers-locks",
-    /// Reads what a transaction has committed after the read.
+    /// Reads the value in the lock of a transaction that committed after the read timestamp.
     ReadTheFuture = "read-the-future",
-    /// Rolls back what is left of a committed transaction.
+    /// Rolls back the remaining locks of a committed transaction.
     RollBackCommitted = "roll-back-committed",
-    /// Leaves the locks that a read has met.
+    /// Does not resolve the locks that a read has met.
     NeverCleanUp = "never-clean-up",
-    /// Takes the cached timestamp for the beginning of a transaction.
+    /// Uses the cached timestamp as the start timestamp of a transaction.
     BeginInThePast = "begin-in-the-past",
-    /// Does not see the transaction's own writes.
+    /// Ignores the transaction's own writes in its reads.
     BlindToOwnWrites = "blind-to-own-writes",
-    /// Goes on with the next region after one page of a scan.
+    /// Continues a scan in the next region after one page, although the region has more rows.
     OnePageARegion = "one-page-a-region",
-    /// Begins a page of a reverse scan with the last row of the one before.
+    /// Begins a page of a reverse scan with the last row of the previous page.
     RepeatRowsInReverse = "repeat-rows-in-reverse",
-    /// Leaves locked rows out of a scan or a batch.
+    /// Omits locked rows from the result of a scan or a batch.
     SkipLockedRows = "skip-locked-rows",
-    /// Leaves keys whose region has moved out of a batch.
+    /// Omits from a batch the keys whose region has changed.
     OmitMovedKeys = "omit-moved-keys",
-    /// Goes on with a region whose epoch a server refused.
+    /// Keeps using a cached region after `EpochNotMatch`.
     IgnoreEpochChange = "ignore-epoch-change",
     /// Replaces cached regions by older versions of them.
     AcceptOlderRegions = "accept-older-regions",
@@ -151,45 +151,44 @@ planted_bugs! {
     StaleIsRefused = "stale-is-refused",
     /// Treats a write as not applied because its region has left the store that had proposed it.
     NotFoundIsRefused = "not-found-is-refused",
-    /// Rolls back an expired transaction that commits by its locks without asking for them.
+    /// Rolls back an expired async commit without checking its secondary locks.
     RollBackByPrimary = "roll-back-by-primary",
-    /// Waits only for a moment before it tries again, for ever.
+    /// Retries without a limit, with almost no backoff.
     NeverBackOff = "never-back-off",
-    /// Reports a raw write as done that failed.
+    /// Reports a failed raw write as successful.
     RawWriteAlwaysDone = "raw-write-always-done",
-    /// Sends a raw compare-and-swap again that may have been executed.
+    /// Retries a raw compare-and-swap that may have been executed.
     RepeatSwaps = "repeat-swaps",
-    /// Takes the answer of a replica that is not ready for a stale read for an empty one.
+    /// Treats `DataIsNotReady` in a stale read as an empty result.
     NotReadyIsEmpty = "not-ready-is-empty",
-    /// Sends a stale read to the leader, which then does not note its version.
+    /// Sends a stale read as such to the leader, which then does not raise its `max_ts`.
     StaleReadToLeader = "stale-read-to-leader",
-    /// Keeps what a read past all locks has seen for later reads of the snapshot.
+    /// Caches the results of reads that ignore locks for the other reads of a snapshot.
     KeepUncheckedReads = "keep-unchecked-reads",
-    /// Never gives a replica more time than the timeout of an attempt, though none has answered in
-    /// it.
+    /// Never extends the timeout of an attempt, although every replica has exceeded it.
     NeverPatient = "never-patient",
-    /// Does not check at the prewrite whether pessimistic locks are still there.
+    /// Does not check in the prewrite that the pessimistic locks still exist.
     SkipLockChecks = "skip-lock-checks",
     /// Commits with any pessimistic lock, even one that was taken by a late request after the first
     /// one was lost.
     CommitWithLateLocks = "commit-with-late-locks",
-    /// Does not tell a statement that the keys it locks were written since it has read.
+    /// Does not report to a statement that the keys it locks were written after its read.
     HideConflicts = "hide-conflicts",
-    /// Reads locked keys as of the start of a pessimistic transaction.
+    /// Reads locked keys at the start timestamp of a pessimistic transaction.
     ReadBeforeLock = "read-before-lock",
-    /// Flushes all writes of a pipelined transaction with the same number.
+    /// Uses the same generation for all flushes of a pipelined transaction.
     RepeatGeneration = "repeat-generation",
     /// Commits a pipelined transaction while its last writes are being flushed.
     CommitBeforeFlush = "commit-before-flush",
-    /// Gives each attempt its whole time, even if the call ends before.
+    /// Gives each attempt its full timeout, even beyond the deadline of the call.
     AttemptsOutliveCalls = "attempts-outlive-calls",
     /// Reads and commits below the safe point, where versions are missing.
     IgnoreSafePoint = "ignore-safe-point",
-    /// Rolls back a transaction whose start a barrier protects.
+    /// Rolls back a transaction whose start timestamp a GC barrier protects.
     RollBackAtBarrier = "roll-back-at-barrier",
-    /// Takes a barrier as set although a PD with service safe points has stored nothing.
+    /// Reports a GC barrier as set although a PD with service safe points has not stored it.
     TrustLateBarrier = "trust-late-barrier",
-    /// Sends a shared lock whatever the versions of the stores.
+    /// Requests a shared lock without checking the versions of the stores.
     SharedLockToOldStore = "shared-lock-to-old-store",
     /// Clears the conflicts of the running statement when a dropped one is cancelled.
     ForgetKeptConflicts = "forget-kept-conflicts",
@@ -210,7 +209,7 @@ planted_bugs! {
     StreamPanicNotReported = "stream-panic-not-reported",
     /// Keeps a stream to a store on which only pings get a response.
     SilentStreamKept = "silent-stream-kept",
-    /// Reads at the maximum timestamp whatever the version of the store.
+    /// Reads at the maximum timestamp without checking the version of the store.
     LatestFromOldStore = "latest-from-old-store",
     /// Skips the rest of a region whose rows did not fit into the request that read it ahead.
     LookAheadSkipsRest = "look-ahead-skips-rest",
@@ -222,9 +221,9 @@ planted_bugs! {
     LockBelowLateRollback = "lock-below-late-rollback",
     /// Queries PD's members only after a failure, and so keeps forwarding its requests.
     KeepForwarding = "keep-forwarding",
-    /// Remembers for ever that PD lacks a method, even after an upgrade.
+    /// Never retries a method that PD has lacked, even after an upgrade.
     KeepOldPdMethods = "keep-old-pd-methods",
-    /// Takes the last prewrite of a key for the newest one, also during a change feed's scan.
+    /// Treats the last received prewrite of a key as the newest, even during a change feed's scan.
     FeedTrustsLastPrewrite = "feed-trusts-last-prewrite",
     /// Ignores the commits that a change feed receives during a scan.
     FeedDropsEarlyCommits = "feed-drops-early-commits",
@@ -266,7 +265,7 @@ planted_bugs! {
     WaitForYounger = "wait-for-younger",
     /// Clears the read set at a rollback to a savepoint.
     UndoClearsReads = "undo-clears-reads",
-    /// Takes a row that an undone write had hidden from a scan for a new one.
+    /// Treats a row that an undone write had hidden from a scan as a new row.
     CompareHiddenRows = "compare-hidden-rows",
     /// Validates rows that a scan has fetched but not returned.
     RecordPrefetchedRows = "record-prefetched-rows",
