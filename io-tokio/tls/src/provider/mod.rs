@@ -4,6 +4,16 @@
 //! whole application, and `ClientConfig::builder()` panics if `aws-lc-rs`, the default, is on too.
 //! This provider has the same algorithms. It only connects the traits of rustls to ring, and leaves
 //! out QUIC and the export of keys.
+//!
+//! # Planned removal
+//!
+//! This module has its own record protection, nonces and signing code, and fixes to rustls's
+//! provider do not reach it. So it gets corrections only: no new algorithm and no new feature.
+//!
+//! The development version of rustls 0.24 removes the reason for it. The provider on ring is the
+//! separate crate `rustls-ring` there, rustls has no feature that selects a provider, and
+//! `ClientConfig::builder` takes one as its argument. When this project moves to that version,
+//! [`ring()`] returns `rustls_ring::DEFAULT_PROVIDER`, and the rest of this folder is deleted.
 
 mod exchange;
 mod hash;
