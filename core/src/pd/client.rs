@@ -9,6 +9,7 @@ use tikv_proto::pdpb;
 
 use super::access::Access;
 use super::allocator::Timestamps;
+use super::availability::Availability;
 use super::breaker::{Breaker, is_overload};
 use super::confirmation::Confirmation;
 use super::errors::{
@@ -33,8 +34,6 @@ use crate::wire::{Command, PdRequest, Response};
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for which a call waits for a response that it can do without.
 pub(crate) const BRIEF_PD_TIMEOUT: Duration = Duration::from_millis(250);
-/// The value of `lost_since` while PD is available.
-pub(super) const NOT_LOST: u64 = 0;
 
 /// Repeats an attempt of several requests to one leader until it succeeds, is refused, or the
 /// budget is used up.
@@ -60,12 +59,7 @@ macro_rules! retry_on_leader {
 pub(crate) struct PdClient {
     pub(super) members: RwLock<Members>,
     pub(super) cluster_id: AtomicU64,
-    /// The time since which no leader has been found, in nanoseconds on the driver's clock.
-    pub(super) lost_since: AtomicU64,
-    /// The cause of that.
-    pub(super) loss: Mutex<Option<Error>>,
-    /// Whether the leader has served a request since the cause of the last refresh.
-    pub(super) has_served: AtomicBool,
+    pub(super) availability: Availability,
     pub(super) refreshes: Arc<Flights<(), Result<()>>>,
     /// The time of the last query of the members, in nanoseconds on the driver's clock.
     pub(super) queried_at: AtomicU64,
@@ -108,9 +102,7 @@ impl PdClient {
         Ok(PdClient {
             members: RwLock::new(members),
             cluster_id: AtomicU64::new(0),
-            lost_since: AtomicU64::new(NOT_LOST),
-            loss: Mutex::default(),
-            has_served: AtomicBool::new(false),
+            availability: Availability::default(),
             refreshes: Arc::default(),
             queried_at: AtomicU64::new(0),
             confirmation: Confirmation::default(),

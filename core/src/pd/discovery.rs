@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::client::{NOT_LOST, PdClient};
+use super::client::PdClient;
 use crate::backoff::budget;
 use crate::base::{Advertiser, Error, Instant, Result, TransportError, Why, boxed};
 use crate::call::Call;
@@ -38,7 +38,7 @@ impl PdClient {
         self.refreshes
             .join(io, "pd_member_refresh", (), move |io| async move {
                 let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
-                pd.has_served.store(has_served, Ordering::Relaxed);
+                pd.availability.on_refresh_started(has_served);
                 let found = pd.query_members(&call).await;
                 if let Err(cause) = &found {
                     if matches!(cause, Error::ClusterIdMismatch { .. }) {
@@ -76,27 +76,18 @@ impl PdClient {
     /// The last error from the PD members, for calls whose deadline passed while they waited for
     /// PD.
     pub(crate) fn loss(&self) -> Error {
-        let loss = self.loss.lock().clone();
+        let loss = self.availability.cause();
         loss.unwrap_or_else(|| self.timeout_error().at(None))
     }
 
     /// Whether no member responds, or PD has no leader.
     pub(crate) fn is_lost(&self) -> bool {
-        self.lost_since.load(Ordering::Relaxed) != NOT_LOST
+        self.availability.is_lost()
     }
 
     /// Reports that PD is lost, the first time.
     pub(super) fn on_lost(&self, io: &Io<'_>, cause: &Error) {
-        // The list of members needs etcd. Timestamps and regions are served while that is slow.
-        if self.has_served.load(Ordering::Relaxed) {
-            return;
-        }
-        *self.loss.lock() = Some(cause.clone());
-        let now = io.now().as_nanos().max(1);
-        let is_first =
-            self.lost_since
-                .compare_exchange(NOT_LOST, now, Ordering::AcqRel, Ordering::Relaxed);
-        if is_first.is_ok() {
+        if self.availability.on_leader_missing(io.now(), cause) {
             let cause = cause.clone();
             io.report(&Event::PdUnavailable { cause });
             self.note_liveness(io, None, true);
@@ -112,16 +103,7 @@ impl PdClient {
     ) {
         let io = call.io();
         self.refresh_if_old(call, was_forwarded);
-        // A write by each request would move the cache line between the cores.
-        if !self.has_served.load(Ordering::Relaxed) {
-            self.has_served.store(true, Ordering::Relaxed);
-        }
-        if self.lost_since.load(Ordering::Relaxed) == NOT_LOST {
-            return;
-        }
-        let since = Instant::from_nanos(self.lost_since.swap(NOT_LOST, Ordering::AcqRel));
-        if since != Instant::from_nanos(NOT_LOST) {
-            *self.loss.lock() = None;
+        if let Some(since) = self.availability.on_served() {
             io.report(&Event::PdAvailable {
                 leader: leader.clone(),
                 after: io.now().since(since),

@@ -75,7 +75,7 @@ impl PdClient {
         loop {
             if let Some((index, url)) = next.next() {
                 // PD may be slower than the short timeout, and no other member is left to try.
-                let may_be_slow = self.is_lost() || self.has_served.load(Ordering::Relaxed);
+                let may_be_slow = self.availability.may_be_slow();
                 let timeout = match may_be_slow && index + 1 == members {
                     true => call.config().pd.timeout,
                     false => MEMBER_TIMEOUT,

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `client` | `PdClient`: sends a request, and retries it |
 //! | `discovery`, `member_queries`, `members` | finding the leader; its requests; the members |
+//! | `availability` | `Availability`: whether PD is lost, since when and why |
 //! | `access`, `access_checks` | a disabled keyspace, and endpoints of another cluster |
 //! | `confirmation`, `confirmation_checks` | a server's cluster, for requests without its id |
 //! | `forwarding` | when requests go through another member |
@@ -28,6 +29,7 @@
 mod access;
 mod access_checks;
 mod allocator;
+mod availability;
 mod breaker;
 #[macro_use]
 mod client;
