@@ -67,7 +67,7 @@ impl PdClient {
         connect_deadline: Instant,
     ) -> Result<()> {
         let (own, others, has_skipped) = {
-            let members = self.members.read();
+            let members = self.discovery.snapshot();
             let others: Vec<_> = members.unconfirmed().cloned().collect();
             let own = members.confirmed_endpoint().clone();
             (own, others, members.has_skipped_endpoint())

@@ -1,6 +1,6 @@
 //! Sends requests to PD's leader, and retries them with backoff.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use super::errors::{
     is_final, is_not_pd, is_unimplemented, not_pd, of_header, refusal, with_rate_limit_as_status,
 };
 use super::forwarding::{is_forwarded, is_served_by_any_member};
+use super::leader::LeaderDiscovery;
 use super::lookup_batch::Queries;
 use super::lookup_lanes::Lanes;
 use super::members::Members;
 use crate::base::error::server_text::{ServerText, is_transient};
 use crate::base::{
-    Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Mutex, Result, RwLock,
-    boxed,
+    Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Mutex, Result, boxed,
 };
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Rpc};
@@ -57,12 +57,10 @@ macro_rules! retry_on_leader {
 
 /// The client of one PD cluster.
 pub(crate) struct PdClient {
-    pub(super) members: RwLock<Members>,
-    pub(super) cluster_id: AtomicU64,
+    pub(super) discovery: LeaderDiscovery,
     pub(super) availability: Availability,
+    /// The refresh of the members that is in flight, which concurrent callers share.
     pub(super) refreshes: Arc<Flights<(), Result<()>>>,
-    /// The time of the last query of the members, in nanoseconds on the driver's clock.
-    pub(super) queried_at: AtomicU64,
     pub(super) confirmation: Confirmation,
     pub(super) access: Access,
     pub(super) queries: Queries,
@@ -100,11 +98,9 @@ impl PdClient {
     ) -> Result<Self> {
         let members = Members::new(endpoints, tls)?;
         Ok(PdClient {
-            members: RwLock::new(members),
-            cluster_id: AtomicU64::new(0),
+            discovery: LeaderDiscovery::new(members),
             availability: Availability::default(),
             refreshes: Arc::default(),
-            queried_at: AtomicU64::new(0),
             confirmation: Confirmation::default(),
             access: Access::default(),
             queries: Queries::default(),
@@ -129,7 +125,7 @@ impl PdClient {
 
     /// Zero until [`PdClient::refresh`] succeeded once.
     pub(crate) fn cluster_id(&self) -> u64 {
-        self.cluster_id.load(Ordering::Relaxed)
+        self.discovery.cluster_id()
     }
 
     pub(super) fn header(&self, cluster_id: u64) -> pdpb::RequestHeader {
@@ -169,7 +165,7 @@ impl PdClient {
         rpc.via = forwarder.as_ref();
         let sent = call.send(rpc).await;
         if sent.is_ok() {
-            self.on_reached(via.unwrap_or(url));
+            self.discovery.on_reached(via.unwrap_or(url));
         }
         let advertiser = match command {
             Command::FindGroupByKeyspaceId(_) => Advertiser::TsoService,

@@ -1,12 +1,10 @@
 //! Finds PD's leader, and reports when PD becomes unavailable or available again.
 //!
 //! After a failed request the members are queried, once for all callers that failed.
-//! `member_queries` sends the queries, and `members` interprets the responses. (PD Go client:
-//! `service_discovery`)
+//! `member_queries` sends the queries, and `leader` and `availability` keep the results.
+//! (PD Go client: `service_discovery`)
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
@@ -18,12 +16,6 @@ use crate::driver::Io;
 use crate::plant;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Measure;
-
-/// The age at which a response of PD causes a refresh of the members. A client in use lists the
-/// stores every 10 s by default, so it learns of a new member within 30 s.
-const MEMBERS_MAX_AGE: Duration = Duration::from_secs(15);
-/// The same while requests are forwarded: the leader may be reachable again.
-const FORWARDING_MAX_AGE: Duration = Duration::from_secs(2);
 
 impl PdClient {
     /// Queries the members for the leader. Concurrent callers share one refresh.
@@ -41,10 +33,7 @@ impl PdClient {
                 pd.availability.on_refresh_started(has_served);
                 let found = pd.query_members(&call).await;
                 if let Err(cause) = &found {
-                    if matches!(cause, Error::ClusterIdMismatch { .. }) {
-                        // The other cluster would serve the requests that have no cluster id.
-                        pd.members.write().forget_leader();
-                    }
+                    pd.discovery.on_refresh_failed(cause);
                     pd.on_lost(&io, cause);
                 }
                 found
@@ -130,15 +119,9 @@ impl PdClient {
     pub(super) fn refresh_if_old(self: &Arc<Self>, call: &Call<'_>, is_forwarding: bool) {
         plant!(KeepForwarding => return);
         let (io, now) = (call.io(), call.ended_at());
-        let queried_at = Instant::from_nanos(self.queried_at.load(Ordering::Relaxed));
-        let max_age = match is_forwarding {
-            true => FORWARDING_MAX_AGE,
-            false => MEMBERS_MAX_AGE,
-        };
-        if now < queried_at + max_age {
+        let Some(queried_at) = self.discovery.claim_refresh(now, is_forwarding) else {
             return;
-        }
-        self.queried_at.store(now.as_nanos(), Ordering::Relaxed);
+        };
         // The leader may have been upgraded in place. The check costs a request, so it is rare.
         let minute = |at: Instant| at.as_millis() / 60_000;
         if minute(now) != minute(queried_at) {
@@ -153,22 +136,22 @@ impl PdClient {
 
     /// The server that forwards requests to the leader, if this client can't reach that.
     pub(super) fn forwarder(&self) -> Option<Arc<str>> {
-        let is_on = self.call_options.config.forwarding;
-        is_on.then(|| self.members.read().forwarder().cloned())?
+        match self.call_options.config.forwarding {
+            true => self.discovery.forwarder(),
+            false => None,
+        }
+    }
+
+    /// The leader as of the last refresh of the members.
+    pub(crate) fn known_leader(&self) -> Option<Arc<str>> {
+        self.discovery.leader()
     }
 
     /// The URLs with which another client finds this PD, and whether they need TLS.
     pub(crate) fn endpoints(&self) -> (Vec<String>, bool) {
-        let members = self.members.read();
+        let members = self.discovery.snapshot();
         let urls = members.urls().iter().chain(members.listed());
         (urls.map(|url| url.to_string()).collect(), members.has_tls())
-    }
-
-    /// Notes that a server has responded at `url`.
-    pub(super) fn on_reached(&self, url: &Arc<str>) {
-        if self.members.read().was_never_reached(url) {
-            self.members.write().on_reached(url);
-        }
     }
 
     /// The error of a request that was sent to `url`, through `via` if that is given.
@@ -179,9 +162,9 @@ impl PdClient {
         advertiser: Advertiser,
     ) -> Error {
         if let Some(via) = via {
-            self.members.write().skip_forwarder(via);
+            self.discovery.on_forwarder_failed(via);
         }
-        let was_never_reached = || self.members.read().was_never_reached(via.unwrap_or(url));
+        let was_never_reached = || self.discovery.was_never_reached(via.unwrap_or(url));
         error
             .at(None)
             .advertised_by(|| was_never_reached().then_some(advertiser))
@@ -189,20 +172,17 @@ impl PdClient {
 
     /// The error if the leader has not responded in time; before it is known, any endpoint.
     pub(crate) fn timeout_error(&self) -> TransportError {
-        let members = self.members.read();
-        let all = || members.urls().join(", ").into();
         TransportError::Deadline {
-            address: members.leader().cloned().unwrap_or_else(all),
+            address: self.discovery.address(),
             sent: true,
         }
     }
 
     pub(super) async fn leader(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Arc<str>> {
-        let known = || self.members.read().leader().cloned();
-        if let Some(leader) = known() {
+        if let Some(leader) = self.discovery.leader() {
             return Ok(leader);
         }
         self.refresh_for(call).await?;
-        known().ok_or_else(|| self.loss())
+        self.discovery.leader().ok_or_else(|| self.loss())
     }
 }

@@ -121,7 +121,7 @@ impl PdClient {
         });
         match call.io().perform(action).await {
             Some(Reply::Http(Ok(response))) => {
-                self.on_reached(url);
+                self.discovery.on_reached(url);
                 match effect_of_unserved(&response) {
                     None => Ok(*response),
                     Some(effect) => Err(HttpFailure {

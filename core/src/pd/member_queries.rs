@@ -1,7 +1,6 @@
 //! Queries PD's members for their leader, and chooses the error if none knows it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -10,8 +9,8 @@ use tikv_proto::pdpb;
 
 use super::client::{MEMBER_TIMEOUT, PdClient, read};
 use super::errors::is_not_pd;
-use super::forwarding::{LeaderRoute, is_unreachable, leader_route};
-use super::members::Members;
+use super::forwarding::{LeaderRoute, is_unreachable};
+use super::leader::MemberList;
 use crate::base::{Error, Result, Why};
 use crate::call::Call;
 use crate::task::until;
@@ -25,31 +24,20 @@ impl PdClient {
     /// that has responded forwards the requests, or else PD counts as lost.
     pub(super) async fn query_members(&self, call: &Call<'_>) -> Result<()> {
         let began = call.now();
-        self.queried_at.store(began.as_nanos(), Ordering::Relaxed);
-        let next_hops = |it: &Members| (it.leader().cloned(), it.forwarder().cloned());
-        let before = next_hops(&self.members.read());
+        let before = self.discovery.begin_refresh(began);
         let mut failures = QueryFailures::default();
-        let (from, reply) = self.first_member_list(call, &mut failures).await?;
-        let found = self.find_leader_url(call, (&from, &reply), &mut failures);
-        let found = found.await;
+        let first = self.first_member_list(call, &mut failures).await?;
+        let of_leader = self.find_leader_url(call, &first, &mut failures).await;
 
-        let mut members = self.members.write();
-        members.learn(&from, &reply)?;
-        if let Some((url, reply)) = &found {
-            members.learn(url, reply)?;
-        }
-        self.cluster_id
-            .store(members.cluster_id(), Ordering::Relaxed);
-        let responder = found.as_ref().map_or(&from, |(url, _)| url);
-        self.confirmation.record(responder.clone(), began);
-        let may_forward = call.config().forwarding;
-        let route = leader_route(members.leader(), &failures.unreachable, may_forward);
-        if let LeaderRoute::Forwarded = route {
-            members.forward_through(&from);
-        }
-        let has_changed = next_hops(&members) != before;
-        drop(members);
-        if has_changed {
+        let (route, after) = self.discovery.finish_refresh(
+            &first,
+            of_leader.as_ref(),
+            &failures.unreachable,
+            call.config().forwarding,
+        )?;
+        let (responder, _) = of_leader.unwrap_or(first);
+        self.confirmation.record(responder, began);
+        if after != before {
             self.support.reset();
         }
         if let LeaderRoute::Lost(cause) = route {
@@ -65,7 +53,7 @@ impl PdClient {
         failures: &mut QueryFailures,
     ) -> Result<MemberList> {
         let (members, urls) = {
-            let members = self.members.read();
+            let members = self.discovery.snapshot();
             let urls = members.urls().iter().chain(members.fallbacks());
             (members.urls().len(), urls.cloned().collect::<Vec<_>>())
         };
@@ -99,11 +87,11 @@ impl PdClient {
     async fn find_leader_url(
         &self,
         call: &Call<'_>,
-        (from, list): (&Arc<str>, &pdpb::GetMembersResponse),
+        (from, list): &MemberList,
         failures: &mut QueryFailures,
     ) -> Option<MemberList> {
         // Requests keep their route until the new one is complete.
-        let mut members = self.members.read().clone();
+        let mut members = self.discovery.snapshot();
         members.learn(from, list).ok()?;
         let urls = members.leader_candidates().iter();
         let urls = urls.filter(|url| !failures.unreachable.iter().any(|(it, _)| it == *url));
@@ -127,15 +115,12 @@ impl PdClient {
         timeout: Duration,
     ) -> Result<pdpb::GetMembersResponse> {
         let reply = self.member_list(call, url, timeout).await;
-        let check = |reply| {
-            self.members
-                .read()
-                .clone()
-                .learn(url, &reply)
-                .map(|()| reply)
-        };
-        let reply = reply.and_then(check);
-        reply.inspect_err(|_| self.members.write().on_failed(url))
+        let checked = reply.and_then(|reply| {
+            // On a copy: requests keep their route until the refresh ends.
+            self.discovery.snapshot().learn(url, &reply)?;
+            Ok(reply)
+        });
+        checked.inspect_err(|_| self.discovery.on_query_failed(url))
     }
 
     /// Sends `GetMembers` to a server, once.
@@ -155,9 +140,6 @@ impl PdClient {
         read::<pdpb::GetMembersRequest>(sent?)
     }
 }
-
-/// A response to `GetMembers`, and the URL of its server.
-type MemberList = (Arc<str>, pdpb::GetMembersResponse);
 
 /// The failed queries of one refresh.
 #[derive(Default)]

@@ -4,7 +4,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `client` | `PdClient`: sends a request, and retries it |
-//! | `discovery`, `member_queries`, `members` | finding the leader; its requests; the members |
+//! | `discovery`, `member_queries` | finding the leader; the requests for that |
+//! | `leader`, `members` | `LeaderDiscovery`: the route to the leader; the list of members |
 //! | `availability` | `Availability`: whether PD is lost, since when and why |
 //! | `access`, `access_checks` | a disabled keyspace, and endpoints of another cluster |
 //! | `confirmation`, `confirmation_checks` | a server's cluster, for requests without its id |
@@ -43,6 +44,7 @@ mod forwarding;
 mod gc;
 mod http;
 mod keyspaces;
+mod leader;
 mod lookup_batch;
 mod lookup_lanes;
 mod member_queries;

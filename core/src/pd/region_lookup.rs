@@ -154,16 +154,13 @@ impl PdClient {
         call: &mut Call<'_>,
         mut request: pdpb::BatchScanRegionsRequest,
     ) -> Result<pdpb::BatchScanRegionsResponse> {
-        let url = self
-            .members
-            .read()
-            .follower(self.call_options.random().draw());
+        let url = self.discovery.follower(self.call_options.random().draw());
         let url = url.ok_or_else(no_region)?;
         request.limit = Command::FOLLOWER_SCAN_LIMIT;
         request.header = Some(self.header(self.cluster_id()));
         let sent = self.send_to_member(call, &url, request.into()).await;
         read::<pdpb::BatchScanRegionsRequest>(
-            sent.inspect_err(|_| self.members.write().skip_follower(&url))?,
+            sent.inspect_err(|_| self.discovery.on_follower_failed(&url))?,
         )
     }
 

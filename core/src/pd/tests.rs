@@ -33,8 +33,10 @@ fn pd() -> Arc<PdClient> {
     let endpoints = ["http://pd:1".to_owned()];
     let call_options = Arc::new(CallOptions::new(ProtocolConfig::default(), 7));
     let pd = PdClient::new(endpoints, false, KeyMode::Raw, call_options).unwrap();
-    let (url, reply) = ("http://pd:1".into(), members(7, "http://pd:1"));
-    pd.members.write().learn(&url, &reply).unwrap();
+    let list = ("http://pd:1".into(), members(7, "http://pd:1"));
+    pd.discovery
+        .finish_refresh(&list, None, &[], false)
+        .unwrap();
     Arc::new(pd)
 }
 

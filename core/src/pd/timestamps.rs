@@ -168,7 +168,8 @@ impl PdClient {
             self.on_response(call, &request.url, via.is_some());
         }
         if self.is_allocator_old(call) {
-            self.on_reached(via.as_ref().unwrap_or(&request.url));
+            self.discovery
+                .on_reached(via.as_ref().unwrap_or(&request.url));
             drop(self.look_up_allocator(call.io()));
         }
         Ok(granted)
@@ -181,8 +182,7 @@ impl PdClient {
             // keyspace.
             let is_doubtful = match &known {
                 Allocator::Member(url) => {
-                    call.now() >= found_at + 2 * ALLOCATOR_MAX_AGE
-                        || self.members.read().leader() != Some(url)
+                    call.now() >= found_at + 2 * ALLOCATOR_MAX_AGE || !self.discovery.is_leader(url)
                 }
                 Allocator::PdLeader | Allocator::Primary(..) => false,
             };
@@ -255,7 +255,7 @@ impl PdClient {
     async fn find_primary(&self, call: &mut Call<'_>, servers: &[String]) -> Result<Allocator> {
         let mut last = no_primary("no server of the timestamp microservice is known");
         for server in servers {
-            let url = self.members.read().with_scheme(server);
+            let url = self.discovery.with_scheme(server);
             match self.query_primary(call, &url).await {
                 Err(Error::Closed) => return Err(Error::Closed),
                 Err(error) => last = error,
@@ -289,7 +289,7 @@ impl PdClient {
         let (address, id) = primary(&reply)?;
         let revision = &self.timestamps.revision;
         revision.fetch_max(reply.mod_revision, Ordering::Relaxed);
-        let url = self.members.read().with_scheme(address);
+        let url = self.discovery.with_scheme(address);
         Ok(Allocator::Primary(url, TsoGroup { id, keyspace_id }))
     }
 }

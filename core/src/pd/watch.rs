@@ -281,11 +281,6 @@ impl PdClient {
         };
         Ok(MetadataPosition { range, next, count })
     }
-
-    /// The leader as of the last refresh of the members.
-    pub(crate) fn known_leader(&self) -> Option<Arc<str>> {
-        self.members.read().leader().cloned()
-    }
 }
 
 #[cfg(test)]
