@@ -10,19 +10,17 @@ use tikv_proto::pdpb;
 use super::access::Access;
 use super::allocator::Timestamps;
 use super::availability::Availability;
-use super::breaker::{Breaker, is_overload};
 use super::confirmation::Confirmation;
 use super::errors::{
     is_final, is_not_pd, is_unimplemented, not_pd, of_header, refusal, with_rate_limit_as_status,
 };
 use super::forwarding::{is_forwarded, is_served_by_any_member};
 use super::leader::LeaderDiscovery;
-use super::lookup_batch::Queries;
-use super::lookup_lanes::Lanes;
+use super::lookups::RegionLookups;
 use super::members::Members;
 use crate::base::error::server_text::{ServerText, is_transient};
 use crate::base::{
-    Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Mutex, Result, boxed,
+    Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Result, boxed,
 };
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Rpc};
@@ -63,15 +61,12 @@ pub(crate) struct PdClient {
     pub(super) refreshes: Arc<Flights<(), Result<()>>>,
     pub(super) confirmation: Confirmation,
     pub(super) access: Access,
-    pub(super) queries: Queries,
-    pub(super) follower_queries: Queries,
-    pub(super) lanes: Lanes,
+    pub(super) lookups: RegionLookups,
     pub(super) support: PdSupport,
     /// The highest safe point in PD's metadata that this client has overwritten, and may have to
     /// restore.
     pub(super) overwritten_safe_point: AtomicU64,
     pub(super) timestamps: Timestamps,
-    breaker: Mutex<Breaker>,
     pub(super) call_options: Arc<CallOptions>,
     mode: KeyMode,
     /// The client's keyspace, as loaded from PD.
@@ -103,13 +98,10 @@ impl PdClient {
             refreshes: Arc::default(),
             confirmation: Confirmation::default(),
             access: Access::default(),
-            queries: Queries::default(),
-            follower_queries: Queries::default(),
-            lanes: Lanes::default(),
+            lookups: RegionLookups::default(),
             support: PdSupport::default(),
             overwritten_safe_point: AtomicU64::new(0),
             timestamps: Timestamps::default(),
-            breaker: Mutex::default(),
             call_options,
             mode,
             keyspace: OnceLock::new(),
@@ -214,7 +206,10 @@ impl PdClient {
         command.set_header(&self.header(self.cluster_id()));
         let (name, path) = (command.label(), command.path());
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
-        let admitted = self.admit(call, &command)?;
+        let admitted = match &call.config().pd.circuit_breaker {
+            Some(breaker) => self.lookups.admit(&command, breaker, call.now())?,
+            None => None,
+        };
         let via = self.forwarder().filter(|_| is_forwarded(&command));
         let needs_leader = !is_served_by_any_member(&command);
         let reads_etcd = matches!(
@@ -235,9 +230,8 @@ impl PdClient {
                 sent = Err(error);
             }
         }
-        if let Some(number) = admitted {
-            let is_overloaded = sent.as_ref().is_err_and(is_overload);
-            self.breaker.lock().on_result(number, is_overloaded);
+        if let Some(lookup) = admitted {
+            self.lookups.on_ended(lookup, sent.as_ref().err());
         }
         match sent {
             Ok(response) => {
@@ -279,26 +273,6 @@ impl PdClient {
                 }
             }
         }
-    }
-
-    /// Refuses a region request while the circuit breaker is open. Returns the number with which to
-    /// report its result, if the breaker applies.
-    fn admit(&self, call: &Call<'_>, command: &Command) -> Result<Option<u64>> {
-        let is_about_regions = matches!(
-            command,
-            Command::BatchScanRegions(_)
-                | Command::GetRegion(_)
-                | Command::GetPrevRegion(_)
-                | Command::GetRegionById(_)
-        );
-        let config = &call.config().pd.circuit_breaker;
-        let Some(config) = config.as_ref().filter(|_| is_about_regions) else {
-            return Ok(None);
-        };
-        let admitted = self.breaker.lock().admit(config, call.now());
-        let why = "not sent: the circuit breaker is open (Config::pd.circuit_breaker)";
-        let refused = || Error::pd(command.label(), why);
-        admitted.map(Some).ok_or_else(refused)
     }
 
     /// One call to the leader, repeated until it succeeds or the budget is used up.

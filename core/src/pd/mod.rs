@@ -15,8 +15,8 @@
 //! | `checked`, `path_names` | the application's own requests; names that PD reads as paths |
 //! | `timestamps`, `allocator` | new timestamps; the server that allocates them |
 //! | `external` | the external and the minimum timestamp |
-//! | `region_lookup`, `lookup_batch` | region lookups; their batches |
-//! | `single_lookups`, `lookup_lanes` | lookups by id; their queues |
+//! | `region_lookup`, `single_lookups` | region lookups by key and range; by id |
+//! | `lookups`, `lookup_batch` | `RegionLookups`: their queues and their breaker; their batches |
 //! | `query_region` | the application's own `QueryRegion`, which is never sent |
 //! | `stores`, `keyspaces`, `resource_groups`, `scatter` | the requests for each of these |
 //! | `http`, `resolved` | the HTTP API; its minimum resolved timestamps |
@@ -46,7 +46,7 @@ mod http;
 mod keyspaces;
 mod leader;
 mod lookup_batch;
-mod lookup_lanes;
+mod lookups;
 mod member_queries;
 mod members;
 mod path_names;

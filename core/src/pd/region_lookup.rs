@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tikv_proto::pdpb;
 
 use super::lookup_batch::{LookupBatch, Query, key_below, region_holding};
+use super::lookups::Member;
 use super::{PdClient, PdRegion, is_final, read};
 use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Key, KeyRange, Result, Why};
@@ -16,13 +17,6 @@ use crate::driver::Io;
 use crate::task::until;
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::Command;
-
-/// The member of PD that gets a request.
-#[derive(Clone, Copy)]
-enum Member {
-    Leader,
-    Follower,
-}
 
 impl PdClient {
     /// The region that holds a key. A response without a region is retried: every key belongs to
@@ -112,10 +106,7 @@ impl PdClient {
         query: Query,
     ) -> Result<Option<PdRegion>> {
         let key = query.key.clone();
-        let (batch, is_new) = match to {
-            Member::Leader => self.queries.add(query),
-            Member::Follower => self.follower_queries.add(query),
-        };
+        let (batch, is_new) = self.lookups.add(to, query);
         if is_new {
             let (pd, batch) = (self.clone(), batch.clone());
             let response = batch.response.clone();

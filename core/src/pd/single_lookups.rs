@@ -49,7 +49,7 @@ impl PdClient {
         region_id: u64,
         caller: AbortRegistration,
     ) -> Result<Option<PdRegion>> {
-        let turn = self.lanes.enter();
+        let turn = self.lookups.enter_lane();
         // If PD hangs, a long queue must not multiply the time to an error.
         let queue_deadline = io.now() + self.call_options.config.pd.timeout;
         // A lookup leaves the queue when its caller does. Once sent, it completes, so that its
