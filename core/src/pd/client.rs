@@ -1,6 +1,5 @@
 //! Sends requests to PD's leader, and retries them with backoff.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use super::errors::{
     is_final, is_not_pd, is_unimplemented, not_pd, of_header, refusal, with_rate_limit_as_status,
 };
 use super::forwarding::{is_forwarded, is_served_by_any_member};
+use super::gc_settings::GcSettings;
 use super::leader::LeaderDiscovery;
 use super::lookups::RegionLookups;
 use super::members::Members;
@@ -63,18 +63,12 @@ pub(crate) struct PdClient {
     pub(super) access: Access,
     pub(super) lookups: RegionLookups,
     pub(super) support: PdSupport,
-    /// The highest safe point in PD's metadata that this client has overwritten, and may have to
-    /// restore.
-    pub(super) overwritten_safe_point: AtomicU64,
+    pub(super) gc_settings: GcSettings,
     pub(super) timestamps: Timestamps,
     pub(super) call_options: Arc<CallOptions>,
     mode: KeyMode,
     /// The client's keyspace, as loaded from PD.
     pub(super) keyspace: OnceLock<KeyspaceFound>,
-    /// Whether that is configured to have its own safe points.
-    pub(super) has_own_gc: AtomicBool,
-    /// Whether its collector may keep a safe point under a metadata key of the keyspace.
-    pub(super) has_safe_point_key: AtomicBool,
 }
 
 /// A keyspace that can be used.
@@ -100,13 +94,11 @@ impl PdClient {
             access: Access::default(),
             lookups: RegionLookups::default(),
             support: PdSupport::default(),
-            overwritten_safe_point: AtomicU64::new(0),
+            gc_settings: GcSettings::default(),
             timestamps: Timestamps::default(),
             call_options,
             mode,
             keyspace: OnceLock::new(),
-            has_own_gc: AtomicBool::new(false),
-            has_safe_point_key: AtomicBool::new(false),
         })
     }
 

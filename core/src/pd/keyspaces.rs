@@ -2,13 +2,13 @@
 //! `GetKeyspaceMeta`, `GetKeyspaceID`)
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tikv_proto::keyspacepb::{
     GetAllKeyspacesRequest, KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest,
     get_all_keyspaces_request, keyspace_meta,
 };
 
+use super::gc_settings::has_own_gc;
 use super::path_names::check_keyspace_name;
 use super::{KeyspaceFound, PdClient, is_final};
 use crate::base::error::IN_STATE;
@@ -22,8 +22,6 @@ use crate::call::Call;
 const PAGE: u32 = 100;
 /// The name of the keyspace with the id 0.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
-/// The setting that says whether a keyspace has its own safe points.
-const GC_MANAGEMENT_TYPE: &str = "gc_management_type";
 
 impl PdClient {
     /// Loads the keyspace of the client, whose prefix all later region lookups use. Waits if PD has
@@ -43,7 +41,7 @@ impl PdClient {
                 let name = keyspace.to_string().into();
                 return Err(Error::KeyspaceNotFound { name });
             };
-            self.note_gc_settings(&meta);
+            self.gc_settings.on_keyspace_loaded(&meta);
             if let Some(found) = judge(meta)? {
                 // This is the only writer.
                 let _ = self.keyspace.set(found.clone());
@@ -67,19 +65,8 @@ impl PdClient {
             let name = name.as_str().into();
             return Ok(Some(Error::KeyspaceNotFound { name }));
         };
-        self.note_gc_settings(&meta);
+        self.gc_settings.on_keyspace_loaded(&meta);
         Ok((meta.state() != KeyspaceState::Enabled).then(|| in_state(name, meta.state())))
-    }
-
-    fn note_gc_settings(&self, meta: &KeyspaceMeta) {
-        self.has_own_gc.store(has_own_gc(meta), Ordering::Relaxed);
-        self.has_safe_point_key
-            .store(has_safe_point_key(meta), Ordering::Relaxed);
-    }
-
-    /// Whether the client's keyspace is configured to have its own safe points.
-    pub(super) fn has_own_gc(&self) -> bool {
-        self.has_own_gc.load(Ordering::Relaxed)
     }
 
     async fn load_keyspace(
@@ -162,21 +149,6 @@ pub(crate) fn keyspace_id(meta: &KeyspaceMeta) -> Option<u32> {
         None if meta.name == DEFAULT_KEYSPACE => Some(0),
         // Keys of API v3 have other prefixes.
         Some(keyspace_meta::Keyspace::KeyspaceIdentity(_)) | None => None,
-    }
-}
-
-fn has_own_gc(meta: &KeyspaceMeta) -> bool {
-    let kind = meta.config.get(GC_MANAGEMENT_TYPE);
-    kind.is_some_and(|kind| kind == "keyspace_level")
-}
-
-/// Collectors also follow an older setting, which PD's server ignores.
-/// (PD Go client: `IsKeyspaceUsingKeyspaceLevelGC`)
-fn has_safe_point_key(meta: &KeyspaceMeta) -> bool {
-    let version = meta.config.get("safe_point_version");
-    match meta.config.contains_key(GC_MANAGEMENT_TYPE) {
-        true => has_own_gc(meta),
-        false => version.is_some_and(|version| version == "v2"),
     }
 }
 

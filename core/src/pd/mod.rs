@@ -21,7 +21,7 @@
 //! | `stores`, `keyspaces`, `resource_groups`, `scatter` | the requests for each of these |
 //! | `http`, `resolved` | the HTTP API; its minimum resolved timestamps |
 //! | `watch`, `watcher` | the positions of watches; their streams |
-//! | `gc` | safe points and barriers |
+//! | `gc`, `gc_settings` | safe points and barriers; `GcSettings`: those that apply to the client |
 //!
 //! A new request also needs a variant in `wire/command`, and an entry in `forwarding` if PD
 //! forwards it. Its handler in PD must check that the server has started: PD accepts requests
@@ -42,6 +42,7 @@ mod errors;
 mod external;
 mod forwarding;
 mod gc;
+mod gc_settings;
 mod http;
 mod keyspaces;
 mod leader;

@@ -55,7 +55,7 @@ impl PdClient {
 
     /// Whether the client is in a keyspace to which the safe point of the cluster applies.
     pub(crate) fn is_in_shared_keyspace(&self) -> bool {
-        let is_exempt = self.has_own_gc() && self.call_options.config.next_gen;
+        let is_exempt = self.gc_settings.has_own_gc() && self.call_options.config.next_gen;
         self.keyspace.get().is_some() && !is_exempt
     }
 
@@ -103,7 +103,8 @@ impl PdClient {
     pub(crate) async fn plan_gc_round(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<u32>> {
         let is_next_gen = call.config().next_gen;
         if let Some(keyspace) = self.keyspace.get() {
-            let checked = round::check_in_keyspace(&keyspace.name, self.has_own_gc(), is_next_gen);
+            let has_own_gc = self.gc_settings.has_own_gc();
+            let checked = round::check_in_keyspace(&keyspace.name, has_own_gc, is_next_gen);
             return checked.map(|()| Vec::new());
         }
         let mut separate = self.keyspaces_with_own_gc(call).await?;
@@ -243,7 +244,7 @@ impl PdClient {
         ttl: Duration,
     ) -> Result<()> {
         // A PD that has been upgraded meanwhile takes it for a barrier of the cluster.
-        if self.lacks_gc_state() && !self.has_own_gc() {
+        if self.lacks_gc_state() && !self.gc_settings.has_own_gc() {
             let (id, ttl) = (&self.barrier_id(name), whole_seconds(ttl));
             let lowest = retry_on_leader!(self, call, |leader| self
                 .service_safe_points(&leader)
@@ -341,8 +342,8 @@ impl PdClient {
     /// The states that apply to the client's keys. Only next-generation stores exempt a keyspace
     /// with its own state from the cluster's.
     fn scopes(&self) -> impl Iterator<Item = Option<pdpb::KeyspaceScope>> + use<> {
-        let cluster =
-            (self.has_own_gc() && !self.call_options.config.next_gen).then(|| scope(NULL_KEYSPACE));
+        let has_both = self.gc_settings.has_own_gc() && !self.call_options.config.next_gen;
+        let cluster = has_both.then(|| scope(NULL_KEYSPACE));
         cluster.into_iter().chain([self.own_scope()])
     }
 }

@@ -18,7 +18,6 @@
 //! (TiDB: `gcworker`; client-go of 8.5: `EtcdSafePointKV`)
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::join3;
@@ -65,7 +64,7 @@ impl ServiceSafePoints<'_> {
 
     /// The safe point that a collector of the client's keyspace has saved; zero without one.
     async fn keyspace_safe_point(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let has_key = self.pd.has_safe_point_key.load(Ordering::Relaxed);
+        let has_key = self.pd.gc_settings.has_safe_point_key();
         let Some(id) = self.pd.codec().keyspace().filter(|_| has_key) else {
             return Ok(Timestamp::ZERO);
         };
@@ -95,13 +94,7 @@ impl ServiceSafePoints<'_> {
             self.update(call, GC_WORKER, new, i64::MAX).await?;
         }
         let saved = self.state(call).await?.txn_safe_point;
-        // An earlier attempt may have overwritten a higher value, and failed to write it back.
-        let known = saved.max(
-            self.pd
-                .overwritten_safe_point
-                .load(Ordering::Relaxed)
-                .into(),
-        );
+        let known = self.pd.gc_settings.effective_safe_point(saved);
         let mut old = known;
         if saved < new.max(known) {
             old = old.max(self.save(call, new.max(known)).await?);
@@ -236,8 +229,7 @@ impl ServiceSafePoints<'_> {
             };
             let response = self.pd.call_member(call, self.member, request).await?;
             before = before.max(parse_safe_point(SAFE_POINT_KEY, response.prev_kv.as_ref())?);
-            let overwritten = &self.pd.overwritten_safe_point;
-            overwritten.fetch_max(before.as_u64(), Ordering::Relaxed);
+            self.pd.gc_settings.on_overwritten(before);
             if before <= written {
                 return Ok(before);
             }
