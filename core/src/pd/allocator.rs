@@ -1,28 +1,32 @@
-//! The cached identity of the server that allocates timestamps. `timestamps` keeps it current.
+//! The cached identity of the server that allocates timestamps. No I/O and no clock: `timestamps`
+//! keeps it current.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use crate::base::{Instant, Result, RwLock};
+use crate::base::{Instant, RwLock, Timestamp};
 use crate::driver::TsoGroup;
-use crate::task::Flights;
+
+/// The age at which the allocator is looked up again (PD Go client: `serviceModeUpdateInterval`).
+const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);
+/// The least time between two reports of rejected timestamps.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The keyspace group of all clients without a keyspace, and of the stores.
+const DEFAULT_GROUP: u32 = 0;
 
 /// The known allocator of timestamps.
 #[derive(Default)]
 pub(super) struct Timestamps {
     /// With the start time of the lookup that found it. `None` before the first lookup.
-    pub(super) allocator: RwLock<Option<(Allocator, Instant)>>,
-    pub(super) lookups: Arc<Flights<(), Result<Allocator>>>,
+    allocator: RwLock<Option<(Allocator, Instant)>>,
     /// The start time of the last lookup, in nanoseconds on the driver's clock.
-    pub(super) queried_at: AtomicU64,
-    /// The newest revision of the keyspace groups that a server has named. Servers that know only
-    /// older ones could name a group that the keyspace has left. Zero while there is no
-    /// microservice.
-    pub(super) revision: AtomicU64,
-    /// The newest timestamp of the default group, if the client is in another one.
-    pub(super) of_default_group: AtomicU64,
+    queried_at: AtomicU64,
+    revision: AtomicU64,
+    of_default_group: AtomicU64,
     /// The earliest time for the next report of a rejected timestamp, as `queried_at`.
-    pub(super) next_report: AtomicU64,
+    next_report: AtomicU64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +41,114 @@ pub(super) enum Allocator {
 }
 
 impl Timestamps {
+    /// The allocator, unless it must be looked up first. `now` and `is_leader` are called only for
+    /// a [`Member`](Allocator::Member), so that other clients do not pay for them.
+    #[inline]
+    pub(super) fn allocator(
+        &self,
+        now: impl FnOnce() -> Instant,
+        is_leader: impl FnOnce(&Arc<str>) -> bool,
+    ) -> Option<Allocator> {
+        let (known, found_at) = self.allocator.read().clone()?;
+        // By now, PD may forward to the microservice, whose default group does not have the
+        // keyspace.
+        let is_doubtful = match &known {
+            Allocator::Member(url) => now() >= found_at + 2 * ALLOCATOR_MAX_AGE || !is_leader(url),
+            Allocator::PdLeader | Allocator::Primary(..) => false,
+        };
+        (!is_doubtful).then_some(known)
+    }
+
     pub(super) fn has_primary(&self) -> bool {
         matches!(*self.allocator.read(), Some((Allocator::Primary(..), _)))
+    }
+
+    /// The client's keyspace group, unless that is the default one.
+    pub(super) fn other_group(&self) -> Option<u32> {
+        match &*self.allocator.read() {
+            Some((Allocator::Primary(_, group), _)) if group.id != DEFAULT_GROUP => Some(group.id),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_lookup_due(&self, now: Instant) -> bool {
+        now >= Instant::from_nanos(self.queried_at.load(Ordering::Relaxed)) + ALLOCATOR_MAX_AGE
+    }
+
+    pub(super) fn on_lookup_started(&self, now: Instant) {
+        self.queried_at.store(now.as_nanos(), Ordering::Relaxed);
+    }
+
+    /// Records the result of the lookup that started at `began`.
+    pub(super) fn on_found(&self, allocator: Allocator, began: Instant) {
+        *self.allocator.write() = Some((allocator, began));
+    }
+
+    /// The newest revision of the keyspace groups that a server has named. Servers that know only
+    /// older ones could name a group that the keyspace has left. Zero while there is no
+    /// microservice.
+    pub(super) fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn on_revision(&self, revision: u64) {
+        self.revision.fetch_max(revision, Ordering::Relaxed);
+    }
+
+    pub(super) fn on_microservice_off(&self) {
+        self.revision.store(0, Ordering::Relaxed);
+    }
+
+    /// Whether the default keyspace group is known to have reached a timestamp. Only a client in
+    /// another group keeps track of that.
+    pub(super) fn has_default_group_reached(&self, ts: Timestamp) -> bool {
+        ts.as_u64() <= self.of_default_group.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn on_default_group_reached(&self, ts: Timestamp) {
+        self.of_default_group
+            .fetch_max(ts.as_u64(), Ordering::Relaxed);
+    }
+
+    /// Claims the report of a rejected timestamp, unless another one was reported recently.
+    pub(super) fn claim_report(&self, now: Instant) -> bool {
+        let (is_due, next) = (|at| at <= now.as_nanos(), now + REPORT_INTERVAL);
+        // Of several threads that find it due, only the first swaps out a time that has passed.
+        is_due(self.next_report.load(Ordering::Relaxed))
+            && is_due(self.next_report.swap(next.as_nanos(), Ordering::Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_allocates_only_while_it_leads_and_was_found_recently() {
+        let member = Allocator::Member("pd".into());
+        let group = TsoGroup {
+            id: 1,
+            keyspace_id: 2,
+        };
+        let (recent, old) = (ALLOCATOR_MAX_AGE, 2 * ALLOCATOR_MAX_AGE);
+        for (found, age, is_leader, is_used) in [
+            (member.clone(), recent, true, true),
+            (member.clone(), recent, false, false),
+            (member, old, true, false),
+            (Allocator::PdLeader, old, false, true),
+            (Allocator::Primary("tso".into(), group), old, false, true),
+        ] {
+            let timestamps = Timestamps::default();
+            timestamps.on_found(found.clone(), Instant::ZERO);
+            let used = timestamps.allocator(|| Instant::ZERO + age, |_| is_leader);
+            assert_eq!(used, is_used.then_some(found), "{age:?} {is_leader}");
+        }
+    }
+
+    #[test]
+    fn rejected_timestamps_are_reported_once_in_an_interval() {
+        let timestamps = Timestamps::default();
+        let claim = |seconds| timestamps.claim_report(Instant::ZERO + Duration::from_secs(seconds));
+        assert_eq!([0, 9, 10, 10].map(claim), [true, false, true, false]);
     }
 }

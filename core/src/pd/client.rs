@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::pdpb;
 
 use super::access::Access;
-use super::allocator::Timestamps;
+use super::allocator::{Allocator, Timestamps};
 use super::availability::Availability;
 use super::confirmation::Confirmation;
 use super::errors::{
@@ -54,6 +54,9 @@ macro_rules! retry_on_leader {
 }
 
 /// The client of one PD cluster.
+///
+/// Its async methods send the requests. The state that they share is in the types of its fields,
+/// each of which keeps its own rules and sends nothing.
 pub(crate) struct PdClient {
     pub(super) discovery: LeaderDiscovery,
     pub(super) availability: Availability,
@@ -65,6 +68,8 @@ pub(crate) struct PdClient {
     pub(super) support: PdSupport,
     pub(super) gc_settings: GcSettings,
     pub(super) timestamps: Timestamps,
+    /// The lookup of their allocator that is in flight, which concurrent callers share.
+    pub(super) allocator_lookups: Arc<Flights<(), Result<Allocator>>>,
     pub(super) call_options: Arc<CallOptions>,
     mode: KeyMode,
     /// The client's keyspace, as loaded from PD.
@@ -96,6 +101,7 @@ impl PdClient {
             support: PdSupport::default(),
             gc_settings: GcSettings::default(),
             timestamps: Timestamps::default(),
+            allocator_lookups: Arc::default(),
             call_options,
             mode,
             keyspace: OnceLock::new(),

@@ -6,8 +6,6 @@
 //! `serviceModeKeeper`, `tsoServiceDiscovery`)
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use tikv_proto::tsopb::{
     FindGroupByKeyspaceIdRequest, FindGroupByKeyspaceIdResponse, RequestHeader,
@@ -20,19 +18,11 @@ use super::gc::NULL_KEYSPACE;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::budget;
 use crate::base::{
-    Advertiser, BackoffKind, Error, Instant, KeyMode, Result, Timestamp, TransportError, Why, boxed,
+    Advertiser, BackoffKind, Error, KeyMode, Result, Timestamp, TransportError, Why, boxed,
 };
 use crate::call::Call;
 use crate::driver::{Event, Io, TsoGroup, TsoRequest};
 use crate::wire::{Command, Response};
-
-/// The age at which the allocator is looked up again (PD Go client: `serviceModeUpdateInterval`).
-const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);
-/// The least time between two reports of rejected timestamps.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The keyspace group of all clients without a keyspace, and of the stores.
-const DEFAULT_GROUP: u32 = 0;
 
 impl PdClient {
     /// Looks up the allocator in the background, which saves the first call a round trip. The
@@ -68,12 +58,8 @@ impl PdClient {
 
     /// Reports an unusable timestamp, and returns the error for it.
     pub(crate) fn reject_timestamp(&self, call: &Call<'_>, message: String) -> Error {
-        let (error, now) = (Error::pd("Tso", message), call.now());
-        let (due, next) = (&self.timestamps.next_report, now + REPORT_INTERVAL);
-        let is_due = |at| at <= now.as_nanos();
-        if is_due(due.load(Ordering::Relaxed))
-            && is_due(due.swap(next.as_nanos(), Ordering::Relaxed))
-        {
+        let error = Error::pd("Tso", message);
+        if self.timestamps.claim_report(call.now()) {
             let cause = error.clone();
             call.io().report(&Event::TimestampRejected { cause });
         }
@@ -83,17 +69,12 @@ impl PdClient {
     /// Whether a timestamp may be above those that the stores get. They use the default keyspace
     /// group, and each group has a clock of its own.
     pub(crate) fn may_be_ahead_of_stores(&self, ts: Timestamp) -> bool {
-        let of_default_group = &self.timestamps.of_default_group;
-        self.other_keyspace_group().is_some()
-            && ts.as_u64() > of_default_group.load(Ordering::Relaxed)
+        self.other_keyspace_group().is_some() && !self.timestamps.has_default_group_reached(ts)
     }
 
     /// The client's keyspace group, unless that is the default one.
     pub(crate) fn other_keyspace_group(&self) -> Option<u32> {
-        match &*self.timestamps.allocator.read() {
-            Some((Allocator::Primary(_, group), _)) if group.id != DEFAULT_GROUP => Some(group.id),
-            _ => None,
-        }
+        self.timestamps.other_group()
     }
 
     /// Waits until the default keyspace group, to which PD's leader forwards, has reached a
@@ -103,11 +84,11 @@ impl PdClient {
         call: &Call<'_>,
         wanted: Timestamp,
     ) -> Result<()> {
-        let (mut call, newest) = (call.step(budget::TSO_MS), &self.timestamps.of_default_group);
-        while newest.load(Ordering::Relaxed) < wanted.as_u64() {
+        let mut call = call.step(budget::TSO_MS);
+        while !self.timestamps.has_default_group_reached(wanted) {
             let cause = match self.timestamp_from(&mut call, Allocator::PdLeader).await {
                 Ok(ts) => {
-                    newest.fetch_max(ts.as_u64(), Ordering::Relaxed);
+                    self.timestamps.on_default_group_reached(ts);
                     if ts >= wanted {
                         break;
                     }
@@ -167,7 +148,7 @@ impl PdClient {
         if group.is_none() {
             self.on_response(call, &request.url, via.is_some());
         }
-        if self.is_allocator_old(call) {
+        if self.timestamps.is_lookup_due(call.ended_at()) {
             self.discovery
                 .on_reached(via.as_ref().unwrap_or(&request.url));
             drop(self.look_up_allocator(call.io()));
@@ -176,28 +157,13 @@ impl PdClient {
     }
 
     async fn allocator(self: &Arc<Self>, call: &Call<'_>) -> Result<Allocator> {
-        let known = self.timestamps.allocator.read().clone();
-        if let Some((known, found_at)) = known {
-            // By now, PD may forward to the microservice, whose default group does not have the
-            // keyspace.
-            let is_doubtful = match &known {
-                Allocator::Member(url) => {
-                    call.now() >= found_at + 2 * ALLOCATOR_MAX_AGE || !self.discovery.is_leader(url)
-                }
-                Allocator::PdLeader | Allocator::Primary(..) => false,
-            };
-            if !is_doubtful {
-                return Ok(known);
-            }
+        let is_leader = |url: &Arc<str>| self.discovery.is_leader(url);
+        if let Some(known) = self.timestamps.allocator(|| call.now(), is_leader) {
+            return Ok(known);
         }
         let lookup = self.look_up_allocator(call.io());
         let found = boxed(call.wait(Why::MemberRefresh, lookup)).await;
         found.map_err(|error| error.or_last(|| self.loss()))?
-    }
-
-    fn is_allocator_old(&self, call: &Call<'_>) -> bool {
-        let queried_at = Instant::from_nanos(self.timestamps.queried_at.load(Ordering::Relaxed));
-        call.ended_at() >= queried_at + ALLOCATOR_MAX_AGE
     }
 
     /// Looks up the allocator, once for all concurrent callers. Continues if the future is dropped;
@@ -207,15 +173,14 @@ impl PdClient {
         io: &Io<'_>,
     ) -> impl Future<Output = Result<Allocator>> + Send + use<> {
         let now = io.now();
-        let queried_at = &self.timestamps.queried_at;
-        queried_at.store(now.as_nanos(), Ordering::Relaxed);
+        self.timestamps.on_lookup_started(now);
         let pd = self.clone();
-        let lookups = &self.timestamps.lookups;
+        let lookups = &self.allocator_lookups;
         let found = lookups.join(io, "timestamp_allocator", (), async move |io| {
             let found = pd
                 .find_allocator(&mut Call::new(&io, &pd.call_options, budget::UNLIMITED))
                 .await?;
-            *pd.timestamps.allocator.write() = Some((found.clone(), now));
+            pd.timestamps.on_found(found.clone(), now);
             Ok(found)
         });
         async { found.await? }
@@ -236,7 +201,7 @@ impl PdClient {
                 "only PD's leader can confirm that the timestamp microservice is off",
             )),
             Some(pdpb::ServiceMode::PdSvcMode) => {
-                self.timestamps.revision.store(0, Ordering::Relaxed);
+                self.timestamps.on_microservice_off();
                 Ok(match self.codec().keyspace() {
                     Some(_) => Allocator::Member(leader),
                     None => Allocator::PdLeader,
@@ -276,7 +241,7 @@ impl PdClient {
             keyspace: Some(find_group_by_keyspace_id_request::Keyspace::KeyspaceId(
                 keyspace_id,
             )),
-            mod_revision: self.timestamps.revision.load(Ordering::Relaxed),
+            mod_revision: self.timestamps.revision(),
         };
         let command = Command::FindGroupByKeyspaceId(request);
         let reply = match self.send_to_member(call, url, command).await? {
@@ -287,8 +252,7 @@ impl PdClient {
             }
         };
         let (address, id) = primary(&reply)?;
-        let revision = &self.timestamps.revision;
-        revision.fetch_max(reply.mod_revision, Ordering::Relaxed);
+        self.timestamps.on_revision(reply.mod_revision);
         let url = self.discovery.with_scheme(address);
         Ok(Allocator::Primary(url, TsoGroup { id, keyspace_id }))
     }
