@@ -1,4 +1,4 @@
-//! What client-go's tables do not show: slow and lost stores, and the end of every request.
+//! Slow and failed stores, ties between replicas, and the end of every request.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -6,86 +6,6 @@ use proptest::sample::select;
 use std::collections::BTreeMap;
 
 use super::*;
-
-/// A leader that is reached again gets requests directly, and one that fails for good counts as
-/// failed.
-#[test]
-fn forwarding_ends_with_the_outage() {
-    let words = ["write", "fwd"];
-    let world = World::new(&words);
-    let leader = world.stores.get(1).unwrap();
-    assert_eq!(world.run(&words, "D").0, "1L 2>1L");
-    assert_eq!(
-        (leader.fail_epoch(), world.region.proxy_index()),
-        (0, Some(1))
-    );
-    leader.on_probed(Liveness::Reachable, None, world.now);
-    assert_eq!(world.run(&words, "").0, "1L");
-    assert_eq!(world.region.proxy_index(), None);
-    assert_eq!(world.run(&words, "D,D,D").0, "1L 2>1L 3>1L");
-    assert_eq!(leader.fail_epoch(), 1);
-}
-
-#[test]
-fn slow_stores_are_passed_over() {
-    check(
-        "
-        mixed l3 slow1    |                  | 2R                               | ok
-        stale l3 slow1    |                  | 2S                               | ok
-        mixed l3 slow1 @1 |                  | 3L                               | ok
-        stale l3 slow1 @1 |                  | 3S                               | ok
-        stale l3          | B                | 1S 3L                            | ok
-        mixed l3 @1       | B                | 1R 3L                            | ok
-        mixed l3          | B                | 1R 2R                            | ok
-        mixed l3 slow1 @1 | B                | 3L 2R                            | ok
-        stale l3 slow1 @1 | B                | 3S 2S                            | ok
-        mixed l3 slow1    | B                | 2R 3L                            | ok
-        stale l3 slow1    | B                | 2S 3L                            | ok
-        ",
-    );
-}
-
-#[test]
-fn every_final_error_once() {
-    for (error, outcome) in [
-        ("KeyNotInRegion", "returned x"),
-        ("EpochNotMatch", "returned x"),
-        ("StoreNotMatch", "returned x"),
-        ("RaftEntryTooLarge", "failed"),
-        ("Recovery", "returned x"),
-        ("FlashbackNotPrepared", "failed"),
-        ("MismatchPeerId", "returned x"),
-        ("Buckets", "returned"),
-    ] {
-        for request in ["read", "write", "follower", "mixed", "prefer", "stale"] {
-            let (attempts, got) = World::new(&[request]).run(&[request], error);
-            assert_eq!(attempts.split(' ').count(), 1, "{request} {error}");
-            assert_eq!(got, outcome, "{request} {error}");
-        }
-    }
-    check("read | IsWitness | 1L | returned x");
-    check("read | M | 1L | returned x");
-}
-
-#[test]
-fn what_client_go_repeats_without_sleeping_is_capped() {
-    check(
-        "
-        read         | K,K,K                 | 1L 1L 1L 1L                      | ok miss*2
-        read         | U,U                   | 1L 1L 1L                         | ok miss*1
-        read         | N2,N1,N2,N1,N2,N1     | 1L 2L 1L 2L 1L 2L 3L             | ok rs*1
-        ",
-    );
-}
-
-#[test]
-fn a_store_that_lives_but_does_not_answer_is_left_after_ten_attempts() {
-    check(
-        "
-        write | D!,D!,D!,D!,D!,D!,D!,D!,D!,D! | 1L 1L 1L 1L 1L 1L 1L 1L 1L 1L 2L | ok rpc*10
-        ",
-    );
-}
 
 #[test]
 fn a_leader_that_takes_too_long_in_all_is_left() {
@@ -129,25 +49,10 @@ fn a_failed_store_counts_once_and_makes_the_region_due_for_a_reload() {
 }
 
 #[test]
-fn a_hint_to_a_stranger_ends_the_request() {
-    let world = World::new(&["read"]);
-    let (attempts, outcome) = world.run(&["read"], "N4");
-    assert_eq!((attempts.as_str(), outcome.as_str()), ("1L", "fake x"));
-    let reason = world.region.invalid_reason();
-    assert_eq!(reason, Some(InvalidReason::StoreNotFound));
-}
-
-#[test]
-fn an_invalid_region_is_not_asked() {
-    let world = World::new(&["read"]);
-    world.region.invalidate(InvalidReason::Other, world.now);
-    assert_eq!(world.run(&["read"], ""), (String::new(), "fake x".into()));
-}
-
-#[test]
 fn equals_are_told_apart_by_the_seed() {
     let (world, follower) = (World::new(&["follower"]), options(&["follower"]));
     assert_eq!(first_stores(&world, follower), [2, 3].into());
+    assert_eq!(first_stores(&world, options(&["mixed"])), [1, 2, 3].into());
     let first = || first_store(&world, follower, 5);
     assert_eq!(first(), first());
 }
@@ -208,31 +113,6 @@ proptest! {
 }
 
 #[test]
-fn only_a_replica_read_at_a_follower_falls_back_to_the_leader() {
-    check(
-        "
-        follower | IsWitness   | 2R 1L | ok x
-        read     | N,IsWitness | 1L 2L | returned rs*1 x
-        stale    | IsWitness   | 1S    | returned x
-        read     | N,F         | 1L 2L | failed rs*1
-        stale    | F           | 1S    | failed
-        ",
-    );
-}
-
-#[test]
-fn a_leader_is_avoided_above_the_busy_threshold() {
-    for (wait_ms, attempts) in [(10, "1L"), (11, "2R")] {
-        let world = World::new(&["read"]);
-        world
-            .stores
-            .get_or_add(1)
-            .set_estimated_wait(Duration::from_millis(wait_ms), world.now);
-        assert_eq!(world.run(&["read", "thr"], "").0, attempts);
-    }
-}
-
-#[test]
 fn latency_counts_for_reads_that_have_a_choice() {
     for (request, is_slow) in [("read", false), ("mixed", true)] {
         let world = World::new(&[request]);
@@ -242,13 +122,6 @@ fn latency_counts_for_reads_that_have_a_choice() {
         world.stores.compare_health(world.now);
         assert_eq!(store.health().is_slow(world.now), is_slow, "{request}");
     }
-}
-
-#[test]
-fn a_hint_gives_an_exhausted_leader_one_more_attempt() {
-    let errors = "K,".repeat(10) + "N1,K";
-    let (attempts, _) = World::new(&["write"]).run(&["write"], &errors);
-    assert_eq!(attempts, "1L ".repeat(10) + "2L 1L 3L");
 }
 
 #[test]
@@ -282,12 +155,4 @@ fn a_store_fails_if_no_other_can_forward_to_it() {
         selector.on_probed(Liveness::Unreachable, world.now);
         assert_eq!(world.stores.get_or_add(failed).fail_epoch(), 1, "{words:?}");
     }
-}
-
-#[test]
-fn the_first_peer_is_known_to_lead_once_it_has_served_a_request() {
-    let world = World::new(&["read"]);
-    world.region.set_flag(crate::routing::Flag::Leaderless);
-    assert_eq!(world.run(&["read"], "").0, "1L");
-    assert!(world.region.has_leader());
 }

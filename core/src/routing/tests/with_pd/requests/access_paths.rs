@@ -221,6 +221,7 @@ fn replica_selector_leader_busy_probe() {
     // `WithLeaderOnly` turns client-go's probe off. Here reads that only the leader may serve probe
     // too: the probe is a plain request, which a follower refuses.
     check("read nextgen | B,B,N1,B | 1L 1L 2L 1L 1L | ok busy*3");
+    check("read nextgen | B,B,N3 | 1L 1L 2L 3L | ok busy*2");
 }
 
 /// (client-go: TestReplicaReadAccessPathByBasicCase)

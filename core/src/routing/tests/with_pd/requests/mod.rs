@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `script` | the stores, and the names of their failures |
 //! | `access_paths` | client-go's tables of errors and attempts |
+//! | `edge_cases` | tables and scenarios that client-go lacks |
 //! | `stale_reads` | stale reads from two zones while stores fail |
 //! | `one_store`, `three_stores` | longer scenarios |
 //!
@@ -23,10 +24,12 @@
 //! | `wait` | the backoff before the region is located again is part of the request |
 //! | `dropped` `expired` | the caller gives up during, or before, the first attempt |
 //! | `stats` | the caller collects statistics |
+//! | `due` | the outcome ends with `due` if the region is then due for a reload |
 //! | `fwd` `nextgen` | options of the client |
 //! | `one` `two` `l2` `tiflash` | so many stores; store 2 leads; store 4 runs TiFlash |
 //! | `slow1` `lost1` `unknown1` | store 1 is slow, unreachable, or of unknown liveness |
 //! | `failed1` | store 1 has failed since the region was loaded, and is back |
+//! | `unchecked1` | the same, but PD has not confirmed its address yet |
 //!
 //! An attempt is a store with `L` (plain), `R` (replica read) or `S` (stale read); `2>1L` is
 //! forwarded by store 2. The outcome is `ok`, `failed` or `again` (the region must be located
@@ -37,6 +40,7 @@
 //! request moves on at once, where client-go has one `tikvRPC` backoff.
 
 mod access_paths;
+mod edge_cases;
 mod one_store;
 mod script;
 mod stale_reads;
@@ -104,8 +108,10 @@ impl Sender {
             if is("unknown") {
                 store.on_probed(Liveness::Unknown, None, now);
             }
-            if is("failed") {
+            if is("failed") || is("unchecked") {
                 store.fail(store.fail_epoch(), now);
+            }
+            if is("failed") {
                 let listed = world.servers().store(id).clone();
                 world.cluster.stores.table.resolve(id, Some(&listed));
             }
@@ -139,6 +145,9 @@ impl Sender {
         let (attempts, mut effects) = self.stores.take_record();
         if region.invalid_reason().is_some() {
             effects += " x";
+        }
+        if has_word(request, "due") && region.has_flag(Flag::DelayedPending) {
+            effects += " due";
         }
         Report {
             attempts,

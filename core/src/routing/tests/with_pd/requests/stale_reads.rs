@@ -35,11 +35,7 @@ fn region_cache_stale_read() {
         for zone in [1, 2] {
             let sender = Sender::new(state);
             sender.stores.answer(move |at| error_in(state, at));
-            let region = sender.world.locate("key");
-            let mut report = sender.send_to(&region, &format!("stale T @{zone}"));
-            if region.has_flag(Flag::DelayedPending) {
-                report.effects += " due";
-            }
+            let report = sender.send(&format!("stale T due @{zone}"));
             let got = report.mismatch(columns[2 * zone - 1], columns[2 * zone]);
             wrong.extend(got.map(|got| format!("{state}, zone {zone}: {got}")));
         }
@@ -60,4 +56,39 @@ fn error_in(state: &str, at: &Attempt) -> &'static str {
         _ if is("behind") && at.context.stale_read => "X",
         _ => "",
     }
+}
+
+/// Without a limit for an attempt, a timeout leads to a health check.
+#[test]
+fn stale_reads_without_an_attempt_timeout() {
+    check(
+        "
+        stale due @1            |          | 1s       | ok
+        stale due @2            |          | 2S       | ok
+        stale due @1 unchecked1 |          | 2S       | ok due
+        stale due @2 unchecked1 |          | 2S       | ok due
+        stale due @1 unchecked2 |          | 1s       | ok
+        stale due @2 unchecked2 |          | 1s       | ok
+        stale due @1            | M        | 1s       | again:region_not_found x
+        stale due @2            | M        | 2S 1s    | ok x
+        stale due @1            | D        | 1s 2R    | ok lost*1 due
+        stale due @2            | D        | 2S 1L    | ok lost*1
+        stale due @1            | D,B      | 1s 2R 3R | ok lost*1 due
+        stale due @2            | D,B      | 2S 1L 3S | ok lost*1
+        stale due @1            | B        | 1s 2S    | ok
+        stale due @2            | B        | 2S 1L    | ok
+        stale due @1            | B,B      | 1s 2S 3S | ok
+        stale due @2            | B,B      | 2S 1L 3S | ok
+        stale due @1            | B,D      | 1s 2S 3S | ok lost*1
+        stale due @2            | B,D      | 2S 1L 3R | ok lost*1 due
+        stale due @1            | B,X      | 1s 2S 3S | ok
+        stale due @2            | X        | 2S 1L    | ok
+        stale due @2            | X,B      | 2S 1L 2S | ok
+        stale due @2            | X,D      | 2S 1L 2R | ok lost*1 due
+        stale @1                | X,B      | 1s 2R 3R | ok
+        stale @2                | X,N2     | 2S 1L 2L | ok
+        stale @2                | X,PeerId | 2S 1L    | again:mismatch_peer_id x
+        stale                   | B,W      | 1s 2S 3S | ok
+        ",
+    );
 }
