@@ -227,7 +227,7 @@ async fn a_slow_link_is_connected_in_several_attempts() {
 /// Requests in batches time out at each replica, and the next one has the client's timeout.
 /// (client-go: TestTiKVClientReadTimeout)
 #[tokio::test(start_paused = true)]
-async fn tikv_client_read_timeout() {
+async fn reads_in_batches_time_out_at_each_replica() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let config = config_on(&network);
@@ -247,7 +247,7 @@ async fn tikv_client_read_timeout() {
 
 /// At first, the address of each store leads to another one, as outdated DNS records do after a restart.
 #[tokio::test(start_paused = true)]
-async fn close_connection_on_store_not_match() {
+async fn an_address_that_leads_to_another_store_is_resolved_again() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let stores: Vec<_> = cluster.stores().collect();

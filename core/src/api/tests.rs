@@ -90,7 +90,7 @@ fn futures_are_send(
 }
 
 #[test]
-fn request_priority() {
+fn the_priority_of_a_client_reaches_its_reads_and_commits() {
     let driver = TestDriver::with_one_region();
     let client = connect(&driver);
     driver.block_on(async {

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_request_source() {
+    fn the_label_of_a_retry_names_both_targets() {
         let target = |name: &str| ReadTarget {
             is_leader: name.ends_with("leader"),
             is_stale: name.starts_with("stale"),

@@ -317,22 +317,14 @@ mod tests {
     }
 
     #[test]
-    fn min_safe_ts_from_stores() {
+    fn the_least_timestamp_above_zero_in_the_zone_is_safe() {
         assert_eq!(of_two(100, 80, None), Ok(80));
         assert_eq!(of_two(100, 80, Some("z1")), Ok(100));
-        let error = of_two(100, 80, Some("z3")).unwrap_err();
-        assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
-    }
-
-    #[test]
-    fn min_safe_ts_from_stores_with_all_zeros() {
         assert_eq!(of_two(0, 0, None), Ok(0));
-    }
-
-    #[test]
-    fn min_safe_ts_from_stores_with_some_zeros() {
         assert_eq!(of_two(100, 0, None), Ok(100));
         assert_eq!(of_two(100, 0, Some("z2")), Ok(0));
+        let error = of_two(100, 80, Some("z3")).unwrap_err();
+        assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
     }
 
     #[test]

@@ -9,9 +9,9 @@ use futures_util::FutureExt;
 use tikv_proto::{metapb, pdpb};
 
 use super::*;
-use crate::base::{Error, Instant, Key, KeyMode, KeyRange, Mutex, ProtocolConfig, Why};
+use crate::base::{Error, Instant, Key, KeyMode, KeyRange, Mutex, ProtocolConfig};
 use crate::call::Call;
-use crate::driver::test_driver::{TestDriver, one_region, region_per_letter, regions_found};
+use crate::driver::test_driver::{TestDriver, region_per_letter, regions_found};
 use crate::driver::{Driver, Io};
 use crate::routing::{CachedRegion, Flag, InvalidReason};
 use crate::wire::{Command, Response};
@@ -143,22 +143,6 @@ fn looking_up_stores_ends_with_the_callers_deadline() {
 }
 
 #[test]
-fn update_buckets_concurrently() {
-    let (driver, cluster, log) = cluster_with_log();
-    let on: Arc<dyn Driver> = driver.clone();
-    let io = Io::new(&on, "test");
-    let region = locate(&driver, &cluster, "a");
-    for (latest, loads) in [(0, 1), (1, 2), (1, 3)] {
-        for _ in 0..3 {
-            cluster.regions.refresh_buckets(&io, &region, latest);
-        }
-        driver.block_on(settle());
-        // PD may not know them yet: the next caller that notices queries it again.
-        assert_eq!(count(&log, "BatchScanRegions"), loads, "{latest}");
-    }
-}
-
-#[test]
 fn batch_load_limit_ranges() {
     let (most, sent) = (Arc::new(Mutex::new(0)), Arc::new(Mutex::new(0)));
     let seen = (most.clone(), sent.clone());
@@ -193,45 +177,6 @@ fn batch_load_limit_ranges() {
         .block_on(cluster.regions.cover(&mut call, &ranges))
         .unwrap();
     assert_eq!((found.len(), *most.lock(), *sent.lock()), (5, 2048, 5));
-}
-
-/// No lookup invalidates a region that is valid, and each replaces one that is not.
-#[test]
-fn region_cache_valid_after_loading() {
-    let (driver, cluster) = cluster();
-    let on: Arc<dyn Driver> = driver.clone();
-    let io = Io::new(&on, "test");
-    let (b, range) = (Key::from("b"), KeyRange::from("a".."e"));
-    let lookup = |way: usize| {
-        let mut call = Call::new(&io, &cluster.call_options, 1_000);
-        let regions = &cluster.regions;
-        driver.block_on(async {
-            let (call, end) = (&mut call, Key::from("b5"));
-            let (ranges, before) = (std::slice::from_ref(&range), LookupKey::Before(Some(&end)));
-            match way {
-                0 => drop(regions.locate(call, LookupKey::At(&b)).await.unwrap()),
-                1 => drop(regions.locate(call, before).await.unwrap()),
-                2 => drop(regions.locate_ranges(call, ranges).await.unwrap()),
-                3 => drop(regions.group(call, &["a", "b", "c"]).await.unwrap()),
-                _ => drop(regions.first_part(call, range.clone(), 10).await.unwrap()),
-            }
-        });
-    };
-    let cached = || locate(&driver, &cluster, "b");
-    for way in 0..5 {
-        let region = cached();
-        lookup(way);
-        assert!(
-            region.is_valid(io.now()) && Arc::ptr_eq(&cached(), &region),
-            "{way}"
-        );
-        region.invalidate(InvalidReason::Other, io.now());
-        lookup(way);
-        assert!(
-            !region.is_valid(io.now()) && cached().is_valid(io.now()),
-            "{way}"
-        );
-    }
 }
 
 /// A cluster with one region that is split at `k` when this says so.
@@ -295,7 +240,7 @@ async fn yield_once() {
 }
 
 #[test]
-fn set_last_ts_always_push_ts() {
+fn a_granted_timestamp_becomes_the_cached_one() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
@@ -308,49 +253,6 @@ fn set_last_ts_always_push_ts() {
             assert_eq!(known, ts);
         }
     });
-}
-
-/// The first response, which is a follower's, is older than what is cached. The leader is queried
-/// without a backoff.
-#[test]
-fn follower_get_stale_region() {
-    let mut responses = [("a", "b", 2), ("a", "", 1), ("b", "", 2)].into_iter();
-    let driver = TestDriver::new(move |command| match one_region(command) {
-        Response::GetMembers(mut response) => {
-            response.members.push(pdpb::Member {
-                client_urls: vec!["http://pd:2".into()],
-                ..Default::default()
-            });
-            Response::GetMembers(response)
-        }
-        Response::BatchScanRegions(mut response) => {
-            let (start, end, version) = responses.next().unwrap();
-            let found = &mut response.regions[0];
-            let region = found.region.as_mut().unwrap();
-            (region.id, region.start_key, region.end_key) =
-                (start.as_bytes()[0].into(), start.into(), end.into());
-            region.region_epoch.get_or_insert_default().version = version;
-            Response::BatchScanRegions(response)
-        }
-        other => other,
-    });
-    let mut config = ProtocolConfig::default();
-    config.pd.follower_reads = true;
-    driver.block_on(async {
-        let client = crate::RawClient::connect_on(driver.clone(), "pd:1", config)
-            .await
-            .unwrap();
-        for key in ["a", "b"] {
-            let reply = client
-                .send(tikv_proto::kvrpcpb::GetRequest::default())
-                .to_key(key)
-                .await
-                .unwrap();
-            assert_eq!(reply.region, Some(key.as_bytes()[0].into()));
-        }
-    });
-    let is_backoff = |(_, why): &(u64, Why)| matches!(why, Why::Backoff(_));
-    assert!(!driver.sleeps().iter().any(is_backoff));
 }
 
 #[test]

@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn pessimistic_prewrite_request() {
+    fn only_locked_keys_get_a_pessimistic_check() {
         let mut buffer = MemBuffer::new();
         buffer.put(b"a", b"not locked").unwrap();
         buffer.update_flags(b"b", &[FlagOp::SetKeyLocked]).unwrap();

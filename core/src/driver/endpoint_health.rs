@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn region_cache_handle_health_status() {
+    fn a_slow_score_that_comes_too_soon_is_ignored() {
         let [store, other] = [StoreHealth::default(), StoreHealth::default()];
         store.on_slow_score(100, NOW);
         assert!(store.is_slow(NOW));

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_read_adjuster() {
+    fn the_replica_can_depend_on_the_number_of_keys() {
         let few = with(|of| {
             of.replicas = ReplicaChoice::ByKeys(Arc::new(|keys| match keys {
                 0..=2 => ReplicaRead::Leader,

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pd_oracle_get_stale_timestamp() {
+    fn a_stale_timestamp_must_be_after_the_epoch() {
         let now = Timestamp::new(10_000, 7);
         let ago = |ms| before(now, Duration::from_millis(ms));
         assert_eq!(ago(0), Ok(Timestamp::new(10_000, 0)));

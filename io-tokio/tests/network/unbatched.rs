@@ -114,7 +114,7 @@ async fn without_batching_a_queued_request_can_be_withdrawn() {
 
 /// (client-go: TestKVReadTimeoutWithDisableBatchClient)
 #[tokio::test(start_paused = true)]
-async fn kv_read_timeout_with_disable_batch_client() {
+async fn a_read_that_times_out_does_not_fail_its_store() {
     let setup = Setup::new().await;
     let client = unbatched(&setup).connect(&setup.pd).await.unwrap();
     client.ready(secs(5)).await.unwrap();

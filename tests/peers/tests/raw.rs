@@ -124,7 +124,7 @@ async fn a_range_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compare_and_swap() {
+async fn a_swap_needs_the_expected_value() {
     let cluster = raw_cluster(&["l"]).await;
     let client = client(&cluster).await.with_atomic_for_cas();
     let swap = |old: Option<&str>, new: &str| {

@@ -20,7 +20,7 @@ scenarios!(
     stale_read_metrics,
     stale_read_metrics_of_a_miss,
     network_collector,
-    region_cache_handle_health_status,
+    health_feedback_is_recorded_for_its_store,
     replica_reads_are_counted_by_role_and_zone,
     reads_are_divided_by_their_size,
     a_lost_store_invalidates_its_regions,
@@ -307,7 +307,7 @@ async fn network_collector(exporter: Exporter) {
 
 /// The feedback in a frame of responses changes the health of its store only.
 /// (client-go: TestRegionCacheHandleHealthStatus)
-async fn region_cache_handle_health_status(exporter: Exporter) {
+async fn health_feedback_is_recorded_for_its_store(exporter: Exporter) {
     let scene = Scene::start(GrpcCluster::builder().stores(2)).await;
     let client = scene.client().await;
     client.regions().locate("k").await.unwrap();

@@ -264,14 +264,12 @@ impl fmt::Debug for Snapshot {
 
 #[cfg(test)]
 mod tests {
-    use tikv_proto::kvrpcpb::{self, IsolationLevel};
+    use tikv_proto::kvrpcpb::IsolationLevel;
 
     use super::*;
     use crate::api::tests::connect;
-    use crate::base::Error;
-    use crate::driver::test_driver::{TestDriver, region_per_letter};
+    use crate::driver::test_driver::TestDriver;
     use crate::replica::Isolation;
-    use crate::wire::{Command, Response};
 
     #[test]
     fn options_go_along_with_each_request() {
@@ -297,85 +295,5 @@ mod tests {
         assert_eq!(plain.cluster_id, 1);
         assert_eq!(plain.isolation_level(), IsolationLevel::Si);
         assert_eq!(plain.busy_threshold_ms, 0);
-    }
-
-    /// A snapshot of a cluster in which "k1" to "k3" have a value. The first read returns the lock
-    /// of a transaction that was rolled back, instead of any row.
-    fn locked_at_first() -> (Arc<TestDriver>, Snapshot) {
-        let mut is_locked = true;
-        let driver = TestDriver::new(move |command| {
-            let mut error = || {
-                let lock = kvrpcpb::LockInfo {
-                    primary_lock: "k1".into(),
-                    lock_version: 1,
-                    key: "k1".into(),
-                    ..Default::default()
-                };
-                let error = kvrpcpb::KeyError {
-                    locked: Some(Box::new(lock)),
-                    ..Default::default()
-                };
-                std::mem::take(&mut is_locked).then(|| Box::new(error))
-            };
-            let pair = |key: Bytes| kvrpcpb::KvPair {
-                value: key.clone(),
-                key,
-                ..Default::default()
-            };
-            match command {
-                Command::BatchGet(request) => Response::BatchGet(kvrpcpb::BatchGetResponse {
-                    pairs: request.keys.iter().cloned().map(pair).collect(),
-                    error: error(),
-                    ..Default::default()
-                }),
-                Command::Scan(request) => {
-                    let keys = ["k1", "k2", "k3"].map(Bytes::from).into_iter();
-                    let found = keys.filter(|key| *key >= request.start_key);
-                    Response::Scan(kvrpcpb::ScanResponse {
-                        pairs: found.map(pair).collect(),
-                        error: error(),
-                        ..Default::default()
-                    })
-                }
-                Command::CheckTxnStatus(_) => Response::CheckTxnStatus(Default::default()),
-                Command::ResolveLock(_) => Response::ResolveLock(Default::default()),
-                other => region_per_letter(other),
-            }
-        });
-        let client = connect(&driver);
-        let snapshot = driver.block_on(client.snapshot()).unwrap();
-        (driver, snapshot)
-    }
-
-    #[test]
-    fn batch_get_response_key_error() {
-        let (driver, snapshot) = locked_at_first();
-        let found = driver.block_on(snapshot.batch_get(["k1", "k2"]));
-        assert_eq!(found, Ok(vec![Some("k1".into()), Some("k2".into())]));
-    }
-
-    #[test]
-    fn scan_response_key_error() {
-        for (start, expected) in [("k0", 3), ("k2", 2)] {
-            let (driver, snapshot) = locked_at_first();
-            let rows = driver.block_on(snapshot.scan(start.."l").into_vec());
-            assert_eq!(rows.unwrap().len(), expected);
-        }
-    }
-
-    /// Some builds of TiKV ignore the request for commit timestamps, although their version has it.
-    #[test]
-    fn commit_ts_required_assertion() {
-        let driver = TestDriver::with_one_region();
-        let client = connect(&driver);
-        let snapshot = driver.block_on(client.snapshot()).unwrap();
-        for _ in 0..2 {
-            assert!(driver.block_on(snapshot.get("k")).unwrap().is_some());
-            let error = driver.block_on(snapshot.get_with_commit_ts("k"));
-            assert!(matches!(error, Err(Error::Unsupported(_))), "{error:?}");
-        }
-        let (driver, snapshot) = locked_at_first();
-        let error = driver.block_on(snapshot.batch_get_with_commit_ts(["k1"]));
-        assert!(matches!(error, Err(Error::Unsupported(_))), "{error:?}");
     }
 }

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pipelined_flush_trigger() {
+    fn a_flush_needs_enough_keys_and_bytes_or_a_full_buffer() {
         const MIB: usize = 1024 * 1024;
         let config = TxnConfig::default();
         for (keys, bytes, is_flushing, expected) in [

@@ -38,7 +38,7 @@ fn resolved_ids(table: &StoreTable) -> Vec<u64> {
 }
 
 #[test]
-fn resolve_state_transition() {
+fn the_responses_of_pd_decide_the_state_of_a_store() {
     use ResolveState::{NeedCheck, Resolved, Tombstone, Unresolved};
 
     let up = pd_store(1, "a", &[]);
@@ -102,7 +102,7 @@ fn a_new_address_is_seen_by_whoever_holds_the_store() {
 }
 
 #[test]
-fn store_labels() {
+fn a_store_must_have_all_wanted_labels() {
     let stores = StoreTable::new();
     let labels = [("zone", "z1"), ("disk", "ssd")];
     stores.resolve(1, Some(&pd_store(1, "a", &labels)));
@@ -209,19 +209,6 @@ fn an_estimated_wait_runs_off() {
         store.estimated_wait(later + Duration::from_secs(1)),
         Duration::ZERO
     );
-}
-
-#[test]
-fn store_token_limit() {
-    let (store, limit) = (StoreEntry::new(1), NonZeroU32::MIN);
-    let first = store.count_in_flight(limit).unwrap();
-    let refused = Error::TooManyRequests { store: 1, limit: 1 };
-    for _ in 0..2 {
-        let second = store.count_in_flight(limit);
-        assert_eq!(second.unwrap_err(), refused);
-    }
-    drop(first);
-    assert!(store.count_in_flight(limit).is_ok());
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn terms_begun_together_do_not_end_together() {
 }
 
 #[test]
-fn need_expire_region_after_ttl() {
+fn a_region_with_a_down_peer_expires_although_it_is_used() {
     let f = Fixture::new();
     let mut with_down_peer = data(1, "", "", 1, 1);
     with_down_peer.down = vec![peer(1, 3)];
@@ -202,7 +202,7 @@ fn of_many_callers_one_reloads() {
 }
 
 #[test]
-fn insert_stale_region() {
+fn an_older_epoch_does_not_replace_the_cached_one() {
     let f = Fixture::new();
     f.load(data(1, "", "", 2, 2), REPLACE, 0);
     for (conf_ver, version) in [(1, 2), (2, 1), (3, 1), (1, 3)] {
@@ -230,7 +230,7 @@ fn a_newer_neighbour_in_the_way_makes_a_region_stale() {
 }
 
 #[test]
-fn remove_intersecting_regions() {
+fn a_loaded_region_removes_those_that_it_overlaps_in_part() {
     let f = Fixture::cut(&["", "b", "c", "d", ""]);
     let left = f.region(1);
     // Merged from all but the last; of the first it takes the right half.
@@ -339,7 +339,7 @@ fn region_epoch_not_match_brings_the_parts() {
 }
 
 #[test]
-fn region_epoch_on_tiflash() {
+fn a_new_tiflash_peer_that_reports_an_epoch_does_not_lead() {
     let f = Fixture::cut(&["", ""]);
     let mut next = data(1, "", "", 2, 1);
     next.meta.peers.insert(
@@ -380,7 +380,7 @@ fn regions_that_no_request_can_use_are_refused() {
 }
 
 #[test]
-fn filter_down_peers_or_peers_on_tombstone_or_dropped_stores() {
+fn a_witness_is_left_out_unless_it_leads() {
     let stores = stores();
     stores.resolve(1, None);
     let mut witnessed = data(1, "", "", 1, 1);
@@ -431,7 +431,7 @@ fn send_failed_invalidates_regions_in_the_same_store() {
 }
 
 #[test]
-fn background_cache_gc() {
+fn each_sweep_visits_the_next_part_of_the_cache() {
     let cuts: Vec<String> = (0..100).map(|n| format!("{n:03}")).collect();
     let cuts: Vec<&str> = [""]
         .into_iter()

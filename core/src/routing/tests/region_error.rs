@@ -328,7 +328,7 @@ fn may_backoff_for_region_error() {
 }
 
 #[test]
-fn should_not_retry_flashback() {
+fn the_error_of_a_flashback_names_its_start_timestamp() {
     let in_progress = error(|e| {
         e.flashback_in_progress = Some(errorpb::FlashbackInProgress {
             region_id: 9,

@@ -271,6 +271,7 @@ fn region_cache_valid_after_loading() {
         let region = world.locate("b");
         look_up(&world);
         assert!(region.is_valid(world.now()), "{way}");
+        assert!(Arc::ptr_eq(&world.locate("b"), &region), "{way}");
         world.invalidate(&region);
         look_up(&world);
         assert!(!region.is_valid(world.now()), "{way}");

@@ -45,9 +45,8 @@ impl Store {
     }
 }
 
-/// A batch keeps the order of its keys, and reads a repeated key once.
 #[test]
-fn buffer_batch_getter() {
+fn a_batch_keeps_its_order_and_reads_a_repeated_key_once() {
     let mut buffer = MemBuffer::new();
     buffer.put(b"a", b"1").unwrap();
     buffer.delete(b"b").unwrap();

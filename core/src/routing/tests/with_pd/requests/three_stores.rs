@@ -24,8 +24,11 @@ fn store_token_limit() {
             .unwrap()
     };
     let mut in_flight: Vec<_> = (0..limit).map(count).collect();
-    let error = sender.expect("write", "", "failed").cause;
-    assert_eq!(error, Some(Error::TooManyRequests { store: 1, limit }));
+    // A refused request neither takes a place nor frees one.
+    for _ in 0..2 {
+        let error = sender.expect("write", "", "failed").cause;
+        assert_eq!(error, Some(Error::TooManyRequests { store: 1, limit }));
+    }
     in_flight.pop();
     sender.expect("write", "1L", "ok");
 }

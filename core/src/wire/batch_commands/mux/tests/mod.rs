@@ -275,7 +275,7 @@ fn limit_concurrency() {
 
 // client-go: TestPrioritySentLimit
 #[test]
-fn priority_sent_limit() {
+fn a_higher_priority_waits_less_at_the_limit() {
     let mut mux = limited_mux(2);
     // Ten callers of each priority; each sends again as soon as it has its response. A round of the
     // server responds to what is in flight.
@@ -303,7 +303,7 @@ fn priority_sent_limit() {
 
 // client-go: TestRecvErrorInMultipleRecvLoops
 #[test]
-fn recv_error_in_multiple_recv_loops() {
+fn a_broken_stream_fails_only_its_own_requests_once() {
     let mut mux = mux(MuxConfig::default());
     mux.push(NOW, entry(0, 0)).unwrap();
     let first = connect(&mut mux, NOW);
@@ -353,7 +353,7 @@ fn recv_error_in_multiple_recv_loops() {
 // client-go: TestBatchClientRecoverAfterServerRestart, TestFastFailRequest,
 // TestFastFailWhenNoAvailableConn
 #[test]
-fn batch_client_recover_after_server_restart() {
+fn reconnects_back_off_and_requests_between_them_fail_fast() {
     let mut mux = mux(one_connection());
     let mut now = NOW;
     let mut done = Vec::new();
@@ -420,7 +420,7 @@ fn entry_at(tag: u32, deadline: Instant) -> Entry<u32> {
 
 // client-go: TestSendWhenReconnect
 #[test]
-fn send_when_reconnect() {
+fn a_request_that_waits_for_a_connection_is_cancelled_as_unsent() {
     let mut mux = mux(MuxConfig::default());
     let ticket = mux.push(NOW, entry(1, 0)).unwrap();
     let links: Vec<_> = std::iter::from_fn(|| mux.poll_connect(NOW)).collect();
@@ -456,7 +456,7 @@ fn a_failed_attempt_harms_nobody_while_another_connection_is_up() {
 
 // client-go: TestBatchClientReceiveHealthFeedback
 #[test]
-fn batch_client_receive_health_feedback() {
+fn health_feedback_goes_with_the_first_response_of_a_frame() {
     let mut mux = mux(one_connection());
     push(&mut mux, 1..3);
     let link = connect(&mut mux, NOW)[0];
