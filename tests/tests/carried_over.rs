@@ -3,7 +3,8 @@
 //! impossible, with the reason.
 //!
 //! The tables are in `tests/tests/data`. The last column of a row is `path::function` or `n/a:
-//! reason`.
+//! reason`. A test of client-go is carried over once: one test has its name. A test that checks a
+//! part of it at another level has a name of its own, and stands in the same row.
 //!
 //! - `client-go-tests.tsv`: all tests of client-go at `b75f6ef`.
 //! - `server-tests.tsv`: a selection of the servers' tests.
@@ -29,22 +30,26 @@ struct Table {
     rows: usize,
 }
 
+const CLIENT_GO: Table = Table {
+    path: "tests/tests/data/client-go-tests.tsv",
+    text: include_str!("data/client-go-tests.tsv"),
+    rows: 699,
+};
+
+const SERVERS: Table = Table {
+    path: "tests/tests/data/server-tests.tsv",
+    text: include_str!("data/server-tests.tsv"),
+    rows: 394,
+};
+
 const TABLES: [Table; 4] = [
     Table {
         path: "tests/tests/data/mutations.tsv",
         text: include_str!("data/mutations.tsv"),
         rows: 43,
     },
-    Table {
-        path: "tests/tests/data/client-go-tests.tsv",
-        text: include_str!("data/client-go-tests.tsv"),
-        rows: 699,
-    },
-    Table {
-        path: "tests/tests/data/server-tests.tsv",
-        text: include_str!("data/server-tests.tsv"),
-        rows: 394,
-    },
+    CLIENT_GO,
+    SERVERS,
     Table {
         path: "tests/tests/data/incidents.tsv",
         text: include_str!("data/incidents.tsv"),
@@ -133,6 +138,136 @@ fn every_test_that_is_named_exists() {
         "\n{}\n\nA test that was renamed, moved or removed takes its row along.\n",
         broken.join("\n")
     );
+}
+
+#[test]
+fn no_test_of_client_go_is_carried_over_twice() {
+    let mut tests = Vec::new();
+    collect_tests(root(), "", &mut tests);
+    assert!(tests.len() > CLIENT_GO.rows, "{} tests", tests.len());
+    let twice = second_ports(CLIENT_GO.text, SERVERS.text, &tests);
+    assert!(
+        twice.is_empty(),
+        "\n{}\n\nAdd the assertions to the test in {}. If a test checks something else, name it \
+         after that; if it checks a part of client-go's test, add it to the row, too.\n",
+        twice.join("\n"),
+        CLIENT_GO.path
+    );
+}
+
+#[test]
+fn a_second_port_is_recognized_by_its_name_or_its_comment() {
+    let servers = "a.rs\ttest_gc_now\tserver.rs::test_gc_now";
+    let count = |listed: &str, path: &str, source: &str| {
+        let row = format!("a_test.go\tsuite/TestGCNow\tfirst.rs::gc_now{listed}");
+        second_ports(&row, servers, &tests_in(path, source)).len()
+    };
+    let (named, citing) = (
+        "#[tokio::test]\nasync fn test_gc_now() {",
+        "/// (client-go:\n/// `TestGCNow`)\n#[test]\nfn part() {",
+    );
+    assert_eq!(count("", "first.rs", "#[test]\nfn gc_now() {"), 0);
+    assert_eq!(count("", "b.rs", "#[test]\nfn a() {}\nfn gc_now() {"), 0);
+    assert_eq!(count("", "server.rs", named), 0);
+    assert_eq!(count("", "b.rs", named), 1);
+    assert_eq!(count(", b.rs::test_gc_now", "b.rs", named), 1);
+    assert_eq!(count("", "b.rs", citing), 1);
+    assert_eq!(count(", b.rs::part", "b.rs", citing), 0);
+}
+
+/// A test function of this repository.
+struct Test {
+    path: String,
+    function: String,
+    /// The comments and attributes above it.
+    heading: String,
+}
+
+fn collect_tests(folder: &Path, prefix: &str, tests: &mut Vec<Test>) {
+    for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let path = format!("{prefix}{name}");
+        if name.starts_with('.') || name == "target" {
+            continue;
+        }
+        if entry.file_type().unwrap().is_dir() {
+            collect_tests(&entry.path(), &format!("{path}/"), tests);
+        } else if name.ends_with(".rs") {
+            tests.extend(tests_in(&path, &fs::read_to_string(entry.path()).unwrap()));
+        }
+    }
+}
+
+fn tests_in(path: &str, source: &str) -> Vec<Test> {
+    let (mut tests, mut above) = (Vec::new(), String::new());
+    for line in source.lines().map(str::trim) {
+        if line.starts_with("//") || line.starts_with("#[") {
+            above.extend([line, "\n"]);
+            continue;
+        }
+        let heading = std::mem::take(&mut above);
+        let is_test = heading.contains("#[test]") || heading.contains("#[tokio::test");
+        let signature = line.trim_start_matches("async ").strip_prefix("fn ");
+        if is_test && let Some((function, _)) = signature.and_then(|it| it.split_once('(')) {
+            tests.push(Test {
+                path: path.to_owned(),
+                function: function.to_owned(),
+                heading,
+            });
+        }
+    }
+    tests
+}
+
+/// The rows of a table that are carried over: the original's name, and the tests here.
+fn carried(table: &str) -> impl Iterator<Item = (&str, Vec<(String, String)>)> {
+    table.lines().filter_map(|line| {
+        let mut columns = line.rsplit('\t');
+        match fate(columns.next()?) {
+            Ok(Fate::Carried(tests)) => Some((columns.next()?.rsplit('/').next()?, tests)),
+            _ => None,
+        }
+    })
+}
+
+/// A name in which `TestGCNow`, `test_gc_now` and `gc_now` are equal.
+fn normalized(name: &str) -> String {
+    let name = name.replace('_', "").to_lowercase();
+    name.strip_prefix("test").unwrap_or(&name).to_owned()
+}
+
+/// Describes each test that claims to be a test of client-go beside the one in its row.
+fn second_ports(client_go: &str, servers: &str, tests: &[Test]) -> Vec<String> {
+    let mut twice = Vec::new();
+    // Suites of client-go share names, so a name may have several rows.
+    let mut listed: BTreeMap<String, Vec<(String, String)>> = BTreeMap::new();
+    for (original, here) in carried(client_go) {
+        let name = normalized(original);
+        if here.iter().filter(|(_, it)| normalized(it) == name).count() > 1 {
+            twice.push(format!("the row of {original} has two tests of that name"));
+        }
+        listed.entry(name).or_default().extend(here);
+    }
+    // So do the tests of the servers.
+    let of_servers: Vec<_> = carried(servers).flat_map(|(_, here)| here).collect();
+    for test in tests {
+        let this = (test.path.clone(), test.function.clone());
+        let words = test
+            .heading
+            .split(|c: char| !c.is_alphanumeric() && c != '_');
+        let cited = words.filter(|word| word.starts_with("Test"));
+        let is_unlisted = |name: &&str| {
+            let row = listed.get(&normalized(name));
+            row.is_some_and(|row| !row.contains(&this))
+        };
+        if let Some(name) = cited.chain([&*test.function]).find(is_unlisted)
+            && !of_servers.contains(&this)
+        {
+            let (path, function) = this;
+            twice.push(format!("{path}::{function} is not in the row of {name}"));
+        }
+    }
+    twice
 }
 
 #[test]
