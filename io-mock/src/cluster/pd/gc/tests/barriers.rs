@@ -8,14 +8,14 @@ fn test_gc_barriers() {
     for keyspace in MANAGEABLE {
         assert_eq!(b.set(keyspace, "b1", 10, HOUR), Ok(HOUR));
         let invalid = "ErrInvalidArgument";
-        refused(b.set(keyspace, "", 10, HOUR), invalid);
-        refused(b.delete(keyspace, ""), invalid);
-        refused(b.set(keyspace, "b1", 10, 0), invalid);
-        refused(b.set(keyspace, "b2", 10, 0), invalid);
-        assert_eq!(b.barriers(keyspace), named(&[("b1", 10)]));
+        assert_refused(b.set(keyspace, "", 10, HOUR), invalid);
+        assert_refused(b.delete(keyspace, ""), invalid);
+        assert_refused(b.set(keyspace, "b1", 10, 0), invalid);
+        assert_refused(b.set(keyspace, "b2", 10, 0), invalid);
+        assert_eq!(b.barriers(keyspace), barrier_list(&[("b1", 10)]));
         assert_eq!(b.set(keyspace, "b1", 15, HOUR), Ok(HOUR));
         assert_eq!(b.set(keyspace, "b1", 15, 2 * HOUR), Ok(2 * HOUR));
-        assert_eq!(b.barriers(keyspace), named(&[("b1", 15)]));
+        assert_eq!(b.barriers(keyspace), barrier_list(&[("b1", 15)]));
         assert_eq!(b.set(keyspace, "b1", 10, HOUR), Ok(HOUR));
         assert_eq!(b.set(keyspace, "b1", 10, FOREVER), Ok(FOREVER));
 
@@ -26,17 +26,17 @@ fn test_gc_barriers() {
         assert_eq!((old, new), (10, 10));
         assert!(blocker.contains(r#"BarrierID: "b1""#), "{blocker}");
         b.set(keyspace, "b1", 15, HOUR).unwrap();
-        assert_eq!(b.advanced(keyspace, 20), (15, "b1".to_owned()));
+        assert_eq!(b.advance_checked(keyspace, 20), (15, "b1".to_owned()));
         b.set(keyspace, "b1", 20, HOUR).unwrap();
         b.set(keyspace, "b2", 20, HOUR).unwrap();
-        assert_eq!(b.advanced(keyspace, 25).0, 20);
+        assert_eq!(b.advance_checked(keyspace, 25).0, 20);
         b.set(keyspace, "b1", 25, HOUR).unwrap();
         b.set(keyspace, "b2", 27, HOUR).unwrap();
-        assert_eq!(b.advanced(keyspace, 30), (25, "b1".to_owned()));
+        assert_eq!(b.advance_checked(keyspace, 30), (25, "b1".to_owned()));
         assert_eq!(b.delete(keyspace, "b1"), Ok(Some(25)));
-        assert_eq!(b.advanced(keyspace, 30), (27, "b2".to_owned()));
+        assert_eq!(b.advance_checked(keyspace, 30), (27, "b2".to_owned()));
         assert_eq!(b.delete(keyspace, "b2"), Ok(Some(27)));
-        assert_eq!(b.advanced(keyspace, 30), (30, free.clone()));
+        assert_eq!(b.advance_checked(keyspace, 30), (30, free.clone()));
         assert_eq!(b.delete(keyspace, "b1"), Ok(None));
 
         b.set(keyspace, "b3", 40, 60).unwrap();
@@ -51,16 +51,16 @@ fn test_gc_barriers() {
         ] {
             b.now_ms = NOW_MS + seconds * 1_000;
             assert_eq!(
-                b.advanced(keyspace, 60),
+                b.advance_checked(keyspace, 60),
                 (point, blocker.to_owned()),
                 "{seconds} s"
             );
             assert_eq!(b.barriers(keyspace).len(), left, "{seconds} s");
         }
         assert_eq!(b.delete(keyspace, "b5"), Ok(Some(50)));
-        assert_eq!(b.advanced(keyspace, 60), (60, free.clone()));
+        assert_eq!(b.advance_checked(keyspace, 60), (60, free.clone()));
         b.now_ms = NOW_MS;
-        refused(
+        assert_refused(
             b.set(keyspace, "b6", 50, HOUR),
             "ErrGCBarrierTSBehindTxnSafePoint",
         );
@@ -72,23 +72,23 @@ fn test_gc_barriers() {
     for keyspace in UNIFIED.into_iter().chain(NULL_SYNONYMS) {
         b.set(keyspace, "b1", 100, HOUR).unwrap();
         for sharing in UNIFIED.into_iter().chain(NULL_SYNONYMS) {
-            assert_eq!(b.barriers(sharing), named(&[("b1", 100)]));
+            assert_eq!(b.barriers(sharing), barrier_list(&[("b1", 100)]));
         }
         b.delete(keyspace, "b1").unwrap();
     }
     for keyspace in NOT_EXISTING {
-        refused(b.set(keyspace, "b1", 100, HOUR), "ErrKeyspaceNotFound");
+        assert_refused(b.set(keyspace, "b1", 100, HOUR), "ErrKeyspaceNotFound");
     }
     for keyspace in ALL {
-        refused(
+        assert_refused(
             b.set(keyspace, "gc_worker", 100, HOUR),
             "ErrReservedGCBarrierID",
         );
-        refused(b.delete(keyspace, "gc_worker"), "ErrReservedGCBarrierID");
+        assert_refused(b.delete(keyspace, "gc_worker"), "ErrReservedGCBarrierID");
     }
     let [one, other] = MANAGEABLE;
     b.set(one, "b1", 200, HOUR).unwrap();
-    assert_eq!(b.advanced(other, 300), (300, String::new()));
+    assert_eq!(b.advance_checked(other, 300), (300, String::new()));
 }
 
 #[test]
@@ -96,16 +96,19 @@ fn test_global_gc_barriers() {
     let mut b = TestPd::new();
     assert_eq!(b.set_global("b1", 10, HOUR), Ok(HOUR));
     let invalid = "ErrInvalidArgument";
-    refused(b.set_global("", 10, HOUR), invalid);
-    refused(b.delete_global(""), invalid);
-    refused(b.set_global("b1", 10, 0), invalid);
-    refused(b.set_global("b2", 10, 0), invalid);
-    assert_eq!(b.global_barriers(), named(&[("b1", 10)]));
+    assert_refused(b.set_global("", 10, HOUR), invalid);
+    assert_refused(b.delete_global(""), invalid);
+    assert_refused(b.set_global("b1", 10, 0), invalid);
+    assert_refused(b.set_global("b2", 10, 0), invalid);
+    assert_eq!(b.global_barriers(), barrier_list(&[("b1", 10)]));
     assert_eq!(b.set_global("b1", 15, 2 * HOUR), Ok(2 * HOUR));
     assert_eq!(b.set_global("b1", 10, FOREVER), Ok(FOREVER));
     let held = |b: &mut TestPd, target, point, blocker: &str| {
         for keyspace in MANAGEABLE {
-            assert_eq!(b.advanced(keyspace, target), (point, blocker.to_owned()));
+            assert_eq!(
+                b.advance_checked(keyspace, target),
+                (point, blocker.to_owned())
+            );
         }
     };
     held(&mut b, 5, 5, "");
@@ -143,7 +146,7 @@ fn test_global_gc_barriers() {
     assert_eq!(b.delete_global("b5"), Ok(Some(50)));
     held(&mut b, 60, 60, "");
     b.now_ms = NOW_MS;
-    refused(
+    assert_refused(
         b.set_global("b6", 50, HOUR),
         "ErrGlobalGCBarrierTSBehindTxnSafePoint",
     );
@@ -161,7 +164,10 @@ fn test_global_gc_barriers() {
     ] {
         b.set_global("b1", global, HOUR).unwrap();
         for (keyspace, (point, blocker)) in [(one, of_one), (other, of_other)] {
-            assert_eq!(b.advanced(keyspace, 300), (point, blocker.to_owned()));
+            assert_eq!(
+                b.advance_checked(keyspace, 300),
+                (point, blocker.to_owned())
+            );
         }
     }
 }
@@ -172,8 +178,8 @@ fn test_tidb_min_start_ts() {
         let mut b = TestPd::new();
         let node = |b: &mut TestPd, node: &str, ts| b.pd.set_min_start_ts(keyspace, node, ts);
         node(&mut b, "instance1", Some(10));
-        assert_eq!(b.advanced(keyspace, 5), (5, String::new()));
-        assert_eq!(b.advanced(keyspace, 10), (10, String::new()));
+        assert_eq!(b.advance_checked(keyspace, 5), (5, String::new()));
+        assert_eq!(b.advance_checked(keyspace, 10), (10, String::new()));
         let (_, new, blocker) = b.advance_txn(keyspace, 15).unwrap();
         assert_eq!(new, 10);
         assert!(blocker.starts_with("TiDBMinStartTS") && blocker.contains("instance1"));
@@ -184,7 +190,7 @@ fn test_tidb_min_start_ts() {
         b.set(keyspace, "b3", 30, HOUR).unwrap();
         b.set_global("b2", 26, HOUR).unwrap();
         let reached = |b: &mut TestPd, point, blocker: &str| {
-            assert_eq!(b.advanced(keyspace, 32), (point, blocker.to_owned()));
+            assert_eq!(b.advance_checked(keyspace, 32), (point, blocker.to_owned()));
         };
         reached(&mut b, 20, "instance1");
         node(&mut b, "instance1", None);
@@ -201,8 +207,11 @@ fn test_tidb_min_start_ts() {
         reached(&mut b, 32, "");
         // An old TiDB node may write its timestamp too late. The safe point does not fall.
         node(&mut b, "instance1", Some(25));
-        assert_eq!(b.advanced(keyspace, 35), (32, "instance1".to_owned()));
+        assert_eq!(
+            b.advance_checked(keyspace, 35),
+            (32, "instance1".to_owned())
+        );
         node(&mut b, "instance1", None);
-        assert_eq!(b.advanced(keyspace, 35), (35, String::new()));
+        assert_eq!(b.advance_checked(keyspace, 35), (35, String::new()));
     }
 }

@@ -69,17 +69,18 @@ impl TestPd {
             keyspace_scope: scope(keyspace),
             target,
         };
-        let told = self
+        let response = self
             .pd
             .advance_txn_safe_point(self.now_ms, 0, request)
             .unwrap();
-        fine(&told.header)?;
-        let (old, new) = (told.old_txn_safe_point, told.new_txn_safe_point);
-        Ok((old, new, told.blocker_description))
+        check_header(&response.header)?;
+        let (old, new) = (response.old_txn_safe_point, response.new_txn_safe_point);
+        Ok((old, new, response.blocker_description))
     }
 
-    /// Checks the safe point after an attempt to advance it, and the limiting barrier.
-    pub(super) fn advanced(&mut self, keyspace: u32, target: u64) -> (u64, String) {
+    /// Advances the safe point, and checks that PD has stored it. Returns it with the id of the
+    /// barrier that limited it.
+    pub(super) fn advance_checked(&mut self, keyspace: u32, target: u64) -> (u64, String) {
         let (_, new, blocker) = self.advance_txn(keyspace, target).unwrap();
         assert_eq!(self.state(keyspace).txn_safe_point, new);
         let id = blocker.split('"').nth(1).unwrap_or_default();
@@ -92,9 +93,9 @@ impl TestPd {
             keyspace_scope: scope(keyspace),
             target,
         };
-        let told = self.pd.advance_gc_safe_point(0, request).unwrap();
-        fine(&told.header)?;
-        Ok((told.old_gc_safe_point, told.new_gc_safe_point))
+        let response = self.pd.advance_gc_safe_point(0, request).unwrap();
+        check_header(&response.header)?;
+        Ok((response.old_gc_safe_point, response.new_gc_safe_point))
     }
 
     pub(super) fn get(&self, keyspace: u32) -> Result<pdpb::GcState, String> {
@@ -103,9 +104,9 @@ impl TestPd {
             keyspace_scope: scope(keyspace),
             ..Default::default()
         };
-        let told = self.pd.get_gc_state(self.now_ms, 0, request).unwrap();
-        fine(&told.header)?;
-        Ok(told.gc_state.unwrap())
+        let response = self.pd.get_gc_state(self.now_ms, 0, request).unwrap();
+        check_header(&response.header)?;
+        Ok(response.gc_state.unwrap())
     }
 
     pub(super) fn state(&self, keyspace: u32) -> pdpb::GcState {
@@ -116,7 +117,7 @@ impl TestPd {
     pub(super) fn barriers(&self, keyspace: u32) -> Vec<(String, u64)> {
         let barriers = self.state(keyspace).gc_barriers.into_iter();
         barriers
-            .map(|one| (one.barrier_id, one.barrier_ts))
+            .map(|barrier| (barrier.barrier_id, barrier.barrier_ts))
             .collect()
     }
 
@@ -125,10 +126,10 @@ impl TestPd {
             header: header(),
             ..Default::default()
         };
-        let told = self.pd.get_all_keyspaces_gc_states(self.now_ms, 0, request);
-        let barriers = told.unwrap().global_gc_barriers.into_iter();
+        let response = self.pd.get_all_keyspaces_gc_states(self.now_ms, 0, request);
+        let barriers = response.unwrap().global_gc_barriers.into_iter();
         barriers
-            .map(|one| (one.barrier_id, one.barrier_ts))
+            .map(|barrier| (barrier.barrier_id, barrier.barrier_ts))
             .collect()
     }
 
@@ -147,9 +148,9 @@ impl TestPd {
             barrier_ts: ts,
             ttl_seconds: ttl,
         };
-        let told = self.pd.set_gc_barrier(self.now_ms, 0, request).unwrap();
-        fine(&told.header)?;
-        let set = told.new_barrier_info.unwrap();
+        let response = self.pd.set_gc_barrier(self.now_ms, 0, request).unwrap();
+        check_header(&response.header)?;
+        let set = response.new_barrier_info.unwrap();
         assert_eq!((&*set.barrier_id, set.barrier_ts), (id, ts));
         Ok(set.ttl_seconds)
     }
@@ -160,9 +161,11 @@ impl TestPd {
             keyspace_scope: scope(keyspace),
             barrier_id: id.to_owned(),
         };
-        let told = self.pd.delete_gc_barrier(self.now_ms, 0, request).unwrap();
-        fine(&told.header)?;
-        Ok(told.deleted_barrier_info.map(|one| one.barrier_ts))
+        let response = self.pd.delete_gc_barrier(self.now_ms, 0, request).unwrap();
+        check_header(&response.header)?;
+        Ok(response
+            .deleted_barrier_info
+            .map(|barrier| barrier.barrier_ts))
     }
 
     pub(super) fn set_global(&mut self, id: &str, ts: u64, ttl: i64) -> Result<i64, String> {
@@ -172,12 +175,12 @@ impl TestPd {
             barrier_ts: ts,
             ttl_seconds: ttl,
         };
-        let told = self
+        let response = self
             .pd
             .set_global_gc_barrier(self.now_ms, 0, request)
             .unwrap();
-        fine(&told.header)?;
-        Ok(told.new_barrier_info.unwrap().ttl_seconds)
+        check_header(&response.header)?;
+        Ok(response.new_barrier_info.unwrap().ttl_seconds)
     }
 
     pub(super) fn delete_global(&mut self, id: &str) -> Result<Option<u64>, String> {
@@ -185,16 +188,18 @@ impl TestPd {
             header: header(),
             barrier_id: id.to_owned(),
         };
-        let told = self
+        let response = self
             .pd
             .delete_global_gc_barrier(self.now_ms, 0, request)
             .unwrap();
-        fine(&told.header)?;
-        Ok(told.deleted_barrier_info.map(|one| one.barrier_ts))
+        check_header(&response.header)?;
+        Ok(response
+            .deleted_barrier_info
+            .map(|barrier| barrier.barrier_ts))
     }
 
-    /// The lowest service safe point, from an older request.
-    pub(super) fn service(
+    /// Sets a service safe point, as older clients do, and returns the lowest one.
+    pub(super) fn update_service(
         &mut self,
         keyspace: u32,
         id: &str,
@@ -202,18 +207,18 @@ impl TestPd {
         ttl: i64,
     ) -> Result<(String, u64), String> {
         let service_id = bytes::Bytes::copy_from_slice(id.as_bytes());
-        let (service, least) = if keyspace == NULL_KEYSPACE {
+        let (service, min_safe_point) = if keyspace == NULL_KEYSPACE {
             let request = UpdateServiceGcSafePointRequest {
                 header: header(),
                 service_id,
                 ttl,
                 safe_point: ts,
             };
-            let told = self
+            let response = self
                 .pd
                 .update_service_gc_safe_point(self.now_ms, 0, request)
                 .map_err(|status| status.message)?;
-            (told.service_id, told.min_safe_point)
+            (response.service_id, response.min_safe_point)
         } else {
             let request = UpdateServiceSafePointV2Request {
                 header: header(),
@@ -224,13 +229,13 @@ impl TestPd {
                 ttl,
                 safe_point: ts,
             };
-            let told = self
+            let response = self
                 .pd
                 .update_service_safe_point_v2(self.now_ms, 0, request)
                 .map_err(|status| status.message)?;
-            (told.service_id, told.min_safe_point)
+            (response.service_id, response.min_safe_point)
         };
-        Ok((String::from_utf8(service.to_vec()).unwrap(), least))
+        Ok((String::from_utf8(service.to_vec()).unwrap(), min_safe_point))
     }
 
     pub(super) fn update_gc(&mut self, keyspace: u32, safe_point: u64) -> Result<u64, String> {
@@ -241,8 +246,9 @@ impl TestPd {
             )),
             safe_point,
         };
-        let told = self.pd.update_gc_safe_point_v2(0, request);
-        told.map(|told| told.new_safe_point)
+        let response = self.pd.update_gc_safe_point_v2(0, request);
+        response
+            .map(|response| response.new_safe_point)
             .map_err(|status| status.message)
     }
 
@@ -251,8 +257,9 @@ impl TestPd {
             header: header(),
             keyspace: Some(get_gc_safe_point_v2_request::Keyspace::KeyspaceId(keyspace)),
         };
-        let told = self.pd.get_gc_safe_point_v2(0, request);
-        told.map(|told| told.safe_point)
+        let response = self.pd.get_gc_safe_point_v2(0, request);
+        response
+            .map(|response| response.safe_point)
             .map_err(|status| status.message)
     }
 }
@@ -263,24 +270,27 @@ pub(super) fn scope(keyspace: u32) -> Option<KeyspaceScope> {
     })
 }
 
-pub(super) fn fine(header: &Option<pdpb::ResponseHeader>) -> Result<(), String> {
+/// Returns the error in the header of a response, if it has one.
+fn check_header(header: &Option<pdpb::ResponseHeader>) -> Result<(), String> {
     match message(header) {
-        none if none.is_empty() => Ok(()),
-        why => Err(why),
+        error if error.is_empty() => Ok(()),
+        error => Err(error),
     }
 }
 
 #[track_caller]
-pub(super) fn refused<T: std::fmt::Debug>(answer: Result<T, String>, code: &str) {
-    let why = answer.expect_err(code);
-    assert!(why.contains(code), "{why} is no {code}");
+pub(super) fn assert_refused<T: std::fmt::Debug>(result: Result<T, String>, code: &str) {
+    let error = result.expect_err(code);
+    assert!(error.contains(code), "expected {code}, got: {error}");
 }
 
-pub(super) fn named(pairs: &[(&str, u64)]) -> Vec<(String, u64)> {
+/// The expected ids and timestamps of barriers.
+pub(super) fn barrier_list(pairs: &[(&str, u64)]) -> Vec<(String, u64)> {
     let pairs = pairs.iter();
     pairs.map(|(id, ts)| ((*id).to_owned(), *ts)).collect()
 }
 
-pub(super) fn least(service: &str, ts: u64) -> Result<(String, u64), String> {
+/// The expected result of [`TestPd::update_service`]: the service with the lowest safe point.
+pub(super) fn lowest_service(service: &str, ts: u64) -> Result<(String, u64), String> {
     Ok((service.to_owned(), ts))
 }

@@ -11,14 +11,14 @@ fn test_advance_txn_safe_point_basic() {
     for keyspace in MANAGEABLE {
         assert_eq!(b.advance_txn(keyspace, 10), Ok((0, 10, String::new())));
         assert_eq!(b.advance_txn(keyspace, 10), Ok((10, 10, String::new())));
-        refused(b.advance_txn(keyspace, 9), "ErrDecreasingTxnSafePoint");
+        assert_refused(b.advance_txn(keyspace, 9), "ErrDecreasingTxnSafePoint");
     }
     for keyspace in UNMANAGEABLE {
-        refused(b.advance_txn(keyspace, 20), "ErrGCOnInvalidKeyspace");
+        assert_refused(b.advance_txn(keyspace, 20), "ErrGCOnInvalidKeyspace");
         assert_eq!(b.state(keyspace).txn_safe_point, 10);
     }
     for keyspace in NOT_EXISTING {
-        refused(b.advance_txn(keyspace, 30), "ErrKeyspaceNotFound");
+        assert_refused(b.advance_txn(keyspace, 30), "ErrKeyspaceNotFound");
     }
     for (step, keyspace) in (11..).zip(NULL_SYNONYMS) {
         assert_eq!(
@@ -36,22 +36,22 @@ fn test_advance_gc_safe_point_basic() {
     let mut b = TestPd::new();
     let exceeds = "ErrGCSafePointExceedsTxnSafePoint";
     for keyspace in MANAGEABLE.into_iter().chain(NULL_SYNONYMS) {
-        refused(b.advance_gc(keyspace, 10), exceeds);
+        assert_refused(b.advance_gc(keyspace, 10), exceeds);
         assert_eq!(b.state(keyspace).gc_safe_point, 0);
     }
     for keyspace in UNMANAGEABLE {
-        refused(b.advance_gc(keyspace, 10), "ErrGCOnInvalidKeyspace");
+        assert_refused(b.advance_gc(keyspace, 10), "ErrGCOnInvalidKeyspace");
     }
     for keyspace in NOT_EXISTING {
-        refused(b.advance_gc(keyspace, 10), "ErrKeyspaceNotFound");
+        assert_refused(b.advance_gc(keyspace, 10), "ErrKeyspaceNotFound");
     }
     for keyspace in MANAGEABLE {
         b.advance_txn(keyspace, 10).unwrap();
         assert_eq!(b.advance_gc(keyspace, 5), Ok((0, 5)));
         assert_eq!(b.advance_gc(keyspace, 10), Ok((5, 10)));
-        refused(b.advance_gc(keyspace, 11), exceeds);
+        assert_refused(b.advance_gc(keyspace, 11), exceeds);
         assert_eq!(b.advance_gc(keyspace, 10), Ok((10, 10)));
-        refused(b.advance_gc(keyspace, 9), "ErrDecreasingGCSafePoint");
+        assert_refused(b.advance_gc(keyspace, 9), "ErrDecreasingGCSafePoint");
     }
     b.advance_txn(NULL_KEYSPACE, 30).unwrap();
     for (step, keyspace) in (11..).zip(NULL_SYNONYMS) {
@@ -70,7 +70,7 @@ fn test_compatible_update_gc_safe_point_sequentially() {
             let before = if point == 10 { 0 } else { point - 1 };
             assert_eq!(b.load_gc(keyspace), Ok(before));
             assert_eq!(b.state(keyspace).gc_safe_point, before);
-            refused(
+            assert_refused(
                 b.update_gc(keyspace, point),
                 "ErrGCSafePointExceedsTxnSafePoint",
             );
@@ -81,7 +81,7 @@ fn test_compatible_update_gc_safe_point_sequentially() {
         assert_eq!(b.load_gc(keyspace), Ok(19));
     }
     for keyspace in UNMANAGEABLE {
-        refused(b.load_gc(keyspace), "ErrGCOnInvalidKeyspace");
+        assert_refused(b.load_gc(keyspace), "ErrGCOnInvalidKeyspace");
     }
 }
 
@@ -106,11 +106,11 @@ fn test_redirect_keyspace() {
         for keyspace in UNMANAGEABLE {
             match for_users {
                 true => ask(&mut b, keyspace).unwrap(),
-                false => refused(ask(&mut b, keyspace), "ErrGCOnInvalidKeyspace"),
+                false => assert_refused(ask(&mut b, keyspace), "ErrGCOnInvalidKeyspace"),
             }
         }
         for keyspace in NOT_EXISTING {
-            refused(ask(&mut b, keyspace), "ErrKeyspaceNotFound");
+            assert_refused(ask(&mut b, keyspace), "ErrKeyspaceNotFound");
         }
     }
 }
@@ -142,13 +142,13 @@ fn test_get_gc_state() {
         ..Default::default()
     };
     let all = |b: &TestPd, exclude| {
-        let told =
+        let response =
             b.pd.get_all_keyspaces_gc_states(b.now_ms, 0, request(exclude));
-        told.unwrap().gc_states
+        response.unwrap().gc_states
     };
     let states = all(&b, false);
-    let told: Vec<_> = states.iter().map(|state| state.keyspace_scope).collect();
-    assert_eq!(told, ALL.map(scope), "the disabled one is not told of");
+    let scopes: Vec<_> = states.iter().map(|state| state.keyspace_scope).collect();
+    assert_eq!(scopes, ALL.map(scope), "the disabled one is not listed");
     for state in &states {
         let id = match state
             .keyspace_scope
@@ -181,9 +181,9 @@ fn test_weakened_constraints() {
             .of_mut(keyspace)
             .barriers
             .insert("b1".to_owned(), barrier);
-        assert_eq!(b.advanced(keyspace, 30), (20, "b1".to_owned()));
+        assert_eq!(b.advance_checked(keyspace, 30), (20, "b1".to_owned()));
         assert_eq!(b.delete(keyspace, "b1"), Ok(Some(10)));
-        assert_eq!(b.advanced(keyspace, 30), (30, String::new()));
+        assert_eq!(b.advance_checked(keyspace, 30), (30, String::new()));
     }
 }
 
@@ -196,7 +196,7 @@ fn test_gc_operations() {
         assert_eq!(b.set(keyspace, "b1", 15, HOUR), Ok(HOUR));
         assert_eq!(b.set(keyspace, "b2", 14, FOREVER), Ok(FOREVER));
         assert_eq!(b.delete(keyspace, "b2"), Ok(Some(14)));
-        assert_eq!(b.advanced(keyspace, 20), (15, "b1".to_owned()));
+        assert_eq!(b.advance_checked(keyspace, 20), (15, "b1".to_owned()));
         let state = b.state(keyspace);
         assert_eq!((state.txn_safe_point, state.gc_safe_point), (15, 8));
         assert_eq!(state.gc_barriers[0].ttl_seconds, HOUR);
