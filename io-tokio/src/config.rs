@@ -215,11 +215,8 @@ pub struct GrpcConfig {
     /// The number of connections to each store. Default 4
     /// (client-go: `grpc-connection-count`).
     ///
-    /// They form `max(1, min(worker threads, connections / 2))` groups, or one if
-    /// [`max_in_flight`](Self::max_in_flight) is set. Each group has a queue, and a thread always
-    /// uses the same group. If a group cannot connect, its requests do not move to another group.
-    /// For a busy client on many cores, use two connections per worker thread, up to the limit
-    /// of 64.
+    /// They share one queue: while a connection is stalled or broken, requests use the others.
+    /// The limit is 64.
     #[doc(alias = "GrpcConnectionCount")]
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).

@@ -2,4 +2,3 @@
 
 mod messages;
 pub(crate) mod pool;
-pub(crate) mod shards;

@@ -23,7 +23,6 @@ use tokio::task::AbortHandle;
 use super::spill_file::FileThreads;
 use super::ticket::Started;
 use crate::batch::pool::{Pool, Submission};
-use crate::batch::shards::Shards;
 use crate::config::Config;
 use crate::grpc::connect::Dialer;
 use crate::grpc::pd_http::HttpClient;
@@ -66,7 +65,7 @@ pub(super) struct DriverInner {
     pub(super) io: Tasks,
     /// Background work of the protocol.
     pub(super) background: Tasks,
-    pools: Registry<PoolKey, Shards>,
+    pools: Registry<PoolKey, Pool>,
     channels: Registry<Arc<str>, UnaryChannel>,
     /// The connections for calls in which both directions are streams.
     duplex_channels: Registry<Arc<str>, UnaryChannel>,
@@ -100,11 +99,11 @@ struct RunningCall {
     watch: Option<SlowCallWatch>,
 }
 
-/// The pools of a store, kept with its endpoint.
-struct KeptPools {
-    /// The driver that they belong to.
+/// The pool of a store, kept with its endpoint.
+struct KeptPool {
+    /// The driver that it belongs to.
     driver: u64,
-    shards: Arc<Shards>,
+    pool: Arc<Pool>,
 }
 
 impl DriverInner {
@@ -160,23 +159,22 @@ impl DriverInner {
             deadline: rpc.deadline,
             reply,
         };
-        let push = |shards: &Shards| {
-            let pool = shards.local();
+        let push = |pool: &Arc<Pool>| {
             let (request, pool) = (pool.push(submission).map(u64::from), pool.id());
             request.map_or(Ticket::default(), |request| {
                 Started::Batched { pool, request }.into()
             })
         };
         if let Some(via) = rpc.via {
-            return push(&self.pools(via, Some(rpc.to)));
+            return push(&self.pool(via, Some(rpc.to)));
         }
-        let keep = || KeptPools {
+        let keep = || KeptPool {
             driver: self.id,
-            shards: self.pools(rpc.to, None),
+            pool: self.pool(rpc.to, None),
         };
         match rpc.to.connection(keep) {
-            Some(kept) if kept.driver == self.id => push(&kept.shards),
-            _ => push(&self.pools(rpc.to, None)),
+            Some(kept) if kept.driver == self.id => push(&kept.pool),
+            _ => push(&self.pool(rpc.to, None)),
         }
     }
 
@@ -363,7 +361,7 @@ impl DriverInner {
                 }
             }
             Started::Batched { pool, request } => {
-                if let Some(pool) = self.pool(pool) {
+                if let Some(pool) = self.find_pool(pool) {
                     pool.cancel(request.into());
                 }
             }
@@ -380,7 +378,7 @@ impl DriverInner {
     pub(super) fn withdraw(&self, started: Started) -> bool {
         match started {
             Started::Batched { pool, request } => self
-                .pool(pool)
+                .find_pool(pool)
                 .is_some_and(|pool| pool.withdraw(request.into())),
             Started::Call { id } => {
                 let claim = lock(&self.calls)
@@ -399,7 +397,7 @@ impl DriverInner {
     /// Makes the next requests to a store open new connections.
     pub(super) fn reconnect(&self, store: &Endpoint) {
         if self.dialer.config().max_batch_size > 0 {
-            self.pools(store, None).reconnect();
+            self.pool(store, None).reconnect();
         }
         if let Some(pool) = read(&self.unary_pools).get(store.address()) {
             pool.reconnect();
@@ -412,9 +410,9 @@ impl DriverInner {
         }
     }
 
-    fn pool(&self, id: u64) -> Option<Arc<Pool>> {
+    fn find_pool(&self, id: u64) -> Option<Arc<Pool>> {
         let pools = read(&self.pools);
-        pools.values().find_map(|shards| shards.find(id)).cloned()
+        pools.values().find(|pool| pool.id() == id).cloned()
     }
 
     fn next_id(&self) -> u64 {
@@ -422,13 +420,12 @@ impl DriverInner {
     }
 
     /// The connections to a store, whose requests it forwards to another one if that is given.
-    fn pools(&self, to: &Endpoint, forward_to: Option<&Arc<Endpoint>>) -> Arc<Shards> {
-        let pool = |connections| {
+    fn pool(&self, to: &Endpoint, forward_to: Option<&Arc<Endpoint>>) -> Arc<Pool> {
+        let make = || {
             Pool::new(
                 self.next_id(),
                 to,
                 forward_to.cloned(),
-                connections,
                 self.dialer.clone(),
                 self.clock,
                 self.io.clone(),
@@ -436,24 +433,14 @@ impl DriverInner {
                 self.metrics.series.clone(),
             )
         };
-        let make = || {
-            Arc::new(match forward_to {
-                // Forwarding is rare, and has streams for each pair of stores.
-                Some(_) => Shards::single(pool(0..1)),
-                None => Shards::new(
-                    self.dialer.config(),
-                    self.runtime.metrics().num_workers(),
-                    pool,
-                ),
-            })
-        };
         let target = forward_to.map(|target| target.address().clone());
         match self.get_or_make(&self.pools, &(to.address().clone(), target), make) {
-            Ok(shards) => shards,
+            Ok(pool) => pool,
+            // The driver is closed, and so the requests must fail.
             Err(_) => {
-                let closed = pool(0..1);
+                let closed = make();
                 closed.close();
-                Arc::new(Shards::single(closed))
+                closed
             }
         }
     }
@@ -529,8 +516,8 @@ impl DriverInner {
         write(&self.duplex_channels).clear();
         write(&self.unary_pools).clear();
         // Pending requests fail before their tasks are stopped, and outside of every lock.
-        for shards in pools.into_values() {
-            shards.close();
+        for pool in pools.into_values() {
+            pool.close();
         }
         for oracle in oracles.into_values() {
             oracle.close();
@@ -580,8 +567,8 @@ impl DriverInner {
         let calls = lock(&self.calls);
         let mut watches: Vec<_> = calls.values().filter_map(|it| it.watch.clone()).collect();
         drop(calls);
-        for shards in read(&self.pools).values() {
-            shards.add_watches(&mut watches);
+        for pool in read(&self.pools).values() {
+            pool.add_watches(&mut watches);
         }
         for oracle in read(&self.oracles).values() {
             oracle.add_watches(&mut watches);
@@ -600,8 +587,8 @@ impl DriverInner {
             timestamps_pending: oracles.values().map(|oracle| oracle.pending()).sum(),
             ..IoStats::default()
         };
-        for shards in pools.values() {
-            shards.add_stats(&mut stats);
+        for pool in pools.values() {
+            pool.add_stats(&mut stats);
         }
         stats
     }
@@ -618,7 +605,7 @@ async fn report(driver: Weak<DriverInner>) {
             return;
         };
         let pools: Vec<_> = read(&driver.pools).values().cloned().collect();
-        pools.iter().for_each(|shards| shards.record_connections());
+        pools.iter().for_each(|pool| pool.record_connections());
         let now = driver.stats();
         driver.metrics.record_driver(&now, &before);
         before = now;

@@ -8,7 +8,6 @@ mod measure;
 mod probe;
 mod stream;
 
-use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -106,23 +105,23 @@ pub(crate) type Ended = Vec<Done<ResponseWaiter>>;
 
 impl Pool {
     /// A pool with no connection yet. The id names it in tickets.
-    #[cfg_attr(
-        feature = "metrics",
-        expect(clippy::too_many_arguments, reason = "the last is optional")
-    )]
     pub(crate) fn new(
         id: u64,
         to: &Endpoint,
         forward_to: Option<Arc<Endpoint>>,
-        connections: Range<usize>,
         dialer: Arc<Dialer>,
         clock: Clock,
         tasks: Tasks,
         #[cfg(feature = "metrics")] series: Arc<Series>,
     ) -> Arc<Self> {
         let (config, address) = (dialer.config(), to.address().clone());
+        let connections = match forward_to {
+            // Forwarding is rare, and has a pool for each pair of stores.
+            Some(_) => 1,
+            None => config.connections,
+        };
         let mux = MuxConfig {
-            connections: connections.len(),
+            connections,
             frame_entries_max: config.max_batch_size,
             in_flight_max: config.max_in_flight.unwrap_or(usize::MAX),
             abandoned_ttl: match config.max_in_flight {
@@ -413,15 +412,15 @@ impl Pool {
         }
     }
 
-    /// Adds its counters to `stats`. Returns whether its connections are open or being opened.
-    pub(crate) fn add_stats(&self, stats: &mut IoStats) -> bool {
+    /// Adds its counters to `stats`. The store counts while its connections are open or opening.
+    pub(crate) fn add_stats(&self, stats: &mut IoStats) {
         let state = lock(&self.state);
         stats.queued += state.mux.queued();
         stats.in_flight += state.mux.in_flight();
         stats.frames += state.mux.stats().frames;
         stats.requests += state.mux.stats().sent;
         stats.answers += state.mux.stats().completed;
-        state.connections.is_some()
+        stats.stores += usize::from(state.connections.is_some());
     }
 
     pub(crate) fn add_watches(&self, watches: &mut Vec<SlowCallWatch>) {

@@ -1,6 +1,5 @@
 //! The metrics of the connections to stores, and of their BatchCommands streams.
 
-use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -95,8 +94,6 @@ pub(crate) struct PoolMeter {
     /// The store that executes the requests.
     store: u64,
     is_forwarded: bool,
-    /// The index of the first connection among all those to the store.
-    first: usize,
     history: Mutex<History>,
 }
 
@@ -125,19 +122,18 @@ impl PoolMeter {
         series: Arc<Series>,
         to: &Endpoint,
         forward_to: Option<&Endpoint>,
-        connections: Range<usize>,
+        connections: usize,
     ) -> Self {
         PoolMeter {
             series,
             target: to.address().clone(),
             store: forward_to.unwrap_or(to).store_id().unwrap_or_default(),
             is_forwarded: forward_to.is_some(),
-            first: connections.start,
             history: Mutex::new(History {
                 head_at: Instant::ZERO,
                 last_head_at: None,
                 sent_at: None,
-                connections: vec![ConnectionHistory::default(); connections.len().max(1)],
+                connections: vec![ConnectionHistory::default(); connections.max(1)],
             }),
         }
     }
@@ -192,7 +188,7 @@ impl PoolMeter {
         for (conn, reading) in readings.iter().enumerate() {
             let id = match self.is_forwarded {
                 true => format!("{}-to-{}", self.target, self.store),
-                false => format!("{}-{}", self.target, self.first + conn),
+                false => format!("{}-{conn}", self.target),
             };
             for (status, name) in STATES {
                 let is_current = !is_closed && status == reading.status;
@@ -307,7 +303,7 @@ impl PoolMeter {
     /// Passes the labels of a stream.
     fn with_labels(&self, conn: usize, record: impl FnOnce([&str; 3])) {
         let forward = if self.is_forwarded { "1" } else { "0" };
-        record([&self.target, &decimal((self.first + conn) as u64), forward]);
+        record([&self.target, &decimal(conn as u64), forward]);
     }
 }
 
