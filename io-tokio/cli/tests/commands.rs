@@ -2,16 +2,17 @@
 
 mod copy;
 mod health;
+mod program;
 mod released;
 mod scripting;
 mod watch;
 mod workloads;
 
-use std::io::Write;
-use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use tikv_mock::server::GrpcCluster;
+
+use program::{closed_pipe, command, prints, run, start, tikv};
 
 /// The longest wait for something that must happen.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -25,25 +26,9 @@ fn eventually(mut is_so: impl FnMut() -> bool) {
     }
 }
 
-async fn tikv(cluster: &GrpcCluster, line: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
-    command.env("PD_ADDRS", cluster.pd_address().to_string());
-    command.args(line.split(' '));
-    tokio::task::spawn_blocking(move || command.output().unwrap())
-        .await
-        .unwrap()
-}
-
-async fn prints(cluster: &GrpcCluster, line: &str) -> String {
-    let ended = tikv(cluster, line).await;
-    let error = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.success(), "{line}: {error}");
-    String::from_utf8(ended.stdout).unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_is_written_and_read() {
-    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let cluster = start().await;
     for raw in ["", " --raw"] {
         let run = async |line: &str| prints(&cluster, &format!("{line}{raw}")).await;
         run("put a/1 one").await;
@@ -55,9 +40,8 @@ async fn data_is_written_and_read() {
         assert_eq!(last, "{\"key\":\"b\",\"value\":\"three\"}\n");
         run("delete a/1 b").await;
         let missing = tikv(&cluster, &format!("get a/1{raw}")).await;
-        let error = String::from_utf8(missing.stderr).unwrap();
         assert_eq!(
-            (missing.status.code(), &*error),
+            (missing.status, &*missing.error),
             (Some(1), "error: not found: a/1\n")
         );
     }
@@ -65,7 +49,7 @@ async fn data_is_written_and_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_is_shown_and_measured() {
-    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let cluster = start().await;
     let run = async |line: &str| prints(&cluster, line).await;
     assert!(run("regions").await.contains("\"\"..end  leader on store"));
     assert!(
@@ -103,31 +87,22 @@ async fn writes_leave_no_locks() {
     prints(&cluster, "delete a z").await;
     assert!(!prints(&cluster, "locks").await.contains("held by"));
 
-    assert!(!tikv(&cluster, "gc --keep 1h --raw").await.status.success());
+    assert_ne!(tikv(&cluster, "gc --keep 1h --raw").await.status, Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_closed_output_ends_the_command_without_an_error() {
-    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let cluster = start().await;
     prints(&cluster, "put a 1").await;
-    let (reader, mut writer) = std::io::pipe().unwrap();
-    drop(reader);
-    // A process that another test is starting may briefly have a copy of the reader.
-    while writer.write_all(b"\n").is_ok() {}
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
-    command.env("PD_ADDRS", cluster.pd_address().to_string());
-    command.args(["get", "a", "a"]).stdout(writer);
-    let ended = tokio::task::spawn_blocking(move || command.output().unwrap());
-    let ended = ended.await.unwrap();
-    assert!(
-        ended.status.success() && ended.stderr.is_empty(),
-        "{ended:?}"
-    );
+    let mut get = command(cluster.pd_address(), ["get", "a", "a"]);
+    get.stdout(closed_pipe());
+    let ended = run(get).await;
+    assert_eq!((ended.status, &*ended.error), (Some(0), ""));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn options_that_need_each_other_may_be_on_either_side_of_the_command() {
-    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let cluster = start().await;
     for (line, part) in [
         ("--pd none --raw put k v --ttl 1m", "is not host:port"),
         (
@@ -139,7 +114,7 @@ async fn options_that_need_each_other_may_be_on_either_side_of_the_command() {
         ("get k --ca f --cert c", "`--cert` and `--client-key`"),
         ("get k --ca f --client-key k", "`--cert` and `--client-key`"),
     ] {
-        let error = String::from_utf8(tikv(&cluster, line).await.stderr).unwrap();
+        let error = tikv(&cluster, line).await.error;
         assert!(error.contains(part), "{line}: {error}");
     }
 }

@@ -10,6 +10,7 @@ use tikv::request::Command;
 use tikv::{KeyRange, Ttl};
 
 use super::{Process, Site, size};
+use crate::program::closed_pipe;
 
 /// Binary keys and values, also empty ones, and one value of 5 MiB.
 fn random_rows(seed: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
@@ -221,7 +222,7 @@ fn a_full_disk_leaves_a_barrier_only_with_rows_to_resume_from() {
         let line =
             format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$0\" export -o f --rate 100KB");
         let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", &line, env!("CARGO_BIN_EXE_tikv")]);
+        shell.args(["-c", &line, crate::program::PROGRAM]);
         shell.env("PD_ADDRS", &site.pd).current_dir(&site.folder);
         Process::start(shell).ends(1, "can't write f: ");
         assert_eq!(
@@ -239,7 +240,7 @@ fn an_export_warns_if_it_is_empty_and_fails_if_it_is_unread() {
     let site = Site::new();
     site.start("export")
         .ends(0, "warning: the range has no rows");
-    let closed = Process::with_output(site.command("export"), Some(super::closed_pipe()));
+    let closed = Process::with_output(site.command("export"), Some(closed_pipe().into()));
     closed.ends(1, "the export is incomplete");
     assert_eq!(site.barriers(), [""; 0]);
 }

@@ -234,7 +234,7 @@ fn a_terminal_shows_the_progress() {
             .args(["-qec", &line, "/dev/null"])
             .current_dir(&site.folder);
         script.envs([
-            ("TIKV", env!("CARGO_BIN_EXE_tikv")),
+            ("TIKV", crate::program::PROGRAM),
             ("SHELL", "/bin/sh"),
             ("TERM", "xterm"),
         ]);

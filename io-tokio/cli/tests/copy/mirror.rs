@@ -5,6 +5,7 @@ use std::time::Duration;
 use tikv_mock::server::GrpcCluster;
 
 use super::{Process, Site};
+use crate::program::closed_pipe;
 
 pub(super) fn line(target: &Site, flags: &str) -> String {
     format!("mirror --prefix k/ --target {} {flags}", target.pd)
@@ -196,7 +197,7 @@ fn an_output_that_is_closed_or_full_does_not_stop_the_mirror() {
     let (source, target) = (Site::new(), Site::new());
     source.fill(12);
     let once = source.command(&line(&target, "--once --rate 5KB"));
-    Process::with_output(once, Some(super::closed_pipe())).ends(0, "");
+    Process::with_output(once, Some(closed_pipe().into())).ends(0, "");
     assert_eq!(target.rows("k/").len(), 12);
 
     source.fill(24);

@@ -19,6 +19,7 @@ use tikv_mock::server::{GrpcCluster, GrpcClusterBuilder};
 use tokio::runtime::Runtime;
 
 use super::{PATIENCE, eventually};
+use crate::program;
 
 /// A cluster on threads of its own, so that a test can block, and a folder in which commands run.
 struct Site {
@@ -140,13 +141,8 @@ impl Site {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
-        command
-            .env("PD_ADDRS", &self.pd)
-            .env_remove("CLICOLOR_FORCE");
-        command
-            .args(line.split_whitespace())
-            .current_dir(self.folder.path());
+        let mut command = program::command(&self.pd, line.split_whitespace());
+        command.current_dir(self.folder.path());
         command
     }
 
@@ -250,14 +246,7 @@ impl Process {
 
     #[cfg(unix)]
     fn signal(self, name: &str) -> Self {
-        let line = format!("kill -{name} {}", self.child.id());
-        assert!(
-            Command::new("sh")
-                .args(["-c", &line])
-                .status()
-                .unwrap()
-                .success()
-        );
+        program::signal(&self.child, name);
         self
     }
 
@@ -289,12 +278,4 @@ impl Drop for Process {
 
 fn size(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |metadata| metadata.len())
-}
-
-fn closed_pipe() -> Stdio {
-    let (reader, mut writer) = std::io::pipe().unwrap();
-    drop(reader);
-    // A process that another test is starting may briefly have a copy of the reader.
-    while std::io::Write::write_all(&mut writer, b"\n").is_ok() {}
-    writer.into()
 }

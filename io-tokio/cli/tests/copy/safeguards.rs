@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::mirror::{follow, line};
-use super::{Process, Site, closed_pipe};
+use super::{Process, Site};
+use crate::program::closed_pipe;
 
 #[test]
 fn deletions_are_counted_and_limited_before_the_first_write() {
@@ -156,7 +157,7 @@ fn a_monitor_finds_a_mirror_that_differs_or_has_stopped() {
     for site in [&source, &target] {
         site.cluster().advance_time(Duration::from_secs(40 * 3600));
     }
-    Process::with_output(source.command(&status), Some(closed_pipe()))
+    Process::with_output(source.command(&status), Some(closed_pipe().into()))
         .ends(1, "exceeds `--max-lag 10m`");
     target
         .start("export --prefix k/")

@@ -165,7 +165,7 @@ fn a_closed_terminal_ends_an_export_cleanly_unless_that_is_ignored() {
         let mut command = std::process::Command::new("env");
         command.args([
             handling,
-            env!("CARGO_BIN_EXE_tikv"),
+            crate::program::PROGRAM,
             "export",
             "--rate=4KB",
             "--pd",

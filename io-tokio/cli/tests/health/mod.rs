@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tikv_mock::server::GrpcCluster;
 
-use crate::{prints, tikv};
+use crate::program::{prints, tikv};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -19,10 +19,7 @@ async fn rows(cluster: &GrpcCluster, line: &str) -> Vec<Value> {
 /// The exit status and the standard error.
 async fn ends(cluster: &GrpcCluster, line: &str) -> (Option<i32>, String) {
     let ended = tikv(cluster, line).await;
-    (
-        ended.status.code(),
-        String::from_utf8(ended.stderr).unwrap(),
-    )
+    (ended.status, ended.error)
 }
 
 #[tokio::test]

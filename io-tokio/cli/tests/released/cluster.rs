@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 use tikv_mock::server::GrpcCluster;
 
-use super::{assert_matches, start, tikv};
+use super::assert_matches;
+use crate::program::{start, tikv};
 
 #[tokio::test]
 async fn stores_are_listed() {

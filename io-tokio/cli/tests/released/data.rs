@@ -7,7 +7,8 @@ use tikv::request::proto::kvrpcpb::ApiVersion;
 use tikv_mock::cluster::Config;
 use tikv_mock::server::GrpcCluster;
 
-use super::{assert_matches, start, tikv};
+use super::assert_matches;
+use crate::program::{start, tikv};
 
 #[tokio::test]
 async fn rows_are_written_read_and_deleted() {

@@ -7,27 +7,11 @@ mod cluster;
 mod data;
 mod usage;
 
-use std::process::Command;
-
 use serde_json::Value;
-use tikv_mock::server::GrpcCluster;
 
-/// The result of one run of the program.
-#[derive(Debug)]
-struct Ended {
-    status: Option<i32>,
-    out: String,
-    error: String,
-}
+use crate::program::Ended;
 
 impl Ended {
-    /// The standard output of a run that must have succeeded.
-    #[track_caller]
-    fn ok(self) -> String {
-        assert_eq!(self.status, Some(0), "{self:?}");
-        self.out
-    }
-
     /// The message of a run that must have failed with status 1.
     #[track_caller]
     fn failure(self) -> String {
@@ -51,32 +35,6 @@ impl Ended {
         }
         lines
     }
-}
-
-async fn start() -> GrpcCluster {
-    GrpcCluster::builder().start().await.unwrap()
-}
-
-fn command(cluster: &GrpcCluster, line: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
-    command.env("PD_ADDRS", cluster.pd_address().to_string());
-    command.env_remove("CLICOLOR_FORCE");
-    command.args(line.split_whitespace());
-    command
-}
-
-async fn run(mut command: Command) -> Ended {
-    let ended = tokio::task::spawn_blocking(move || command.output().unwrap());
-    let ended = ended.await.unwrap();
-    Ended {
-        status: ended.status.code(),
-        out: String::from_utf8(ended.stdout).unwrap(),
-        error: String::from_utf8(ended.stderr).unwrap(),
-    }
-}
-
-async fn tikv(cluster: &GrpcCluster, line: &str) -> Ended {
-    run(command(cluster, line)).await
 }
 
 /// Compares a text with a pattern in which `#` stands for a decimal number.

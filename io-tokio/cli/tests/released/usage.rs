@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tikv_mock::server::GrpcCluster;
 
-use super::{command, run, start, tikv};
+use crate::program::{command, run, start, tikv};
 
 #[tokio::test]
 async fn help_names_the_defaults() {
@@ -91,7 +91,8 @@ async fn certificates_are_read_from_files() {
         let builder = GrpcCluster::builder().tls(&directory);
         let cluster = builder.start().await.unwrap();
         cluster.cluster().put("k", "v");
-        let mut command = command(&cluster, &format!("get k {flags}"));
+        let line = format!("get k {flags}");
+        let mut command = command(cluster.pd_address(), line.split_whitespace());
         command.current_dir(&directory);
         run(command).await
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tikv::error::needs_escape;
 
-use super::{command, run, start, tikv};
+use crate::program::{command, run, start, tikv};
 
 const TEXT: &str = "ü\n\x1b[2J\x7f\u{9b}\u{2028}\u{202e}";
 const ESCAPED: &str = r"ü\n\x1b[2J\x7f\u{9b}\u{2028}\u{202e}";
@@ -49,9 +49,9 @@ async fn texts_of_servers_are_escaped_in_rows_and_exact_in_json() {
             assert!(!row.contains(needs_escape), "{row:?}");
         }
     }
-    let store = tikv(&cluster, "stores --json").await.json();
+    let store = tikv(&cluster, "stores --json").await.first_json();
     assert_eq!(store["labels"]["zone"], TEXT);
-    let status = tikv(&cluster, "gc --status --json").await.json();
+    let status = tikv(&cluster, "gc --status --json").await.first_json();
     assert_eq!(status["barriers"][0]["name"], TEXT);
 }
 
@@ -70,8 +70,8 @@ async fn arguments_are_escaped_and_shortened_in_errors() {
         "put k --value-file @",
     ] {
         for text in [TEXT.to_owned(), TEXT.repeat(2000)] {
-            let mut command = command(&cluster, &[]);
-            command.args(line.split(' ').map(|arg| arg.replace('@', &text)));
+            let args = line.split(' ').map(|arg| arg.replace('@', &text));
+            let mut command = command(cluster.pd_address(), args);
             // Without colours, escape sequences are removed anyway.
             command.env_remove("NO_COLOR").env("CLICOLOR_FORCE", "1");
             let error = run(command).await.error;
@@ -99,8 +99,8 @@ async fn a_value_that_is_too_large_is_not_read_to_its_end() {
     ] {
         let put = |file: &str| {
             command(
-                &cluster,
-                &[&["put", "k", "--value-file", file], flags].concat(),
+                cluster.pd_address(),
+                [&["put", "k", "--value-file", file], flags].concat(),
             )
         };
         run(put(&path)).await.reports(1, refusal);

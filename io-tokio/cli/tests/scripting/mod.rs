@@ -6,8 +6,7 @@ mod prefixes;
 #[cfg(target_os = "linux")]
 mod terminal;
 
-use std::io::{PipeWriter, Write};
-use std::process::{Command, Stdio};
+use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -18,65 +17,14 @@ use tikv_mock::Failure;
 use tikv_mock::cluster::Config;
 use tikv_mock::server::GrpcCluster;
 
-/// The result of one run of the program.
-#[derive(Debug)]
-struct Ended {
-    status: Option<i32>,
-    out: String,
-    error: String,
-}
+use crate::program::{Ended, closed_pipe, command, run, start, tikv};
 
 impl Ended {
+    /// The first line of the output of a run that must have succeeded.
     #[track_caller]
-    fn ok(self) -> String {
-        assert_eq!(self.status, Some(0), "{self:?}");
-        self.out
-    }
-
-    #[track_caller]
-    fn json(self) -> Value {
+    fn first_json(self) -> Value {
         serde_json::from_str(self.ok().lines().next().unwrap()).unwrap()
     }
-
-    #[track_caller]
-    fn reports(&self, status: i32, part: &str) {
-        let is_right = self.status == Some(status) && self.error.contains(part);
-        assert!(is_right, "expected {status} and {part:?}: {self:?}");
-    }
-}
-
-async fn start() -> GrpcCluster {
-    GrpcCluster::builder().start().await.unwrap()
-}
-
-fn command(cluster: &GrpcCluster, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
-    command.env_remove("CLICOLOR_FORCE").stdin(Stdio::null());
-    command.arg(format!("--pd={}", cluster.pd_address()));
-    command.args(args);
-    command
-}
-
-async fn run(mut command: Command) -> Ended {
-    let ended = tokio::task::spawn_blocking(move || command.output().unwrap());
-    let ended = ended.await.unwrap();
-    Ended {
-        status: ended.status.code(),
-        out: String::from_utf8(ended.stdout).unwrap(),
-        error: String::from_utf8(ended.stderr).unwrap(),
-    }
-}
-
-async fn tikv(cluster: &GrpcCluster, line: &str) -> Ended {
-    run(command(cluster, &line.split(' ').collect::<Vec<_>>())).await
-}
-
-fn closed_pipe() -> PipeWriter {
-    let (reader, mut writer) = std::io::pipe().unwrap();
-    drop(reader);
-    // A process that another test is starting may briefly have a copy of the reader.
-    while writer.write_all(b"\n").is_ok() {}
-    writer
 }
 
 #[cfg(target_os = "linux")]
@@ -99,8 +47,8 @@ async fn printed_keys_can_be_passed_to_another_command() {
         ] {
             cluster.cluster().put(key, "deleted");
         }
-        let mut shell = Command::new("sh");
-        shell.args(["-c", script, env!("CARGO_BIN_EXE_tikv")]);
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", script, crate::program::PROGRAM]);
         shell.arg(format!("--pd={}", cluster.pd_address()));
         run(shell).await.ok();
         let left = tikv(&cluster, "scan").await.ok();
@@ -113,7 +61,7 @@ async fn only_keys_in_text_are_escaped_for_the_shell() {
     let cluster = start().await;
     cluster.cluster().put("a b", "c *");
     assert_eq!(tikv(&cluster, "scan").await.ok(), "a\\x20b  c *\n");
-    let row = tikv(&cluster, "scan --json").await.json();
+    let row = tikv(&cluster, "scan --json").await.first_json();
     assert_eq!(row, json!({ "key": "a b", "value": "c *" }));
     let missing = tikv(&cluster, r"get x,\x20y").await;
     missing.reports(1, r"not found: x,\x20y");
@@ -128,7 +76,7 @@ async fn a_value_file_is_stored_as_it_is() {
     let (reader, mut writer) = std::io::pipe().unwrap();
     writer.write_all(value).unwrap();
     drop(writer);
-    let mut put = command(&cluster, &["put", "piped", "--value-file", "-"]);
+    let mut put = command(cluster.pd_address(), ["put", "piped", "--value-file", "-"]);
     put.stdin(reader);
     run(put).await.ok();
     assert_eq!(cluster.cluster().get("piped").unwrap(), value[..]);
@@ -151,8 +99,8 @@ async fn an_empty_value_differs_from_a_missing_key() {
     for mode in [" --raw", ""] {
         let cluster = start().await;
         let tikv = async |line: &str| tikv(&cluster, &format!("{line}{mode}")).await;
-        // The last argument is empty.
-        tikv("put k ").await.ok();
+        let put = ["put", "k", ""].into_iter().chain(mode.split_whitespace());
+        run(command(cluster.pd_address(), put)).await.ok();
         for read in ["get k", "get missing k --allow-missing", "scan"] {
             assert_eq!(tikv(read).await.ok(), "k  \n", "{read}{mode}");
             let rows = tikv(&format!("{read} --json")).await.ok();
@@ -217,7 +165,7 @@ async fn a_closed_pipe_hides_no_failure() {
         ("get missing a", "not found: missing"),
         ("get a missing", "not found: missing"),
     ] {
-        let mut command = command(&cluster, &line.split(' ').collect::<Vec<_>>());
+        let mut command = command(cluster.pd_address(), line.split(' '));
         command.stdout(closed_pipe());
         run(command).await.reports(1, failure);
     }
@@ -252,13 +200,13 @@ async fn json_has_large_numbers_as_strings_too() {
         ("stores --json", &["id"]),
         ("regions --json", &["id", "leader"]),
     ] {
-        let row = tikv(&cluster, line).await.json();
+        let row = tikv(&cluster, line).await.first_json();
         for name in names {
             let digits = row[name].as_u64().unwrap().to_string();
             assert_eq!(row[format!("{name}_str")], digits, "{row}");
         }
     }
-    let region = tikv(&cluster, "regions --json").await.json();
+    let region = tikv(&cluster, "regions --json").await.first_json();
     assert_eq!(region["stores_str"], json!(["1", "2", "3"]));
 }
 
@@ -289,12 +237,10 @@ async fn help_names_the_escapes_and_what_cannot_be_undone() {
 async fn no_secret_of_the_options_is_printed() {
     let cluster = start().await;
     let pd = cluster.pd_address();
-    let mut help = command(&cluster, &["--help"]);
-    help.env("PD_ADDRS", format!("ann:hunter2@{pd}"));
+    let help = command(format!("ann:hunter2@{pd}"), ["--help"]);
     assert!(!run(help).await.ok().contains("hunter2"));
 
-    let mut get = Command::new(env!("CARGO_BIN_EXE_tikv"));
-    get.args(["get", "k", "--pd", &format!("{pd}?key=hunter2")]);
+    let get = command(pd, ["get", "k", "--pd", &format!("{pd}?key=hunter2")]);
     let ended = run(get).await;
     ended.reports(1, "`--client-key`");
     assert!(!ended.error.contains("hunter2"), "{ended:?}");
@@ -306,12 +252,16 @@ async fn pem_text_in_place_of_a_path_is_not_printed() {
     let pem = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----";
     for flag in ["--ca", "--cert", "--client-key"] {
         for args in [[flag, pem, "get", "k"], ["get", "k", flag, pem]] {
-            let ended = run(command(&cluster, &args)).await;
+            let ended = run(command(cluster.pd_address(), args)).await;
             ended.reports(2, "take the path of a file");
             assert!(!ended.error.contains("hunter2"), "{ended:?}");
         }
     }
-    let ended = run(command(&cluster, &["get", "k", &format!("--ca={pem}")])).await;
+    let ended = run(command(
+        cluster.pd_address(),
+        ["get", "k", &format!("--ca={pem}")],
+    ))
+    .await;
     ended.reports(1, "`--ca`");
     assert!(!ended.error.contains("hunter2"), "{ended:?}");
 }
@@ -350,7 +300,7 @@ async fn a_value_is_read_back_as_it_is() {
     let cluster = start().await;
     let value = b"\x1b[31m\\n\xff\r\n";
     cluster.cluster().put("k", value);
-    let mut get = command(&cluster, &["get", "k", "--value-file", "-"]);
+    let mut get = command(cluster.pd_address(), ["get", "k", "--value-file", "-"]);
     let printed = tokio::task::spawn_blocking(move || get.output().unwrap());
     assert_eq!(printed.await.unwrap().stdout, value);
 
@@ -359,7 +309,13 @@ async fn a_value_is_read_back_as_it_is() {
         env!("CARGO_TARGET_TMPDIR"),
         std::process::id()
     );
-    let get = async |key| run(command(&cluster, &["get", key, "--value-file", &path])).await;
+    let get = async |key| {
+        run(command(
+            cluster.pd_address(),
+            ["get", key, "--value-file", &path],
+        ))
+        .await
+    };
     assert_eq!(get("k").await.ok(), "");
     get("missing").await.reports(1, "not found");
     assert_eq!(std::fs::read(&path).unwrap(), value);

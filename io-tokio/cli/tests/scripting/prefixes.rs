@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use serde_json::json;
 use tikv_mock::Failure;
 
-use super::{start, tikv};
+use crate::program::{start, tikv};
 
 #[tokio::test]
 async fn a_prefix_is_deleted_only_with_consent() {
@@ -54,6 +54,9 @@ async fn a_failed_deletion_reports_its_rows_and_can_be_repeated() {
     );
     cluster.on_request(|_| None);
     let repeated = tikv(&served, "delete --prefix a/ --yes --json").await;
-    assert_eq!(repeated.json(), json!({ "prefix": "a/", "deleted": 3 }));
+    assert_eq!(
+        repeated.first_json(),
+        json!({ "prefix": "a/", "deleted": 3 })
+    );
     cluster.assert_no_locks();
 }

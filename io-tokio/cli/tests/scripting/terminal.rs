@@ -8,7 +8,7 @@ use std::time::Duration;
 use tikv::Timestamp;
 use tikv_mock::server::GrpcCluster;
 
-use super::{command, start};
+use crate::program::{PROGRAM, command, start};
 
 /// A running program, which is killed when this is dropped.
 struct Running {
@@ -34,7 +34,7 @@ impl Running {
         let line = format!("exec \"$TIKV\" --pd {} {line}", cluster.pd_address());
         let mut script = Command::new("script");
         script.args(["-qec", &line, "/dev/null"]);
-        script.env("TIKV", env!("CARGO_BIN_EXE_tikv"));
+        script.env("TIKV", PROGRAM);
         script.env("TERM", "xterm").env_remove("NO_COLOR");
         script.env("SHELL", "/bin/sh").stdin(Stdio::piped());
         Running::start(script)
@@ -115,7 +115,7 @@ async fn gc_does_not_ask_in_scripts() {
         eventually(|| safe_point(&cluster)).await;
     }
     let cluster = start().await;
-    let _gc = Running::start(command(&cluster, &["gc"]));
+    let _gc = Running::start(command(cluster.pd_address(), ["gc"]));
     eventually(|| safe_point(&cluster)).await;
 }
 

@@ -1,7 +1,7 @@
 //! `tikv watch`: its output, its ends, and its errors.
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -11,6 +11,7 @@ use tikv_mock::{Cluster, RegistrationError};
 use tokio::runtime::Runtime;
 
 use super::{PATIENCE, eventually};
+use crate::program::command;
 
 /// A cluster on threads of its own, so that a test can block.
 struct Setup {
@@ -51,10 +52,8 @@ impl Setup {
     }
 
     fn watch(&self, flags: &str) -> Watch {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
-        command.env("PD_ADDRS", self.served.pd_address().to_string());
-        command.env_remove("CLICOLOR_FORCE");
-        command.arg("watch").args(flags.split_whitespace());
+        let args = ["watch"].into_iter().chain(flags.split_whitespace());
+        let mut command = command(self.served.pd_address(), args);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let out = child.stdout.take().map(BufReader::new);
@@ -104,9 +103,7 @@ impl Watch {
 
     #[cfg(unix)]
     fn stop(&self, signal: &str) {
-        let line = format!("kill -{signal} {}", self.child.id());
-        let status = Command::new("sh").args(["-c", &line]).status();
-        assert!(status.unwrap().success());
+        crate::program::signal(&self.child, signal);
     }
 }
 

@@ -1,14 +1,13 @@
 //! `bench --workload`, and the end of `bench` at Ctrl-C.
 
 use serde_json::Value;
-use tikv_mock::server::GrpcCluster;
 
-use crate::{prints, tikv};
+use crate::program::{prints, start, tikv};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_kind_of_operation_is_reported_and_only_its_keys_are_deleted() {
     for raw in ["", " --raw"] {
-        let cluster = GrpcCluster::builder().start().await.unwrap();
+        let cluster = start().await;
         let run = async |line: &str| prints(&cluster, &format!("{line}{raw}")).await;
         run("put tikv-bench/other 1").await;
         run("put z 2").await;
@@ -38,7 +37,7 @@ async fn each_kind_of_operation_is_reported_and_only_its_keys_are_deleted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flags_that_do_not_fit_are_refused() {
-    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let cluster = start().await;
     for (flags, part) in [
         ("--workload g", "[possible values: a, b, c, d, e, f]"),
         ("--workload a --reads 90", "cannot be used with"),
@@ -50,31 +49,28 @@ async fn flags_that_do_not_fit_are_refused() {
         ),
     ] {
         let ended = tikv(&cluster, &format!("bench {flags}")).await;
-        let error = String::from_utf8(ended.stderr).unwrap();
-        assert!(
-            ended.status.code() == Some(2) && error.contains(part),
-            "{flags}: {error}"
-        );
+        ended.reports(2, part);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_cannot_be_deleted_are_named() {
-    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let cluster = start().await;
     cluster.cluster().on_request(|sent| {
         matches!(sent.command, "Get" | "Scan").then_some(tikv_mock::Failure::ServerIsBusy)
     });
     let ended = tikv(&cluster, "bench --workload c --keys 5 --timeout 1s").await;
-    let error = String::from_utf8(ended.stderr).unwrap();
-    assert!(!ended.status.success());
-    assert!(error.contains("begin with `tikv-bench/"), "{error}");
+    assert_ne!(ended.status, Some(0));
+    assert!(ended.error.contains("begin with `tikv-bench/"), "{ended:?}");
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_keys_are_deleted_after_ctrl_c() {
-    use std::process::{Command, Stdio};
+    use std::process::Stdio;
     use std::sync::{Arc, Mutex};
+
+    use crate::program::{Ended, command, signal};
 
     for (flags, request, value_bytes, lines) in [
         ("--workload d --keys 20", "Get", 1000, 3),
@@ -88,7 +84,7 @@ async fn the_keys_are_deleted_after_ctrl_c() {
             0,
         ),
     ] {
-        let cluster = GrpcCluster::builder().start().await.unwrap();
+        let cluster = start().await;
         let seen = Arc::new(Mutex::new(false));
         cluster.cluster().on_request({
             let seen = seen.clone();
@@ -97,9 +93,8 @@ async fn the_keys_are_deleted_after_ctrl_c() {
                 None
             }
         });
-        let mut bench = Command::new(env!("CARGO_BIN_EXE_tikv"));
-        bench.env("PD_ADDRS", cluster.pd_address().to_string());
-        bench.args(format!("bench --time 60s --callers 2 {flags}").split(' '));
+        let line = format!("bench --time 60s --callers 2 {flags}");
+        let mut bench = command(cluster.pd_address(), line.split(' '));
         let bench = bench.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut bench = bench.spawn().unwrap();
         let row = loop {
@@ -111,18 +106,11 @@ async fn the_keys_are_deleted_after_ctrl_c() {
         };
         // A backslash is printed twice.
         let value = row.split_whitespace().nth(1).unwrap().replace(r"\\", "/");
-        let interrupt = format!("kill -INT {}", bench.id());
-        Command::new("sh")
-            .args(["-c", &interrupt])
-            .status()
-            .unwrap();
-        let ended = tokio::task::spawn_blocking(|| bench.wait_with_output().unwrap());
-        let ended = ended.await.unwrap();
-        assert_eq!(ended.status.code(), Some(130), "{ended:?}");
-        assert_eq!(
-            String::from_utf8(ended.stdout).unwrap().lines().count(),
-            lines
-        );
+        signal(&bench, "INT");
+        let output = tokio::task::spawn_blocking(|| bench.wait_with_output().unwrap());
+        let ended = Ended::from(output.await.unwrap());
+        assert_eq!(ended.status, Some(130), "{ended:?}");
+        assert_eq!(ended.out.lines().count(), lines);
         assert_eq!(value.len(), value_bytes, "{flags}");
         assert_eq!(prints(&cluster, "scan").await, "", "{flags}");
     }
