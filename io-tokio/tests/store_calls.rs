@@ -27,13 +27,19 @@ impl Client {
         self.0.ready().await.expect("a connection");
         let request = Request::new(Bytes::from(body.encode_to_vec()));
         let path = http::uri::PathAndQuery::from_static(path);
-        Ok(self.0.unary(request, path, Raw).await?.into_inner())
+        Ok(self
+            .0
+            .unary(request, path, Raw::default())
+            .await?
+            .into_inner())
     }
 
     async fn stream(&mut self, path: &'static str, body: Bytes) -> Result<Vec<Bytes>, Status> {
         self.0.ready().await.expect("a connection");
         let path = http::uri::PathAndQuery::from_static(path);
-        let answers = self.0.server_streaming(Request::new(body), path, Raw);
+        let answers = self
+            .0
+            .server_streaming(Request::new(body), path, Raw::default());
         let mut answers = answers.await?.into_inner();
         let mut all = Vec::new();
         while let Some(answer) = answers.message().await? {

@@ -68,7 +68,7 @@ async fn call(
     client.ready().await.unwrap();
     let path = http::uri::PathAndQuery::from_static(method);
     let request = Request::new(request.encode_to_vec().into());
-    let answer = client.unary(request, path, Raw).await?;
+    let answer = client.unary(request, path, Raw::default()).await?;
     Ok(answer.into_inner())
 }
 

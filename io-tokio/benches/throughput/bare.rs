@@ -1,20 +1,22 @@
 //! The least a client can do: callers encode a get into a frame part, streams pull what is queued
 //! into frames, replies are split into slices, callers decode their own.
 
+#[path = "../../tests/common/raw_codec.rs"]
+mod raw_codec;
+
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::task::AtomicWaker;
 use tikv_core::batch_commands::frame::{self, Answer, RequestFrame};
 use tokio::sync::oneshot;
-use tonic::Status;
 use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
+use self::raw_codec::Raw;
 use crate::{Target, check};
 
 const FRAME_MAX: usize = 128;
@@ -74,8 +76,12 @@ async fn receive(channel: tonic::transport::Channel, lane: Arc<Lane>) {
     grpc.ready().await.unwrap();
     let path = http::uri::PathAndQuery::from_static("/tikvpb.Tikv/BatchCommands");
     let frames = tonic::Request::new(Frames(lane.clone()));
+    let codec = Raw(|frame: RequestFrame, dst| {
+        dst.reserve(frame.encoded_len(0));
+        frame.encode(0, dst);
+    });
     let mut answers = grpc
-        .streaming(frames, path, Raw)
+        .streaming(frames, path, codec)
         .await
         .unwrap()
         .into_inner();
@@ -125,43 +131,5 @@ impl Stream for Frames {
             *next_id += 1;
         }
         Poll::Ready(Some(RequestFrame::new(first, parts)))
-    }
-}
-
-#[derive(Clone, Copy)]
-struct Raw;
-
-impl Codec for Raw {
-    type Encode = RequestFrame;
-    type Decode = Bytes;
-    type Encoder = Raw;
-    type Decoder = Raw;
-
-    fn encoder(&mut self) -> Raw {
-        Raw
-    }
-
-    fn decoder(&mut self) -> Raw {
-        Raw
-    }
-}
-
-impl Encoder for Raw {
-    type Item = RequestFrame;
-    type Error = Status;
-
-    fn encode(&mut self, item: RequestFrame, dst: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        dst.reserve(item.encoded_len(0));
-        item.encode(0, dst);
-        Ok(())
-    }
-}
-
-impl Decoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(src.copy_to_bytes(src.remaining())))
     }
 }

@@ -1,38 +1,44 @@
-//! Calls whose messages are bytes already.
+//! A tonic codec for messages in encoded form. The throughput benchmark uses it, too.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Messages that are bytes already.
-pub(crate) struct Raw;
+/// Writes each request with this function, and returns each response as bytes.
+pub(crate) struct Raw<T>(pub(crate) fn(T, &mut EncodeBuf<'_>));
 
-impl Codec for Raw {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Raw;
-    type Decoder = Raw;
-
-    fn encoder(&mut self) -> Raw {
-        Raw
-    }
-
-    fn decoder(&mut self) -> Raw {
-        Raw
+impl Default for Raw<Bytes> {
+    fn default() -> Self {
+        Raw(|request, dst| dst.put(request))
     }
 }
 
-impl Encoder for Raw {
-    type Item = Bytes;
+impl<T: Send + 'static> Codec for Raw<T> {
+    type Encode = T;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Raw(self.0)
+    }
+
+    fn decoder(&mut self) -> Self {
+        Raw(self.0)
+    }
+}
+
+impl<T> Encoder for Raw<T> {
+    type Item = T;
     type Error = Status;
 
-    fn encode(&mut self, item: Bytes, dst: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        dst.put(item);
+    fn encode(&mut self, item: T, dst: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        self.0(item, dst);
         Ok(())
     }
 }
 
-impl Decoder for Raw {
+impl<T> Decoder for Raw<T> {
     type Item = Bytes;
     type Error = Status;
 
