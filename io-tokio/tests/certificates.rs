@@ -1,11 +1,11 @@
 //! Which certificates of servers and clients are accepted, under a private authority.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::common::feed::next_keys;
 use crate::common::simulated::*;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use tempfile::{TempDir, tempdir};
 use tikv::Tls;
 use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
@@ -36,36 +36,20 @@ fn issue(by: &Authority, name: &str, until_year: i32) -> Identity {
     )
 }
 
-/// A directory that is removed at the end of a test.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let (process, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(format!("tikv-certificates-{process}-{count}"));
-        std::fs::create_dir_all(&path).unwrap();
-        Directory(path)
-    }
-
-    fn write(&self, name: &str, pem: &str) -> PathBuf {
-        std::fs::write(self.0.join(name), pem).unwrap();
-        self.0.join(name)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.0).unwrap();
-    }
+fn save(directory: &TempDir, name: &str, pem: &str) -> PathBuf {
+    let path = directory.path().join(name);
+    std::fs::write(&path, pem).unwrap();
+    path
 }
 
 async fn start(network: &Network, client_ca: &str, server: &Identity) -> GrpcCluster {
-    let directory = Directory::new();
-    directory.write("cert.pem", &server.0);
-    directory.write("key.pem", &server.1);
-    directory.write("client-ca.pem", client_ca);
-    let builder = GrpcCluster::builder().network(network).tls(&directory.0);
+    let directory = tempdir().unwrap();
+    save(&directory, "cert.pem", &server.0);
+    save(&directory, "key.pem", &server.1);
+    save(&directory, "client-ca.pem", client_ca);
+    let builder = GrpcCluster::builder()
+        .network(network)
+        .tls(directory.path());
     builder.start().await.unwrap()
 }
 
@@ -159,14 +143,18 @@ async fn both_sides_use_every_authority_issuer_and_key_of_a_bundle() {
 
 #[test]
 fn a_refusal_names_the_file_and_the_certificate() {
-    let (ca, directory) = (authority("ours"), Directory::new());
+    let (ca, directory) = (authority("ours"), tempdir().unwrap());
     let (own, key) = issue(&ca, "app", 4000);
-    let (ca, key) = (ca.pem(), directory.write("key.pem", &key));
+    let (ca, key) = (ca.pem(), save(&directory, "key.pem", &key));
     let line = own.lines().count() + 1;
-    let damaged = directory.write("damaged.pem", &(own.clone() + &without_third_line(&ca)));
+    let damaged = save(
+        &directory,
+        "damaged.pem",
+        &(own.clone() + &without_third_line(&ca)),
+    );
     let is_damaged = format!("damaged.pem) is not valid PEM: certificate 2 at line {line} ");
-    let reversed = directory.write("reversed.pem", &(ca.clone() + &own));
-    let large = directory.write("large.pem", &ca);
+    let reversed = save(&directory, "reversed.pem", &(ca.clone() + &own));
+    let large = save(&directory, "large.pem", &ca);
     let file = std::fs::File::options().write(true).open(&large);
     file.unwrap().set_len(64 << 20).unwrap();
     let with_chain = |chain| Tls::ca_pem(&*ca).identity_files(chain, &key);
@@ -208,11 +196,11 @@ async fn an_authority_that_was_skipped_is_named_only_if_it_may_be_missing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_bundle_that_is_damaged_during_a_renewal_is_named_until_it_is_repaired() {
-    let (network, directory) = (Network::new(), Directory::new());
+    let (network, directory) = (Network::new(), tempdir().unwrap());
     let (ca, next) = (authority("ours"), authority("next"));
     let identity = issue(&ca, "tikv", 4000);
     let cluster = start(&network, &ca.pem(), &identity).await;
-    let tls = Tls::ca_file(directory.write("ca.pem", &ca.pem())).server_name("tikv");
+    let tls = Tls::ca_file(save(&directory, "ca.pem", &ca.pem())).server_name("tikv");
     let config = config_on(&network).with_tls(tls.identity_pem(identity.0, identity.1));
     let raw = config.connect_raw(cluster.pd_endpoints()).await.unwrap();
     let raw = raw.with_timeout(std::time::Duration::from_secs(5));
@@ -222,9 +210,13 @@ async fn a_bundle_that_is_damaged_during_a_renewal_is_named_until_it_is_repaired
         raw.pd().http(request).await
     };
 
-    directory.write("ca.pem", &(next.pem() + &without_third_line(&ca.pem())));
+    save(
+        &directory,
+        "ca.pem",
+        &(next.pem() + &without_third_line(&ca.pem())),
+    );
     let error = version().await.unwrap_err().to_string();
     assert!(error.contains("certificate 2 at line"), "{error}");
-    directory.write("ca.pem", &joined(&[&next.pem(), &ca.pem()]));
+    save(&directory, "ca.pem", &joined(&[&next.pem(), &ca.pem()]));
     version().await.unwrap();
 }
