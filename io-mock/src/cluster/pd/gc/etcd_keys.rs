@@ -114,7 +114,7 @@ impl Pd {
             key: format!("{folder}{id}").into(),
             value: format!(
                 r#"{{"service_id":{},"expired_at":{until_s},"safe_point":{ts}}}"#,
-                quoted(&id)
+                serde_json::Value::from(id.as_str())
             )
             .into(),
             ..KeyValue::default()
@@ -149,15 +149,6 @@ impl Pd {
             }
         }
     }
-}
-
-/// A JSON string. `serde_json` is an optional dependency.
-fn quoted(text: &str) -> String {
-    let escaped = text.chars().map(|c| match c {
-        '"' | '\\' | ..' ' => format!("\\u{:04x}", u32::from(c)),
-        c => c.to_string(),
-    });
-    format!("\"{}\"", escaped.collect::<String>())
 }
 
 fn prefix(keyspace: u32) -> String {
