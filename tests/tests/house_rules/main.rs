@@ -3,6 +3,7 @@
 mod imports;
 mod layout;
 mod leftovers;
+mod mock_internals;
 mod source;
 
 use std::fs;
