@@ -2,6 +2,7 @@
 
 pub mod conformance;
 pub mod golden;
+pub mod kit;
 pub mod planted_bugs;
 pub mod searches;
 pub mod seeds;
