@@ -3,7 +3,6 @@
 //! The responses are made from the protocol's descriptors, so a new field is tried, too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message;
@@ -11,6 +10,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, Value
 use tikv::error::needs_escape;
 use tikv::{Error, KeyRange, RequestSource, ResourceGroup};
 use tikv_mock::server::GrpcCluster;
+use tikv_tests::kit::{Record, Requests};
 
 use crate::logs::logged_by;
 use crate::metrics::scene::{Scene, reply, run, two_phases, writing};
@@ -127,20 +127,19 @@ fn values(field: &FieldDescriptor, tried: &mut BTreeSet<String>) -> Vec<Value> {
 #[test]
 fn every_text_in_a_response_is_escaped() {
     let pool = DescriptorPool::decode(tikv_proto::FILE_DESCRIPTOR_SET).unwrap();
-    let commands = Arc::new(Mutex::new(BTreeMap::new()));
+    let commands = Record::default();
     run(async |_| {
         let (scene, commands) = (Scene::small().await, commands.clone());
-        scene.cluster.on_request(move |request| {
-            commands
-                .lock()
-                .unwrap()
-                .insert(request.command, request.message.clone());
-            None
-        });
+        let requests = Requests::record(&scene.cluster);
         assert_eq!(application(&scene).await, []);
+        requests
+            .take()
+            .into_iter()
+            .for_each(|it| commands.push(it.message));
     });
     let (mut responses, mut tried) = (Vec::new(), BTreeSet::new());
-    for (name, command) in std::mem::take(&mut *commands.lock().unwrap()) {
+    let commands = commands.take().into_iter().map(|it| (it.label(), it));
+    for (name, command) in BTreeMap::from_iter(commands) {
         let (service, method) = command.path()[1..].split_once('/').unwrap();
         let service = pool.get_service_by_name(service).expect(service);
         let kind = service

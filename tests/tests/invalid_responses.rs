@@ -11,6 +11,7 @@ use tikv_mock::cluster::region::errors::stale_command;
 use tikv_mock::{Cluster, Failure, Sim, Simulation};
 use tikv_proto::kvrpcpb::{self, KeyError, KvPair, LockInfo};
 use tikv_proto::{metapb, pdpb};
+use tikv_tests::kit::{add_rule, fail_once};
 
 /// What a store says instead of the truth, if it lies about this.
 type Lie = fn(&Command) -> Option<Response>;
@@ -20,8 +21,8 @@ fn run(lie: Lie, application: impl AsyncFnOnce(&Sim)) {
     let run = Simulation::seed(7).configure(|drawn| drawn.stores = 3);
     run.run(async |sim| {
         sim.stop_faults().await;
-        sim.cluster().on_request(move |request| {
-            let reply = lie(request.message)?;
+        add_rule(&sim, move |request| {
+            let reply = lie(&request.message)?;
             Some(Failure::Reply(Box::new(reply)))
         });
         application(&sim).await;
@@ -411,27 +412,16 @@ fn an_error_that_says_nothing_of_an_earlier_commit_rolls_nothing_back() {
         async |sim| {
             let client = sim.client().await.unwrap();
             sim.cluster().split_at("b");
-            let commits = AtomicU32::new(0);
-            sim.cluster().on_request(move |request| {
-                if request.command != "Commit" {
-                    return None;
-                }
-                match commits.fetch_add(1, Ordering::Relaxed) {
-                    0 => Some(Failure::LoseReply),
-                    1 => {
-                        let error = KeyError {
-                            abort: "Error(Txn(Error(Engine(Error(Other(io error))))))".to_owned(),
-                            ..Default::default()
-                        };
-                        let reply = Response::Commit(kvrpcpb::CommitResponse {
-                            error: Some(Box::new(error)),
-                            ..Default::default()
-                        });
-                        Some(Failure::Reply(Box::new(reply)))
-                    }
-                    _ => None,
-                }
+            fail_once(sim, "Commit", Failure::LoseReply);
+            let error = KeyError {
+                abort: "Error(Txn(Error(Engine(Error(Other(io error))))))".to_owned(),
+                ..Default::default()
+            };
+            let reply = Response::Commit(kvrpcpb::CommitResponse {
+                error: Some(Box::new(error)),
+                ..Default::default()
             });
+            fail_once(sim, "Commit", Failure::Reply(Box::new(reply)));
             let two_phase = TransactionOptions::optimistic()
                 .async_commit(false)
                 .one_pc(false);
@@ -458,11 +448,11 @@ fn calls_with_short_timeouts_give_up_a_leader_that_hangs() {
             let led = tikv.with(|cluster, _| cluster.regions().find(b"a").and_then(|it| it.leader));
             assert!(tikv.move_leader_of("a"));
             let probes = AtomicU32::new(0);
-            tikv.on_request(move |request| {
+            add_rule(tikv, move |request| {
                 if request.store != led || probes.load(Ordering::Relaxed) == 3 {
                     return None;
                 }
-                let probed = u32::from(request.command == "HealthCheck");
+                let probed = u32::from(request.is("HealthCheck"));
                 probes.fetch_add(probed, Ordering::Relaxed);
                 Some(Failure::Delay(Duration::from_secs(3_600)))
             });

@@ -8,6 +8,7 @@ use tikv::{Config, Connector, Error, Result, TransactionClient};
 use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
 use tikv_mock::{Cluster, Failure, Simulation};
+use tikv_tests::kit::add_rule;
 
 /// Sells seats until none is left; how many were sold.
 async fn sell_out(client: &TransactionClient) -> Result<u32> {
@@ -60,8 +61,8 @@ async fn sell_out_in_trouble(tikv: &Cluster, client: &TransactionClient) -> Resu
 
     let prewrites = Arc::new(AtomicU32::new(0));
     let lost = prewrites.clone();
-    tikv.on_request(move |request| {
-        let is_asked = request.command == "Prewrite" && request.keys().contains(&"hall/1".into());
+    add_rule(tikv, move |request| {
+        let is_asked = request.is("Prewrite") && request.keys.contains(&"hall/1".into());
         (is_asked && lost.fetch_add(1, Ordering::Relaxed) == 0).then_some(Failure::LoseReply)
     });
     assert_eq!(sell_out(client).await?, 3);

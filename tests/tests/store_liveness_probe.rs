@@ -1,45 +1,20 @@
 //! What a client does about a store that went away: it is asked once whether it lives, however
 //! many requests failed, and its return is noticed soon.
 
-use std::io::{self, Write};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv_mock::sim::Simulation;
-
-/// Keeps what is written.
-#[derive(Clone, Default)]
-struct Trace(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Trace {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("nobody panics").write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Trace {
-    fn count(&self, word: &str) -> usize {
-        let trace = self.0.lock().expect("nobody panics");
-        String::from_utf8_lossy(&trace).matches(word).count()
-    }
-}
+use tikv_tests::kit::Requests;
 
 #[test]
 fn a_lost_store_is_probed_once_by_all_and_found_again_soon() {
-    let trace = Trace::default();
-    let seen = trace.clone();
     Simulation::seed(1)
         .start_without_faults()
         .configure(|config| config.stores = 1)
-        .event_log(trace)
-        .run(async move |sim| {
+        .run(async |sim| {
             let client = sim.raw_client().await.expect("all is well");
             client.put("a", "1").await.expect("all is well");
-            let before = seen.count("HealthCheck");
+            let requests = Requests::record(&sim);
             sim.with_cluster(|cluster, _| cluster.stop_store(1));
             let readers: Vec<_> = (0..50)
                 .map(|_| {
@@ -48,7 +23,7 @@ fn a_lost_store_is_probed_once_by_all_and_found_again_soon() {
                 })
                 .collect();
             sim.sleep(Duration::from_millis(400)).await;
-            let probes = seen.count("HealthCheck") - before;
+            let probes = requests.count("HealthCheck");
             assert!((1..10).contains(&probes), "{probes} probes");
 
             sim.with_cluster(|cluster, now_ms| cluster.start_store(now_ms, 1));

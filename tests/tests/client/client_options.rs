@@ -1,7 +1,6 @@
 //! The options and properties of a whole client: its cluster, its write policies, and retries.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv_core::wire::Command;
@@ -14,8 +13,8 @@ use tikv_proto::pdpb;
 
 use crate::raw::calm_raw;
 use crate::{
-    WAY, calm, fail_once, keep_busy, leader_of, lock_on, put, split_at, two_phase, until_locked,
-    writing,
+    Request, Requests, WAY, add_rule, calm, fail_once, keep_busy, leader_of, lock_on, put,
+    split_at, two_phase, until_locked, writing,
 };
 
 #[test]
@@ -65,18 +64,7 @@ fn the_requests_of_a_raw_client_carry_its_write_options() {
     calm_raw(&["m"]).run(async |sim| {
         let raw = sim.raw_client().await?;
         almost_fill_disks(&sim);
-        let sent = Arc::new(Mutex::new(Vec::new()));
-        let seen = sent.clone();
-        sim.cluster().on_request(move |request| {
-            let context = match request.message {
-                Command::RawPut(put) => put.context.as_ref()?,
-                Command::RawBatchPut(put) => put.context.as_ref()?,
-                _ => return None,
-            };
-            let options = (context.disk_full_opt(), context.txn_source);
-            seen.lock().expect("nobody panics").push(options);
-            None
-        });
+        let requests = Requests::record(&sim);
         let changed = raw
             .with_disk_full(DiskFullPolicy::AllowedOnAlmostFull)
             .with_txn_source(7);
@@ -84,10 +72,15 @@ fn the_requests_of_a_raw_client_carry_its_write_options() {
         changed.batch_put([("b", "2"), ("x", "3")]).await?;
         raw.put("c", "4").await?;
         let (set, default) = ((DiskFullOpt::AllowedOnAlmostFull, 7), Default::default());
-        assert_eq!(
-            *sent.lock().expect("nobody panics"),
-            [set, set, set, default]
-        );
+        let sent = requests.select(|request| {
+            let context = match &request.message {
+                Command::RawPut(put) => put.context.as_ref()?,
+                Command::RawBatchPut(put) => put.context.as_ref()?,
+                _ => return None,
+            };
+            Some((context.disk_full_opt(), context.txn_source))
+        });
+        assert_eq!(sent, [set, set, set, default]);
         Ok(())
     });
 }
@@ -179,18 +172,13 @@ fn without_retries_a_commit_does_not_wait_for_a_lock_or_repeat_a_lost_request() 
 fn background_work_retries_although_calls_do_not() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?.with_retries(false);
-        let commits = Arc::new(Mutex::new(0));
-        let seen = commits.clone();
-        sim.cluster().on_request(move |request| {
-            let is_secondary = request.command == "Commit" && request.keys() == ["x".into()];
-            let mut seen = seen.lock().expect("nobody panics");
-            *seen += u32::from(is_secondary);
-            (is_secondary && *seen <= 2).then_some(Failure::ServerIsBusy)
-        });
+        let is_secondary = |it: &Request| it.is("Commit") && it.keys == ["x".into()];
+        let (requests, mut failures) = (Requests::record(&sim), vec![Failure::ServerIsBusy; 2]);
+        add_rule(&sim, move |it| failures.pop_if(|_| is_secondary(it)));
         writing(&client, &["a", "x"]).await?.commit().await?;
         sim.sleep(Duration::from_secs(15)).await;
         assert!(lock_on(&sim, "x").is_none());
-        assert!(*commits.lock().expect("nobody panics") > 2);
+        assert!(requests.count_if(is_secondary) > 2);
         Ok(())
     });
 }
@@ -210,8 +198,8 @@ fn calls_without_retries_leave_a_former_leader_that_names_no_successor() {
                 let (former, _) = sim.with_cluster(|cluster, _| leader_of(cluster, "k"));
                 sim.cluster().move_leader_of("k");
                 let refusal = failure.clone();
-                sim.cluster().on_request(move |request| {
-                    let is_refused = request.store == Some(former) && request.command == command;
+                add_rule(&sim, move |request| {
+                    let is_refused = request.store == Some(former) && request.is(command);
                     is_refused.then(|| refusal.clone())
                 });
                 let hasty = client.with_retries(false);

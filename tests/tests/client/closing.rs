@@ -56,9 +56,8 @@ fn cut_off(options: &TransactionOptions) {
 
 #[test]
 fn a_dropped_client_no_longer_probes_its_lost_stores() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let driver: Arc<dyn Driver> = Arc::new(sim.driver());
         let connect = || {
             let config = ProtocolConfig::default();
@@ -71,9 +70,9 @@ fn a_dropped_client_no_longer_probes_its_lost_stores() {
         drop((dropped, bounded));
         sim.sleep(Duration::from_secs(2)).await;
 
-        let before = seen.count(&["HealthCheck"]);
+        let before = seen.count("HealthCheck");
         sim.sleep(Duration::from_secs(10)).await;
-        assert_eq!(seen.count(&["HealthCheck"]), before);
+        assert_eq!(seen.count("HealthCheck"), before);
         drop(kept);
         Ok(())
     });

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use tikv_core::config::PageSizing;
+use tikv_core::wire::Command;
 use tikv_core::{Error, KeyRange, Result, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{WAY, calm, client_with};
+use crate::{WAY, add_rule, calm, client_with, fail};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -80,13 +81,15 @@ fn a_call_with_two_requests_ends_with_its_timeout() {
         let loading = client.begin_with(TransactionOptions::pipelined()).await?;
         loading.batch_put([("a", "1"), ("z", "1")]).await?;
         loading.flush().await?;
-        let delay = |command| match command {
-            "PessimisticLock" | "BatchGet" | "Get" => SECOND * 7 / 10,
-            "BufferBatchGet" => SECOND / 4,
-            _ => Duration::ZERO,
-        };
-        sim.cluster()
-            .on_request(move |request| Some(Failure::Delay(delay(request.command))));
+        add_rule(&sim, |request| {
+            Some(Failure::Delay(match &request.message {
+                Command::PessimisticLock(_) | Command::BatchGet(_) | Command::Get(_) => {
+                    SECOND * 7 / 10
+                }
+                Command::BufferBatchGet(_) => SECOND / 4,
+                _ => Duration::ZERO,
+            }))
+        });
         assert_times_out(&sim, "locked", locking.batch_get_for_update(["1", "3"])).await;
         assert_times_out(&sim, "written", locking.batch_get_for_update(["1", "2"])).await;
         assert_times_out(&sim, "get", loading.get("m")).await;
@@ -101,9 +104,8 @@ fn transact_says_what_its_closure_was_waiting_for() {
         calm(&[]).run(async move |sim| {
             let client = client_with(&sim, |_| {}).await?.with_timeout(SECOND);
             client.snapshot().await?.get("k").await?;
-            sim.cluster().on_request(|request| {
-                let is_slow = ["Get", "BatchGet", "Scan", "PessimisticLock"];
-                let is_slow = is_slow.contains(&request.command);
+            add_rule(&sim, |request| {
+                let is_slow = request.is_any(&["Get", "BatchGet", "Scan", "PessimisticLock"]);
                 is_slow.then_some(Failure::Delay(5 * SECOND))
             });
             let body = async |txn: Transaction| match call {
@@ -150,9 +152,7 @@ fn unsafe_destroy_range_ends_with_its_timeout() {
         let gc = client_with(&sim, |_| {}).await?.with_timeout(SECOND).gc();
         // With the request to PD, it takes a little more than the timeout.
         let delay = SECOND - 3 * WAY;
-        sim.cluster().on_request(move |request| {
-            (request.command == "UnsafeDestroyRange").then_some(Failure::Delay(delay))
-        });
+        fail(&sim, "UnsafeDestroyRange", Failure::Delay(delay));
         let began = sim.now();
         let error = gc.unsafe_destroy_range("a".."b").await.unwrap_err();
         assert!(error.is_temporary(), "{error}");
@@ -166,8 +166,7 @@ fn a_scan_whose_calls_are_dropped_again_and_again_notices_an_outage() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?.with_timeout(SECOND);
         let mut rows = client.snapshot().await?.scan(..);
-        sim.cluster()
-            .on_request(|request| (request.command == "Scan").then_some(Failure::NotLeader));
+        fail(&sim, "Scan", Failure::NotLeader);
         let began = sim.now();
         while sim.within(SECOND / 3, rows.try_next()).await.is_none() {
             assert!(sim.now() - began < 3 * SECOND);

@@ -63,9 +63,8 @@ fn a_timeout_before_the_decision_is_a_plain_failure() {
 /// TiDB has read at a version that PD has not reached, so the commit must be above that.
 #[test]
 fn a_commit_waits_for_pds_clock_without_asking_stores_again_and_again() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = writing(&client, &["a"]).await?;
         let commit = sim.spawn(txn.commit());
@@ -88,7 +87,7 @@ fn a_commit_waits_for_pds_clock_without_asking_stores_again_and_again() {
         });
         let committed = commit.await?;
         assert!(committed.commit_ts > Some(ahead), "{committed:?}");
-        assert!(seen.count(&["Commit "]) <= 3);
+        assert!(seen.count("Commit") <= 3);
         Ok(())
     });
 }

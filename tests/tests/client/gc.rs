@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tikv_core::driver::Event;
 use tikv_core::{Error, KeyRange, Timestamp, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::{Latency, Sim};
 
-use crate::{Requests, WAY, calm, lock_on, put, writing};
+use crate::{ClientRecord, Requests, WAY, calm, clear_rules, fail, lock_on, put, writing};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -53,9 +54,7 @@ fn the_timeout_does_not_cover_the_whole_search_for_locks() {
     calm(&["b", "c", "d", "e", "f"]).run(async |sim| {
         let client = sim.client().await?.with_timeout(SECOND);
         sim.sleep(2 * MINUTE).await;
-        sim.cluster().on_request(|request| {
-            (request.command == "ScanLock").then_some(Failure::Delay(SECOND / 2))
-        });
+        fail(&sim, "ScanLock", Failure::Delay(SECOND / 2));
         let report = client.gc().run(MINUTE).concurrency(1).await?;
         assert_eq!(report.regions, 6);
         Ok(())
@@ -192,23 +191,22 @@ fn a_barrier_stays_where_it_is_if_its_move_is_given_up() {
 
 #[test]
 fn a_lost_barrier_is_reported_once() {
-    let requests = Requests::default();
-    calm(&[]).event_log(requests.clone()).run(async |sim| {
-        let client = sim.client().await?;
+    calm(&[]).run(async |sim| {
+        let requests = Requests::record(&sim);
+        let (record, client) = ClientRecord::connect(&sim).await?;
         let at = client.current_timestamp().await?;
         let _barrier = client.gc().barrier("b", at, MINUTE).await?;
-        sim.cluster().on_request(|request| {
-            (request.command == "SetGcBarrier").then_some(Failure::ServerIsBusy)
-        });
+        fail(&sim, "SetGcBarrier", Failure::ServerIsBusy);
         sim.sleep(HOUR).await;
         assert!(client.gc().run(MINUTE).await?.safe_point > at);
-        sim.cluster().on_request(|_| None);
+        clear_rules(&sim);
         sim.sleep(MINUTE).await;
-        let renewals = || requests.count(&[" SetGcBarrier"]);
+        let renewals = || requests.count("SetGcBarrier");
         let before = renewals();
         sim.sleep(MINUTE).await;
         assert_eq!(renewals(), before);
-        assert_eq!(requests.count(&["reports BarrierLost"]), 1);
+        let is_lost = |event: &Event| matches!(event, Event::BarrierLost { .. });
+        assert_eq!(record.events.count_if(is_lost), 1);
         Ok(())
     });
 }
@@ -232,16 +230,16 @@ fn a_barrier_outlives_a_time_without_pd() {
 
 #[test]
 fn a_barrier_is_renewed_three_times_a_second_at_most() {
-    let requests = Requests::default();
-    calm(&[]).event_log(requests.clone()).run(async |sim| {
+    calm(&[]).run(async |sim| {
+        let requests = Requests::record(&sim);
         let client = sim.client().await?;
         let at = client.current_timestamp().await?;
         let ttl = Duration::from_millis(1);
         let _barrier = client.gc().barrier("b", at, ttl).await?;
-        let before = requests.count(&[" SetGcBarrier"]);
+        let before = requests.count("SetGcBarrier");
         assert!(before > 0);
         sim.sleep(SECOND * 10).await;
-        let renewals = requests.count(&[" SetGcBarrier"]) - before;
+        let renewals = requests.count("SetGcBarrier") - before;
         assert!((20..=30 * before).contains(&renewals), "{renewals}");
         Ok(())
     });
@@ -276,17 +274,29 @@ fn a_worker_has_more_time_than_the_calls_of_its_client() {
 
 #[test]
 fn a_finished_round_is_reported_with_its_results() {
-    let requests = Requests::default();
-    calm(&["g"]).event_log(requests.clone()).run(async |sim| {
-        let client = sim.client().await?;
+    calm(&["g"]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(["a", "b", "z"]).await?;
         sim.sleep(2 * MINUTE).await;
         let at = client.gc().run(MINUTE).await?.safe_point;
-        let start = format!("reports GcFinished {{ safe_point: {at:?}, elapsed: 100.");
-        assert_eq!(requests.count(&[&start]), 1);
-        let end = "regions: 2, resolved_locks: 3, blocker: None }";
-        assert_eq!(requests.count(&[end]), 1);
+        let rounds = record.events.select(|event| match event {
+            Event::GcFinished {
+                safe_point,
+                elapsed,
+                regions,
+                resolved_locks,
+                blocker,
+            } => Some((
+                *safe_point,
+                elapsed.as_secs(),
+                *regions,
+                *resolved_locks,
+                blocker.clone(),
+            )),
+            _ => None,
+        });
+        assert_eq!(rounds, [(at, 100, 2, 3, None)]);
         Ok(())
     });
 }
@@ -294,25 +304,36 @@ fn a_finished_round_is_reported_with_its_results() {
 #[test]
 fn a_worker_reports_the_safe_point_and_the_barrier_that_holds_it() {
     for version in ["8.5.7", "master"] {
-        let requests = Requests::default();
         let run = calm(&[]).server_version(version);
-        run.event_log(requests.clone()).run(async |sim| {
-            let client = sim.client().await?;
+        run.run(async |sim| {
+            let (record, client) = ClientRecord::connect(&sim).await?;
             let at = client.current_timestamp().await?;
             let _barrier = client.gc().barrier("backup", at, HOUR).await?;
             sim.sleep(2 * MINUTE).await;
             let _worker = client.gc().worker(MINUTE);
             sim.sleep(15 * MINUTE).await;
             let held = at.previous();
-            for line in [
-                "age: None }".to_owned(),
-                format!("reports GcFinished {{ safe_point: {held:?}"),
-                "resolved_locks: 0, blocker: Some(".to_owned(),
-                format!("GcSafePoint {{ safe_point: {held:?}, collected: {held:?}, age: Some(720"),
-                format!("reports GcBlocked {{ safe_point: {held:?}"),
-            ] {
-                assert_eq!(requests.count(&[&line]), 1, "{line} on {version}");
-            }
+            let checks: [&dyn Fn(&Event) -> bool; 5] = [
+                &|it| matches!(it, Event::GcSafePoint { age: None, .. }),
+                &|it| matches!(it, Event::GcFinished { safe_point, .. } if *safe_point == held),
+                &|it| {
+                    matches!(
+                        it,
+                        Event::GcFinished {
+                            resolved_locks: 0,
+                            blocker: Some(_),
+                            ..
+                        }
+                    )
+                },
+                &|it| {
+                    matches!(it, Event::GcSafePoint { safe_point, collected, age: Some(age) }
+                    if (*safe_point, *collected, age.as_secs()) == (held, held, 720))
+                },
+                &|it| matches!(it, Event::GcBlocked { safe_point, .. } if *safe_point == held),
+            ];
+            let counts = checks.map(|fits| record.events.count_if(fits));
+            assert_eq!(counts, [1; 5], "{version}: {:?}", record.events.all());
             Ok(())
         });
     }
@@ -320,11 +341,14 @@ fn a_worker_reports_the_safe_point_and_the_barrier_that_holds_it() {
 
 #[test]
 fn a_worker_reports_rounds_that_fail() {
-    let requests = Requests::default();
-    calm(&[]).event_log(requests.clone()).run(async |sim| {
-        let client = sim.client().await?;
+    calm(&[]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
         let _worker = client.gc().worker(MINUTE);
-        let failures = || requests.count(&["reports GcFailed"]);
+        let failures = || {
+            record
+                .events
+                .count_if(|it| matches!(it, Event::GcFailed { .. }))
+        };
         sim.sleep(MINUTE * 5).await;
         assert_eq!(failures(), 0);
         let outage = sim.cluster().stop_pd();
@@ -337,13 +361,15 @@ fn a_worker_reports_rounds_that_fail() {
 
 #[test]
 fn a_worker_goes_on_with_a_round_that_failed() {
-    let requests = Requests::default();
-    calm(&[]).event_log(requests.clone()).run(async |sim| {
-        let _worker = sim.client().await?.gc().worker(MINUTE);
+    calm(&[]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
+        let _worker = client.gc().worker(MINUTE);
+        drop(client);
         // The safe point has moved, and transactions have time to notice it.
         sim.sleep(MINUTE).await;
         let outage = sim.cluster().stop_pd();
-        while requests.count(&["reports GcFailed"]) == 0 {
+        let has_failed = |event: &Event| matches!(event, Event::GcFailed { .. });
+        while record.events.count_if(has_failed) == 0 {
             sim.sleep(SECOND).await;
         }
         drop(outage);
@@ -357,7 +383,6 @@ fn a_worker_goes_on_with_a_round_that_failed() {
 
 #[test]
 fn one_worker_runs_a_round_in_each_interval() {
-    let requests = Requests::default();
     let varying = Latency {
         min: Duration::from_millis(1),
         typical: SECOND / 2,
@@ -365,10 +390,11 @@ fn one_worker_runs_a_round_in_each_interval() {
         max: SECOND / 2,
     };
     let run = calm(&[]).configure(move |config| config.latency = varying);
-    run.event_log(requests.clone()).run(async |sim| {
+    run.run(async |sim| {
+        let requests = Requests::record(&sim);
         let _worker = sim.client().await?.gc().worker(HOUR);
         sim.sleep(HOUR * 6).await;
-        let rounds = requests.count(&[" AdvanceGcSafePoint"]);
+        let rounds = requests.count("AdvanceGcSafePoint");
         assert!((35..=37).contains(&rounds), "{rounds}");
         Ok(())
     });
@@ -376,9 +402,9 @@ fn one_worker_runs_a_round_in_each_interval() {
 
 #[test]
 fn each_round_is_run_by_one_of_all_workers() {
-    let requests = Requests::default();
-    calm(&[]).event_log(requests.clone()).run(async |sim| {
-        let rounds = || requests.count(&[" AdvanceGcSafePoint"]);
+    calm(&[]).run(async |sim| {
+        let requests = Requests::record(&sim);
+        let rounds = || requests.count("AdvanceGcSafePoint");
         let clients = [
             sim.client().await?,
             sim.client().await?,
@@ -486,8 +512,8 @@ fn a_range_is_destroyed_on_all_stores() {
 
 #[test]
 fn one_of_many_workers_that_start_together_runs_the_round() {
-    let requests = Requests::default();
-    calm(&[]).event_log(requests.clone()).run(async |sim| {
+    calm(&[]).run(async |sim| {
+        let requests = Requests::record(&sim);
         let clients = [
             sim.client().await?,
             sim.client().await?,
@@ -495,7 +521,7 @@ fn one_of_many_workers_that_start_together_runs_the_round() {
         ];
         let _workers = clients.map(|client| client.gc().worker(HOUR));
         sim.sleep(5 * MINUTE).await;
-        assert_eq!(requests.count(&[" AdvanceGcSafePoint"]), 1);
+        assert_eq!(requests.count("AdvanceGcSafePoint"), 1);
         Ok(())
     });
 }
@@ -599,21 +625,19 @@ fn a_barrier_that_is_left_does_not_change_that_of_its_successor() {
 
 #[test]
 fn a_barrier_that_is_left_retries_no_renewal_and_does_not_delay_closing() {
-    let requests = Requests::default();
-    calm(&[]).event_log(requests.clone()).run(async |sim| {
+    calm(&[]).run(async |sim| {
+        let requests = Requests::record(&sim);
         let client = sim.client().await?;
         let at = client.current_timestamp().await?;
         let barrier = client.gc().barrier("export", at, MINUTE).await?;
-        sim.cluster().on_request(|request| {
-            (request.command == "SetGcBarrier").then_some(Failure::LoseReply)
-        });
+        fail(&sim, "SetGcBarrier", Failure::LoseReply);
         // Its first renewal is in flight.
         sim.sleep(21 * SECOND).await;
-        let before = requests.count(&[" SetGcBarrier"]);
+        let before = requests.count("SetGcBarrier");
         barrier.leave();
         assert_eq!(client.close(SECOND).await.left, 0);
         sim.sleep(MINUTE).await;
-        assert_eq!(requests.count(&[" SetGcBarrier"]), before);
+        assert_eq!(requests.count("SetGcBarrier"), before);
         Ok(())
     });
 }

@@ -209,11 +209,11 @@ fn locks_of_lost_clients_are_found_and_resolved() {
 /// Stores name the regions that are there now by their stored keys.
 #[test]
 fn region_errors_are_understood() {
-    let requests = Requests::default();
-    calm_shop().event_log(requests.clone()).run(async |sim| {
+    calm_shop().run(async |sim| {
+        let requests = Requests::record(&sim);
         let client = sim.client().await?;
         put_all(&client, "1").await?;
-        let asked = || requests.count(&["GetRegion "]) + requests.count(&["BatchScanRegions "]);
+        let asked = || requests.count_any(&["GetRegion", "BatchScanRegions"]);
         let before = asked();
         sim.cluster().split_at("c");
         let now = client.snapshot().await?;

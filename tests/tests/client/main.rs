@@ -42,21 +42,25 @@ mod typed_requests;
 mod update;
 mod versions;
 
-use std::io::{self, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tikv_core::driver::Event;
+use tikv_core::wire::Command;
 use tikv_core::{
     ProtocolConfig, Result, Timestamp, Transaction, TransactionClient, TransactionOptions, codec,
 };
-use tikv_mock::Failure;
 use tikv_mock::cluster::ClusterState;
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::mvcc::lock::{KeyLock, Lock};
 use tikv_mock::cluster::region::{RegionId, StoreId};
 use tikv_mock::sim::{Latency, SeededRun, Sim, Simulation};
 use tikv_proto::{errorpb, kvrpcpb};
+use tikv_tests::kit::{
+    ClientRecord, Request, Requests, add_rule, clear_rules, command_name, fail, fail_for_key,
+    fail_once, forbid,
+};
 
 /// One way of each message.
 const WAY: Duration = Duration::from_millis(10);
@@ -111,30 +115,6 @@ async fn client_with(
     TransactionClient::connect_on(Arc::new(sim.driver()), sim.pd_endpoints(), config).await
 }
 
-/// The requests of a run, line by line.
-#[derive(Clone, Default)]
-struct Requests(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Requests {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("nobody panics").write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Requests {
-    /// How many lines have all of these words.
-    fn count(&self, words: &[&str]) -> usize {
-        let lines = self.0.lock().expect("nobody panics");
-        let lines = String::from_utf8_lossy(&lines);
-        let has_all = |line: &&str| words.iter().all(|word| line.contains(word));
-        lines.lines().filter(has_all).count()
-    }
-}
-
 /// Has the region of a key refuse the next requests of a name, as a store does that has too much to
 /// do. Once delays a request for up to 2 s.
 fn keep_busy(sim: &Sim, key: &str, command: &'static str, times: u32) {
@@ -142,7 +122,7 @@ fn keep_busy(sim: &Sim, key: &str, command: &'static str, times: u32) {
         let region = Some(region_of(cluster, key));
         cluster.inject_region_error(InjectedError {
             region,
-            command: Some(command),
+            command: Some(command_name(command)),
             times,
             ..InjectedError::once(errorpb::Error {
                 server_is_busy: Some(errorpb::ServerIsBusy::default()),
@@ -150,6 +130,32 @@ fn keep_busy(sim: &Sim, key: &str, command: &'static str, times: u32) {
             })
         });
     });
+}
+
+/// Empties a record, and returns its prewrites.
+fn take_prewrites(requests: &Requests) -> Vec<kvrpcpb::PrewriteRequest> {
+    let prewrite = |request: Request| match request.message {
+        Command::Prewrite(prewrite) => Some(prewrite),
+        _ => None,
+    };
+    requests.take().into_iter().filter_map(prewrite).collect()
+}
+
+/// Whether each prewrite or raw put is marked as a retry.
+fn retry_flags(requests: &Requests) -> Vec<bool> {
+    requests.select(|request| match &request.message {
+        Command::Prewrite(it) => Some(it.context.as_ref()?.is_retry_request),
+        Command::RawPut(it) => Some(it.context.as_ref()?.is_retry_request),
+        _ => None,
+    })
+}
+
+/// The names of the calls that a client has reported as slow.
+fn slow_calls(record: &ClientRecord) -> Vec<&'static str> {
+    record.events.select(|event| match event {
+        Event::SlowCall { call, .. } => Some(*call),
+        _ => None,
+    })
 }
 
 /// Only the commit of its primary commits the transaction.
@@ -252,13 +258,4 @@ async fn until_locked(sim: &Sim, key: &str) -> Lock {
         }
         sim.sleep(Duration::from_millis(1)).await;
     }
-}
-
-/// Makes the next request of this name fail.
-fn fail_once(sim: &Sim, command: &'static str, failure: Failure) {
-    let failure = Mutex::new(Some(failure));
-    sim.cluster().on_request(move |request| {
-        let mut failure = failure.lock().expect("nobody panics");
-        failure.take_if(|_| request.command == command)
-    });
 }

@@ -8,15 +8,15 @@ use tikv_core::{ReplicaRead, RequestSource, ResourceGroup};
 use tikv_proto::coprocessor;
 use tikv_proto::kvrpcpb::PessimisticLockWakeUpMode;
 
-use crate::{calm, client_with, leader_of};
+use crate::{add_rule, calm, client_with, leader_of};
 
 #[test]
 fn the_read_options_of_a_snapshot_do_not_leave_the_leader() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |config| config.next_gen = true).await?;
         let (leader, _) = sim.with_cluster(|cluster, _| leader_of(cluster, "a"));
-        sim.cluster().on_request(move |request| {
-            if let Command::Get(get) = request.message {
+        add_rule(&sim, move |request| {
+            if let Command::Get(get) = &request.message {
                 let context = get.context.as_ref().unwrap();
                 assert!(!context.replica_read && !context.stale_read);
                 assert_eq!(
@@ -42,8 +42,8 @@ fn the_read_options_of_a_snapshot_do_not_leave_the_leader() {
 fn no_lock_is_forced() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |config| config.next_gen = true).await?;
-        sim.cluster().on_request(|request| {
-            if let Command::PessimisticLock(lock) = request.message {
+        add_rule(&sim, |request| {
+            if let Command::PessimisticLock(lock) = &request.message {
                 assert_eq!(
                     lock.wake_up_mode(),
                     PessimisticLockWakeUpMode::WakeUpModeNormal

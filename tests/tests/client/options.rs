@@ -7,7 +7,7 @@ use tikv_core::{Error, Liveness, ProtocolConfig, RawClient, Result};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{WAY, calm, client_with, two_phase};
+use crate::{Requests, WAY, calm, clear_rules, client_with, fail, two_phase};
 
 const SECOND: Duration = Duration::from_secs(1);
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
@@ -18,10 +18,10 @@ async fn raw_with(sim: &Sim, change: impl FnOnce(&mut ProtocolConfig)) -> Result
     RawClient::connect_on(Arc::new(sim.driver()), sim.pd_endpoints(), config).await
 }
 
-/// Delays each request of this name by a second.
+/// Delays each request of this name by a second, and no others.
 fn delay(sim: &Sim, command: &'static str) {
-    sim.cluster()
-        .on_request(move |it| (it.command == command).then_some(Failure::Delay(SECOND)));
+    clear_rules(sim);
+    fail(sim, command, Failure::Delay(SECOND));
 }
 
 #[test]
@@ -97,16 +97,15 @@ fn a_store_that_is_slower_than_the_liveness_timeout_is_unreachable() {
 #[test]
 fn stores_are_listed_once_in_each_refresh_interval() {
     for (interval, lists) in [(10, 6), (3, 20), (100, 0)] {
-        let requests = crate::Requests::default();
-        calm(&[]).event_log(requests.clone()).run(async |sim| {
-            let count = || requests.count(&[" GetAllStores"]);
+        calm(&[]).run(async |sim| {
+            let requests = Requests::record(&sim);
+            let count = || requests.count("GetAllStores");
             let _client =
                 client_with(&sim, |it| it.stores.refresh_interval = interval * SECOND).await?;
             // Connecting lists them once.
-            let lines_per_list = count();
-            assert!(lines_per_list > 0);
+            assert_eq!(count(), 1);
             sim.sleep(61 * SECOND).await;
-            assert_eq!(count(), (1 + lists) * lines_per_list, "{interval}");
+            assert_eq!(count(), 1 + lists, "{interval}");
             Ok(())
         });
     }

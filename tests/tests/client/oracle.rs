@@ -177,13 +177,16 @@ fn validate_read_ts_of_stale_reads() {
 /// (client-go: `TestValidateReadTSForStaleReadReusingGetTSResult`)
 #[test]
 fn validate_read_ts_for_stale_read_reusing_get_ts_result() {
-    let seen = Requests::default();
     let run = calm(&[]).configure(|config| config.batch_commands = true);
-    run.event_log(seen.clone()).run(async move |sim| {
+    run.run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         for (round, dropped) in (1..).zip([None, None, Some(0), Some(1)]) {
             assert!(is_valid(&client, client.current_timestamp().await?, true).await?);
-            let asked = || (seen.count(&[" Tso: "]), seen.count(&[" Get "]));
+            // PD's clock is held, so its timestamps count those that it has granted to others.
+            let probes = std::cell::Cell::new(0);
+            let granted = || granted_elsewhere(&sim).as_u64() - probes.replace(probes.get() + 1);
+            let asked = || (granted(), seen.count("Get"));
             let pd_ms = hold_pd_clock(&sim, round * 10_000);
             // The simulator has up to 16 requests to PD in flight. The checks wait behind those.
             let mut earlier = pin!(join_all((0..16).map(|_| client.current_timestamp())));
@@ -203,6 +206,7 @@ fn validate_read_ts_for_stale_read_reusing_get_ts_result() {
             while asked().0 == before.0 {
                 assert!(sim.within(WAY / 8, select_all(&mut checks)).await.is_none());
             }
+            let after_request = asked().0;
             if let Some(index) = dropped {
                 drop(checks.remove(index));
                 expected.remove(index);
@@ -216,7 +220,7 @@ fn validate_read_ts_for_stale_read_reusing_get_ts_result() {
 
             let results = join_all(checks).await;
             assert_eq!(results.into_iter().collect::<Result<Vec<_>>>()?, expected);
-            assert_eq!(asked().0, before.0 + 1, "they share one request");
+            assert_eq!(asked().0, after_request, "they share one request");
             assert!(asked().1 > before.1);
         }
         Ok(())

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tikv_core::driver::Event;
 use tikv_core::wire::Command;
 use tikv_core::{Error, ErrorKind, HttpRequest, KeyRange, MetadataChange, Pd, Result, Watch};
 use tikv_mock::sim::{SeededRun, Sim};
 use tikv_proto::meta_storagepb::{DeleteRequest, PutRequest};
 use tikv_proto::pdpb::{GlobalConfigItem, StoreGlobalConfigRequest};
 
-use crate::calm;
+use crate::{ClientRecord, calm};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -19,6 +20,12 @@ fn three_members() -> SeededRun {
         // Partitions end with the faults.
         config.fault_duration = 600 * SECOND;
     })
+}
+
+/// The number of retries that a client has reported for its watches.
+fn watch_retries(record: &ClientRecord) -> usize {
+    let is_retry = |event: &Event| matches!(event, Event::Retry { call: "watch", .. });
+    record.events.count_if(is_retry)
 }
 
 fn set_leader(sim: &Sim, member: Option<usize>) {
@@ -126,15 +133,15 @@ fn a_watch_leaves_a_former_leader_that_is_silent() {
 
 #[test]
 fn a_watch_backs_off_reports_a_long_outage_and_continues() {
-    let requests = crate::Requests::default();
-    calm(&[]).event_log(requests.clone()).run(async |sim| {
-        let pd = sim.client().await?.pd();
+    calm(&[]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
+        let pd = client.pd();
         let mut watch = watch(&pd, None).await?;
         let (outage, began) = (sim.cluster().stop_pd(), sim.now());
         let error = watch.try_next().await.unwrap_err();
         assert!(error.is_temporary(), "{error}");
         let seconds = sim.now().since(began).as_secs() as usize;
-        let attempts = requests.count(&["reports Retry", "watch"]);
+        let attempts = watch_retries(&record);
         assert!(
             (5..seconds).contains(&attempts),
             "{attempts} in {seconds} s"
@@ -181,27 +188,25 @@ async fn delete(pd: &Pd, key: &'static str) -> Result<()> {
 #[test]
 fn a_quiet_watch_keeps_its_stream_through_an_election() {
     for has_gap in [false, true] {
-        let requests = crate::Requests::default();
-        three_members()
-            .event_log(requests.clone())
-            .run(async |sim| {
-                let pd = sim.client().await?.pd();
-                let mut watch = watch(&pd, None).await?;
-                let revision = put(&pd, "/other", 0).await?;
-                assert_eq!(sim.within(SECOND, watch.try_next()).await, None);
-                sim.with_cluster(|cluster, _| cluster.pd_mut().compact_meta(revision));
-                if has_gap {
-                    set_leader(&sim, None);
-                    assert_eq!(sim.within(11 * SECOND, watch.try_next()).await, None);
-                }
-                set_leader(&sim, Some(1));
-                assert_eq!(sim.within(25 * SECOND, watch.try_next()).await, None);
-                put(&pd, "/a/1", "1").await?;
-                assert_eq!(values(&mut watch).await?, ["1"]);
-                // A new stream would have been refused as compacted, and retried.
-                assert_eq!(requests.count(&["reports Retry", "watch"]), 0);
-                Ok(())
-            });
+        three_members().run(async |sim| {
+            let (record, client) = ClientRecord::connect(&sim).await?;
+            let pd = client.pd();
+            let mut watch = watch(&pd, None).await?;
+            let revision = put(&pd, "/other", 0).await?;
+            assert_eq!(sim.within(SECOND, watch.try_next()).await, None);
+            sim.with_cluster(|cluster, _| cluster.pd_mut().compact_meta(revision));
+            if has_gap {
+                set_leader(&sim, None);
+                assert_eq!(sim.within(11 * SECOND, watch.try_next()).await, None);
+            }
+            set_leader(&sim, Some(1));
+            assert_eq!(sim.within(25 * SECOND, watch.try_next()).await, None);
+            put(&pd, "/a/1", "1").await?;
+            assert_eq!(values(&mut watch).await?, ["1"]);
+            // A new stream would have been refused as compacted, and retried.
+            assert_eq!(watch_retries(&record), 0);
+            Ok(())
+        });
     }
 }
 

@@ -8,7 +8,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
 use crate::commits::safe_point::collect_garbage;
-use crate::{calm, client_with};
+use crate::{add_rule, calm, client_with, fail};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -24,7 +24,7 @@ async fn load(sim: &Sim, count: usize) -> Result<TransactionClient> {
         .chain(["k".into(), "k0".into()]);
     client.batch_put(keys.map(|key| (key, "v"))).await?;
     sim.sleep(SECOND).await;
-    sim.cluster().on_request(|request| match request.message {
+    add_rule(sim, |request| match &request.message {
         Command::Scan(scan) if !scan.key_only => panic!("{scan:?}"),
         Command::PessimisticLock(lock) if lock.return_values => panic!("{lock:?}"),
         _ => None,
@@ -110,8 +110,7 @@ fn a_range_above_the_limit_is_deleted_only_in_batches() {
 fn the_timeout_covers_all_pages_and_leaves_nothing_deleted() {
     calm(&["k/0001", "k/0002", "k/0003"]).run(async |sim| {
         let txn = load(&sim, 4).await?.with_timeout(SECOND).begin().await?;
-        sim.cluster()
-            .on_request(|it| (it.command == "Scan").then_some(Failure::Delay(SECOND * 3 / 5)));
+        fail(&sim, "Scan", Failure::Delay(SECOND * 3 / 5));
         let ended = txn.delete_range(rows()).await;
         assert!(
             matches!(ended, Err(Error::DeadlineExceeded(_))),
@@ -137,8 +136,7 @@ fn batches_end_although_rows_are_appended() {
 fn batches_continue_when_gc_passes_their_snapshot() {
     calm(&[]).run(async |sim| {
         let client = load(&sim, 3_500).await?;
-        sim.cluster()
-            .on_request(|it| (it.command == "Prewrite").then_some(Failure::Delay(SECOND * 3)));
+        fail(&sim, "Prewrite", Failure::Delay(SECOND * 3));
         let collect = |_, _: &KeyRange| {
             collect_garbage(
                 &sim,

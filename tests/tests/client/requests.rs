@@ -19,9 +19,8 @@ const ROUND: Duration = WAY.saturating_mul(2);
 
 #[test]
 fn what_was_committed_with_the_primary_is_not_committed_again() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&["c"]).event_log(requests).run(async move |sim| {
+    calm(&["c"]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = client.begin().await?;
         for key in ["a", "b", "c", "d"] {
@@ -29,9 +28,12 @@ fn what_was_committed_with_the_primary_is_not_committed_again() {
         }
         txn.commit().await?;
         sim.sleep(Duration::from_secs(1)).await;
-        assert_eq!(seen.count(&[" Commit ", " a b: committed"]), 1);
-        assert_eq!(seen.count(&[" Commit ", " c d: committed"]), 1);
-        assert_eq!(seen.count(&[" Commit "]), 2);
+        let commits = seen.select(|it| it.is("Commit").then(|| it.keys.clone()));
+        assert_eq!(
+            commits,
+            [["a", "b"], ["c", "d"]].map(|keys| keys.map(tikv_core::Key::from))
+        );
+        sim.cluster().assert_no_locks();
         Ok(())
     });
 }
@@ -115,9 +117,8 @@ fn a_lock_knows_the_size_of_its_transaction_after_a_region_was_located_again() {
 
 #[test]
 fn a_snapshot_reads_a_key_once() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = writing(&client, &["a"]).await?;
         txn.commit().await?;
@@ -128,12 +129,12 @@ fn a_snapshot_reads_a_key_once() {
             let both = snapshot.batch_get(["a", "b"]).await?;
             assert_eq!((both[0].is_some(), both[1].is_some()), (true, false));
         }
-        assert_eq!(seen.count(&[" Get "]) + seen.count(&[" BatchGet "]), 2);
+        assert_eq!(seen.count("Get") + seen.count("BatchGet"), 2);
         // The newest version is another one each time.
         let latest = client.snapshot_at(tikv_core::Timestamp::MAX);
         latest.get("a").await?;
         latest.get("a").await?;
-        assert_eq!(seen.count(&[" Get "]), 4);
+        assert_eq!(seen.count("Get"), 4);
         Ok(())
     });
 }
@@ -186,9 +187,8 @@ fn the_locks_of_a_transaction_in_many_regions_are_removed_together() {
 
 #[test]
 fn expired_pessimistic_locks_of_a_region_are_removed_by_one_request() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let start_ts = client.current_timestamp().await?;
         sim.with_cluster(|cluster, now_ms| {
@@ -212,7 +212,7 @@ fn expired_pessimistic_locks_of_a_region_are_removed_by_one_request() {
         });
         sim.sleep(Duration::from_secs(3)).await;
         writing(&client, &KEYS).await?.commit().await?;
-        assert_eq!(seen.count(&[" PessimisticRollback "]), 1);
+        assert_eq!(seen.count("PessimisticRollback"), 1);
         Ok(())
     });
 }

@@ -1,6 +1,5 @@
 //! Requests of resource groups, and the request units that PD grants them.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv_core::stats::Stats;
@@ -102,15 +101,14 @@ fn without_pd_a_group_goes_on_at_its_rate() {
 
 #[test]
 fn a_group_that_does_not_exist_is_an_error_before_anything_is_sent() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = member(&sim).await?;
         let latest = client.snapshot_at(Timestamp::MAX);
         let error = latest.get("a").await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
         assert!(error.to_string().contains("\"g\""), "{error}");
-        assert_eq!(seen.count(&[" Get "]), 0);
+        assert_eq!(seen.count("Get"), 0);
         put_group(&client, 20).await?;
         latest.get("a").await?;
         Ok(())
@@ -119,9 +117,8 @@ fn a_group_that_does_not_exist_is_an_error_before_anything_is_sent() {
 
 #[test]
 fn a_throttled_commit_sends_nothing_and_names_its_wait() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = member(&sim).await?;
         put_group(&client, 1).await?;
         client.snapshot_at(Timestamp::MAX).get("a").await?;
@@ -143,7 +140,7 @@ fn a_throttled_commit_sends_nothing_and_names_its_wait() {
         assert!((100..300).contains(&wait.as_secs()), "{wait:?}");
         assert!(error.is_temporary() && !error.is_retryable());
         assert!(sim.now() - began < SECOND * 4);
-        assert_eq!(seen.count(&[" Prewrite "]), 0);
+        assert_eq!(seen.count("Prewrite"), 0);
 
         // The store is as good as before.
         let began = sim.now();
@@ -210,21 +207,13 @@ fn locks_are_not_kept_for_longer_because_a_group_has_no_units() {
     });
 }
 
-type Contexts = Arc<Mutex<Vec<kvrpcpb::ResourceControlContext>>>;
-
-/// What reads say of their group, from now on.
-fn note_contexts(sim: &Sim) -> Contexts {
-    let contexts = Contexts::default();
-    let seen = contexts.clone();
-    sim.cluster().on_request(move |request| {
-        if let Command::Get(get) = request.message {
-            let context = get.context.clone().unwrap_or_default();
-            let mut seen = seen.lock().expect("nobody panics");
-            seen.extend(context.resource_control_context);
-        }
-        None
+/// What the last read said of its group.
+fn last_context(requests: &Requests) -> kvrpcpb::ResourceControlContext {
+    let mut contexts = requests.select(|request| match &request.message {
+        Command::Get(get) => get.context.clone()?.resource_control_context,
+        _ => None,
     });
-    contexts
+    contexts.pop().expect("a read has a group")
 }
 
 #[test]
@@ -233,15 +222,8 @@ fn changes_of_a_group_reach_its_clients() {
         let client = member(&sim).await?;
         let pd = client.pd();
         let latest = client.snapshot_at(Timestamp::MAX);
-        let contexts = note_contexts(&sim);
-        let last = || {
-            contexts
-                .lock()
-                .expect("nobody panics")
-                .last()
-                .cloned()
-                .unwrap()
-        };
+        let requests = Requests::record(&sim);
+        let last = || last_context(&requests);
         put_group(&client, 100).await?;
         latest.get("a").await?;
         assert_eq!(
@@ -274,10 +256,9 @@ fn changes_of_a_group_reach_its_clients() {
 
 #[test]
 fn pd_is_asked_for_units_only_while_a_client_uses_a_group() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
-        let asked = || seen.count(&["AcquireTokenBuckets"]);
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
+        let asked = || seen.count("AcquireTokenBuckets");
         let client = sim.client().await?;
         put_group(&client, 100).await?;
         client.snapshot_at(Timestamp::MAX).get("a").await?;

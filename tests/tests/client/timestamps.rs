@@ -7,9 +7,16 @@ use tikv_core::wire::Response;
 use tikv_core::{Error, Result, Timestamp, TransactionClient};
 use tikv_mock::Failure;
 use tikv_mock::cluster::pd::tso::service::TsoService;
+use tikv_mock::sim::Sim;
 use tikv_proto::pdpb;
 
-use crate::{Requests, WAY, calm, fail_once};
+use crate::{ClientRecord, WAY, calm, fail_once};
+
+/// The number of timestamps that a client has requested at the address of each member of PD.
+fn asked_members(sim: &Sim, record: &ClientRecord) -> [usize; 3] {
+    let urls = sim.pd_endpoints();
+    [0, 1, 2].map(|member| record.timestamps.count_if(|it| *it.url == urls[member]))
+}
 
 #[test]
 fn timestamps_rise_while_the_microservice_starts_fails_over_and_ends() {
@@ -20,13 +27,11 @@ fn timestamps_rise_while_the_microservice_starts_fails_over_and_ends() {
         })
     };
     let no_primary = Some(TsoService { primary: None });
-    let requests = Requests::default();
-    let seen = requests.clone();
     let run = calm(&[]).configure(|config| config.pd_members = 3);
-    run.event_log(requests).run(async move |sim| {
-        let client = sim.client().await?;
+    run.run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
         let (newest, is_over) = (Cell::new(Timestamp::ZERO), Cell::new(false));
-        let asked = || [0, 1, 2].map(|member| seen.count(&[&format!("pd{member} Tso: ")]));
+        let asked = || asked_members(&sim, &record);
         let results = sim.race(CALLERS + 1, async |number| -> Result<()> {
             while number < CALLERS && !is_over.get() {
                 let before = newest.get();
@@ -68,14 +73,12 @@ fn timestamps_rise_while_the_microservice_starts_fails_over_and_ends() {
 /// requests to the default group, whose timestamps are not ordered with those of the keyspace's group.
 #[test]
 fn the_service_mode_of_a_pd_follower_is_not_applied_to_the_leader() {
-    let requests = Requests::default();
-    let seen = requests.clone();
     let run = calm(&[]).configure(|config| config.pd_members = 3);
-    let run = run.keyspace("shop").event_log(requests);
-    run.run(async move |sim| {
+    let run = run.keyspace("shop");
+    run.run(async |sim| {
         let service = Some(TsoService { primary: Some(2) });
         sim.with_cluster(|cluster, now_ms| cluster.pd_mut().set_tso_service(now_ms, service));
-        let client = sim.client().await?;
+        let (record, client) = ClientRecord::connect(&sim).await?;
         client.current_timestamp().await?;
         sim.sleep(Duration::from_secs(4)).await;
         sim.with_cluster(|cluster, now_ms| cluster.pd_mut().set_leader(now_ms, Some(1)));
@@ -88,8 +91,8 @@ fn the_service_mode_of_a_pd_follower_is_not_applied_to_the_leader() {
         client.current_timestamp().await?;
         client.regions().stores().await?;
         client.current_timestamp().await?;
-        assert_eq!(seen.count(&["pd1 Tso: "]), 0);
-        assert!(seen.count(&["pd2 Tso: "]) > 0);
+        let asked = asked_members(&sim, &record);
+        assert!(asked[1] == 0 && asked[2] > 0, "{asked:?}");
         Ok(())
     });
 }

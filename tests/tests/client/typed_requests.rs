@@ -1,9 +1,7 @@
 //! Requests that a builder of a database makes by itself: to keys, regions and stores, and over ranges.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tikv_core::wire::Command;
 use tikv_core::{Error, KeyRange, ReplicaRead, Result, Timestamp, TransactionClient, wire};
 use tikv_mock::Failure;
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
@@ -11,7 +9,10 @@ use tikv_mock::sim::SeededRun;
 use tikv_proto::{coprocessor, kvrpcpb, mpp};
 
 use crate::commits::safe_point::collect_garbage;
-use crate::{Requests, calm, cut_into_buckets, report, split_at, until_locked, writing};
+use crate::{
+    Requests, calm, cut_into_buckets, fail, fail_once, report, retry_flags, split_at, until_locked,
+    writing,
+};
 
 /// Answers with the keys that it finds.
 struct Keys;
@@ -162,9 +163,8 @@ fn one_request_goes_to_a_key_a_region_or_a_store() {
 
 #[test]
 fn what_can_not_be_sent_is_refused() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let get = kvrpcpb::GetRequest::default;
         for refused in [
@@ -194,7 +194,7 @@ fn what_can_not_be_sent_is_refused() {
                 "{refused:?}"
             );
         }
-        assert_eq!(seen.count(&[" Get "]), 0);
+        assert_eq!(seen.count("Get"), 0);
         let overlapping = [KeyRange::from("a".."c"), ("b".."d").into()];
         let mut replies = client.send(plan(&client).await?).over(overlapping).stream();
         assert!(replies.try_next().await.is_err());
@@ -408,8 +408,7 @@ fn a_request_to_a_peer_reports_unknown_outcomes_and_collected_versions() {
 #[test]
 fn a_commit_without_a_response_is_undetermined() {
     calm(&[]).run(async |sim| {
-        sim.cluster()
-            .on_request(|request| (request.command == "Commit").then_some(Failure::LoseReply));
+        fail(&sim, "Commit", Failure::LoseReply);
         let commit = kvrpcpb::CommitRequest {
             keys: vec!["k".into()],
             start_version: 1,
@@ -431,20 +430,11 @@ fn a_commit_without_a_response_is_undetermined() {
 #[test]
 fn a_write_that_is_repeated_in_another_region_is_marked_as_a_retry() {
     calm(&[]).run(async |sim| {
-        let marks = Arc::new(Mutex::new(Vec::new()));
-        let seen = marks.clone();
-        sim.cluster().on_request(move |request| {
-            let Command::RawPut(put) = request.message else {
-                return None;
-            };
-            let mut seen = seen.lock().unwrap();
-            seen.push(put.context.as_ref()?.is_retry_request);
-            [Failure::LoseReply, Failure::RegionNotFound]
-                .get(seen.len() - 1)
-                .cloned()
-        });
+        let requests = Requests::record(&sim);
+        fail_once(&sim, "RawPut", Failure::LoseReply);
+        fail_once(&sim, "RawPut", Failure::RegionNotFound);
         sim.raw_client().await?.put("k", "1").await?;
-        assert_eq!(*marks.lock().unwrap(), [false, true, true]);
+        assert_eq!(retry_flags(&requests), [false, true, true]);
         Ok(())
     });
 }
@@ -523,8 +513,8 @@ fn bounds_in_a_message_are_not_widened() {
 
 #[test]
 fn a_request_on_which_tikv_stops_is_not_sent() {
-    let requests = Requests::default();
-    calm(&[]).event_log(requests.clone()).run(async |sim| {
+    calm(&[]).run(async |sim| {
+        let requests = Requests::record(&sim);
         let client = sim.client().await?;
         for (start, end) in [("a", ""), ("", "z"), ("", "")] {
             let request = kvrpcpb::UnsafeDestroyRangeRequest {
@@ -543,8 +533,8 @@ fn a_request_on_which_tikv_stops_is_not_sent() {
             let error = refused.unwrap_err();
             assert!(error.to_string().contains("storage.enable-ttl"), "{error}");
         }
-        assert_eq!(requests.count(&[" UnsafeDestroyRange"]), 0);
-        assert_eq!(requests.count(&[" RawGetKeyTtl"]), 0);
+        assert_eq!(requests.count("UnsafeDestroyRange"), 0);
+        assert_eq!(requests.count("RawGetKeyTtl"), 0);
         Ok(())
     });
 }

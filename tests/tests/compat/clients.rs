@@ -1,6 +1,5 @@
 //! Connecting, blocking calls, and the maintenance of locks and old versions.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use tikv_client::{Backoff, Config, Error, RawClient, Result, RetryOptions, SyncT
 use tikv_client::{Timestamp, TimestampExt, TransactionClient, TransactionOptions};
 use tikv_mock::cluster::{self, ClusterState};
 use tikv_mock::{Cluster, Failure, Simulation};
+use tikv_tests::kit::{Requests, add_rule, fail};
 use tokio::time::Instant;
 
 use super::{key, key_error, names, start};
@@ -119,7 +119,7 @@ async fn the_locks_of_many_transactions_are_resolved_concurrently() -> Result<()
     let now = client.current_timestamp().await?;
     let locks = client.scan_locks(&now, .., 1024).await?;
     let delay = Duration::from_millis(100);
-    tikv.on_request(move |it| it.store.map(|_| Failure::Delay(delay)));
+    add_rule(&tikv, move |it| it.store.map(|_| Failure::Delay(delay)));
     let began = Instant::now();
     let live = client.resolve_locks(locks.clone(), now.clone(), Backoff::no_backoff());
     assert_eq!(live.await?, locks[63..]);
@@ -147,12 +147,7 @@ async fn a_cleanup_of_async_commits_scans_each_region_once() -> Result<()> {
         };
         client.native().send(request).to_key(name).await?;
     }
-    let scans = Arc::new(AtomicUsize::new(0));
-    let counted = scans.clone();
-    tikv.on_request(move |it| {
-        counted.fetch_add((it.command == "ScanLock").into(), Ordering::Relaxed);
-        None
-    });
+    let requests = Requests::record(&tikv);
     let options = ResolveLocksOptions {
         async_commit_only: true,
         ..Default::default()
@@ -160,7 +155,7 @@ async fn a_cleanup_of_async_commits_scans_each_region_once() -> Result<()> {
     let now = client.current_timestamp().await?;
     let result = client.cleanup_locks(.., &now, options).await?;
     assert_eq!(result.resolved_locks, 3);
-    assert_eq!(scans.load(Ordering::Relaxed), 2);
+    assert_eq!(requests.count("ScanLock"), 2);
     assert_eq!(tikv.get("e"), Some("2".into()));
     let left = client.scan_locks(&now, .., 1024).await?;
     assert_eq!(names(left.into_iter().map(|lock| lock.key)), "c");
@@ -312,7 +307,7 @@ async fn a_snapshot_retries_to_the_end_of_a_long_schedule() -> Result<()> {
     let options = TransactionOptions::new_optimistic()
         .retry_options(RetryOptions::new(long, Backoff::no_backoff()));
     let mut snapshot = client.snapshot(client.current_timestamp().await?, options);
-    tikv.on_request(|it| (it.command == "Get").then_some(Failure::NotLeader));
+    fail(&tikv, "Get", Failure::NotLeader);
     let began = Instant::now();
     snapshot.get(key("a")).await.unwrap_err();
     assert_eq!(began.elapsed().as_secs(), 3 * 30 + 4 * 2);
@@ -331,8 +326,8 @@ fn a_simulated_client_has_its_timeout_and_the_options_of_the_seed() {
             let client = TransactionClient::new(Vec::<String>::new()).await?;
             let snapshot = client.snapshot(client.current_timestamp().await?, Default::default());
             let (page_size, scans) = (sim.config().scan_page_size, AtomicUsize::new(0));
-            sim.cluster().on_request(move |it| {
-                let Command::Scan(scan) = it.message else {
+            add_rule(&sim, move |it| {
+                let Command::Scan(scan) = &it.message else {
                     return None;
                 };
                 assert!(scan.limit <= page_size, "{} > {page_size}", scan.limit);

@@ -1,14 +1,13 @@
 //! Calls while stores are slow or stopped, or PD is down.
 
-use std::sync::{Arc, Mutex};
-
 use tikv_client::{Backoff, Config, Error, RawClient, Result, RetryOptions};
 use tikv_client::{TransactionClient, TransactionOptions as Options};
 use tikv_mock::server::GrpcCluster;
 use tikv_mock::{Cluster, Failure, ProtocolConfig};
+use tikv_tests::kit::{Requests, add_rule, fail};
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, begin, fail_each, key, lock_error, pair, start};
+use super::{SECOND, begin, key, lock_error, pair, start};
 
 fn row(number: usize) -> String {
     format!("k{number:03}")
@@ -36,8 +35,8 @@ async fn connect_raw(tikv: &Cluster) -> Result<RawClient> {
 
 /// Each request to a store takes most of its timeout. Health checks do not wait behind them.
 fn slow_down(tikv: &Cluster) {
-    tikv.on_request(|it| {
-        let is_slow = it.store.is_some() && it.command != "HealthCheck";
+    add_rule(tikv, |it| {
+        let is_slow = it.store.is_some() && !it.is("HealthCheck");
         is_slow.then_some(Failure::Delay(SECOND * 3 / 2))
     });
 }
@@ -103,7 +102,7 @@ async fn a_store_that_hangs_fails_a_call_with_its_schedule() -> Result<()> {
             let options = Options::new_optimistic().retry_options(retries.clone());
             let mut txn = begin(&connect(&tikv).await?, options).await;
             txn.put(key("a"), "1").await?;
-            fail_each(&tikv, command, Failure::Delay(600 * SECOND));
+            fail(&tikv, command, Failure::Delay(600 * SECOND));
             let began = Instant::now();
             let result = match command {
                 "Get" => txn.get(key("b")).await.map(drop),
@@ -126,7 +125,7 @@ async fn scans_read_sparse_regions_together() -> Result<()> {
         let tikv = Cluster::builder().split_at((1..300).map(row)).start();
         (0..300).step_by(step).for_each(|it| tikv.put(row(it), "1"));
         let mut txn = begin(&connect(&tikv).await?, Options::new_optimistic()).await;
-        tikv.on_request(|it| it.store.map(|_| Failure::Delay(SECOND / 10)));
+        add_rule(&tikv, |it| it.store.map(|_| Failure::Delay(SECOND / 10)));
         let (began, rows) = (Instant::now(), txn.scan(.., limit).await?.len());
         assert_eq!(rows, 300_usize.div_ceil(step).min(limit as usize));
         assert!(
@@ -146,7 +145,7 @@ async fn batch_scans_and_scans_of_locks_read_sparse_regions_together() -> Result
     raw.put(key("z"), "1").await?;
     (200..300).for_each(|it| tikv.leave_lock(row(it), 600 * SECOND));
     for tikv in [&raw_tikv, &tikv] {
-        tikv.on_request(|it| it.store.map(|_| Failure::Delay(SECOND / 10)));
+        add_rule(tikv, |it| it.store.map(|_| Failure::Delay(SECOND / 10)));
     }
     let now = client.current_timestamp().await?;
     for call in 0..3 {
@@ -179,12 +178,7 @@ async fn batch_scans_and_scans_of_locks_read_sparse_regions_together() -> Result
 #[tokio::test(start_paused = true)]
 async fn a_batch_in_one_region_is_one_request() -> Result<()> {
     let tikv = Cluster::builder().raw_ttl().start();
-    let (client, sent) = (connect_raw(&tikv).await?, Arc::new(Mutex::new(Vec::new())));
-    let record = sent.clone();
-    tikv.on_request(move |it| {
-        record.lock().unwrap().extend(it.store.map(|_| it.command));
-        None
-    });
+    let (client, sent) = (connect_raw(&tikv).await?, Requests::record(&tikv));
     let keys = || (0..2_000).map(row);
     client
         .batch_put_with_ttl(keys().map(|it| (it, "1")), (0..2).map(|it| it * 60).cycle())
@@ -193,7 +187,7 @@ async fn a_batch_in_one_region_is_one_request() -> Result<()> {
     assert_eq!(client.scan(.., 3_000).await?.len(), 2_000);
     client.batch_delete(keys()).await?;
     assert_eq!(
-        *sent.lock().unwrap(),
+        sent.select(|it| it.store.map(|_| it.message.label())),
         ["RawBatchPut", "RawBatchGet", "RawScan", "RawBatchDelete"]
     );
     Ok(())
@@ -276,7 +270,7 @@ async fn a_refused_commit_of_the_primary_is_a_bare_key_error() -> Result<()> {
     let (tikv, client) = start().await;
     let mut txn = begin(&client, Options::new_pessimistic()).await;
     txn.put(key("a"), "2").await?;
-    fail_each(&tikv, "Commit", Failure::Delay(SECOND));
+    fail(&tikv, "Commit", Failure::Delay(SECOND));
     let remove_the_lock = async {
         sleep(SECOND / 2).await;
         let now = client.current_timestamp().await?;

@@ -4,9 +4,10 @@ use tikv_client::transaction::Mutation;
 use tikv_client::{Backoff, Error, Result, RetryOptions, SyncTransactionClient};
 use tikv_client::{Transaction, TransactionClient, TransactionOptions as Options};
 use tikv_mock::{Cluster, Failure};
+use tikv_tests::kit::{Request, add_rule, clear_rules, fail, fail_for_key};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SECOND, begin, fail_each, key, lock_error, names, start};
+use super::{SECOND, begin, key, lock_error, names, start};
 
 async fn locked(client: &TransactionClient) -> Result<String> {
     let now = client.current_timestamp().await?;
@@ -31,10 +32,8 @@ async fn a_rollback_fails_with_its_schedule_while_a_lock_stays() -> Result<()> {
             };
             let mut txn = begin(&client, options.retry_options(retries.clone())).await;
             txn.put(key("a"), "2").await?;
-            tikv.on_request(move |it| match it.command {
-                "Prewrite" if it.keys()[0] == "c".into() => Some(Failure::Delay(SECOND)),
-                name => (name == command).then_some(Failure::NotLeader),
-            });
+            fail_for_key(&tikv, "Prewrite", "c", Failure::Delay(SECOND));
+            fail(&tikv, command, Failure::NotLeader);
             if !is_pessimistic {
                 txn.put(key("c"), "2").await?;
                 tikv.put("c", "3");
@@ -49,7 +48,7 @@ async fn a_rollback_fails_with_its_schedule_while_a_lock_stays() -> Result<()> {
             let ended = txn.commit().await;
             assert!(matches!(ended, Err(Error::OperationAfterCommitError)));
             assert_eq!(locked(&client).await?, "a");
-            tikv.on_request(|_| None);
+            clear_rules(&tikv);
             txn.rollback().await?;
             assert_eq!(locked(&client).await?, "");
         }
@@ -63,7 +62,7 @@ async fn a_rollback_waits_for_the_work_of_dropped_calls() -> Result<()> {
         let (tikv, client) = start().await;
         let mut txn = begin(&client, Options::new_pessimistic()).await;
         txn.put(key("a"), "2").await?;
-        fail_each(&tikv, command, Failure::Delay(SECOND));
+        fail(&tikv, command, Failure::Delay(SECOND));
         let _ = timeout(SECOND / 10, txn.put(key("c"), "2")).await;
         assert!(timeout(SECOND / 10, txn.rollback()).await.is_err());
         txn.rollback().await?;
@@ -79,7 +78,7 @@ async fn each_failed_lock_call_has_released_its_other_keys() -> Result<()> {
         let mut holder = begin(&client, Options::new_pessimistic()).await;
         holder.put(key("c"), "2").await?;
         let mut txn = begin(&client, Options::new_pessimistic().no_resolve_locks()).await;
-        fail_each(&tikv, "PessimisticRollback", Failure::Delay(SECOND));
+        fail(&tikv, "PessimisticRollback", Failure::Delay(SECOND));
         let keys = [other, "c"].map(key);
         let result = match call {
             0 => txn.lock_keys(keys).await,
@@ -104,11 +103,11 @@ async fn a_lock_that_a_failed_call_has_left_is_reported_and_rolled_back() -> Res
     holder.put(key("c"), "2").await?;
     let options = Options::new_pessimistic().retry_options(RetryOptions::none());
     let mut txn = begin(&client, options).await;
-    fail_each(&tikv, "PessimisticRollback", Failure::NotLeader);
+    fail(&tikv, "PessimisticRollback", Failure::NotLeader);
     let error = txn.lock_keys(["a", "c"].map(key)).await.unwrap_err();
     assert!(matches!(error, Error::RegionError(_)), "{error:?}");
     sleep(30 * SECOND).await;
-    tikv.on_request(|_| None);
+    clear_rules(&tikv);
     assert_eq!(locked(&client).await?, "a c");
     txn.rollback().await?;
     assert_eq!(locked(&client).await?, "c");
@@ -128,9 +127,9 @@ async fn no_end_of_a_transaction_is_abandoned_with_its_client() -> Result<()> {
         txn.put(key("a"), "2").await?;
         txn.put(key("c"), "2").await?;
         let until = Instant::now() + 3 * SECOND;
-        tikv.on_request(move |it| {
-            let is_secondary = it.command == "Commit" && it.keys()[0] == "c".into();
-            let is_refused = is_secondary || it.command.ends_with("Rollback");
+        add_rule(&tikv, move |it| {
+            let is_secondary = it.is("Commit") && it.keys[0] == "c".into();
+            let is_refused = is_secondary || it.is_any(&["BatchRollback", "PessimisticRollback"]);
             (is_refused && Instant::now() < until).then_some(Failure::NotLeader)
         });
         if end == "conflict" {
@@ -154,9 +153,9 @@ fn a_blocking_rollback_fails_while_a_lock_stays() -> Result<()> {
     let options = Options::new_pessimistic().retry_options(RetryOptions::none());
     let mut txn = client.begin_with_options(options)?;
     txn.put(key("a"), "1")?;
-    fail_each(&tikv, "PessimisticRollback", Failure::DiskFull);
+    fail(&tikv, "PessimisticRollback", Failure::DiskFull);
     assert!(matches!(txn.rollback(), Err(Error::RegionError(_))));
-    tikv.on_request(|_| None);
+    clear_rules(&tikv);
     txn.rollback()?;
     tikv.assert_no_locks();
     Ok(())
@@ -184,7 +183,7 @@ async fn a_call_that_is_dropped_during_its_removal_does_not_hide_a_conflict() ->
         let locking = txn.lock_keys([key("a2"), key("c")]);
         assert!(timeout(SECOND / 2, locking).await.is_err());
     };
-    let is_removal = |command: &str| command == "PessimisticRollback";
+    let is_removal = |it: &Request| it.is("PessimisticRollback");
     assert_eq!(conflict_after(is_removal, call).await?, "a a2 c");
     Ok(())
 }
@@ -192,7 +191,7 @@ async fn a_call_that_is_dropped_during_its_removal_does_not_hide_a_conflict() ->
 /// Runs `call` while some commands for `c` hang, and checks that a later call reports its conflict.
 /// Returns the keys that are locked then.
 async fn conflict_after(
-    hangs: fn(&str) -> bool,
+    hangs: fn(&Request) -> bool,
     call: impl AsyncFnOnce(&mut Transaction),
 ) -> Result<String> {
     let (tikv, client) = start().await;
@@ -200,9 +199,9 @@ async fn conflict_after(
     holder.put(key("a2"), "2").await?;
     let mut txn = begin(&client, Options::new_pessimistic().no_resolve_locks()).await;
     txn.put(key("a"), "2").await?;
-    tikv.on_request(move |it| {
-        let is_for_c = it.store.is_some() && it.keys().contains(&"c".into());
-        (is_for_c && hangs(it.command)).then_some(Failure::Delay(1_000 * SECOND))
+    add_rule(&tikv, move |it| {
+        let is_for_c = it.store.is_some() && it.keys.contains(&"c".into());
+        (is_for_c && hangs(it)).then_some(Failure::Delay(1_000 * SECOND))
     });
     call(&mut txn).await;
     sleep(30 * SECOND).await;

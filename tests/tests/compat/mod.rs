@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tikv_client::{CheckLevel, Error, Key, KvPair, ProtoKeyError, Transaction};
 use tikv_client::{TransactionClient, TransactionOptions};
-use tikv_mock::{Cluster, Failure};
+use tikv_mock::Cluster;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -65,8 +65,4 @@ fn lock_error(error: Error) -> Error {
 async fn begin(client: &TransactionClient, options: TransactionOptions) -> Transaction {
     let options = options.drop_check(CheckLevel::None);
     client.begin_with_options(options).await.unwrap()
-}
-
-fn fail_each(tikv: &Cluster, command: &'static str, failure: Failure) {
-    tikv.on_request(move |it| (it.command == command).then(|| failure.clone()));
 }

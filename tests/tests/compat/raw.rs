@@ -8,6 +8,7 @@ use tikv::request::proto::kvrpcpb::RawCoprocessorRequest;
 use tikv_client::{Backoff, Error, IntoOwnedRange, RawClient, Result};
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use tikv_mock::{Cluster, Failure};
+use tikv_tests::kit::{add_rule, fail};
 use tokio::time::Instant;
 
 use super::{key, names, pair};
@@ -156,7 +157,7 @@ async fn a_refusal_is_wrapped_as_for_its_call() -> Result<()> {
 #[tokio::test(start_paused = true)]
 async fn retries_end_with_their_schedule() -> Result<()> {
     let (tikv, client) = start().await?;
-    tikv.on_request(|it| (it.command == "RawGet").then_some(Failure::ServerIsBusy));
+    fail(&tikv, "RawGet", Failure::ServerIsBusy);
     for (backoff, seconds) in [
         (Backoff::no_backoff(), 0..1),
         (Backoff::no_jitter_backoff(500, 500, 4), 1..13),
@@ -184,7 +185,7 @@ async fn retries_end_with_their_schedule() -> Result<()> {
 #[tokio::test(start_paused = true)]
 async fn a_long_schedule_outlasts_the_native_budget() -> Result<()> {
     let (tikv, client) = start().await?;
-    tikv.on_request(|it| (it.command == "RawGet").then_some(Failure::NotLeader));
+    fail(&tikv, "RawGet", Failure::NotLeader);
     let client = client.with_backoff(Backoff::no_jitter_backoff(30_000, 30_000, 10));
     let began = Instant::now();
     client.get(key("a")).await.unwrap_err();
@@ -248,8 +249,8 @@ async fn a_coprocessor_runs_in_all_regions_at_once_and_responds_in_key_order() -
         .split_raw_at(["b", "c", "d"])
         .start();
     let client = RawClient::from(tikv.raw_client().await?);
-    tikv.on_request(|it| {
-        let Command::RawCoprocessor(request) = it.message else {
+    add_rule(&tikv, |it| {
+        let Command::RawCoprocessor(request) = &it.message else {
             return None;
         };
         let millis = if request.data == "a" { 900 } else { 500 };

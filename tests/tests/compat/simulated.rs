@@ -5,6 +5,7 @@ use std::time::Duration;
 use tikv_client::{Backoff, Config, Error, Key, RawClient, Result, Transaction};
 use tikv_client::{TransactionClient, TransactionOptions};
 use tikv_mock::Simulation;
+use tikv_tests::kit::add_rule;
 
 use super::key;
 
@@ -147,8 +148,8 @@ fn a_long_timeout_lengthens_the_retries_beyond_the_native_budget() {
         let mut txn = client.begin_optimistic().await.unwrap();
         let at = client.current_timestamp().await.unwrap();
         let mut snapshot = client.snapshot(at, TransactionOptions::new_optimistic());
-        sim.cluster().on_request(|request| {
-            let is_read = ["Get", "RawGet"].contains(&request.command);
+        add_rule(&sim, |request| {
+            let is_read = request.is_any(&["Get", "RawGet"]);
             is_read.then_some(tikv_mock::Failure::RegionNotFound)
         });
         for reader in ["transaction", "snapshot", "raw"] {

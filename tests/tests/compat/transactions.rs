@@ -1,7 +1,6 @@
 //! Transactions and snapshots.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -11,6 +10,7 @@ use tikv_client::{
     Backoff, CheckLevel, Error, Result, RetryOptions, TransactionOptions as Options,
 };
 use tikv_mock::Failure;
+use tikv_tests::kit::{Requests, fail, fail_for_key};
 use tokio::time::{Instant, sleep};
 
 use super::{key, key_error, lock_error, names, pair, start};
@@ -71,14 +71,7 @@ async fn scans_take_few_requests() -> Result<()> {
     txn.batch_mutate((0..1024).map(|index| Mutation::Put(row(index), Vec::new())))
         .await?;
     txn.commit().await?;
-    let limits = Arc::new(Mutex::new(Vec::new()));
-    let record = limits.clone();
-    tikv.on_request(move |request| {
-        if let Command::Scan(scan) = request.message {
-            record.lock().unwrap().push(scan.limit);
-        }
-        None
-    });
+    let requests = Requests::record(&tikv);
     for (deleted, limit, expected) in [
         (0, 1024, &[1024][..]),
         (20, 1, &[1, 20]),
@@ -90,7 +83,11 @@ async fn scans_take_few_requests() -> Result<()> {
             .await?;
         let rows = txn.scan(row(0).., limit).await?;
         assert_eq!(rows.len(), limit.min(1024) as usize);
-        assert_eq!(std::mem::take(&mut *limits.lock().unwrap()), expected);
+        let limits = requests.take_selected(|request| match &request.message {
+            Command::Scan(scan) => Some(scan.limit),
+            _ => None,
+        });
+        assert_eq!(limits, expected);
         txn.rollback().await?;
     }
     Ok(())
@@ -205,7 +202,7 @@ async fn calls_after_the_end_fail() -> Result<()> {
 async fn an_undetermined_commit_cannot_be_rolled_back() -> Result<()> {
     for is_dropped in [false, true] {
         let (tikv, client) = start().await;
-        tikv.on_request(|it| (it.command == "Commit").then_some(Failure::LoseReply));
+        fail(&tikv, "Commit", Failure::LoseReply);
         let mut txn = client.begin_optimistic().await?;
         txn.put(key("a"), "2").await?;
         if is_dropped {
@@ -253,21 +250,16 @@ async fn faster_commits_are_used_only_on_request() -> Result<()> {
         (Options::new_optimistic().use_async_commit(), (true, false)),
         (Options::new_pessimistic().try_one_pc(), (false, true)),
     ] {
-        let ((tikv, client), seen) = (start().await, Arc::new(Mutex::new(Vec::new())));
-        let record = seen.clone();
-        tikv.on_request(move |request| {
-            if let Command::Prewrite(it) = request.message {
-                record
-                    .lock()
-                    .unwrap()
-                    .push((it.use_async_commit, it.try_one_pc));
-            }
-            None
-        });
+        let (tikv, client) = start().await;
+        let requests = Requests::record(&tikv);
         let mut txn = client.begin_with_options(options).await?;
         txn.put(key("a"), "2").await?;
         txn.commit().await?;
-        assert_eq!(*seen.lock().unwrap(), [expected]);
+        let modes = requests.select(|request| match &request.message {
+            Command::Prewrite(it) => Some((it.use_async_commit, it.try_one_pc)),
+            _ => None,
+        });
+        assert_eq!(modes, [expected]);
     }
     Ok(())
 }
@@ -374,10 +366,8 @@ async fn dead_locks_and_slow_requests_are_no_lock_waits() -> Result<()> {
         tikv.leave_lock(name, Duration::from_secs(1));
         sleep(Duration::from_secs(5)).await;
     }
-    tikv.on_request(|it| {
-        let is_slow = it.command == "Prewrite" && it.keys()[0] == "c".into();
-        is_slow.then_some(Failure::Delay(Duration::from_millis(1700)))
-    });
+    let delay = Failure::Delay(Duration::from_millis(1700));
+    fail_for_key(&tikv, "Prewrite", "c", delay);
     let mut txn = client.begin_optimistic().await?;
     txn.put(key("a"), "2").await?;
     txn.put(key("c"), "2").await?;
@@ -437,15 +427,12 @@ async fn only_the_native_cache_remembers_values_for_insertions() -> Result<()> {
 #[tokio::test]
 async fn a_heartbeat_is_one_request_and_needs_a_lock() -> Result<()> {
     for options in both_modes() {
-        let ((tikv, client), sent) = (start().await, Arc::new(Mutex::new(Vec::new())));
+        let (tikv, client) = start().await;
         let mut txn = client.begin_with_options(options.clone()).await?;
         txn.put(key("c"), "2").await?;
-        let record = sent.clone();
-        tikv.on_request(move |it| {
-            record.lock().unwrap().extend(it.store.map(|_| it.command));
-            None
-        });
-        let (ttl, sent) = (txn.send_heart_beat().await, sent.lock().unwrap().clone());
+        let requests = Requests::record(&tikv);
+        let ttl = txn.send_heart_beat().await;
+        let sent = requests.select(|it| it.store.map(|_| it.message.label()));
         txn.rollback().await?;
         if options.is_pessimistic() {
             assert_eq!((ttl? / 1000, sent), (20, vec!["TxnHeartBeat"]));
@@ -488,7 +475,7 @@ async fn a_failure_is_retried_unless_that_is_turned_off() -> Result<()> {
         .await?;
     tikv.fail_next("a", Failure::ServerIsBusy);
     assert!(patient.key_exists(key("a")).await?);
-    tikv.on_request(|it| (it.command == "Get").then_some(Failure::ServerIsBusy));
+    fail(&tikv, "Get", Failure::ServerIsBusy);
     for (txn, seconds) in [(&mut strict, 0..1), (&mut patient, 2..24)] {
         let began = Instant::now();
         assert!(matches!(

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use tikv::request::Response;
 use tikv::{Lock, TransactionClient};
+use tikv_core::wire::Command;
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
+use tikv_tests::kit::add_rule;
 
 use super::scene::{Exporter, Scene, abort, reply, sleep_ms, two_phases, writing};
 
@@ -140,13 +142,11 @@ async fn abandoned_commits_are_resolved_in_counted_tasks(exporter: Exporter) {
         ..Default::default()
     };
     let refusal = reply(Response::Commit(response));
-    scene
-        .cluster
-        .on_request(move |request| match request.command {
-            "Commit" if request.keys() != [tikv::Key::from("a")] => Some(refusal.clone()),
-            "ResolveLock" => Some(Failure::Delay(SECOND)),
-            _ => None,
-        });
+    add_rule(&scene.cluster, move |request| match &request.message {
+        Command::Commit(_) if request.keys != [tikv::Key::from("a")] => Some(refusal.clone()),
+        Command::ResolveLock(_) => Some(Failure::Delay(SECOND)),
+        _ => None,
+    });
     writing(&client, two_phases(), &["a", "b"])
         .await
         .commit()

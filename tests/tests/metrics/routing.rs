@@ -10,6 +10,7 @@ use tikv_mock::cluster::Config;
 use tikv_mock::cluster::region::errors::{is_witness, recovery_in_progress};
 use tikv_mock::server::GrpcCluster;
 use tikv_proto::{coprocessor, errorpb, kvrpcpb};
+use tikv_tests::kit::fail;
 
 use super::scene::{Exporter, Scene, abort, reply, sleep_ms};
 
@@ -32,9 +33,7 @@ const SECOND: Duration = Duration::from_secs(1);
 async fn the_retries_of_a_request_that_fails_are_counted(exporter: Exporter) {
     let scene = Scene::small().await;
     let client = scene.client().await;
-    scene
-        .cluster
-        .on_request(|request| (request.command == "Get").then_some(Failure::LoseReply));
+    fail(&scene.cluster, "Get", Failure::LoseReply);
     let snapshot = client.with_timeout(SECOND / 5).snapshot_at(Timestamp::MAX);
     snapshot.get("a").await.unwrap_err();
     exporter.expect(&[("request_retry_times_count", 1)]);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
@@ -13,6 +12,7 @@ use tikv_mock::network::Network;
 use tikv_mock::server::{GrpcCluster, GrpcClusterBuilder};
 use tikv_mock::{Cluster, Failure};
 use tikv_proto::{errorpb, kvrpcpb};
+use tikv_tests::kit;
 
 /// Defines a test for each scenario, and `SCRAPES` with their last scrapes. Each runs only once.
 macro_rules! scenarios {
@@ -116,21 +116,16 @@ impl Scene {
         Scene::start(GrpcCluster::builder().stores(1).regions(["b", "c"])).await
     }
 
-    /// Fails the next request with this name, to a store or to PD.
+    /// Fails the next request with this name, to a store or to PD, in place of earlier failures.
     pub(crate) fn fail_once(&self, command: &'static str, failure: Failure) {
-        let failure = Mutex::new(Some(failure));
-        self.cluster.on_request(move |request| {
-            failure
-                .lock()
-                .unwrap()
-                .take_if(|_| request.command == command)
-        });
+        kit::clear_rules(&self.cluster);
+        kit::fail_once(&self.cluster, command, failure);
     }
 
     /// Fails all requests with this name, until another failure is set.
     pub(crate) fn fail_all(&self, command: &'static str, failure: Failure) {
-        self.cluster
-            .on_request(move |request| (request.command == command).then(|| failure.clone()));
+        kit::clear_rules(&self.cluster);
+        kit::fail(&self.cluster, command, failure);
     }
 
     pub(crate) fn inject(&self, error: errorpb::Error) {

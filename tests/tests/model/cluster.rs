@@ -1,15 +1,16 @@
 //! The simulated cluster of a case: its start, the client, and the state that is compared.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tikv::config::PageSizing;
-use tikv::driver::{Action, Driver, Instant, Measure, ProtocolConfig, Responder, Task, Ticket};
+use tikv::driver::{Driver, Measure, ProtocolConfig};
 use tikv::{TransactionClient, codec};
 use tikv_mock::cluster::key::Key as StoredKey;
 use tikv_mock::cluster::mvcc::lock::KeyLock;
 use tikv_mock::cluster::mvcc::write_record::WriteKind;
 use tikv_mock::sim::{Latency, SeededRun, Sim, Simulation};
+use tikv_tests::kit::{Record, Wrapper};
 
 use crate::calls::*;
 use crate::convert::{key_of, val_of};
@@ -46,7 +47,7 @@ pub(crate) fn simulation(setup: &Setup) -> SeededRun {
         })
 }
 
-pub(crate) async fn connect(sim: &Sim, setup: &Setup) -> (TransactionClient, Arc<Counting>) {
+pub(crate) async fn connect(sim: &Sim, setup: &Setup) -> (TransactionClient, Counting) {
     let mut config = ProtocolConfig::default();
     config.timeout = Some(TIMEOUT);
     // Nothing changes in the stores, and each reload makes a case slower.
@@ -72,14 +73,26 @@ pub(crate) async fn connect(sim: &Sim, setup: &Setup) -> (TransactionClient, Arc
     if setup.sends_single_keys {
         config.txn.commit_batch_bytes = 1;
     }
-    let driver = Arc::new(Counting {
-        inner: Arc::new(sim.driver()),
-        calls: Mutex::default(),
-    });
+    let calls = Record::default();
+    let counted = calls.clone();
+    let driver = Wrapper::new(Arc::new(sim.driver())).with_metrics();
+    let driver = Arc::new(driver.on_measure(move |measure| {
+        if let Measure::CallEnded(ended) = measure {
+            let call = match ended.call {
+                "reverse_scan" => "scan",
+                call => call,
+            };
+            counted.push((call, ended.result.name()));
+        }
+    }));
     let client = TransactionClient::connect_on(driver.clone(), sim.pd_endpoints(), config);
     let client = client.await.unwrap();
-    driver.take();
-    (client, driver)
+    let counting = Counting {
+        calls,
+        _driver: driver,
+    };
+    counting.take();
+    (client, counting)
 }
 
 /// Reads the locks, the data and the records from the stores, without a request.
@@ -123,56 +136,20 @@ pub(crate) fn inspect(sim: &Sim) -> (Settled, Records) {
     (settled, records)
 }
 
-/// A driver that notes what the metric `calls_total` counts.
+/// The calls that the metric `calls_total` counts.
 pub(crate) struct Counting {
-    inner: Arc<dyn Driver>,
-    calls: Mutex<Vec<(&'static str, &'static str)>>,
+    calls: Record<(&'static str, &'static str)>,
+    /// Keeps the background work running when the client is dropped.
+    _driver: Arc<Wrapper>,
 }
 
 impl Counting {
     /// Takes the type and result of the calls so far, without the pages of scans, whose number is
     /// not promised.
     pub(crate) fn take(&self) -> Vec<(&'static str, &'static str)> {
-        let mut calls = std::mem::take(&mut *self.calls.lock().unwrap());
+        let mut calls = self.calls.take();
         calls.retain(|call| !matches!(call, ("scan", "ok" | "dropped")));
         calls.sort_unstable();
         calls
-    }
-}
-
-impl Driver for Counting {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        self.inner.start(action, reply)
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.inner.cancel(ticket)
-    }
-
-    fn spawn(&self, task: Task) {
-        self.inner.spawn(task)
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
-    }
-
-    fn measures(&self) -> bool {
-        true
-    }
-
-    fn measure(&self, measure: &Measure<'_>) {
-        if let Measure::CallEnded(ended) = measure {
-            let call = if ended.call == "reverse_scan" {
-                "scan"
-            } else {
-                ended.call
-            };
-            self.calls.lock().unwrap().push((call, ended.result.name()));
-        }
     }
 }

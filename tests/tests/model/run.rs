@@ -2,7 +2,6 @@
 //!
 //! Every sequence of steps is valid: a step that lacks its handle first creates one.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tikv::driver::Instant;
@@ -66,7 +65,7 @@ struct Runner<'a, 'c> {
     checker: &'a mut Checker<'c>,
     sim: Sim,
     client: TransactionClient,
-    counting: Arc<Counting>,
+    counting: Counting,
     slots: [Handles; SLOTS],
     /// The start timestamp of each slot's last transaction.
     starts: [Option<u64>; SLOTS],

@@ -10,6 +10,7 @@ use tikv_mock::{Failure, Faults, Sim, Simulation};
 use tokio::time::sleep;
 
 use self::lease::{Lease, TERM, TTL, number};
+use tikv_tests::kit::{add_rule, fail};
 
 /// Each term writes a key of its own, so that no write conflict hides a missing check.
 fn key_of(term: u64) -> Key {
@@ -43,8 +44,8 @@ fn a_holder_that_is_paused_at_any_request_does_not_commit_after_its_successor() 
             assert!(Lease::acquire(&second).await?.is_none());
             sleep(TTL / 10).await;
             let left = AtomicI32::new(paused_at);
-            sim.cluster().on_request(move |request| {
-                let is_of_work = request.store.is_some() && !request.keys().is_empty();
+            add_rule(&sim, move |request| {
+                let is_of_work = request.store.is_some() && !request.keys.is_empty();
                 (is_of_work && left.fetch_sub(1, Relaxed) == 0).then_some(Failure::Delay(TTL * 3))
             });
             let value = "v";
@@ -95,8 +96,7 @@ fn a_renewed_lease_outlasts_long_work_but_not_an_outage() {
 fn a_lease_is_kept_while_renewals_take_almost_half_of_its_time() {
     Simulation::seed(1).start_without_faults().run(async |sim| {
         let lease = Lease::acquire(&sim.client().await?).await?.unwrap();
-        sim.cluster()
-            .on_request(|it| (it.command == "Prewrite").then_some(Failure::Delay(TTL * 2 / 5)));
+        fail(&sim, "Prewrite", Failure::Delay(TTL * 2 / 5));
         assert!(tokio::time::timeout(TTL * 10, lease.keep()).await.is_err());
         Ok(())
     });

@@ -16,7 +16,7 @@ use tikv_core::{Result, Transaction, TransactionClient, TransactionOptions, Upda
 use tikv_mock::Failure;
 use tikv_mock::sim::{SeededRun, Sim};
 
-use crate::{calm, client_with};
+use crate::{calm, client_with, fail};
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -32,7 +32,7 @@ fn data_centre() -> SeededRun {
 
 fn slow_writes(sim: &Sim, time: Duration) {
     let cluster = sim.cluster();
-    cluster.on_request(move |it| (it.command == "Prewrite").then_some(Failure::Delay(time)));
+    fail(cluster, "Prewrite", Failure::Delay(time));
 }
 
 async fn clients(sim: &Sim, count: usize) -> Result<Vec<TransactionClient>> {

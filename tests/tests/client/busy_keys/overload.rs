@@ -1,9 +1,7 @@
 //! More load than a key can take gives definite errors, and keeps the rate of commits.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use super::*;
+use crate::{Requests, fail};
 
 #[test]
 fn twice_the_capacity_keeps_the_rate_and_gives_definite_errors() {
@@ -92,18 +90,14 @@ fn limits_that_the_closure_sets_end_the_wait_for_a_lock() {
 fn pessimistic_calls_that_time_out_cost_the_store_little() {
     data_centre().run(async |sim| {
         let client = client_with(&sim, |_| {}).await?.with_timeout(ms(200));
-        let requests = Arc::new(AtomicUsize::new(0));
-        let counted = requests.clone();
-        sim.cluster().on_request(move |it| {
-            counted.fetch_add(1, Ordering::Relaxed);
-            (it.command == "Prewrite").then_some(Failure::Delay(ms(20)))
-        });
+        let requests = Requests::record(&sim);
+        fail(&sim, "Prewrite", Failure::Delay(ms(20)));
         let results = join_all((0..300).map(async |index| {
             sim.sleep(ms(7) * index).await;
             Write::Pessimistic(ms(0)).run(&client).await
         }));
         let commits = results.await.iter().flatten().count();
-        let requests = requests.load(Ordering::Relaxed);
+        let requests = requests.take().len();
         // A commit needs two requests. Most others are sent before the overload is noticed.
         assert!(
             commits >= 90 && requests <= commits * 5,

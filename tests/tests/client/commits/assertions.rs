@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use tikv_core::error::AssertionFailed;
 use tikv_core::txn::buffer::FlagOp;
-use tikv_core::wire::Response;
+use tikv_core::wire::{Command, Response};
 use tikv_core::{
     AssertionLevel, Error, Result, Timestamp, Transaction, TransactionClient, TransactionOptions,
 };
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
-use crate::{calm, keep_busy, lock_on, writing};
+use crate::{add_rule, calm, fail_for_key, keep_busy, lock_on, writing};
 
 /// Writes keys and asserts that the last one exists, or that it does not.
 async fn assert_last(txn: Transaction, keys: &[&str], exists: bool) -> Result<()> {
@@ -133,10 +133,10 @@ fn fast_assertion() {
             }
             if matches!(locks, Locks::None) {
                 // Without locks the client checks nothing, so it commits if the store accepts.
-                sim.cluster().on_request(|request| {
-                    let response = match request.command {
-                        "Prewrite" => Response::Prewrite(Default::default()),
-                        "Commit" => Response::Commit(Default::default()),
+                add_rule(&sim, |request| {
+                    let response = match &request.message {
+                        Command::Prewrite(_) => Response::Prewrite(Default::default()),
+                        Command::Commit(_) => Response::Commit(Default::default()),
                         _ => return None,
                     };
                     Some(Failure::Reply(Box::new(response)))
@@ -199,11 +199,14 @@ fn assertion_error_less_prior_to_other_error() {
             for key in [b"a", b"b"] {
                 txn.buffer().put_with_flags(key, b"2", &asserts)?;
             }
-            sim.cluster().on_request(move |request| {
-                let is_late = late.is_some_and(|key| request.keys().contains(&key.into()));
-                let is_late = is_late && request.command == "Prewrite";
-                is_late.then_some(Failure::Delay(Duration::from_millis(200)))
-            });
+            if let Some(key) = late {
+                fail_for_key(
+                    &sim,
+                    "Prewrite",
+                    key,
+                    Failure::Delay(Duration::from_millis(200)),
+                );
+            }
             let error = txn.commit().await.unwrap_err();
             assert!(error.is_retryable(), "{late:?}: {error}");
             assert!(

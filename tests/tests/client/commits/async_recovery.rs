@@ -9,9 +9,8 @@ use tikv_core::{CommitMode, Error, KeyRange, Timestamp, TransactionOptions, TxnS
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
-use crate::commits::sent::Sent;
 use crate::locking::abandoned_locks::{commit_key, prewrite, send};
-use crate::{calm, client_with, two_phase, until_locked};
+use crate::{Requests, calm, client_with, fail, fail_for_key, two_phase, until_locked};
 
 /// Every prewrite is executed, and none gets a response.
 // client-go: testAsyncCommitFailSuite/TestFailAsyncCommitPrewriteRpcErrors
@@ -21,8 +20,7 @@ fn fail_async_commit_prewrite_rpc_errors() {
         let client = sim.client().await?;
         let txn = client.begin_with(two_phase().async_commit(true)).await?;
         txn.put("a", "a1").await?;
-        sim.cluster()
-            .on_request(|request| (request.command == "Prewrite").then_some(Failure::LoseReply));
+        fail(&sim, "Prewrite", Failure::LoseReply);
         let error = txn.clone().commit().await.unwrap_err();
         assert!(error.is_undetermined(), "{error}");
         assert_eq!(txn.rollback().await, Err(Error::TransactionEnded));
@@ -43,10 +41,8 @@ fn a_status_check_makes_a_late_prewrite_fall_back() {
             let txn = client.begin_with(options).await?;
             txn.buffer().put(b"a", b"a")?;
             txn.buffer().put(b"z", b"z")?;
-            sim.cluster().on_request(|request| {
-                let is_late = request.command == "Prewrite" && request.keys() == ["z".into()];
-                is_late.then_some(Failure::Delay(Duration::from_millis(2_700)))
-            });
+            let delay = Failure::Delay(Duration::from_millis(2_700));
+            fail_for_key(&sim, "Prewrite", "z", delay);
             let commit = sim.spawn(txn.commit());
             let lock = until_locked(&sim, "a").await;
             assert!(lock.async_commit);
@@ -119,12 +115,12 @@ fn check_secondaries() {
             let lock = locks.try_next().await?.expect("it is locked");
             sim.sleep(Duration::from_secs(2)).await;
 
-            let sent = Sent::record(&sim);
+            let sent = Requests::record(&sim);
             let found = client.snapshot().await?.get(locked[0]).await?;
             assert_eq!(found, commit_ts.map(|_| "left".into()), "{case:?}");
             sim.sleep(Duration::from_secs(1)).await;
             let (mut checked, mut resolved) = (BTreeSet::new(), BTreeSet::new());
-            for command in sent.take() {
+            for command in sent.take_at_stores() {
                 match command {
                     Command::CheckSecondaryLocks(check) => {
                         assert_eq!(check.start_version, start_ts.as_u64());

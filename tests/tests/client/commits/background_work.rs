@@ -7,16 +7,13 @@ use tikv_core::{CommitMode, Error, Result, TransactionClient};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{calm, lock_on, two_phase, writing};
+use crate::{calm, fail_for_key, lock_on, two_phase, writing};
 
 const DELAY: Duration = Duration::from_millis(500);
 
 /// Delays the requests of this name for the key "z".
 fn delay(sim: &Sim, command: &'static str) {
-    sim.cluster().on_request(move |request| {
-        let is_late = request.command == command && request.keys().contains(&"z".into());
-        is_late.then_some(Failure::Delay(DELAY))
-    });
+    fail_for_key(sim, command, "z", Failure::Delay(DELAY));
 }
 
 /// Checks that one task has begun, and that it ends when it has removed the lock on "z".

@@ -1,8 +1,6 @@
 //! Commits that meet other transactions, stores that fail, and callers that leave.
 
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
@@ -16,8 +14,8 @@ use tikv_mock::sim::Sim;
 use tikv_proto::{errorpb, kvrpcpb};
 
 use crate::{
-    Requests, WAY, calm, client_with, keep_busy, lock_on, split_at, two_phase, until_locked,
-    writing,
+    Request, Requests, WAY, add_rule, calm, client_with, fail, fail_for_key, fail_once, keep_busy,
+    lock_on, retry_flags, split_at, two_phase, until_locked, writing,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -50,16 +48,10 @@ async fn roll_back(client: &TransactionClient, start_ts: Timestamp, key: &str) -
 
 /// Makes requests to commit fail: the first one, and all others.
 fn fail_commits(sim: &Sim, first: Failure, others: Option<Failure>) {
-    let count = AtomicUsize::new(0);
-    sim.cluster().on_request(move |request| {
-        if request.command != "Commit" {
-            return None;
-        }
-        match count.fetch_add(1, Ordering::Relaxed) {
-            0 => Some(first.clone()),
-            _ => others.clone(),
-        }
-    });
+    fail_once(sim, "Commit", first);
+    if let Some(failure) = others {
+        fail(sim, "Commit", failure);
+    }
 }
 
 // client-go: testCommitterSuite/TestCommitRollback
@@ -126,23 +118,17 @@ fn prewrite_rollback() {
         let txn = client.begin_with(two_phase()).await?;
         txn.batch_put([("a", "2"), ("b", "2")]).await?;
         // The primary is prewritten again after the read.
-        let prewrites = Arc::new(AtomicUsize::new(0));
-        let count = prewrites.clone();
-        sim.cluster().on_request(move |request| {
-            if request.command != "Prewrite" || request.keys() != ["a".into()] {
-                return None;
-            }
-            Some(match count.fetch_add(1, Ordering::Relaxed) {
-                0 => Failure::LoseReply,
-                _ => Failure::Delay(SECOND),
-            })
+        let is_primary = |it: &Request| it.is("Prewrite") && it.keys == ["a".into()];
+        let (requests, mut first) = (Requests::record(&sim), Some(Failure::LoseReply));
+        add_rule(&sim, move |it| {
+            is_primary(it).then(|| first.take().unwrap_or(Failure::Delay(SECOND)))
         });
         let commit = sim.spawn(txn.commit());
         until_locked(&sim, "a").await;
         assert_eq!(read(&client, &["a", "b"]).await?, "1 1");
         assert!(lock_on(&sim, "a").is_some());
         commit.await?;
-        assert_eq!(prewrites.load(Ordering::Relaxed), 2);
+        assert_eq!(requests.count_if(is_primary), 2);
         assert_eq!(read(&client, &["a", "b"]).await?, "2 2");
         Ok(())
     });
@@ -158,10 +144,7 @@ fn prewrite_cancel() {
         let txn = writing(&client, &["a", "b", "c"]).await?;
         put(&client, "b", "new").await?;
         let late = Duration::from_millis(200);
-        sim.cluster().on_request(move |request| {
-            let is_late = request.command == "Prewrite" && request.keys() == ["c".into()];
-            is_late.then_some(Failure::Delay(late))
-        });
+        fail_for_key(&sim, "Prewrite", "c", Failure::Delay(late));
         let began = sim.now();
         let error = txn.commit().await.unwrap_err();
         assert!(matches!(error, Error::WriteConflict(_)), "{error}");
@@ -428,23 +411,18 @@ fn reject_commit_ts() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = writing(&client, &["x"]).await?;
-        let attempts = Arc::new(Mutex::new(Vec::new()));
-        let seen = attempts.clone();
-        sim.cluster().on_request(move |request| {
-            let Command::Commit(commit) = request.message else {
-                return None;
-            };
-            let mut seen = seen.lock().expect("nobody panics");
-            seen.push(Timestamp::from(commit.commit_version));
-            (seen.len() == 1).then_some(Failure::Delay(SECOND))
-        });
+        let requests = Requests::record(&sim);
+        fail_once(&sim, "Commit", Failure::Delay(SECOND));
         let commit = sim.spawn(txn.commit());
         sim.sleep(SECOND / 2).await;
         assert_eq!(read(&client, &["x"]).await?, "-");
         let min_commit_ts = Timestamp::from(until_locked(&sim, "x").await.min_commit_ts);
         let commit_ts = commit.await?.commit_ts.expect("it has written");
 
-        let attempts = attempts.lock().expect("nobody panics").clone();
+        let attempts = requests.select(|request| match &request.message {
+            Command::Commit(commit) => Some(Timestamp::from(commit.commit_version)),
+            _ => None,
+        });
         assert_eq!(attempts[1..], [commit_ts]);
         assert!(attempts[0] < min_commit_ts && min_commit_ts <= commit_ts);
         assert_eq!(client.snapshot_at(attempts[0]).get("x").await?, None);
@@ -460,8 +438,8 @@ fn reject_commit_ts() {
 #[test]
 fn kill_signal() {
     for options in [two_phase(), TransactionOptions::pessimistic()] {
-        let seen = Requests::default();
-        calm(&[]).event_log(seen.clone()).run(async |sim| {
+        calm(&[]).run(async |sim| {
+            let seen = Requests::record(&sim);
             let client = sim.client().await?;
             let txn = client.begin_with(options).await?;
             txn.put("key", "value").await?;
@@ -470,7 +448,7 @@ fn kill_signal() {
             assert!(matches!(ended, Either::Left(_)));
             drop(ended);
             sim.sleep(SECOND).await;
-            assert_eq!(seen.count(&[" Prewrite "]), 0);
+            assert_eq!(seen.count("Prewrite"), 0);
             assert!(lock_on(&sim, "key").is_none());
             assert_eq!(read(&client, &["key"]).await?, "-");
             Ok(())
@@ -582,9 +560,8 @@ fn fail_with_undetermined_result() {
 // client-go: testCommitterSuite/TestIllegalTso
 #[test]
 fn illegal_tso() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let options = TransactionOptions::optimistic().start_ts(Timestamp::MAX);
         let txn = client.begin_with(options).await?;
@@ -595,7 +572,7 @@ fn illegal_tso() {
             error.to_string().contains("begins at `Timestamp::MAX`"),
             "{error}"
         );
-        assert_eq!(seen.count(&[" Prewrite "]), 0);
+        assert_eq!(seen.count("Prewrite"), 0);
         Ok(())
     });
 }
@@ -680,24 +657,14 @@ fn is_retry_request_flag_with_region_error() {
         let client = sim.client().await?;
         client.regions().warm_up(..).await?;
         let txn = writing(&client, &["a", "z"]).await?;
-        let flags = Arc::new(Mutex::new(Vec::new()));
-        let seen = flags.clone();
-        sim.cluster().on_request(move |request| {
-            let Command::Prewrite(prewrite) = request.message else {
-                return None;
-            };
-            let mut seen = seen.lock().expect("nobody panics");
-            let is_retry = prewrite.context.as_ref().map(|to| to.is_retry_request);
-            seen.push(is_retry.unwrap_or_default());
-            (seen.len() == 1).then_some(Failure::LoseReply)
-        });
+        let requests = Requests::record(&sim);
+        fail_once(&sim, "Prewrite", Failure::LoseReply);
         let commit = sim.spawn(txn.commit());
         until_locked(&sim, "a").await;
         split_at(&sim, &["h"]);
         commit.await?;
         // One request to the old region, and one to each half.
-        let seen = flags.lock().expect("nobody panics").clone();
-        assert_eq!(seen, [false, true, true, true]);
+        assert_eq!(retry_flags(&requests), [false, true, true, true]);
         Ok(())
     });
 }
@@ -709,16 +676,13 @@ fn is_retry_request_flag_with_region_error() {
 fn min_commit_ts_manager() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
-        let heartbeats = Arc::new(Mutex::new(Vec::new()));
-        let seen = heartbeats.clone();
-        sim.cluster().on_request(move |request| {
-            if let Command::TxnHeartBeat(beat) = request.message {
-                let mut seen = seen.lock().expect("nobody panics");
-                seen.push(Timestamp::from(beat.min_commit_ts));
-            }
-            None
-        });
-        let raised = || std::mem::take(&mut *heartbeats.lock().expect("nobody panics"));
+        let requests = Requests::record(&sim);
+        let raised = || {
+            requests.take_selected(|request| match &request.message {
+                Command::TxnHeartBeat(beat) => Some(Timestamp::from(beat.min_commit_ts)),
+                _ => None,
+            })
+        };
         let txn = client.begin_with(TransactionOptions::pipelined()).await?;
         for number in 0..20 {
             txn.put(format!("k{number:02}"), "1").await?;

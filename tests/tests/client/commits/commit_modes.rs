@@ -1,6 +1,5 @@
 //! Commits by prewrites: with async commit, and in one phase.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tikv_core::wire::Command;
@@ -15,7 +14,8 @@ use tikv_proto::{errorpb, kvrpcpb};
 
 use crate::commits::safe_point::collect_garbage;
 use crate::{
-    Requests, WAY, calm, keep_busy, leader_of, lock_on, split_at, two_phase, until_locked,
+    Requests, WAY, add_rule, calm, fail_once, keep_busy, leader_of, lock_on, split_at, two_phase,
+    until_locked,
 };
 
 fn async_commit() -> TransactionOptions {
@@ -114,16 +114,15 @@ fn each_mode_takes_its_round_trips() {
 // client-go: testOnePCSuite/Test1PC
 #[test]
 fn one_pc_test() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let first = commit(&client, one_pc(), &[("k1", "v1")]).await?;
         assert_eq!(first.mode, CommitMode::OnePhase);
         let plain = commit(&client, two_phase(), &[("k2", "v2")]).await?;
         assert_eq!(plain.mode, CommitMode::TwoPhase);
         assert!(plain.commit_ts > first.commit_ts);
-        let commits = seen.count(&[" Commit "]);
+        let commits = seen.count("Commit");
 
         let writes = [("k3", "v3"), ("k4", "v4"), ("k5", "v5")];
         let all = commit(&client, one_pc(), &writes).await?;
@@ -142,12 +141,8 @@ fn one_pc_test() {
         let values: Vec<_> = rows.iter().map(|row| row.value().clone()).collect();
         assert_eq!(values, ["v1", "v2", "v3", "v4", "v5new"]);
         sim.sleep(Duration::from_secs(30)).await;
-        assert_eq!(seen.count(&[" TxnHeartBeat "]), 0);
-        assert_eq!(
-            seen.count(&[" Commit "]),
-            commits,
-            "there is nothing left to do"
-        );
+        assert_eq!(seen.count("TxnHeartBeat"), 0);
+        assert_eq!(seen.count("Commit"), commits, "there is nothing left to do");
         Ok(())
     });
 }
@@ -368,17 +363,8 @@ fn a_prewrite_may_be_repeated_after_others_have_committed_its_transaction() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.regions().warm_up(..).await?;
-        let prewrites = AtomicUsize::new(0);
-        sim.cluster().on_request(move |request| {
-            if request.command != "Prewrite" {
-                return None;
-            }
-            match prewrites.fetch_add(1, Ordering::Relaxed) {
-                0 => Some(Failure::LoseReply),
-                1 => Some(Failure::ServerIsBusy),
-                _ => None,
-            }
-        });
+        fail_once(&sim, "Prewrite", Failure::LoseReply);
+        fail_once(&sim, "Prewrite", Failure::ServerIsBusy);
         let txn = client.begin_with(async_commit()).await?;
         txn.put("k", "v").await?;
         let commit = sim.spawn(txn.commit());
@@ -468,10 +454,9 @@ fn point_get_with_async_commit() {
 /// asked once.
 #[test]
 fn the_end_of_an_async_commit_is_found_out_once() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    let regions = calm(&["b", "c", "d"]).event_log(requests);
-    regions.run(async move |sim| {
+    let regions = calm(&["b", "c", "d"]);
+    regions.run(async |sim| {
+        let seen = Requests::record(&sim);
         let keys = ["a", "b", "c", "d"];
         let driver = sim.driver();
         let gone = sim.client_on(&driver).await?;
@@ -483,7 +468,7 @@ fn the_end_of_an_async_commit_is_found_out_once() {
         sim.sleep(Duration::from_secs(10)).await;
         let client = sim.client().await?;
         commit(&client, async_commit(), &keys.map(|key| (key, "2"))).await?;
-        assert_eq!(seen.count(&[" CheckSecondaryLocks "]), 3);
+        assert_eq!(seen.count("CheckSecondaryLocks"), 3);
         Ok(())
     });
 }
@@ -677,8 +662,8 @@ fn rollback_async_commit_enforces_fallback() {
 /// All keys are prewritten, so other clients may commit them at any time.
 #[test]
 fn a_prewritten_async_commit_is_not_rolled_back_when_its_repetition_is_refused() {
-    let requests = Requests::default();
-    calm(&["b"]).event_log(requests.clone()).run(async |sim| {
+    calm(&["b"]).run(async |sim| {
+        let requests = Requests::record(&sim);
         let store_of = |key| sim.with_cluster(|cluster, _| leader_of(cluster, key).0);
         if store_of("a") == store_of("b") {
             assert!(sim.cluster().move_leader_of("b"));
@@ -694,7 +679,7 @@ fn a_prewritten_async_commit_is_not_rolled_back_when_its_repetition_is_refused()
         assert!(committed.await.unwrap_err().is_undetermined());
         sim.delay_replies(store_of("b"), Duration::ZERO);
         sim.sleep(Duration::from_secs(1000)).await;
-        assert_eq!(requests.count(&["BatchRollback"]), 0);
+        assert_eq!(requests.count("BatchRollback"), 0);
         let now = client.current_timestamp().await?;
         assert_value(&client, now, "a", Some("1")).await;
         assert_value(&client, now, "b", Some("1")).await;
@@ -712,13 +697,13 @@ fn a_conflict_after_a_fallback_does_not_hide_a_commit() {
         let txn = client.begin_with(async_commit()).await?;
         txn.delete("a").await?;
         txn.put("b", "1").await?;
-        sim.cluster().on_request(|request| {
-            let Command::Prewrite(prewrite) = request.message else {
+        add_rule(&sim, |request| {
+            let Command::Prewrite(prewrite) = &request.message else {
                 return None;
             };
             Some(match prewrite.context.as_ref()?.is_retry_request {
                 false => Failure::LoseReply,
-                true if request.keys() == ["a".into()] => Failure::Delay(Duration::from_secs(15)),
+                true if request.keys == ["a".into()] => Failure::Delay(Duration::from_secs(15)),
                 true => Failure::Delay(Duration::from_secs(17)),
             })
         });

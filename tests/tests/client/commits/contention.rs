@@ -4,10 +4,11 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tikv_core::driver::Event;
 use tikv_core::{Error, ErrorKind, TransactionClient, TransactionOptions};
 use tikv_mock::sim::Sim;
 
-use crate::{Requests, WAY, calm, keep_busy, two_phase};
+use crate::{ClientRecord, Requests, WAY, calm, keep_busy, two_phase};
 
 /// An application's own error.
 #[derive(Debug, thiserror::Error)]
@@ -117,10 +118,8 @@ fn a_timeout_bounds_all_attempts_together() {
 /// The outer transaction reads what the inner one writes, so that it can never commit.
 #[test]
 fn a_call_that_always_conflicts_says_so() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
-        let client = sim.client().await?;
+    calm(&[]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
         let bounded = client.with_timeout(Duration::from_secs(3));
         let error = bounded.transact(async |txn| {
             txn.get_for_update("k").await?;
@@ -131,7 +130,18 @@ fn a_call_that_always_conflicts_says_so() {
         let error = error.await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::DeadlineExceeded, "{error}");
         assert!(error.to_string().contains("write conflict"), "{error}");
-        assert_eq!(seen.count(&["SlowCall", "transact", "WriteConflict"]), 1);
+        let causes = record.events.select(|event| match event {
+            Event::SlowCall {
+                call: "transact",
+                cause,
+                ..
+            } => cause.clone(),
+            _ => None,
+        });
+        assert!(
+            matches!(causes[..], [Error::WriteConflict(_)]),
+            "{causes:?}"
+        );
         Ok(())
     });
 }
@@ -139,9 +149,8 @@ fn a_call_that_always_conflicts_says_so() {
 #[test]
 fn a_long_queue_is_served_in_order() {
     const CALLS: usize = 100;
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let began = sim.now();
         let calls: Vec<_> = (0..CALLS)
@@ -156,7 +165,7 @@ fn a_long_queue_is_served_in_order() {
         // Long enough for calls to lose patience.
         assert!(sim.now() - began > Duration::from_secs(3));
         // The first attempts, and then one for each.
-        let attempts = seen.count(&[" Prewrite "]);
+        let attempts = seen.count("Prewrite");
         assert!(attempts <= 3 * CALLS, "{attempts}");
         Ok(())
     });

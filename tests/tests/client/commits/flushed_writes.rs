@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tikv_core::{Result, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 
-use crate::{Requests, WAY, calm, client_with, fail_once};
+use crate::{Requests, WAY, calm, client_with, fail_for_key, fail_once};
 
 async fn begin(client: &TransactionClient) -> Result<Transaction> {
     client.begin_with(TransactionOptions::pipelined()).await
@@ -16,20 +16,18 @@ fn value(text: &str) -> Option<Bytes> {
     Some(text.to_owned().into())
 }
 
-impl Requests {
-    /// Reads a key. Also returns the number of requests that this takes.
-    async fn get(&self, txn: &Transaction, key: &str) -> Result<(Option<Bytes>, usize)> {
-        let count = || self.count(&[" BufferBatchGet "]) + self.count(&[" Get "]);
-        let before = count();
-        Ok((txn.get(key).await?, count() - before))
-    }
+/// Reads a key. Also returns the number of requests that this takes.
+async fn get(seen: &Requests, txn: &Transaction, key: &str) -> Result<(Option<Bytes>, usize)> {
+    let count = || seen.count_any(&["BufferBatchGet", "Get"]);
+    let before = count();
+    Ok((txn.get(key).await?, count() - before))
 }
 
 /// (client-go: TestPipelinedPrefetch)
 #[test]
 fn pipelined_prefetch() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = begin(&client).await?;
         let keys: Vec<String> = (0..100).map(|number| number.to_string()).collect();
@@ -40,11 +38,11 @@ fn pipelined_prefetch() {
             assert_eq!(txn.batch_get([key.as_str()]).await?, [value(key)]);
         }
         for (number, key) in keys.iter().enumerate() {
-            assert_eq!(seen.get(&txn, key).await?, (value(key), number % 2));
+            assert_eq!(get(&seen, &txn, key).await?, (value(key), number % 2));
         }
         txn.flush().await?;
         for key in keys.iter().step_by(2) {
-            assert_eq!(seen.get(&txn, key).await?, (value(key), 1));
+            assert_eq!(get(&seen, &txn, key).await?, (value(key), 1));
         }
         txn.commit().await?;
         sim.sleep(Duration::from_secs(1)).await;
@@ -55,17 +53,17 @@ fn pipelined_prefetch() {
         let found = txn.batch_get(["99", "100", "101"]).await?;
         assert_eq!(found, expected.clone().map(|(_, value)| value));
         for (key, expected) in expected {
-            assert_eq!(seen.get(&txn, key).await?, (expected, 0));
+            assert_eq!(get(&seen, &txn, key).await?, (expected, 0));
         }
         txn.delete("99").await?;
         txn.flush().await?;
         assert_eq!(txn.batch_get(["99"]).await?, [None]);
-        assert_eq!(seen.get(&txn, "99").await?, (None, 0));
+        assert_eq!(get(&seen, &txn, "99").await?, (None, 0));
         txn.rollback().await?;
 
         let txn = begin(&client).await?;
         assert_eq!(txn.batch_get(["99"]).await?, [value("99")]);
-        assert_eq!(seen.get(&txn, "99").await?, (value("99"), 0));
+        assert_eq!(get(&seen, &txn, "99").await?, (value("99"), 0));
         txn.rollback().await?;
         Ok(())
     });
@@ -74,8 +72,8 @@ fn pipelined_prefetch() {
 /// (client-go: TestMemBufferBatchGetCache)
 #[test]
 fn mem_buffer_batch_get_cache() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let txn = begin(&sim.client().await?).await?;
         // With "k9", all keys are in the flushed range, where only a store or the cache knows them.
         txn.batch_put([("k1", "v11"), ("k9", "v91")]).await?;
@@ -85,26 +83,26 @@ fn mem_buffer_batch_get_cache() {
         let flushing = txn.clone();
         let flush = sim.spawn(async move { flushing.flush().await });
         sim.sleep(WAY).await;
-        assert_eq!(seen.get(&txn, "k1").await?, (value("v11"), 1));
-        assert_eq!(seen.get(&txn, "k2").await?, (value("v21"), 0));
+        assert_eq!(get(&seen, &txn, "k1").await?, (value("v11"), 1));
+        assert_eq!(get(&seen, &txn, "k2").await?, (value("v21"), 0));
         let found = txn.batch_get(["k1", "k2"]).await?;
         assert_eq!(found, [value("v11"), value("v21")]);
         flush.await?;
-        assert_eq!(seen.get(&txn, "k1").await?, (value("v11"), 0));
-        assert_eq!(seen.get(&txn, "k2").await?, (value("v21"), 0));
+        assert_eq!(get(&seen, &txn, "k1").await?, (value("v11"), 0));
+        assert_eq!(get(&seen, &txn, "k2").await?, (value("v21"), 0));
         // The flushed write, the primary lock and the stored value.
-        assert_eq!(seen.get(&txn, "k3").await?, (None, 3));
+        assert_eq!(get(&seen, &txn, "k3").await?, (None, 3));
         assert_eq!(txn.batch_get(["k3"]).await?, [None]);
-        assert_eq!(seen.get(&txn, "k3").await?, (None, 0));
+        assert_eq!(get(&seen, &txn, "k3").await?, (None, 0));
 
         txn.batch_delete(["k1", "k3"]).await?;
         txn.put("k2", "v22").await?;
         txn.flush().await?;
-        assert_eq!(seen.get(&txn, "k2").await?, (value("v22"), 1));
+        assert_eq!(get(&seen, &txn, "k2").await?, (value("v22"), 1));
         let (keys, expected) = (["k1", "k2", "k3", "k4"], [None, value("v22"), None, None]);
         assert_eq!(txn.batch_get(keys).await?, expected);
         for (key, expected) in keys.into_iter().zip(expected) {
-            assert_eq!(seen.get(&txn, key).await?, (expected, 0));
+            assert_eq!(get(&seen, &txn, key).await?, (expected, 0));
         }
         txn.rollback().await?;
         Ok(())
@@ -117,10 +115,8 @@ fn a_batch_get_that_a_flush_overtakes_is_not_cached() {
         let txn = begin(&sim.client().await?).await?;
         txn.batch_put([("a", "old"), ("z", "old")]).await?;
         txn.flush().await?;
-        sim.cluster().on_request(|request| {
-            let is_slow = request.command == "BufferBatchGet" && request.keys() == ["z".into()];
-            is_slow.then_some(Failure::Delay(Duration::from_secs(1)))
-        });
+        let delay = Failure::Delay(Duration::from_secs(1));
+        fail_for_key(&sim, "BufferBatchGet", "z", delay);
         let reading = txn.clone();
         let read = sim.spawn(async move { reading.batch_get(["a", "z"]).await });
         sim.sleep(10 * WAY).await;

@@ -20,8 +20,8 @@ async fn begin(client: &TransactionClient) -> Result<Transaction> {
 #[test]
 fn pipelined_and_flush() {
     const KEYS: usize = 100;
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = client_with(&sim, |config| {
             (config.txn.flush_min_keys, config.txn.flush_min_bytes) = (KEYS, KEYS * 100);
         });
@@ -34,7 +34,7 @@ fn pipelined_and_flush() {
             txn.put(n.to_string(), value(n)).await?;
             assert_eq!(txn.get(n.to_string()).await?, Some(value(n).into()));
             assert_eq!(other.get(n.to_string()).await?, None);
-            assert_eq!(seen.count(&[" Flush "]) > 0, n == KEYS, "{n}");
+            assert_eq!(seen.count("Flush") > 0, n == KEYS, "{n}");
         }
         txn.commit().await?;
         let reader = client.begin().await?;
@@ -124,14 +124,14 @@ fn resolve_lock_race() {
 /// (client-go: TestPipelinedDMLFailedByPKMaxTTLExceeded)
 #[test]
 fn pipelined_dml_failed_by_pk_max_ttl_exceeded() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let txn = begin(&sim.client().await?).await?;
         txn.put("key1", "value1").await?;
         txn.flush().await?;
         assert!(lock_on(&sim, "key1").is_some_and(|lock| lock.primary == "key1"));
         sim.sleep(30 * SECOND).await;
-        let heartbeats = || seen.count(&[" TxnHeartBeat "]);
+        let heartbeats = || seen.count("TxnHeartBeat");
         assert!(heartbeats() > 0);
 
         sim.cluster().advance_time(25 * 3_600 * SECOND);

@@ -26,9 +26,8 @@ fn is_conflict_with(error: &Error, other: u64) -> bool {
 
 #[test]
 fn a_commit_that_can_only_conflict_is_not_sent() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = client_with_latches(&sim).await?;
         let [first, second] = [
             writing(&client, &["a", "k"]).await?,
@@ -36,10 +35,10 @@ fn a_commit_that_can_only_conflict_is_not_sent() {
         ];
         let other = first.start_timestamp().as_u64();
         first.commit().await?;
-        let (began, prewrites) = (sim.now(), seen.count(&[" Prewrite "]));
+        let (began, prewrites) = (sim.now(), seen.count("Prewrite"));
         let error = second.commit().await.unwrap_err();
         assert!(is_conflict_with(&error, other), "{error}");
-        assert_eq!((sim.now(), seen.count(&[" Prewrite "])), (began, prewrites));
+        assert_eq!((sim.now(), seen.count("Prewrite")), (began, prewrites));
         writing(&client, &["k", "z"]).await?.commit().await?;
         Ok(())
     });

@@ -9,7 +9,7 @@ use tikv_core::{
 };
 use tikv_mock::cluster::store::DiskUsage;
 
-use crate::{Requests, calm, two_phase, until_locked, writing};
+use crate::{ClientRecord, calm, two_phase, until_locked, writing};
 
 #[track_caller]
 fn assert_invalid(result: Result<()>) {
@@ -39,16 +39,15 @@ fn the_commit_mode_is_chosen_last() {
 
 #[test]
 fn causal_consistency_saves_the_timestamp() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
-        let client = sim.client().await?;
+    calm(&[]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
         for only in [false, true] {
             let txn = client.begin().await?;
             txn.put("k", "1").await?;
             txn.set_causal_consistency(only)?;
-            let before = seen.count(&["Tso"]);
+            let before = record.timestamp_count();
             txn.commit().await?;
-            assert_eq!(seen.count(&["Tso"]) == before, only);
+            assert_eq!(record.timestamp_count() == before, only);
         }
         Ok(())
     });

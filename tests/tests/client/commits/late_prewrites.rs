@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use futures_util::future::join;
+use tikv_core::wire::Command;
 use tikv_core::{Error, Key, Outcome, TransactionOptions};
 use tikv_mock::Failure;
 
-use crate::calm;
+use crate::{add_rule, calm, fail, fail_for_key};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -34,10 +35,7 @@ fn check_late_prewrite_of_unlocked_key(end: EarlyEnd) {
             let txn = client.with_timeout(timeout).begin_pessimistic().await?;
             txn.put("a", "v").await?;
             txn.buffer().put(b"z", b"v")?;
-            sim.cluster().on_request(move |it| {
-                (it.command == "Prewrite" && it.keys() == [Key::from("z")])
-                    .then_some(Failure::Delay(delay))
-            });
+            fail_for_key(&sim, "Prewrite", "z", Failure::Delay(delay));
             let token =
                 (end == EarlyEnd::TokenBefore).then(|| txn.commit_token().unwrap().unwrap());
             let interrupt = async {
@@ -99,15 +97,17 @@ fn check_expired(is_forced: bool, falls_back: bool) {
             txn.put("a", "v").await?;
             txn.buffer().put(b"z", b"v")?;
             sim.sleep(SECOND * 18).await;
-            sim.cluster().on_request(
-                move |it| match (it.command, it.keys() == [Key::from("z")]) {
-                    ("Prewrite", true) => Some(Failure::Delay(Duration::from_millis(delay_ms))),
-                    ("ResolveLock", false) | ("Commit", true) if falls_back => {
+            add_rule(&sim, move |it| {
+                match (&it.message, it.keys == [Key::from("z")]) {
+                    (Command::Prewrite(_), true) => {
+                        Some(Failure::Delay(Duration::from_millis(delay_ms)))
+                    }
+                    (Command::ResolveLock(_), false) | (Command::Commit(_), true) if falls_back => {
                         Some(Failure::Delay(SECOND * 3))
                     }
                     _ => None,
-                },
-            );
+                }
+            });
             let resolve = async {
                 sim.sleep(SECOND * 5).await;
                 let snapshot = other.snapshot().await?;
@@ -159,8 +159,7 @@ fn an_expired_commit_that_falls_back_is_decided_by_its_primary() {
 fn a_forced_rollback_waits_one_safe_window_for_many_commits() {
     calm(&[]).run(async |sim| {
         let (client, other) = (sim.client().await?, sim.client().await?);
-        sim.cluster()
-            .on_request(|it| (it.command == "Commit").then_some(Failure::Delay(SECOND * 10)));
+        fail(&sim, "Commit", Failure::Delay(SECOND * 10));
         for number in 0..4 {
             let txn = client
                 .begin_with(TransactionOptions::pessimistic().one_pc(false))

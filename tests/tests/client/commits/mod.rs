@@ -19,7 +19,6 @@ mod options;
 mod pipelined;
 mod rejections;
 pub(crate) mod safe_point;
-pub(crate) mod sent;
 mod serializable;
 mod settling;
 mod slow_commits;

@@ -8,8 +8,7 @@ use tikv_core::{CommitMode, Key, TransactionOptions};
 use tikv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use tikv_proto::kvrpcpb::{Assertion, Op};
 
-use crate::commits::sent::Sent;
-use crate::{calm, keep_busy, lock_on, two_phase};
+use crate::{Requests, calm, keep_busy, lock_on, take_prewrites, two_phase};
 
 /// The first key is inserted and deleted again, so it gets no lock. A reader that took it for the
 /// primary would roll back a committed transaction.
@@ -45,9 +44,9 @@ fn delete_all_your_writes() {
             txn.insert(key, "1").await?;
             txn.delete(key).await?;
         }
-        let sent = Sent::record(&sim);
+        let sent = Requests::record(&sim);
         assert_eq!(txn.commit().await?.commit_ts, None);
-        let checks = sent.take_prewrites().into_iter();
+        let checks = take_prewrites(&sent).into_iter();
         let ops: Vec<_> = checks
             .flat_map(|it| it.mutations)
             .map(|it| it.op())
@@ -74,13 +73,13 @@ fn pessimistic_prewrite_request() {
     calm(&["t"]).run(async |sim| {
         let client = sim.client().await?;
         client.regions().warm_up(..).await?;
-        let sent = Sent::record(&sim);
+        let sent = Requests::record(&sim);
         let txn = client.begin_pessimistic().await?;
         let locked_at = client.current_timestamp().await?;
         txn.lock_keys(["primary"]).for_update_ts(locked_at).await?;
         txn.buffer().put(b"t1", b"v1")?;
         txn.commit().await?;
-        let prewrites = sent.take_prewrites();
+        let prewrites = take_prewrites(&sent);
         let unlocked = prewrites.iter().find(|it| it.mutations[0].key == "t1");
         let unlocked = unlocked.expect("it is written");
         let actions: Vec<_> = unlocked.pessimistic_actions().collect();
@@ -91,7 +90,7 @@ fn pessimistic_prewrite_request() {
         let txn = client.begin_pessimistic().await?;
         txn.buffer().put(b"t2", b"v2")?;
         txn.commit().await?;
-        assert_eq!(sent.take_prewrites()[0].for_update_ts, 0);
+        assert_eq!(take_prewrites(&sent)[0].for_update_ts, 0);
         Ok(())
     });
 }
@@ -108,10 +107,9 @@ fn resolve_pessimistic_lock() {
             let txn = sim.client().await?.begin_with(options).await?;
             txn.put(UNTOUCHED, [0, 0, 0, 0, 0, 0, 0, 1, 49]).await?;
             txn.lock_keys([UNTOUCHED, NO_VALUE]).await?;
-            let sent = Sent::record(&sim);
+            let sent = Requests::record(&sim);
             txn.commit().await?;
-            let mutations = sent
-                .take_prewrites()
+            let mutations = take_prewrites(&sent)
                 .into_iter()
                 .flat_map(|it| it.mutations);
             let found: Vec<_> = mutations.map(|it| (it.op(), it.key, it.value)).collect();
@@ -171,9 +169,9 @@ fn flags_in_mem_buffer_mutations() {
                     }
                 }
             }
-            let sent = Sent::record(&sim);
+            let sent = Requests::record(&sim);
             txn.commit().await?;
-            let prewrite = sent.take_prewrites().remove(0);
+            let prewrite = take_prewrites(&sent).remove(0);
             let mut actions = prewrite.pessimistic_actions();
             let found = prewrite.mutations.iter().map(|it| {
                 let is_locked = actions.next() == Some(PessimisticAction::DoPessimisticCheck);
@@ -199,9 +197,9 @@ fn prewrite_secondary_keys() {
         for key in keys.iter().step_by(10) {
             txn.put(key.clone(), vec![0; 188]).await?;
         }
-        let sent = Sent::record(&sim);
+        let sent = Requests::record(&sim);
         assert_eq!(txn.commit().await?.mode, CommitMode::Async);
-        let prewrites = sent.take_prewrites();
+        let prewrites = take_prewrites(&sent);
         assert!(prewrites.iter().all(|it| it.use_async_commit));
         let (primary, others): (Vec<_>, Vec<_>) = prewrites
             .iter()

@@ -9,7 +9,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, WAY, calm, fail_once, lock_on, split_at, until_locked};
+use crate::{Requests, WAY, add_rule, calm, fail_once, lock_on, split_at, until_locked};
 
 async fn begin(client: &TransactionClient) -> Result<Transaction> {
     client.begin_with(TransactionOptions::pipelined()).await
@@ -69,17 +69,13 @@ fn reads_combine_the_flushed_writes_with_the_buffer() {
 
 #[test]
 fn a_small_one_is_committed_like_any_other() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = begin(&client).await?;
         put(&txn, 0..3).await?;
         assert!(txn.commit().await?.commit_ts.is_some());
-        assert_eq!(
-            (seen.count(&[" Flush "]), seen.count(&[" Prewrite "])),
-            (0, 1)
-        );
+        assert_eq!((seen.count("Flush"), seen.count("Prewrite")), (0, 1));
         Ok(())
     });
 }
@@ -184,17 +180,17 @@ fn pipelined_rollback() {
 #[test]
 fn pipelined_dml_failed_by_pk_rollback() {
     // The heartbeats alone notice that another client has rolled back the primary, and end.
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = begin(&client).await?;
         txn.put("key1", "value1").await?;
         txn.flush().await?;
         assert!(lock_on(&sim, "key1").is_some_and(|lock| lock.primary == "key1"));
         let heartbeats_in_30_s = async || {
-            let before = seen.count(&[" TxnHeartBeat "]);
+            let before = seen.count("TxnHeartBeat");
             sim.sleep(Duration::from_secs(30)).await;
-            seen.count(&[" TxnHeartBeat "]) - before
+            seen.count("TxnHeartBeat") - before
         };
         assert!(heartbeats_in_30_s().await > 0);
         assert_eq!(client.locks().resolve(..).roll_back_open().await?, 1);
@@ -252,19 +248,18 @@ fn a_commit_after_a_day_fails_as_too_old() {
 
 #[test]
 fn pipelined_flush_get() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = begin(&client).await?;
-        let remote = || seen.count(&[" BufferBatchGet "]);
+        let remote = || seen.count("BufferBatchGet");
         put(&txn, 0..10).await?;
         assert_eq!(txn.get(key(0)).await?, Some("0".into()));
         put(&txn, 10..11).await?;
         // What is being flushed has left the buffer, but is in memory.
         assert!(txn.buffer().entry(key(0).as_bytes()).is_none());
         assert_eq!(txn.get(key(0)).await?, Some("0".into()));
-        assert_eq!((seen.count(&[" Flush "]), remote()), (0, 0));
+        assert_eq!((seen.count("Flush"), remote()), (0, 0));
         until_locked(&sim, &key(9)).await;
         sim.sleep(2 * WAY).await;
         assert_eq!(txn.get(key(0)).await?, Some("0".into()));
@@ -550,9 +545,9 @@ fn a_failed_flush_does_not_lock_the_primary_after_the_rollback() {
         let client = sim.client().await?;
         let txn = begin(&client).await?;
         client.transact(async |txn| txn.put("z", "0").await).await?;
-        sim.cluster().on_request(|request| {
+        add_rule(&sim, |request| {
             let is_primary =
-                matches!(request.message, Command::Flush(flush) if flush.mutations[0].key == "a");
+                matches!(&request.message, Command::Flush(flush) if flush.mutations[0].key == "a");
             is_primary.then_some(Failure::Delay(WAY * 20))
         });
         txn.batch_put([("a", "1"), ("z", "1")]).await?;

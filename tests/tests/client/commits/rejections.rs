@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use tikv_core::driver::Event;
 use tikv_core::wire::Response;
 use tikv_core::{Error, ErrorKind};
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb::{self, KeyError};
 
-use crate::{Requests, calm, fail_once, writing};
+use crate::{ClientRecord, calm, fail, fail_for_key, fail_once, writing};
 
 #[test]
 fn key_errors_without_a_variant_can_be_matched() {
@@ -67,17 +68,15 @@ fn a_status_check_that_does_not_find_its_transaction_can_be_matched() {
         let client = sim.client().await?;
         sim.cluster().leave_lock("k", Duration::from_millis(1));
         sim.sleep(Duration::from_secs(5)).await;
-        sim.cluster().on_request(|request| {
-            let error = KeyError {
-                txn_not_found: Some(Default::default()),
-                ..Default::default()
-            };
-            let reply = Response::CheckTxnStatus(kvrpcpb::CheckTxnStatusResponse {
-                error: Some(error.into()),
-                ..Default::default()
-            });
-            (request.command == "CheckTxnStatus").then(|| Failure::Reply(Box::new(reply)))
+        let error = KeyError {
+            txn_not_found: Some(Default::default()),
+            ..Default::default()
+        };
+        let reply = Response::CheckTxnStatus(kvrpcpb::CheckTxnStatusResponse {
+            error: Some(error.into()),
+            ..Default::default()
         });
+        fail(&sim, "CheckTxnStatus", Failure::Reply(Box::new(reply)));
         let error = client.snapshot().await?.get("k").await.unwrap_err();
         assert!(matches!(error, Error::Protocol { .. }), "{error}");
         assert!(error.is_txn_not_found() && !error.is_commit_ts_too_large());
@@ -87,23 +86,29 @@ fn a_status_check_that_does_not_find_its_transaction_can_be_matched() {
 
 #[test]
 fn the_records_of_a_secondary_key_without_its_lock_are_reported() {
-    let seen = Requests::default();
-    calm(&["m"]).event_log(seen.clone()).run(async move |sim| {
-        let client = sim.client().await?;
+    calm(&["m"]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
         sim.cluster().put("z", "earlier");
         let txn = writing(&client, &["a", "z"]).await?;
-        let start_ts = format!("start_ts: {:?}", txn.start_timestamp());
+        let started = txn.start_timestamp();
         // A store acknowledges a prewrite that it has not stored.
-        sim.cluster().on_request(|request| {
-            let is_lost = request.command == "Prewrite" && request.keys() == ["z".into()];
-            is_lost.then(|| Failure::Reply(Box::new(Response::Prewrite(Default::default()))))
-        });
+        let reply = Box::new(Response::Prewrite(Default::default()));
+        fail_for_key(&sim, "Prewrite", "z", Failure::Reply(reply));
         txn.commit().await?;
         sim.sleep(Duration::from_secs(1)).await;
-        let records = [r#"key: \"z\", lock: none"#, r#"short_value: \"earlier\""#];
-        let words = ["CommitRejected", &start_ts, records[0], records[1]];
-        assert_eq!(seen.count(&words), 1);
-        assert_eq!(seen.count(&["LocksLeft"]), 1);
+        let rejected = record.events.select(|event| match event {
+            Event::CommitRejected { start_ts, mvcc, .. } => Some((*start_ts, mvcc.clone())),
+            _ => None,
+        });
+        let [(start_ts, mvcc)] = &rejected[..] else {
+            panic!("{rejected:?}");
+        };
+        assert_eq!(*start_ts, started);
+        for part in [r#"key: "z", lock: none"#, r#"short_value: "earlier""#] {
+            assert!(mvcc.contains(part), "{mvcc}");
+        }
+        let is_left = |event: &Event| matches!(event, Event::LocksLeft { .. });
+        assert_eq!(record.events.count_if(is_left), 1);
         Ok(())
     });
 }

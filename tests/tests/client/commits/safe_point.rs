@@ -1,6 +1,5 @@
 //! Snapshots that are older than what garbage collection has left.
 
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tikv_core::wire::Response;
@@ -9,7 +8,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::pdpb;
 
-use crate::{calm, keep_busy, two_phase, writing};
+use crate::{add_rule, calm, fail_once, keep_busy, two_phase, writing};
 
 /// Collects everything that is not needed to read at `safe_point` or later.
 pub(crate) fn collect_garbage(sim: &Sim, safe_point: Timestamp) {
@@ -159,22 +158,22 @@ fn a_safe_point_that_pd_refuses_is_asked_for_again_only_briefly() {
         calm(&[]).run(async |sim| {
             let txn = writing(&sim.client().await?, &["k"]).await?;
             sim.sleep(Duration::from_secs(2)).await;
-            let asked = AtomicU32::new(0);
-            sim.cluster().on_request(move |request| {
-                let header = pdpb::ResponseHeader {
-                    error: Some(pdpb::Error {
-                        r#type: pdpb::ErrorType::Unknown.into(),
-                        message: "refused".into(),
-                    }),
-                    ..Default::default()
-                };
-                let refusal = Response::GetGcState(pdpb::GetGcStateResponse {
-                    header: Some(header),
-                    ..Default::default()
-                });
-                let refuses = request.command == "GetGcState"
-                    && asked.fetch_add(1, Ordering::Relaxed) < refusals;
-                refuses.then(|| Failure::Reply(Box::new(refusal)))
+
+            let header = pdpb::ResponseHeader {
+                error: Some(pdpb::Error {
+                    r#type: pdpb::ErrorType::Unknown.into(),
+                    message: "refused".into(),
+                }),
+                ..Default::default()
+            };
+            let refusal = Response::GetGcState(pdpb::GetGcStateResponse {
+                header: Some(header),
+                ..Default::default()
+            });
+            let (refusal, mut asked) = (Failure::Reply(Box::new(refusal)), 0);
+            add_rule(&sim, move |request| {
+                asked += u32::from(request.is("GetGcState"));
+                (request.is("GetGcState") && asked <= refusals).then(|| refusal.clone())
             });
             let began = sim.now();
             let ended = txn.commit().await;
@@ -240,13 +239,8 @@ fn a_repeated_prewrite_does_not_restore_a_collected_key() {
         let txn = client.begin_pessimistic().await?;
         txn.batch_put([("a", "1"), ("z", "1")]).await?;
         // The first attempt commits in one phase. The third follows after more than a second.
-        let failures = std::sync::Mutex::new(vec![Failure::ServerIsBusy, Failure::LoseReply]);
-        sim.cluster().on_request(move |request| {
-            failures
-                .lock()
-                .unwrap()
-                .pop_if(|_| request.command == "Prewrite")
-        });
+        fail_once(&sim, "Prewrite", Failure::LoseReply);
+        fail_once(&sim, "Prewrite", Failure::ServerIsBusy);
         let commit = sim.spawn(txn.commit());
         sim.sleep(Duration::from_millis(600)).await;
         other.transact(async |txn| txn.delete("z").await).await?;

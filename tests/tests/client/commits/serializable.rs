@@ -10,7 +10,7 @@ use tikv_core::{
 };
 use tikv_mock::Failure;
 
-use crate::{WAY, calm, client_with, fail_once, uneven, until_locked};
+use crate::{WAY, calm, clear_rules, client_with, fail_for_key, fail_once, uneven, until_locked};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -160,15 +160,12 @@ fn a_commit_without_progress_does_not_block_readers_for_long() {
             let (client, other) = (sim.client().await?, sim.client().await?);
             let txn = copying(&client, "a", "b").await?;
             txn.put("z", "v").await?;
-            sim.cluster().on_request(move |it| {
-                let is_slow = it.command == command && it.keys() == [tikv_core::Key::from(key)];
-                is_slow.then_some(Failure::Delay(SECOND * 100))
-            });
+            fail_for_key(&sim, command, key, Failure::Delay(SECOND * 100));
             let read = async {
                 sim.sleep(SECOND).await;
                 let snapshot = other.with_timeout(SECOND * 40).snapshot().await?;
                 let exists = snapshot.key_exists("b").await;
-                sim.cluster().on_request(|_| None);
+                clear_rules(&sim);
                 exists
             };
             let (committed, exists) = join(txn.commit(), read).await;

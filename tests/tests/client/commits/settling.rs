@@ -9,7 +9,7 @@ use tikv_core::{
 use tikv_mock::{Cluster, Failure};
 
 use super::safe_point::collect_garbage;
-use crate::{calm, two_phase, writing};
+use crate::{calm, clear_rules, fail, forbid, two_phase, writing};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -21,15 +21,12 @@ fn check_undetermined<T>(
     for is_late in [false, true] {
         calm(&["m"]).run(async |sim| {
             let (client, other) = (sim.client().await?, sim.client().await?);
-            let failure = move || {
-                if is_late {
-                    Failure::Delay(SECOND * 2)
-                } else {
-                    Failure::LoseReply
-                }
+            let failure = if is_late {
+                Failure::Delay(SECOND * 2)
+            } else {
+                Failure::LoseReply
             };
-            sim.cluster()
-                .on_request(move |it| (it.command == command).then(failure));
+            fail(&sim, command, failure);
             let Err(Error::Undetermined(commit)) = write(client.with_timeout(SECOND)).await else {
                 panic!("the result is determined");
             };
@@ -41,7 +38,7 @@ fn check_undetermined<T>(
                 Undetermined::new(commit.start_ts, commit.commit_ts, commit.cause.clone())
             );
             let outcome = other.settle(token).await?;
-            sim.cluster().on_request(|_| None);
+            clear_rules(&sim);
             sim.sleep(SECOND * 30).await;
             let stored = other.snapshot().await?.get_with_commit_ts("key").await?;
             assert_eq!(stored.is_none(), is_late);
@@ -141,7 +138,7 @@ async fn a_foreign_token_is_refused_before_any_request_to_a_store() -> Result<()
         (shop().start(), "future"),
     ] {
         let client = cluster.client().await?;
-        cluster.on_request(|it| (it.command == "CheckTxnStatus").then(|| panic!("it was sent")));
+        forbid(&cluster, &["CheckTxnStatus"]);
         let error = client.settle(&token).await.unwrap_err();
         assert!(
             matches!(error, Error::InvalidArgument { .. }) && error.to_string().contains(cause),

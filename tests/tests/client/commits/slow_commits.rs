@@ -1,10 +1,10 @@
 //! Transactions that a lost heartbeat, a long wait or garbage collection overtakes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tikv_core::driver::{Action, Driver, Instant, Responder, Task, Ticket, Why};
+use tikv_core::driver::{Action, Driver, Why};
 use tikv_core::wire::Command;
 use tikv_core::{
     Error, Key, ProtocolConfig, Result, Timestamp, Transaction, TransactionClient,
@@ -12,8 +12,9 @@ use tikv_core::{
 };
 use tikv_mock::Failure;
 use tikv_mock::sim::{Latency, SeededRun, Sim};
+use tikv_tests::kit::{Record, Wrapper};
 
-use crate::{calm, client_with, fail_once, two_phase};
+use crate::{add_rule, calm, client_with, fail_once, two_phase};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -60,56 +61,32 @@ fn one_lost_heartbeat_does_not_end_a_slow_commit() {
     });
 }
 
-/// Loses the first renewal of a barrier, and notes when each request for it was sent.
-struct LosesRenewal {
-    inner: Arc<dyn Driver>,
-    sent: Mutex<Vec<Instant>>,
-}
-
-impl Driver for LosesRenewal {
-    fn start(&self, mut action: Action<'_>, reply: Responder) -> Ticket {
-        if let Action::Send(rpc) = action
-            && matches!(rpc.command, Command::SetGcBarrier(_))
-        {
-            let mut sent = self.sent.lock().unwrap();
-            sent.push(self.now());
-            if sent.len() == 2 {
-                let (until, why) = (rpc.deadline, Why::Response);
-                action = Action::Sleep { until, why };
-            }
-        }
-        self.inner.start(action, reply)
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.inner.cancel(ticket);
-    }
-
-    fn spawn(&self, task: Task) {
-        self.inner.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
-    }
-}
-
 #[test]
 fn one_lost_renewal_does_not_end_a_short_barrier() {
     calm(&[]).run(async |sim| {
-        let (inner, sent) = (sim.cluster().driver(), Mutex::default());
-        let driver = Arc::new(LosesRenewal { inner, sent });
+        let sent = Record::default();
+        let times = sent.clone();
+        let driver =
+            Wrapper::new(sim.cluster().driver()).on_start(move |inner, mut action, reply| {
+                if let Action::Send(rpc) = action
+                    && matches!(rpc.command, Command::SetGcBarrier(_))
+                {
+                    times.push(inner.now());
+                    // The first renewal is lost.
+                    if times.all().len() == 2 {
+                        let (until, why) = (rpc.deadline, Why::Response);
+                        action = Action::Sleep { until, why };
+                    }
+                }
+                inner.start(action, reply)
+            });
         let config = ProtocolConfig::default();
         let client =
-            TransactionClient::connect_on(driver.clone(), sim.pd_endpoints(), config).await?;
+            TransactionClient::connect_on(Arc::new(driver), sim.pd_endpoints(), config).await?;
         let (at, ttl) = (client.current_timestamp().await?, 3 * SECOND);
         let _barrier = client.gc().barrier("export", at, ttl).await?;
         sim.sleep(2 * ttl).await;
-        let sent = driver.sent.lock().unwrap();
+        let sent = sent.all();
         assert!(sent[2] - sent[0] < ttl, "{sent:?}");
         Ok(())
     });
@@ -204,8 +181,8 @@ fn the_safe_point_is_checked_after_a_wait_for_a_busy_store() {
 fn busy_for(sim: &Sim, command: &'static str) -> Arc<AtomicBool> {
     let is_busy = Arc::new(AtomicBool::new(true));
     let refuses = is_busy.clone();
-    sim.cluster().on_request(move |request| {
-        let is_refused = request.command == command && refuses.load(Ordering::Relaxed);
+    add_rule(sim, move |request| {
+        let is_refused = request.is(command) && refuses.load(Ordering::Relaxed);
         is_refused.then_some(Failure::ServerIsBusy)
     });
     is_busy
@@ -219,16 +196,15 @@ fn the_recovery_of_an_async_commit_does_not_take_a_collected_record_for_a_rollba
             let other = client_with(&sim, |_| {}).await?;
             let is_busy = Arc::new(AtomicBool::new(true));
             let refuses = is_busy.clone();
-            sim.cluster()
-                .on_request(move |request| match request.command {
-                    "Commit" if request.keys() == [Key::from("a")] => {
-                        Some(Failure::Delay(10 * SECOND))
-                    }
-                    "CheckSecondaryLocks" if refuses.load(Ordering::Relaxed) => {
-                        Some(Failure::ServerIsBusy)
-                    }
-                    _ => None,
-                });
+            add_rule(&sim, move |request| match &request.message {
+                Command::Commit(_) if request.keys == [Key::from("a")] => {
+                    Some(Failure::Delay(10 * SECOND))
+                }
+                Command::CheckSecondaryLocks(_) if refuses.load(Ordering::Relaxed) => {
+                    Some(Failure::ServerIsBusy)
+                }
+                _ => None,
+            });
             let all = [("a", "1"), ("m", "1"), ("x", "1")];
             other.transact(async |txn| txn.batch_put(all).await).await?;
             sim.sleep(SECOND).await;
@@ -257,10 +233,10 @@ fn a_late_status_check_does_not_take_a_collected_record_for_a_second_outcome() {
         let client = client_with(&sim, |_| {}).await?;
         let other = client_with(&sim, |_| {}).await?;
         let is_first_check = AtomicBool::new(true);
-        sim.cluster().on_request(move |request| {
-            let is_late = match request.command {
-                "Commit" => request.keys() == [Key::from("z")],
-                "CheckTxnStatus" => is_first_check.swap(false, Ordering::Relaxed),
+        add_rule(&sim, move |request| {
+            let is_late = match &request.message {
+                Command::Commit(_) => request.keys == [Key::from("z")],
+                Command::CheckTxnStatus(_) => is_first_check.swap(false, Ordering::Relaxed),
                 _ => false,
             };
             is_late.then_some(Failure::Delay(10 * SECOND))

@@ -6,7 +6,7 @@ use tikv_core::{Result, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{WAY, calm, client_with, lock_on, two_phase};
+use crate::{WAY, calm, client_with, fail, lock_on, two_phase};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -176,9 +176,7 @@ fn heartbeats_resume_when_the_lock_is_gone() {
         let (holder, waiter) = holder_and_waiter(&client, two_phase()).await?;
         let commit = sim.spawn(waiter.commit());
         sim.sleep(SECOND / 5).await;
-        sim.cluster().on_request(|request| {
-            (request.command == "Prewrite").then_some(Failure::Delay(6 * SECOND))
-        });
+        fail(&sim, "Prewrite", Failure::Delay(6 * SECOND));
         holder.rollback().await?;
         sim.sleep(4 * SECOND).await;
         assert_readable(&sim, "a").await?;

@@ -1,66 +1,41 @@
 //! Each call is counted once, with its own result.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_core::driver::{Action, Driver, Instant, Measure, Responder, Task, Ticket};
+use tikv_core::driver::Measure;
 use tikv_core::{Error, ProtocolConfig, RawClient, Result, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
-use tikv_mock::sim::{Sim, SimDriver};
+use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
+use tikv_tests::kit::{Record, Wrapper};
 
 use super::SECOND;
-use crate::{calm, fail_once};
+use crate::{add_rule, calm, fail_once};
 
-/// A driver that records the calls that have ended.
-struct Counting(SimDriver, Mutex<Vec<String>>);
+/// A driver, and the calls that have ended on it.
+struct Counting(Arc<Wrapper>, Record<String>);
 
 impl Counting {
-    async fn client(sim: &Sim) -> Result<(TransactionClient, Arc<Counting>)> {
-        let driver = Arc::new(Counting(sim.driver(), Mutex::default()));
+    async fn client(sim: &Sim) -> Result<(TransactionClient, Counting)> {
+        let calls = Record::default();
+        let counted = calls.clone();
+        let driver = Wrapper::new(Arc::new(sim.driver())).with_metrics();
+        let driver = Arc::new(driver.on_measure(move |measure| {
+            if let Measure::CallEnded(ended) = measure {
+                counted.push(format!("{} {}", ended.call, ended.result.name()));
+            }
+        }));
         let config = ProtocolConfig::default();
         let client = TransactionClient::connect_on(driver.clone(), sim.pd_endpoints(), config);
-        Ok((client.await?, driver))
+        Ok((client.await?, Counting(driver, calls)))
     }
 
     /// Runs a call, and checks what it adds to the counts.
     async fn expect(&self, counted: &str, call: impl IntoFuture) {
-        self.1.lock().unwrap().clear();
+        self.1.take();
         call.await;
-        assert_eq!(self.1.lock().unwrap().join(", "), counted);
-    }
-}
-
-impl Driver for Counting {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        self.0.start(action, reply)
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.0.cancel(ticket);
-    }
-
-    fn spawn(&self, task: Task) {
-        self.0.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.0.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.0.seed()
-    }
-
-    fn measures(&self) -> bool {
-        true
-    }
-
-    fn measure(&self, measure: &Measure<'_>) {
-        if let Measure::CallEnded(ended) = measure {
-            let counted = format!("{} {}", ended.call, ended.result.name());
-            self.1.lock().unwrap().push(counted);
-        }
+        assert_eq!(self.1.take().join(", "), counted);
     }
 }
 
@@ -77,8 +52,7 @@ fn calls_that_fail_in_an_outage_are_counted() {
             pipelined.batch_delete(["x", "z"]).await?;
             pipelined.flush().await?;
             sim.partition_pd_from_clients(0, 60 * SECOND);
-            sim.cluster()
-                .on_request(|it| it.store.map(|_| Failure::Delay(60 * SECOND)));
+            add_rule(&sim, |it| it.store.map(|_| Failure::Delay(60 * SECOND)));
             counts
                 .expect(
                     "scan_for_update timeout",
@@ -142,7 +116,7 @@ fn calls_that_are_refused_at_once_are_counted() {
         counts.expect("lock_keys invalid", txn.put("a", "1")).await;
         counts.expect("commit invalid", txn.commit()).await;
 
-        let connect = |pd| RawClient::connect_on(counts.clone(), pd, ProtocolConfig::default());
+        let connect = |pd| RawClient::connect_on(counts.0.clone(), pd, ProtocolConfig::default());
         counts.expect("connect invalid", connect(Vec::new())).await;
         let raw = connect(sim.pd_endpoints()).await?;
         counts
@@ -202,11 +176,10 @@ fn the_steps_of_a_call_and_the_errors_that_it_handles_are_not_counted() {
             .with_timeout(SECOND)
             .scan(..)
             .prefetch(1);
-        let slow = Mutex::new(true);
-        sim.cluster().on_request(move |request| {
-            let is_second = request.command == "Scan" && request.keys()[0] >= "b".into();
-            (is_second && std::mem::take(&mut *slow.lock().unwrap()))
-                .then_some(Failure::Delay(2 * SECOND))
+        let mut delay = Some(Failure::Delay(2 * SECOND));
+        add_rule(&sim, move |request| {
+            let is_second = request.is("Scan") && request.keys[0] >= "b".into();
+            delay.take_if(|_| is_second)
         });
         scan.try_next().await?;
         counts.expect("", sim.sleep(3 * SECOND)).await;

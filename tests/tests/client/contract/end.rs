@@ -8,7 +8,7 @@ use tikv_core::{Error, Result, Timestamp, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 
 use super::{SECOND, rows, with_old};
-use crate::{WAY, calm, fail_once, lock_on};
+use crate::{WAY, add_rule, calm, fail_once, lock_on};
 
 fn modes() -> [TransactionOptions; 2] {
     [
@@ -115,8 +115,8 @@ fn a_snapshot_sees_a_pipelined_commit_whole() {
             // The locks of secondary keys stay.
             let is_held_up = std::sync::Arc::new(Mutex::new(true));
             let holds = is_held_up.clone();
-            sim.cluster().on_request(move |request| {
-                let is_late = request.command == "ResolveLock" && *holds.lock().unwrap();
+            add_rule(&sim, move |request| {
+                let is_late = request.is("ResolveLock") && *holds.lock().unwrap();
                 is_late.then_some(Failure::Delay(10 * SECOND))
             });
             txn.clone().commit().await?;

@@ -1,14 +1,12 @@
 //! A rollback that arrives after its retry frees no lock that was taken in between.
 
-use std::sync::Mutex;
-
 use futures_util::join;
 use tikv_core::{Error, Result, Transaction};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
 use super::{SECOND, with_old};
-use crate::{calm, fail_once, lock_on};
+use crate::{add_rule, calm, fail_once, lock_on};
 
 /// Returns a transaction that has locked `p`, and whose rollback of `k` arrives in 40 s.
 async fn with_late_rollback(sim: &Sim) -> Result<Transaction> {
@@ -83,15 +81,12 @@ fn a_rollback_without_pd_has_a_bound() {
             let txn = with_old(&sim, &["k"]).await?.begin_pessimistic().await?;
             txn.put("p", "1").await?;
             sim.partition_pd_from_clients(0, 5 * SECOND);
-            let failures = std::sync::Mutex::new(vec![
+            let mut failures = vec![
                 ("PessimisticRollback", Failure::Delay(40 * SECOND)),
                 ("PessimisticLock", Failure::LoseReply),
-            ]);
-            sim.cluster().on_request(move |request| {
-                let next = failures
-                    .lock()
-                    .unwrap()
-                    .pop_if(|(name, _)| *name == request.command);
+            ];
+            add_rule(&sim, move |request| {
+                let next = failures.pop_if(|(name, _)| request.is(name));
                 next.map(|(_, failure)| failure)
             });
             txn.set_retries(false);
@@ -146,15 +141,12 @@ fn another_clients_rollback_frees_no_lock_after_a_statement_was_dropped_during_i
         let txn = with_old(&sim, &[]).await?.begin_pessimistic().await?;
         let other = with_old(&sim, &[]).await?.begin_pessimistic().await?;
         let statement = txn.fair_locking()?;
-        let delays = Mutex::new(vec![
+        let mut delays = vec![
             ("CheckTxnStatus", 2 * SECOND),
             ("PessimisticRollback", SECOND * 2 / 5),
-        ]);
-        sim.cluster().on_request(move |request| {
-            let next = delays
-                .lock()
-                .unwrap()
-                .pop_if(|(command, _)| *command == request.command);
+        ];
+        add_rule(&sim, move |request| {
+            let next = delays.pop_if(|(name, _)| request.is(name));
             next.map(|(_, delay)| Failure::Delay(delay))
         });
         let lock = |key| txn.lock_keys([key]).into_future();

@@ -5,7 +5,6 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::{Sim, SimRng};
 
 use super::{SECOND, with_old};
-use crate::{WAY, calm};
+use crate::{WAY, add_rule, calm};
 
 /// Cases share a simulation, since its idle time costs more than their calls.
 const CASES_PER_RUN: u64 = 100;
@@ -204,16 +203,16 @@ async fn is_free(other: &TransactionClient, key: CaseKey) -> Result<bool> {
 }
 
 /// Delays or loses some lock requests and rollbacks of these transactions.
-fn disturb(sim: &Sim, txns: &[Transaction], rng: SimRng) {
+fn disturb(sim: &Sim, txns: &[Transaction], mut rng: SimRng) {
     let starts = BTreeSet::from_iter(txns.iter().map(|txn| txn.start_timestamp().as_u64()));
-    let rng = Mutex::new(rng);
-    sim.cluster().on_request(move |request| {
-        let odds = match request.message {
+
+    add_rule(sim, move |request| {
+        let odds = match &request.message {
             Command::PessimisticRollback(it) if starts.contains(&it.start_version) => 8,
             Command::PessimisticLock(it) if starts.contains(&it.start_version) => 16,
             _ => return None,
         };
-        let mut rng = rng.lock().unwrap();
+
         let delay = Failure::Delay(rng.duration(Duration::ZERO..=55 * SECOND));
         [delay, Failure::LoseReply].into_iter().nth(rng.index(odds))
     });

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
+use tikv_core::wire::Command;
 use tikv_core::{Error, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
 use super::{SECOND, with_old};
-use crate::{calm, lock_on, two_phase};
+use crate::{add_rule, calm, clear_rules, fail, fail_for_key, lock_on, two_phase};
 
 fn refuse_removals(sim: &Sim) {
-    sim.cluster().on_request(|request| {
-        let removes = request.command.ends_with("Rollback") || request.command == "ResolveLock";
+    add_rule(sim, |request| {
+        let removes = request.is_any(&["BatchRollback", "PessimisticRollback", "ResolveLock"]);
         removes.then_some(Failure::NotLeader)
     });
 }
@@ -49,7 +50,7 @@ fn a_checked_rollback_fails_until_the_locks_are_gone() {
             // The background work has given up by then.
             sim.sleep(120 * SECOND).await;
             txn.rollback_checked().await.unwrap_err();
-            sim.cluster().on_request(|_| None);
+            clear_rules(&sim);
             assert!(lock_on(&sim, "a").is_some());
             txn.rollback_checked().await?;
             assert!(lock_on(&sim, "a").is_none());
@@ -68,12 +69,11 @@ fn a_checked_rollback_follows_only_a_commit_that_has_failed() {
             if outcome == "conflict" {
                 sim.cluster().put("c", "other");
             }
-            sim.cluster()
-                .on_request(move |request| match request.command {
-                    "BatchRollback" => Some(Failure::Delay(SECOND)),
-                    "Commit" if outcome == "undetermined" => Some(Failure::LoseReply),
-                    _ => None,
-                });
+            add_rule(&sim, move |request| match &request.message {
+                Command::BatchRollback(_) => Some(Failure::Delay(SECOND)),
+                Command::Commit(_) if outcome == "undetermined" => Some(Failure::LoseReply),
+                _ => None,
+            });
             assert_eq!(txn.clone().commit().await.is_ok(), outcome == "committed");
             let result = txn.rollback_checked().await;
             match outcome {
@@ -98,7 +98,7 @@ fn a_repeated_release_spares_a_key_that_was_locked_again() {
         refuse_removals(&sim);
         txn.lock_keys(["a", "b", "c"]).no_wait().await.unwrap_err();
         txn.wait_for_release(60 * SECOND).await.unwrap_err();
-        sim.cluster().on_request(|_| None);
+        clear_rules(&sim);
         txn.lock_keys(["a"]).await?;
         txn.wait_for_release(SECOND).await?;
         assert_eq!(
@@ -131,12 +131,10 @@ fn a_removal_that_hangs_delays_a_rollback_but_not_its_other_keys() {
     calm(&["c"]).run(async |sim| {
         let txn = with_old(&sim, &[]).await?.begin_pessimistic().await?;
         txn.put("a", "new").await?;
-        sim.cluster().on_request(|request| match request.command {
-            "PessimisticLock" => Some(Failure::LoseReply),
-            _ => request
-                .keys()
-                .contains(&"c".into())
-                .then_some(Failure::Delay(5 * SECOND)),
+        fail(&sim, "PessimisticLock", Failure::LoseReply);
+        add_rule(&sim, |request| {
+            let hangs = request.keys.contains(&"c".into());
+            hangs.then_some(Failure::Delay(5 * SECOND))
         });
         txn.set_retries(false);
         txn.put("c", "new").await.unwrap_err();
@@ -172,8 +170,8 @@ fn the_removal_for_a_dropped_statement_does_not_keep_other_keys_locked() {
         txn.put("a", "new").await?;
         let statement = txn.fair_locking()?;
         txn.lock_keys(["c"]).await?;
-        sim.cluster().on_request(|request| {
-            let hangs = request.keys().contains(&"c".into());
+        add_rule(&sim, |request| {
+            let hangs = request.keys.contains(&"c".into());
             hangs.then_some(Failure::Delay(5 * SECOND))
         });
         drop(statement);
@@ -191,10 +189,7 @@ fn the_removal_for_a_late_request_does_not_keep_other_keys_locked() {
         sim.cluster().fail_next("c", Failure::Delay(10 * SECOND));
         txn.lock_keys(["c"]).await.unwrap_err();
         sim.sleep(5 * SECOND).await;
-        sim.cluster().on_request(|request| {
-            let hangs = request.command == "PessimisticRollback" && request.keys()[0] == "c".into();
-            hangs.then_some(Failure::Delay(2 * SECOND))
-        });
+        fail_for_key(&sim, "PessimisticRollback", "c", Failure::Delay(2 * SECOND));
         sim.sleep(5 * SECOND / 2).await;
         assert!(lock_on(&sim, "a").is_some() && lock_on(&sim, "c").is_some());
         assert_rollback_frees_a_before_c(&sim, txn).await;

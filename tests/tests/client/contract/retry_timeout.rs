@@ -4,10 +4,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::future::join;
 use tikv_core::TransactionOptions;
+use tikv_core::wire::Command;
 use tikv_mock::Failure;
 
 use super::{SECOND, with_old};
-use crate::{calm, client_with};
+use crate::{add_rule, calm, client_with, fail};
 
 #[test]
 fn it_begins_again_after_a_response() {
@@ -37,15 +38,13 @@ fn it_stops_while_a_batch_is_queued() {
         let txn = client.with_retry_timeout(2 * SECOND).begin().await?;
         txn.batch_put(keys.map(|key| (key, "new"))).await?;
         let attempts = AtomicU32::new(0);
-        sim.cluster()
-            .on_request(move |request| match request.command {
-                "Prewrite" if request.keys()[0] == "b".into() => {
-                    (attempts.fetch_add(1, Ordering::Relaxed) < 2)
-                        .then_some(Failure::RegionNotFound)
-                }
-                "Prewrite" => Some(Failure::Delay(SECOND)),
-                _ => None,
-            });
+        add_rule(&sim, move |request| match &request.message {
+            Command::Prewrite(_) if request.keys[0] == "b".into() => {
+                (attempts.fetch_add(1, Ordering::Relaxed) < 2).then_some(Failure::RegionNotFound)
+            }
+            Command::Prewrite(_) => Some(Failure::Delay(SECOND)),
+            _ => None,
+        });
         txn.commit().await?;
         Ok(())
     });
@@ -58,8 +57,7 @@ fn it_does_not_grow_with_the_number_of_failing_batches() {
         let client = client_with(&sim, |config| config.txn.commit_concurrency = 1).await?;
         let txn = client.with_retry_timeout(2 * SECOND).begin().await?;
         txn.batch_put(keys.map(|key| (key, "new"))).await?;
-        sim.cluster()
-            .on_request(|it| (it.command == "Prewrite").then_some(Failure::RegionNotFound));
+        fail(&sim, "Prewrite", Failure::RegionNotFound);
         let began = sim.now();
         txn.commit().await.unwrap_err();
         assert!(sim.now() - began < 3 * SECOND, "{:?}", sim.now() - began);
@@ -78,8 +76,8 @@ fn it_stops_behind_a_batch_that_waits_for_a_lock_and_then_moves() {
         let txn = client.begin_with(options).await?;
         txn.lock_keys(["a"]).await?;
         let attempts = AtomicU32::new(0);
-        sim.cluster().on_request(move |request| {
-            let is_b = request.command == "PessimisticLock" && request.keys()[0] == "b".into();
+        add_rule(&sim, move |request| {
+            let is_b = request.is("PessimisticLock") && request.keys[0] == "b".into();
             let refuses = is_b && attempts.fetch_add(1, Ordering::Relaxed) < 2;
             refuses.then_some(Failure::RegionNotFound)
         });

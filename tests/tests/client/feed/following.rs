@@ -7,7 +7,7 @@ use tikv_core::{Error, ErrorKind, KeyRange, Timestamp, TransactionOptions};
 use tikv_mock::RegistrationError;
 
 use super::{MINUTE, Observer, SECOND, changes_until, next_error, until, write};
-use crate::{WAY, calm, two_phase};
+use crate::{WAY, add_rule, calm, two_phase};
 
 #[test]
 fn every_kind_of_commit_arrives_with_its_values() {
@@ -233,14 +233,14 @@ fn an_idle_feed_over_many_regions_sends_the_stores_nothing() {
         feed.try_next().await?;
         sim.sleep(2 * SECOND).await;
         assert_eq!(tikv.change_data().stats().registrations, 1_000);
-        tikv.on_request(|request| {
-            assert_eq!(request.store, None, "{}", request.command);
+        add_rule(tikv, |request| {
+            assert_eq!(request.store, None, "{request:?}");
             None
         });
         let counts = || {
             (
                 tikv.change_data().stats().requests,
-                *observer.tasks.lock().unwrap(),
+                observer.record.driver.spawned_tasks(),
             )
         };
         let before = counts();

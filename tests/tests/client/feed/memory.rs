@@ -28,7 +28,7 @@ fn a_backlog_of_five_times_the_limit_arrives_whole() {
         let (expected, last) = backlog(&client, 125).await?;
         let mut feed = client.watch("a".."e").after(start).max_bytes(LIMIT).await?;
         assert_eq!(until(&mut feed, last).await?, expected);
-        let measures = observer.measures.lock().unwrap();
+        let measures = observer.measures.all();
         let passes = measures.iter().filter(|it| matches!(it, FeedMeasure::Pass));
         assert!((4..=10).contains(&passes.count()));
         let is_over =

@@ -11,17 +11,18 @@ mod recorded;
 mod reports;
 mod stalls;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_core::driver::{
-    Action, Driver, Event, FeedMeasure, Instant, Measure, Reply, Responder, ResponseStream, Task,
-    Ticket,
-};
+use futures_util::{StreamExt, stream};
+use tikv_core::driver::{Action, Driver, Event, FeedMeasure, Measure, Reply, ResponseStream};
 use tikv_core::wire::{Command, Response};
 use tikv_core::{Change, ChangeFeed, Error, Result, Timestamp, TransactionClient};
 use tikv_mock::sim::Sim;
 use tikv_proto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
+use tikv_tests::kit::{Record, Wrapper};
+
+use crate::ClientRecord;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -77,126 +78,84 @@ async fn next_error(feed: &mut ChangeFeed) -> Error {
 
 type Recording = Box<dyn Fn(&ChangeDataRequest) -> Option<Vec<ChangeDataEvent>> + Send + Sync>;
 
-/// A driver that keeps what its feeds report.
+/// What the feeds of a client report.
 struct Observer {
-    inner: Arc<dyn Driver>,
-    /// Serves calls instead of the cluster. For `None`, the driver does not know the action.
-    recording: Option<Recording>,
-    events: Mutex<Vec<Event>>,
-    measures: Mutex<Vec<FeedMeasure>>,
-    tasks: Mutex<usize>,
-    requests: Mutex<usize>,
-    behind: Mutex<Vec<&'static str>>,
+    record: ClientRecord,
+    measures: Record<FeedMeasure>,
 }
 
 impl Observer {
+    /// A `recording` serves calls instead of the cluster. If it returns `None`, the driver does not
+    /// know the action.
     async fn connect(
         sim: &Sim,
         recording: Option<Recording>,
-    ) -> Result<(Arc<Observer>, TransactionClient)> {
-        let observer = Arc::new(Observer {
-            inner: Arc::new(sim.driver()),
-            recording,
-            events: Mutex::default(),
-            measures: Mutex::default(),
-            tasks: Mutex::default(),
-            requests: Mutex::default(),
-            behind: Mutex::default(),
+    ) -> Result<(Observer, TransactionClient)> {
+        let measures = Record::default();
+        let measured = measures.clone();
+        let mut driver = Wrapper::new(Arc::new(sim.driver())).on_measure(move |measure| {
+            if let Measure::Feed(measure) = measure {
+                measured.push(*measure);
+            }
         });
-        let config = sim.cluster().client_config();
-        let client = TransactionClient::connect_on(observer.clone(), sim.pd_endpoints(), config);
-        Ok((observer, client.await?))
+        if let Some(recording) = recording {
+            driver = driver.on_start(move |inner, action, reply| {
+                let Action::Duplex { rpc, .. } = action else {
+                    return inner.start(action, reply);
+                };
+                if let Command::ChangeData(request) = rpc.command
+                    && let Some(messages) = recording(request)
+                {
+                    let responses = stream::iter(messages).map(|it| Ok(Response::ChangeData(it)));
+                    let responses = ResponseStream::new(responses.chain(stream::pending()));
+                    reply.complete(Reply::Stream(Ok(responses)));
+                }
+                Wrapper::HANDLED
+            });
+        }
+        let record = ClientRecord::new(Arc::new(driver));
+        let client = record.client(sim, sim.cluster().client_config()).await?;
+        Ok((Observer { record, measures }, client))
     }
 
     /// The causes of all registrations so far.
     fn causes(&self) -> Vec<&'static str> {
-        let cause = |measure: &FeedMeasure| match measure {
+        self.measures.select(|measure| match measure {
             FeedMeasure::Registration { cause } => Some(*cause),
             _ => None,
-        };
-        Vec::from_iter(self.measures.lock().unwrap().iter().filter_map(cause))
+        })
     }
 
     /// The causes of all [`Event::FeedBehind`] so far.
     fn reported_causes(&self) -> Vec<&'static str> {
-        self.behind.lock().unwrap().clone()
+        self.record.events.select(|event| match event {
+            Event::FeedBehind { cause, .. } => Some(*cause),
+            _ => None,
+        })
     }
 
     fn most_held_bytes(&self) -> usize {
-        let held = |measure: &FeedMeasure| match measure {
-            FeedMeasure::Reading { held_bytes, .. } => *held_bytes,
-            _ => 0,
-        };
-        self.measures
-            .lock()
-            .unwrap()
-            .iter()
-            .map(held)
-            .max()
-            .unwrap()
+        let held = self.measures.select(|measure| match measure {
+            FeedMeasure::Reading { held_bytes, .. } => Some(*held_bytes),
+            _ => None,
+        });
+        held.into_iter().max().unwrap()
     }
 
     /// The number of requests to PD and the stores, with those for timestamps.
     fn requests(&self) -> usize {
-        *self.requests.lock().unwrap()
+        self.record.requests.count_if(|_| true) + self.record.timestamp_count()
     }
 
+    /// The events about blocked regions.
     fn events(&self) -> Vec<Event> {
-        self.events.lock().unwrap().clone()
-    }
-}
-
-impl Driver for Observer {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        use futures_util::{StreamExt, stream};
-
-        let is_request = matches!(action, Action::Send(_) | Action::Timestamp(_));
-        *self.requests.lock().unwrap() += usize::from(is_request);
-        let (Action::Duplex { rpc, .. }, Some(recording)) = (action, &self.recording) else {
-            return self.inner.start(action, reply);
-        };
-        if let Command::ChangeData(request) = rpc.command
-            && let Some(messages) = recording(request)
-        {
-            let responses = stream::iter(messages).map(|it| Ok(Response::ChangeData(it)));
-            let responses = ResponseStream::new(responses.chain(stream::pending()));
-            reply.complete(Reply::Stream(Ok(responses)));
-        }
-        Ticket::default()
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.inner.cancel(ticket);
-    }
-
-    fn spawn(&self, task: Task) {
-        *self.tasks.lock().unwrap() += 1;
-        self.inner.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
-    }
-
-    fn report(&self, event: &Event) {
-        if let Event::FeedBehind { cause, .. } = event {
-            self.behind.lock().unwrap().push(cause);
-        }
-        if matches!(
-            event,
-            Event::FeedBlocked { .. } | Event::FeedSplitRegion { .. }
-        ) {
-            self.events.lock().unwrap().push(event.clone());
-        }
-    }
-
-    fn measure(&self, measure: &Measure<'_>) {
-        if let Measure::Feed(measure) = measure {
-            self.measures.lock().unwrap().push(*measure);
-        }
+        let mut events = self.record.events.all();
+        events.retain(|it| {
+            matches!(
+                it,
+                Event::FeedBlocked { .. } | Event::FeedSplitRegion { .. }
+            )
+        });
+        events
     }
 }

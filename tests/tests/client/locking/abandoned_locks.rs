@@ -1,6 +1,5 @@
 //! Locks that clients have left behind: how their transactions stand, and how others get past them.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
-use crate::{calm, client_with, lock_on, writing};
+use crate::{Requests, calm, clear_rules, client_with, fail, lock_on, writing};
 
 /// Longer than any test here takes.
 const LONG_MS: u64 = 600_000;
@@ -524,25 +523,25 @@ fn batch_resolve_locks() {
     });
 }
 
-type Resolves = Arc<Mutex<Vec<kvrpcpb::ResolveLockRequest>>>;
+/// Records the requests from now on, and replaces the failure of those that remove locks.
+fn watch_resolves(sim: &Sim, failure: Option<Failure>) -> Requests {
+    clear_rules(sim);
+    if let Some(failure) = failure {
+        fail(sim, "ResolveLock", failure);
+    }
+    Requests::record(sim)
+}
 
-/// Writes down all requests that remove locks, and does this to them.
-fn watch_resolves(sim: &Sim, failure: Option<Failure>) -> Resolves {
-    let seen = Resolves::default();
-    let log = seen.clone();
-    sim.cluster().on_request(move |request| {
-        let Command::ResolveLock(resolve) = request.message else {
-            return None;
-        };
-        log.lock().expect("nobody panics").push(resolve.clone());
-        failure.clone()
-    });
-    seen
+fn resolves(seen: &Requests) -> Vec<kvrpcpb::ResolveLockRequest> {
+    seen.select(|request| match &request.message {
+        Command::ResolveLock(resolve) => Some(resolve.clone()),
+        _ => None,
+    })
 }
 
 /// What was asked for the locks of a transaction: how it ended, and which keys of a region.
-fn resolved(seen: &Resolves, start_ts: Timestamp) -> Vec<(u64, Vec<Bytes>)> {
-    let mut seen = seen.lock().expect("nobody panics").clone();
+fn resolved(seen: &Requests, start_ts: Timestamp) -> Vec<(u64, Vec<Bytes>)> {
+    let mut seen = resolves(seen);
     seen.retain(|request| request.start_version == start_ts.as_u64());
     let mut asked: Vec<_> = seen
         .into_iter()
@@ -596,7 +595,7 @@ fn batch_lite_resolve_locks_by_region() {
                 assert!(sim.now() - began > DELAY);
             }
             assert_eq!(all_locks(&client).await?, []);
-            for request in seen.lock().expect("nobody panics").iter() {
+            for request in resolves(&seen) {
                 assert!(!request.is_async);
                 // Callers share the request for a whole region, so it has no source.
                 let source = &request.context.as_ref().expect("it has one").request_source;
@@ -644,7 +643,7 @@ fn batch_lite_resolve_locks_for_read_ignores_inline_cleanup_error() {
         assert_eq!(value(&client, "key").await?.as_deref(), Some(&b"left"[..]));
         assert!(!resolved(&seen, start_ts).is_empty());
         assert!(lock_on(&sim, "key").is_some());
-        sim.cluster().on_request(|_| None);
+        clear_rules(&sim);
         sim.client().await?.locks().resolve(..).await?;
         assert_eq!(lock_on(&sim, "key"), None);
         Ok(())
@@ -681,7 +680,7 @@ fn batch_lite_resolve_locks_for_read_ignores_inline_cleanup_error() {
         sim.sleep(Duration::from_secs(1)).await;
         assert_eq!(resolved(&seen, start_ts), []);
         assert!(lock_on(&sim, "key").is_some());
-        sim.cluster().on_request(|_| None);
+        clear_rules(&sim);
         sim.client().await?.locks().resolve(..).await?;
         assert_eq!(lock_on(&sim, "key"), None);
         Ok(())
@@ -722,7 +721,7 @@ fn resolve_lock_with_tikv_side_async() {
             assert_eq!(found, expected);
             sim.sleep(Duration::from_secs(1)).await;
             assert_eq!(all_locks(&client).await?, []);
-            let requests = seen.lock().expect("nobody panics").clone();
+            let requests = resolves(&seen);
             assert!(requests.iter().all(|it| it.is_async == next_gen));
             assert_eq!(
                 resolved(&seen, start_ts),
@@ -772,7 +771,7 @@ fn try_async_resolve() {
             let asked = resolved(&seen, start_ts);
             let sizes = Vec::from_iter(asked.iter().map(|(_, keys)| keys.len()));
             assert_eq!(sizes, accepted.as_slice());
-            seen.lock().expect("nobody panics").clear();
+            seen.take();
         }
         assert_eq!(all_locks(&client).await?, []);
         Ok(())
@@ -787,10 +786,7 @@ fn an_async_commit_is_resolved_although_each_check_is_slow() {
         leave_fallen_back(&client, 1).await?;
         // Longer than the first timeout.
         let delay = Duration::from_secs(3);
-        sim.cluster().on_request(move |request| {
-            let is_check = matches!(request.message, Command::CheckSecondaryLocks(_));
-            is_check.then_some(Failure::Delay(delay))
-        });
+        fail(&sim, "CheckSecondaryLocks", Failure::Delay(delay));
         let began = sim.now();
         assert_eq!(value(&client, "fb1").await?, None);
         assert!(sim.now() - began >= delay, "no secondary was checked");

@@ -1,6 +1,5 @@
 //! Pessimistic locks that clients have left behind or lost, and locks that block each other.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +10,10 @@ use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
 use crate::locking::abandoned_locks::{prewrite, send};
-use crate::{Requests, WAY, calm, keep_busy, lock_on, two_phase, until_locked, writing};
+use crate::{
+    Requests, WAY, add_rule, calm, fail_for_key, keep_busy, lock_on, take_prewrites, two_phase,
+    until_locked, writing,
+};
 
 const MS: Duration = Duration::from_millis(1);
 /// Longer than any test here takes.
@@ -74,8 +76,8 @@ fn commit_against_each_other(second_keys: &[&str]) {
             (first.start_timestamp(), "z"),
             (second.start_timestamp(), "a"),
         ];
-        sim.cluster().on_request(move |request| {
-            let Command::Prewrite(prewrite) = request.message else {
+        add_rule(&sim, move |request| {
+            let Command::Prewrite(prewrite) = &request.message else {
                 return None;
             };
             let key = &prewrite.mutations[0].key;
@@ -259,9 +261,8 @@ fn pessimistic_txn_resolve_async_commit_lock() {
 // client-go: testLockWithTiKVSuite/TestPessimisticLockMaxExecutionTime
 #[test]
 fn pessimistic_lock_max_execution_time() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let held = client.begin_pessimistic().await?;
         held.lock_keys(["k1"]).await?;
@@ -289,13 +290,13 @@ fn pessimistic_lock_max_execution_time() {
             txn.rollback().await?;
         }
         // Nobody asks after the holder of a lock for which there is no time left.
-        let asked = seen.count(&[" CheckTxnStatus "]);
+        let asked = seen.count("CheckTxnStatus");
         let txn = client.begin_pessimistic().await?;
         txn.set_timeout(2 * WAY);
         assert!(txn.lock_keys(["k1"]).await.is_err());
-        assert_eq!(seen.count(&[" CheckTxnStatus "]), asked);
+        assert_eq!(seen.count("CheckTxnStatus"), asked);
         sim.sleep(Duration::from_secs(1)).await;
-        assert_eq!(seen.count(&[" CheckTxnStatus "]), asked);
+        assert_eq!(seen.count("CheckTxnStatus"), asked);
         // Nor if the response comes 50 ms after the deadline. The delay replaces the wait in TiKV.
         let txn = client.begin_pessimistic().await?;
         crate::fail_once(&sim, "PessimisticLock", Failure::Delay(250 * MS));
@@ -308,7 +309,7 @@ fn pessimistic_lock_max_execution_time() {
         );
         assert_eq!(sim.now() - began, 200 * MS);
         sim.sleep(Duration::from_secs(1)).await;
-        assert_eq!(seen.count(&[" CheckTxnStatus "]), asked);
+        assert_eq!(seen.count("CheckTxnStatus"), asked);
         txn.set_timeout(Duration::from_secs(1));
         txn.rollback().await?;
         held.rollback().await?;
@@ -321,9 +322,8 @@ fn pessimistic_lock_max_execution_time() {
 // client-go: testLockWithTiKVSuite/TestPessimisticRollbackWithRead
 #[test]
 fn pessimistic_rollback_with_read() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let start_ts = client.current_timestamp().await?;
         lock(&client, start_ts, "a1", &["a1", "a2", "a3"], 10).await?;
@@ -340,7 +340,7 @@ fn pessimistic_rollback_with_read() {
             None
         );
         assert_eq!(client.locks().scan(..).try_next().await?, None);
-        assert_eq!(seen.count(&[" PessimisticRollback "]), 1);
+        assert_eq!(seen.count("PessimisticRollback"), 1);
 
         let start_ts = client.current_timestamp().await?;
         let keys = |odd| {
@@ -355,7 +355,7 @@ fn pessimistic_rollback_with_read() {
         send(&client, left).await?;
         sim.sleep(Duration::from_secs(3)).await;
         crate::writing(&client, &["k002"]).await?.commit().await?;
-        assert_eq!(seen.count(&[" PessimisticRollback "]), 2);
+        assert_eq!(seen.count("PessimisticRollback"), 2);
         assert!(locked.iter().all(|key| lock_on(&sim, key).is_none()));
         assert!(written.iter().all(|key| lock_on(&sim, key).is_some()));
         Ok(())
@@ -380,14 +380,7 @@ fn prewrite_check_for_update_ts() {
     ] {
         calm(&[]).run(async |sim| {
             let client = sim.client().await?;
-            let requests = Arc::new(Mutex::new(Vec::new()));
-            let log = requests.clone();
-            sim.cluster().on_request(move |request| {
-                if let Command::PessimisticLock(lock) = request.message {
-                    log.lock().expect("nobody panics").push(lock.clone());
-                }
-                None
-            });
+            let requests = Requests::record(&sim);
             let txn = client.begin_with(options.clone()).await?;
             let statement = txn.fair_locking()?;
             for key in ["k1", "k2", "k3"] {
@@ -395,7 +388,11 @@ fn prewrite_check_for_update_ts() {
             }
             statement.finish().await?;
             txn.put("k1", "first").await?;
-            let mut late = requests.lock().expect("nobody panics")[0].clone();
+            let mut locks = requests.select(|request| match &request.message {
+                Command::PessimisticLock(lock) => Some(lock.clone()),
+                _ => None,
+            });
+            let mut late = locks.remove(0);
             late.context = None;
             let rollback = kvrpcpb::PessimisticRollbackRequest {
                 start_version: txn.start_timestamp().as_u64(),
@@ -469,10 +466,7 @@ fn a_failed_commit_leaves_neither_pessimistic_nor_prewritten_locks() {
         };
         client.send(rollback).to_key("z").await?;
         writing(&client, &["z"]).await?.commit().await?;
-        sim.cluster().on_request(|request| {
-            let is_late = request.command == "Prewrite" && request.keys().contains(&"z".into());
-            is_late.then_some(Failure::Delay(100 * MS))
-        });
+        fail_for_key(&sim, "Prewrite", "z", Failure::Delay(100 * MS));
         let commit = sim.spawn(txn.commit());
         sim.sleep(50 * MS).await;
         assert!(lock_on(&sim, "a").is_some_and(|lock| !lock.is_pessimistic()));
@@ -490,16 +484,12 @@ fn a_failed_commit_leaves_neither_pessimistic_nor_prewritten_locks() {
 fn set_min_commit_ts_in_async_commit() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
-        let least = Arc::new(Mutex::new(0));
-        let seen = least.clone();
-        sim.cluster().on_request(move |request| {
-            if let Command::Prewrite(prewrite) = request.message {
-                assert!(prewrite.use_async_commit);
-                *seen.lock().expect("nobody panics") = prewrite.min_commit_ts;
-            }
-            None
-        });
-        let least = || *least.lock().expect("nobody panics");
+        let requests = Requests::record(&sim);
+        let least = || {
+            let prewrites = take_prewrites(&requests);
+            assert!(prewrites.iter().all(|it| it.use_async_commit));
+            prewrites.last().expect("it has committed").min_commit_ts
+        };
         let plain = || TransactionOptions::optimistic().one_pc(false);
         let txn = client.begin_with(plain().causal_consistency(true)).await?;
         let start_ts = txn.start_timestamp().as_u64();

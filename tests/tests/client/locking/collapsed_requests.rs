@@ -1,6 +1,5 @@
 //! Callers that meet locks of one transaction share the requests that resolve them.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,7 +8,7 @@ use tikv_core::wire::Command;
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
-use crate::{calm, client_with, leader_of};
+use crate::{Requests, calm, client_with, fail, leader_of};
 
 /// Readers of a next-gen cluster let TiKV remove locks asynchronously. Writers must not take the
 /// response to such a request for the end of their locks. (client-go: `TestCollapseResolveLock`)
@@ -40,17 +39,12 @@ fn async_requests_are_collapsed_apart_from_others() {
             });
             sim.sleep(Duration::from_secs(3)).await;
 
-            let sent = Arc::new(Mutex::new(Vec::new()));
-            let seen = sent.clone();
-            sim.cluster().on_request(move |request| {
-                let Command::ResolveLock(resolve) = request.message else {
-                    return None;
-                };
-                seen.lock()
-                    .expect("nobody panics")
-                    .push((resolve.is_async, resolve.keys.len()));
-                Some(Failure::Delay(Duration::from_millis(300)))
-            });
+            let seen = Requests::record(&sim);
+            fail(
+                &sim,
+                "ResolveLock",
+                Failure::Delay(Duration::from_millis(300)),
+            );
             let caller = async |(index, key): (usize, &'static str)| -> Result<()> {
                 let txn = client.begin().await?;
                 if index < readers {
@@ -64,7 +58,10 @@ fn async_requests_are_collapsed_apart_from_others() {
             results.into_iter().collect::<Result<()>>()?;
             sim.sleep(Duration::from_secs(1)).await;
 
-            let mut sent = sent.lock().expect("nobody panics").clone();
+            let mut sent = seen.select(|request| match &request.message {
+                Command::ResolveLock(it) => Some((it.is_async, it.keys.len())),
+                _ => None,
+            });
             sent.sort_unstable();
             let whole_region = expected.iter().map(|is_async| (*is_async, 0));
             assert_eq!(sent, Vec::from_iter(whole_region), "{readers} readers");
@@ -78,16 +75,12 @@ fn async_requests_are_collapsed_apart_from_others() {
 fn requests_that_name_keys_or_transactions_are_not_collapsed() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
-        let sent = Arc::new(Mutex::new(Vec::new()));
-        let seen = sent.clone();
-        sim.cluster().on_request(move |request| {
-            let Command::ResolveLock(resolve) = request.message else {
-                return None;
-            };
-            let named = (resolve.keys.len(), resolve.txn_infos.len());
-            seen.lock().expect("nobody panics").push(named);
-            Some(Failure::Delay(Duration::from_millis(300)))
-        });
+        let seen = Requests::record(&sim);
+        fail(
+            &sim,
+            "ResolveLock",
+            Failure::Delay(Duration::from_millis(300)),
+        );
         let resolve = async |(keys, txns): (usize, usize)| {
             let txn = kvrpcpb::TxnInfo {
                 txn: 10,
@@ -108,7 +101,10 @@ fn requests_that_name_keys_or_transactions_are_not_collapsed() {
         for requests in [vec![lite; 2], vec![batch; 2], vec![whole, batch, lite]] {
             let results = join_all(requests.iter().copied().map(&resolve)).await;
             results.into_iter().collect::<Result<()>>()?;
-            let mut sent = std::mem::take(&mut *sent.lock().expect("nobody panics"));
+            let mut sent = seen.take_selected(|request| match &request.message {
+                Command::ResolveLock(it) => Some((it.keys.len(), it.txn_infos.len())),
+                _ => None,
+            });
             sent.sort_unstable();
             assert_eq!(sent, requests);
         }

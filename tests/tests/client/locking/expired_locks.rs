@@ -8,7 +8,7 @@ use tikv_core::{Error, ErrorKind, Result, Transaction, TransactionClient, Transa
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{calm, client_with, put};
+use crate::{add_rule, calm, client_with, put};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -126,8 +126,8 @@ fn locks_are_expired_while_no_heartbeat_succeeds() {
             sim.sleep(2 * SECOND).await;
             let is_busy = Arc::new(AtomicBool::new(true));
             let switch = is_busy.clone();
-            sim.cluster().on_request(move |request| {
-                let fails = request.command == "TxnHeartBeat" && is_busy.load(Ordering::Relaxed);
+            add_rule(&sim, move |request| {
+                let fails = request.is("TxnHeartBeat") && is_busy.load(Ordering::Relaxed);
                 fails.then_some(Failure::ServerIsBusy)
             });
             assert!(!txn.locks_expired());

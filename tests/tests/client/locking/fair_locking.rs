@@ -55,9 +55,8 @@ async fn is_kept_alive(sim: &Sim, key: &str) -> bool {
 /// As a database runs it.
 #[test]
 fn a_statement_that_has_read_an_old_row_is_run_again() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         write(&client, &["row"], "old").await?;
         let txn = client.begin_pessimistic().await?;
@@ -79,9 +78,9 @@ fn a_statement_that_has_read_an_old_row_is_run_again() {
         statement.finish().await?;
 
         assert_eq!((attempts, row.as_deref()), (2, Some(&b"new"[..])));
-        assert_eq!(seen.count(&[" PessimisticLock "]), 1);
+        assert_eq!(seen.count("PessimisticLock"), 1);
         txn.put("row", "newer").await?;
-        assert_eq!(seen.count(&[" PessimisticLock "]), 1);
+        assert_eq!(seen.count("PessimisticLock"), 1);
         txn.commit().await?;
         let found = client.snapshot().await?.batch_get(["row", "index"]).await?;
         assert_eq!(found, [Some("newer".into()), Some("row".into())]);
@@ -402,12 +401,12 @@ fn aggressive_locking_exit_if_inapplicable() {
 // client-go: testCommitterSuite/TestAggressiveLockingResetTTLManager
 #[test]
 fn aggressive_locking_reset_ttl_manager() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let has_heartbeats = async || {
-            let before = seen.count(&[" TxnHeartBeat "]);
+            let before = seen.count("TxnHeartBeat");
             sim.sleep(Duration::from_secs(15)).await;
-            seen.count(&[" TxnHeartBeat "]) > before
+            seen.count("TxnHeartBeat") > before
         };
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
@@ -484,9 +483,8 @@ fn aggressive_locking_keep_alive_after_multi_lock_keys_operation() {
 // client-go: testCommitterSuite/TestAggressiveLockingResetPrimaryAndTTLManagerAfterExit
 #[test]
 fn aggressive_locking_reset_primary_and_ttl_manager_after_exit() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         for is_finished in [false, true] {
             // Which key each attempt locks.
@@ -523,9 +521,9 @@ fn aggressive_locking_reset_primary_and_ttl_manager_after_exit() {
                     expected,
                     "{attempts:?}"
                 );
-                let beats = seen.count(&[" TxnHeartBeat "]);
+                let beats = seen.count("TxnHeartBeat");
                 sim.sleep(Duration::from_secs(15)).await;
-                let has_beaten = seen.count(&[" TxnHeartBeat "]) > beats;
+                let has_beaten = seen.count("TxnHeartBeat") > beats;
                 assert_eq!(has_beaten, kept.is_some(), "{attempts:?}");
                 // The statement is over, so another one can begin.
                 txn.fair_locking()?.finish().await?;

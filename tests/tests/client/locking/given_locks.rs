@@ -1,6 +1,5 @@
 //! Status checks and resolution of locks that the caller has met in requests of its own.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv_core::wire::Command;
@@ -8,7 +7,7 @@ use tikv_core::{ErrorKind, Lock, Result, Timestamp, TransactionClient, TxnStatus
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb::{LockInfo, Mutation, Op, PrewriteRequest};
 
-use crate::{calm, client_with, lock_on};
+use crate::{Requests, calm, client_with, lock_on};
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -50,20 +49,14 @@ async fn abandon(
 
 /// Records the name and the flag `is_txn_file` of each status check and resolution.
 fn record_flags(sim: &Sim) -> impl Fn() -> Vec<(&'static str, bool)> + use<> {
-    let flags = Arc::new(Mutex::new(Vec::new()));
-    let seen = flags.clone();
-    sim.cluster().on_request(move |request| {
-        let flag = match request.message {
-            Command::CheckTxnStatus(it) => ("status", it.is_txn_file),
-            Command::ResolveLock(it) if it.keys.is_empty() => ("region", it.is_txn_file),
-            Command::ResolveLock(it) => ("keys", it.is_txn_file),
-            _ => return None,
-        };
-        seen.lock().expect("nobody panics").push(flag);
-        None
-    });
+    let requests = Requests::record(sim);
     move || {
-        let mut flags = std::mem::take(&mut *flags.lock().expect("nobody panics"));
+        let mut flags = requests.take_selected(|request| match &request.message {
+            Command::CheckTxnStatus(it) => Some(("status", it.is_txn_file)),
+            Command::ResolveLock(it) if it.keys.is_empty() => Some(("region", it.is_txn_file)),
+            Command::ResolveLock(it) => Some(("keys", it.is_txn_file)),
+            _ => None,
+        });
         flags.dedup();
         flags
     }

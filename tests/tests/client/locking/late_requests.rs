@@ -1,14 +1,12 @@
 //! Lock requests that reach their store after they have timed out.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tikv_core::{Error, Result, Transaction};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{calm, client_with, fail_once, lock_on};
+use crate::{Requests, calm, client_with, fail, fail_once, lock_on};
 
 const TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -102,20 +100,21 @@ fn each_late_response_rolls_back_only_its_own_keys() {
         let txn = client.await?.begin_pessimistic().await?;
         txn.put("a", "1").await?;
         txn.set_timeout(TIMEOUT);
-        let (locks, rolled_back) = (AtomicU32::new(0), Arc::new(AtomicUsize::new(0)));
-        let counted = rolled_back.clone();
-        sim.cluster().on_request(move |request| {
-            if request.command == "PessimisticRollback" {
-                counted.fetch_add(request.keys().len(), Ordering::Relaxed);
-            }
-            let is_lock = request.command == "PessimisticLock";
-            is_lock.then(|| Failure::Delay(TIMEOUT * (2 + locks.fetch_add(1, Ordering::Relaxed))))
-        });
+        let requests = Requests::record(&sim);
+        for lock in 0..10 {
+            fail_once(
+                &sim,
+                "PessimisticLock",
+                Failure::Delay(TIMEOUT * (2 + lock)),
+            );
+        }
         txn.lock_keys((0..10).map(|n| format!("k{n}")))
             .await
             .unwrap_err();
         sim.sleep(20 * TIMEOUT).await;
-        assert_eq!(rolled_back.load(Ordering::Relaxed), 2 * 10);
+        let rolled_back =
+            requests.select(|it| it.is("PessimisticRollback").then_some(it.keys.len()));
+        assert_eq!(rolled_back.iter().sum::<usize>(), 2 * 10);
         txn.rollback().await?;
         sim.cluster().assert_no_locks();
         Ok(())
@@ -128,9 +127,7 @@ fn a_client_keeps_only_so_many_late_requests_open() {
         let client = client_with(&sim, |_| {}).await?.with_timeout(TIMEOUT);
         client.snapshot().await?.get("k").await?;
         let delay = Failure::Delay(Duration::from_secs(5));
-        sim.cluster().on_request(move |request| {
-            (request.command == "PessimisticLock").then(|| delay.clone())
-        });
+        fail(&sim, "PessimisticLock", delay.clone());
         let put = async |n: usize| {
             client
                 .begin_pessimistic()

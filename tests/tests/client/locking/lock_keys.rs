@@ -10,9 +10,8 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb::Op;
 
-use crate::commits::sent::Sent;
 use crate::locking::abandoned_locks::lock_of;
-use crate::{Requests, WAY, calm, client_with, lock_on};
+use crate::{ClientRecord, Requests, WAY, calm, client_with, lock_on, slow_calls};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -41,12 +40,15 @@ fn lock_keys() {
         for key in ["k1", "k3"] {
             sim.cluster().put(key, "1");
         }
-        let sent = Sent::record(&sim);
+        let sent = Requests::record(&sim);
         let ops = || -> Vec<Op> {
-            let mutations = sent.take().into_iter().flat_map(|command| match command {
-                Command::PessimisticLock(lock) => lock.mutations,
-                other => panic!("{other:?}"),
-            });
+            let mutations = sent
+                .take_at_stores()
+                .into_iter()
+                .flat_map(|command| match command {
+                    Command::PessimisticLock(lock) => lock.mutations,
+                    other => panic!("{other:?}"),
+                });
             mutations.map(|mutation| mutation.op()).collect()
         };
         let is_shared = |txn: &Transaction, key: &[u8]| {
@@ -98,7 +100,7 @@ fn lock_keys() {
 
         // Unlike in client-go, a key that a shared lock finds absent is read again.
         txn.lock_keys(["absent"]).shared().await?;
-        let requests = sent.take();
+        let requests = sent.take_at_stores();
         assert!(
             matches!(
                 requests[..],
@@ -351,15 +353,14 @@ fn pessimistic_lock_if_exists() {
 // client-go: testCommitterSuite/TestPessimisticLockedKeysDedup
 #[test]
 fn pessimistic_locked_keys_dedup() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(["b", "a", "b"]).await?;
         txn.lock_keys(["a", "b"]).await?;
         assert_eq!(locked_keys(&txn), ["a", "b"]);
-        assert_eq!(seen.count(&[" PessimisticLock "]), 1);
+        assert_eq!(seen.count("PessimisticLock"), 1);
         assert!(lock_on(&sim, "b").is_some_and(|lock| lock.primary == "a"));
         Ok(())
     });
@@ -647,14 +648,13 @@ fn no_key_is_locked_before_the_primary() {
 
 #[test]
 fn a_long_wait_is_reported_as_slow_but_periodic_work_is_not() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
-        let client = sim.client().await?;
+    calm(&[]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
         let _holder = holding(&client, &["a"]).await?;
         sim.sleep(30_000 * MS).await;
-        assert_eq!(seen.count(&["SlowCall"]), 0);
+        assert_eq!(slow_calls(&record), [""; 0]);
         assert!(holding(&client, &["a"]).await.is_err());
-        assert_eq!(seen.count(&["SlowCall", "lock_keys"]), 1);
+        assert_eq!(slow_calls(&record), ["lock_keys"]);
         Ok(())
     });
 }

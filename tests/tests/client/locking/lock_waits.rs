@@ -105,9 +105,8 @@ fn a_writer_goes_on_soon_after_a_live_transaction_has_ended() {
 
 #[test]
 fn readers_of_a_left_lock_share_its_removal() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&["b"]).event_log(requests).run(async move |sim| {
+    calm(&["b"]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let driver = sim.driver();
         let (gone, client) = (sim.client_on(&driver).await?, sim.client().await?);
         let commit = sim.spawn(writing(&gone, &["a", "b"]).await?.commit());
@@ -121,7 +120,7 @@ fn readers_of_a_left_lock_share_its_removal() {
             assert_eq!(client.snapshot().await?.get("b").await?, None);
         }
         // One task repeats its request after growing pauses.
-        let sent = seen.count(&[" ResolveLock "]);
+        let sent = seen.count("ResolveLock");
         assert!((1..20).contains(&sent), "{sent}");
         Ok(())
     });
@@ -155,9 +154,8 @@ fn leave_locks(sim: &Sim, start_ts: Timestamp, txn_size: u64, keys: &[String]) {
 fn collapse_resolve_lock() {
     // The locks of a large transaction are removed region by region, those of a small one by key.
     for (txn_size, expected) in [(10_000, 1), (16, 16)] {
-        let requests = Requests::default();
-        let seen = requests.clone();
-        calm(&["b"]).event_log(requests).run(async move |sim| {
+        calm(&["b"]).run(async |sim| {
+            let seen = Requests::record(&sim);
             let client = sim.client().await?;
             let start_ts = client.current_timestamp().await?;
             let keys: Vec<String> = (0..16).map(|n| format!("key {n}")).collect();
@@ -177,7 +175,7 @@ fn collapse_resolve_lock() {
             for writer in writers {
                 writer.await?;
             }
-            assert_eq!(seen.count(&[" ResolveLock "]), expected, "{txn_size} keys");
+            assert_eq!(seen.count("ResolveLock"), expected, "{txn_size} keys");
             Ok(())
         });
     }

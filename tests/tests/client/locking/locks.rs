@@ -9,7 +9,9 @@ use tikv_core::{
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, WAY, calm, client_with, fail_once, keep_busy, lock_on, region_of, writing};
+use crate::{
+    Requests, WAY, add_rule, calm, client_with, fail_once, keep_busy, lock_on, region_of, writing,
+};
 
 #[test]
 fn locks_are_found_by_range_and_age() {
@@ -51,9 +53,8 @@ fn locks_are_found_by_range_and_age() {
 /// A store that learns of a timestamp that PD has not granted stops its process.
 #[test]
 fn no_store_learns_of_a_version_in_the_future() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(["a"]).await?;
@@ -62,7 +63,7 @@ fn no_store_learns_of_a_version_in_the_future() {
         let now = client.current_timestamp().await?;
         let later = Timestamp::new(now.physical_ms() + 600_000, 0);
         let store = client.regions().stores().await?[0].id;
-        let before = seen.count(&[" ScanLock "]);
+        let before = seen.count("ScanLock");
         let scan = kvrpcpb::ScanLockRequest {
             max_version: later.as_u64(),
             ..Default::default()
@@ -79,7 +80,7 @@ fn no_store_learns_of_a_version_in_the_future() {
             let error = refused.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
         }
-        assert_eq!(seen.count(&[" ScanLock "]), before);
+        assert_eq!(seen.count("ScanLock"), before);
         // The latest version is none in the future.
         let latest = Timestamp::MAX;
         client.locks().resolve_for_read(latest, [lock]).await?;
@@ -96,9 +97,8 @@ fn no_store_learns_of_a_version_in_the_future() {
 /// Until TiKV has written the changes of a commit in one phase, it keeps the locks in memory, and lists none.
 #[test]
 fn locks_can_be_listed_while_others_commit() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let holder = client.begin_pessimistic().await?;
         holder.lock_keys(["b"]).await?;
@@ -116,7 +116,7 @@ fn locks_can_be_listed_while_others_commit() {
         sim.with_cluster(|cluster, now_ms| cluster.apply_pending_writes(now_ms, region));
         let first = first.await?.expect("there is a lock");
         assert_eq!(first.key(), &"b".into());
-        assert!(seen.count(&[" ScanLock "]) > 1);
+        assert!(seen.count("ScanLock") > 1);
 
         let writer = sim.spawn({
             let client = client.clone();
@@ -239,8 +239,8 @@ fn long_keys_are_resolved_in_small_requests() {
         txn.batch_put((0..100).map(|n| (format!("{n:04000}"), "1")))
             .await?;
         txn.flush().await?;
-        sim.cluster().on_request(|request| {
-            assert!(request.keys().len() < 20, "{}", request.command);
+        add_rule(&sim, |request| {
+            assert!(request.keys.len() < 20, "{request:?}");
             None
         });
         assert_eq!(

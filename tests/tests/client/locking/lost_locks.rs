@@ -6,7 +6,7 @@ use std::time::Duration;
 use tikv_core::{Error, Result, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 
-use crate::{calm, client_with, lock_on};
+use crate::{add_rule, calm, clear_rules, client_with, fail, lock_on};
 
 #[derive(Debug, PartialEq)]
 enum ShopError {
@@ -82,8 +82,7 @@ fn transact_does_not_return_an_error_of_the_closure_that_it_could_not_check() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         let client = client.with_timeout(Duration::from_secs(1));
-        sim.cluster()
-            .on_request(|request| (request.command == "Prewrite").then_some(Failure::ServerIsBusy));
+        fail(&sim, "Prewrite", Failure::ServerIsBusy);
         let buy = async |txn: Transaction| {
             let stock = txn.get_for_update("stock").await?;
             stock.ok_or(ShopError::SoldOut)
@@ -124,8 +123,7 @@ fn the_check_does_not_delay_the_error_of_an_outage() {
         let failed_at = std::sync::OnceLock::new();
         let body = async |txn: Transaction| {
             txn.put("a", "1").await?;
-            sim.cluster()
-                .on_request(|request| request.store.map(|_| Failure::NotLeader));
+            add_rule(&sim, |request| request.store.map(|_| Failure::NotLeader));
             txn.put("b", "1")
                 .await
                 .inspect_err(|_| _ = failed_at.set(sim.now()))
@@ -135,7 +133,7 @@ fn the_check_does_not_delay_the_error_of_an_outage() {
             .await;
         assert!(matches!(ended, Err(Error::Unavailable(_))), "{ended:?}");
         assert!(sim.now() - *failed_at.get().unwrap() <= Duration::from_secs(1));
-        sim.cluster().on_request(|_| None);
+        clear_rules(&sim);
         Ok(())
     });
 }

@@ -10,7 +10,8 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
 use crate::{
-    Requests, WAY, calm, client_with, fail_once, keep_busy, lock_on, until_locked, writing,
+    ClientRecord, Requests, WAY, calm, client_with, fail_once, keep_busy, lock_on, until_locked,
+    writing,
 };
 
 /// Waits until nobody holds a lock on a key.
@@ -22,11 +23,10 @@ async fn until_unlocked(sim: &Sim, key: &str) {
 
 #[test]
 fn writes_lock_first_and_a_locked_key_costs_no_request() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&["m"]).event_log(requests).run(async move |sim| {
+    calm(&["m"]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
-        let sent = || seen.count(&[" PessimisticLock "]);
+        let sent = || seen.count("PessimisticLock");
         let txn = client.begin_pessimistic().await?;
         assert_eq!(txn.mode(), Mode::Pessimistic);
         txn.put("a", "1").await?;
@@ -89,24 +89,23 @@ fn a_lock_that_was_waited_for_does_not_expire_early() {
 
 #[test]
 fn get_for_update_reads_the_newest_version_in_the_request_that_locks() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
         client
             .transact(async |other| other.put("k", "new").await)
             .await?;
         assert_eq!(txn.get("k").await?, None, "as of the start");
-        let (began, reads) = (sim.now(), seen.count(&[" Get "]));
+        let (began, reads) = (sim.now(), seen.count("Get"));
         let keys = ["k", "absent", "k"];
         let found = txn.batch_get_for_update(keys).await?;
         let found: Vec<_> = found.iter().map(Option::as_deref).collect();
         assert_eq!(found, [Some(&b"new"[..]), None, Some(&b"new"[..])]);
-        assert_eq!(seen.count(&[" Get "]), reads);
+        assert_eq!(seen.count("Get"), reads);
         // The conflict costs a timestamp and a second request.
         assert_eq!(sim.now() - began, 6 * WAY);
-        assert_eq!(seen.count(&[" PessimisticLock "]), 2);
+        assert_eq!(seen.count("PessimisticLock"), 2);
         txn.put("k", "newer").await?;
         txn.commit().await?;
         let found = client.snapshot().await?.get("k").await?;
@@ -462,9 +461,8 @@ fn of_two_insertions_of_a_key_at_the_same_time_one_fails() {
 /// TiKV ends its process rather than take a lock from the future.
 #[test]
 fn no_lock_has_a_timestamp_that_pd_has_not_reached() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let now = client.current_timestamp().await?;
         let future = Timestamp::new(now.physical_ms() + 100_000, 0);
@@ -487,7 +485,7 @@ fn no_lock_has_a_timestamp_that_pd_has_not_reached() {
                 .await
                 .unwrap_err(),
         );
-        assert_eq!(seen.count(&[" PessimisticLock "]), 0);
+        assert_eq!(seen.count("PessimisticLock"), 0);
         txn.put("k", "1").await?;
         txn.commit().await?;
         Ok(())
@@ -703,22 +701,23 @@ fn a_late_lock_with_a_higher_timestamp_does_not_hide_a_conflict() {
 
 #[test]
 fn heartbeats_end_at_the_maximum_ttl() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
-        let client = client_with(&sim, |config| {
-            config.txn.lock_ttl = Duration::from_secs(1);
-            config.txn.max_lock_ttl = Duration::from_secs(3);
-        })
-        .await?;
+    calm(&[]).run(async |sim| {
+        let (record, mut config) = (
+            ClientRecord::new(sim.cluster().driver()),
+            tikv_core::ProtocolConfig::default(),
+        );
+        config.txn.lock_ttl = Duration::from_secs(1);
+        config.txn.max_lock_ttl = Duration::from_secs(3);
+        let client = record.client(&sim, config).await?;
         let txn = client.begin_pessimistic().await?;
         txn.put("k", "1").await?;
         // Each heartbeat begins with a request for a timestamp.
-        let at_start = seen.count(&["Tso"]);
+        let at_start = record.timestamp_count();
         sim.sleep(Duration::from_secs(5)).await;
-        let at_end = seen.count(&["Tso"]);
+        let at_end = record.timestamp_count();
         assert!(at_end > at_start);
         sim.sleep(Duration::from_secs(5)).await;
-        assert_eq!(seen.count(&["Tso"]), at_end);
+        assert_eq!(record.timestamp_count(), at_end);
         txn.rollback().await?;
         Ok(())
     });

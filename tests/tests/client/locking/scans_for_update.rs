@@ -56,9 +56,8 @@ fn each_worker_takes_a_job_that_nobody_works_on() {
 
 #[test]
 fn rows_are_locked_and_have_their_newest_value() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         add_jobs(&client).await?;
         let txn = client.begin_pessimistic().await?;
@@ -67,11 +66,11 @@ fn rows_are_locked_and_have_their_newest_value() {
             .await?;
         txn.put("job/0", "own").await?;
         txn.delete("job/4").await?;
-        let before = seen.count(&[" PessimisticLock "]);
+        let before = seen.count("PessimisticLock");
         let rows = txn.scan_for_update(KeyRange::all()).into_vec().await?;
         assert_eq!(names(&rows), ["own", "1", "new", "3"]);
         assert_eq!(
-            seen.count(&[" PessimisticLock "]),
+            seen.count("PessimisticLock"),
             before + 1,
             "all rows at once"
         );
@@ -197,9 +196,8 @@ fn concurrent_locks_after_a_repeated_rollback_do_not_back_off() {
 
 #[test]
 fn lists_of_locks_get_rare_behind_rows_that_are_being_committed() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let job = |number| format!("job/{number:03}");
         (0..=100).for_each(|number| sim.cluster().put(job(number), "1"));
         let client = client_with(&sim, |_| {}).await?;
@@ -211,7 +209,7 @@ fn lists_of_locks_get_rare_behind_rows_that_are_being_committed() {
         let txn = client.begin_pessimistic().await?;
         let row = txn.scan_for_update(..).skip_locked().try_next().await?;
         assert!(row.is_some());
-        assert!((1..=8).contains(&seen.count(&[" ScanLock "])));
+        assert!((1..=8).contains(&seen.count("ScanLock")));
         Ok(())
     });
 }

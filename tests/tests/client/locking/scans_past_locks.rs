@@ -9,7 +9,7 @@ use tikv_core::{
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{calm, client_with};
+use crate::{calm, client_with, fail};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -88,9 +88,7 @@ fn the_rows_of_open_loads_are_passed_without_a_request_for_each() {
 fn skip_locked_finds_a_job_whose_commit_has_just_returned() {
     calm(&["m"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
-        sim.cluster().on_request(|request| {
-            (request.command == "Commit").then_some(Failure::Delay(SECOND / 10))
-        });
+        fail(&sim, "Commit", Failure::Delay(SECOND / 10));
         let jobs = [("job/1", "a"), ("z", "a")];
         client
             .transact(async |txn| txn.batch_put(jobs).await)

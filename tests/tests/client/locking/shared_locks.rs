@@ -12,7 +12,7 @@ use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
 use crate::locking::abandoned_locks::{commit_key, prewrite, send};
-use crate::{WAY, calm, keep_busy, lock_on};
+use crate::{WAY, calm, fail, keep_busy, lock_on};
 
 /// A transaction that has locked its own key, and shares the lock on "shared".
 async fn sharing(client: &TransactionClient, own: &'static str) -> Result<Transaction> {
@@ -251,10 +251,8 @@ fn prewrite_resolve_expired_shared_lock() {
         let client = sim.client().await?;
         let expired = sharing(&sim.client().await?, "a").await?;
         assert_primaries(&sim, &["a"]);
-        sim.cluster().on_request(|request| {
-            let ignored = tikv_core::wire::Response::TxnHeartBeat(Default::default());
-            (request.command == "TxnHeartBeat").then(|| Failure::Reply(ignored.into()))
-        });
+        let ignored = tikv_core::wire::Response::TxnHeartBeat(Default::default());
+        fail(&sim, "TxnHeartBeat", Failure::Reply(ignored.into()));
         sim.sleep(Duration::from_secs(30)).await;
         assert_eq!(holders(&client).await?.len(), 1);
         let txn = client.begin().await?;

@@ -11,11 +11,13 @@ use tikv_core::{
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::commits::sent::Sent;
 use crate::locking::abandoned_locks::{
     commit_key, leave_fallen_back, lock_at, lock_of, prewrite, send,
 };
-use crate::{WAY, calm, lock_on, two_phase, until_locked, writing};
+use crate::{
+    Requests, WAY, add_rule, calm, clear_rules, lock_on, take_prewrites, two_phase, until_locked,
+    writing,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -89,7 +91,7 @@ fn check_txn_status_ttl() {
 #[test]
 fn lock_ttl() {
     calm(&[]).run(async |sim| {
-        let (client, sent) = (sim.client().await?, Sent::record(&sim));
+        let (client, sent) = (sim.client().await?, Requests::record(&sim));
         // 2,048 rows of 2 KiB are 4 MiB, whose square root doubles the factor of 6 s.
         for (rows, age_ms, expected) in [(0, 1, 3_001), (2_048, 0, 12_000), (0, 700, 3_700)] {
             let txn = writing(&client, &["key"]).await?;
@@ -97,7 +99,7 @@ fn lock_ttl() {
             txn.batch_put((0..rows).map(row)).await?;
             sim.sleep(Duration::from_millis(age_ms)).await;
             txn.commit().await?;
-            let prewrites = sent.take_prewrites();
+            let prewrites = take_prewrites(&sent);
             assert!(!prewrites.is_empty());
             for ttl in prewrites.iter().map(|prewrite| prewrite.lock_ttl) {
                 assert!((expected..expected + 200).contains(&ttl), "{rows}: {ttl}");
@@ -119,15 +121,18 @@ fn check_locks_fallen_back_from_async_commit() {
         assert!(lock.is_async_commit() && *lock.primary() == "fb1".into());
         assert!(!lock_at(&client, "fb2").await?.is_async_commit());
 
-        let sent = Sent::record(&sim);
+        let sent = Requests::record(&sim);
         let status = client.locks().status_with_ttl(&lock).await?;
         assert_eq!(status, (TxnStatus::RolledBack, None));
-        let checks = sent.take().into_iter().filter_map(|command| match command {
-            Command::CheckTxnStatus(it) if it.force_sync_commit => Some("primary alone"),
-            Command::CheckTxnStatus(_) => Some("primary"),
-            Command::CheckSecondaryLocks(_) => Some("secondaries"),
-            _ => None,
-        });
+        let checks = sent
+            .take_at_stores()
+            .into_iter()
+            .filter_map(|command| match command {
+                Command::CheckTxnStatus(it) if it.force_sync_commit => Some("primary alone"),
+                Command::CheckTxnStatus(_) => Some("primary"),
+                Command::CheckSecondaryLocks(_) => Some("secondaries"),
+                _ => None,
+            });
         let checks: Vec<_> = checks.collect();
         assert_eq!(checks, ["primary", "secondaries", "primary alone"]);
         assert_eq!(lock_on(&sim, "fb1"), None);
@@ -144,15 +149,12 @@ fn prewrite_encounters_larger_ts_lock() {
         let older = writing(&client, &["k1", "k2"]).await?;
         let newer = writing(&client, &["k1", "k2"]).await?;
         let paused = newer.start_timestamp().as_u64();
-        sim.cluster()
-            .on_request(move |request| match request.message {
-                Command::Prewrite(it)
-                    if it.start_version == paused && it.mutations[0].key == "k1" =>
-                {
-                    Some(Failure::Delay(2 * SECOND))
-                }
-                _ => None,
-            });
+        add_rule(&sim, move |request| match &request.message {
+            Command::Prewrite(it) if it.start_version == paused && it.mutations[0].key == "k1" => {
+                Some(Failure::Delay(2 * SECOND))
+            }
+            _ => None,
+        });
         let commit = sim.spawn(newer.commit());
         until_locked(&sim, "k2").await;
 
@@ -211,9 +213,9 @@ fn lock_resolver_cache() {
         assert!(commit_ts > start_ts);
         sim.sleep(10 * WAY).await;
 
-        let (writer, sent) = (client.current_timestamp().await?, Sent::record(&sim));
+        let (writer, sent) = (client.current_timestamp().await?, Requests::record(&sim));
         assert_eq!(locks.resolve_for_write(writer, [lock]).await?, None);
-        for command in sent.take() {
+        for command in sent.take_at_stores() {
             let Command::ResolveLock(resolve) = command else {
                 panic!("{command:?}");
             };
@@ -227,8 +229,8 @@ fn lock_resolver_cache() {
 /// Makes the stores acknowledge, but not execute, pessimistic rollbacks and the commits of all keys
 /// but one.
 fn skip_clean_up(sim: &Sim, primary: &'static str) {
-    sim.cluster().on_request(move |request| {
-        let response = match request.message {
+    add_rule(sim, move |request| {
+        let response = match &request.message {
             Command::PessimisticRollback(_) => Response::PessimisticRollback(Default::default()),
             Command::Commit(it) if it.keys[0] != primary => Response::Commit(Default::default()),
             _ => return None,
@@ -271,7 +273,7 @@ fn check_txn_status_sent_to_secondary() {
         txn.put("k1", "v1-1").await?;
         txn.commit().await?;
         sim.sleep(30 * SECOND).await;
-        sim.cluster().on_request(|_| None);
+        clear_rules(&sim);
         let primary = |key| lock_on(&sim, key).map(|lock| lock.primary);
         assert_eq!(primary("k1"), Some("k3".into()));
         assert_eq!(primary("k2"), Some("k1".into()));
@@ -302,7 +304,7 @@ fn batch_resolve_locks_with_tikv() {
         other.lock_keys(["k4"]).await?;
         other.rollback().await?;
         sim.sleep(10 * WAY).await;
-        sim.cluster().on_request(|_| None);
+        clear_rules(&sim);
 
         let mut left = client.locks().scan("k".."l");
         for (key, primary, is_pessimistic) in

@@ -195,7 +195,7 @@ fn a_change_keeps_the_rest_of_the_context_and_the_precedence_of_commits() {
         let gets = tap
             .sent()
             .into_iter()
-            .filter(|it| it.command.label() == "Get");
+            .filter(|it| matches!(it.command, Command::Get(_)));
         let context = gets.last().unwrap().context;
         assert_eq!(
             (context.priority(), context.resolved_locks.len()),

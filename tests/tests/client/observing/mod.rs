@@ -6,126 +6,72 @@ mod statistics;
 mod time_detail;
 mod traces;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tikv_core::driver::{
-    Action, Driver, Event, Instant, Reply, Responder, ResponseStream, Task, Ticket,
-    TraceCategories, TraceEvent,
+    Action, Driver, Event, Reply, ResponseStream, TraceCategories, TraceEvent,
 };
-use tikv_core::wire::{Command, Response};
+use tikv_core::wire::Response;
 use tikv_core::{ProtocolConfig, Result, TransactionClient};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::{coprocessor, kvrpcpb};
+use tikv_tests::kit::{Record, SentRequest, Wrapper};
 
-use crate::WAY;
+use crate::{ClientRecord, WAY};
 
 /// A request and its response.
 const ROUND: Duration = WAY.saturating_mul(2);
 
-/// A driver that keeps the requests to stores and the trace events of its client.
+/// The requests to stores and the trace events of a client.
 struct Tap {
-    inner: Arc<dyn Driver>,
-    sent: Mutex<Vec<Sent>>,
-    wanted: Mutex<TraceCategories>,
-    events: Mutex<Vec<TraceEvent>>,
+    record: ClientRecord,
     /// The responses to each request for a stream.
-    streamed: Mutex<Vec<Response>>,
-}
-
-struct Sent {
-    command: Command,
-    context: kvrpcpb::Context,
-    /// The priority in the queues of the driver.
-    priority: u32,
-    /// The size of the message with its context.
-    bytes: u64,
-}
-
-impl Driver for Tap {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        match action {
-            Action::Send(rpc) if rpc.to.store_id().is_some() => {
-                self.sent.lock().unwrap().push(Sent {
-                    command: rpc.command.clone(),
-                    context: rpc.context.map(|it| it.to_message()).unwrap_or_default(),
-                    priority: rpc.priority,
-                    bytes: tikv_core::wire::encode_request(rpc.context, rpc.command).len() as u64,
-                })
-            }
-            Action::Open(_) => {
-                let responses = self.streamed.lock().unwrap().clone();
-                let responses = futures_util::stream::iter(responses.into_iter().map(Ok));
-                reply.complete(Reply::Stream(Ok(ResponseStream::new(responses))));
-                return Ticket::default();
-            }
-            _ => {}
-        }
-        self.inner.start(action, reply)
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.inner.cancel(ticket);
-    }
-
-    fn spawn(&self, task: Task) {
-        self.inner.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
-    }
-
-    fn traces(&self) -> TraceCategories {
-        *self.wanted.lock().unwrap()
-    }
-
-    fn report(&self, event: &Event) {
-        if let Event::Trace(event) = event {
-            self.events.lock().unwrap().push(event.clone());
-        }
-    }
+    streamed: Record<Response>,
 }
 
 impl Tap {
     async fn connect(
         sim: &Sim,
         change: impl FnOnce(&mut ProtocolConfig),
-    ) -> Result<(Arc<Tap>, TransactionClient)> {
-        let tap = Arc::new(Tap {
-            inner: Arc::new(sim.driver()),
-            sent: Mutex::default(),
-            wanted: Mutex::default(),
-            events: Mutex::default(),
-            streamed: Mutex::default(),
+    ) -> Result<(Tap, TransactionClient)> {
+        let streamed = Record::default();
+        let responses = streamed.clone();
+        let driver = Wrapper::new(Arc::new(sim.driver())).on_start(move |inner, action, reply| {
+            let Action::Open(_) = action else {
+                return inner.start(action, reply);
+            };
+            let responses = futures_util::stream::iter(responses.all().into_iter().map(Ok));
+            reply.complete(Reply::Stream(Ok(ResponseStream::new(responses))));
+            Wrapper::HANDLED
         });
+        let record = ClientRecord::new(Arc::new(driver));
         let mut config = ProtocolConfig::default();
         change(&mut config);
-        let client = TransactionClient::connect_on(tap.clone(), sim.pd_endpoints(), config);
-        Ok((tap, client.await?))
+        let client = record.client(sim, config).await?;
+        Ok((Tap { record, streamed }, client))
     }
 
     /// The requests since the last call.
-    fn sent(&self) -> Vec<Sent> {
-        std::mem::take(&mut self.sent.lock().unwrap())
+    fn sent(&self) -> Vec<SentRequest> {
+        self.record.take_store_requests()
     }
 
-    fn last(&self) -> Sent {
+    fn last(&self) -> SentRequest {
         self.sent().pop().expect("a request was sent")
     }
 
     fn trace(&self, categories: TraceCategories) {
-        *self.wanted.lock().unwrap() = categories;
+        self.record.driver.set_traces(categories);
     }
 
     /// The events since the last call.
     fn events(&self) -> Vec<TraceEvent> {
-        std::mem::take(&mut self.events.lock().unwrap())
+        self.record.events.take_selected(|event| match event {
+            Event::Trace(event) => Some(event.clone()),
+            _ => None,
+        })
     }
 }
 

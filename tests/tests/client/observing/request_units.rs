@@ -9,7 +9,7 @@ use tikv_core::{Error, RequestSource, ResourceGroup, Timestamp};
 use tikv_proto::{coprocessor, kvrpcpb};
 
 use super::{Tap, detailed, plan, respond_once};
-use crate::{calm, leader_of};
+use crate::{Requests, calm, leader_of};
 
 fn counted(ru_v2: kvrpcpb::Ruv2) -> kvrpcpb::ExecDetailsV2 {
     kvrpcpb::ExecDetailsV2 {
@@ -255,22 +255,7 @@ fn send_request_async_update_tikv_ruv2() {
 fn pd_is_told_the_traffic_between_zones() {
     calm(&[]).run(async |sim| {
         super::statistics::label_stores(&sim, "zone", "far");
-        let reported = std::sync::Arc::new(std::sync::Mutex::new((0, 0)));
-        let sums = reported.clone();
-        sim.cluster().on_request(move |request| {
-            if let Command::AcquireTokenBuckets(request) = request.message {
-                let mut sums = sums.lock().unwrap();
-                for used in request
-                    .requests
-                    .iter()
-                    .filter_map(|it| it.consumption_since_last_request)
-                {
-                    sums.0 += used.read_cross_az_traffic_bytes;
-                    sums.1 += used.write_cross_az_traffic_bytes;
-                }
-            }
-            None
-        });
+        let requests = Requests::record(&sim);
         let (client, stats) = (
             crate::client_with(&sim, |it| it.zone = Some("near".into())).await?,
             Stats::new(),
@@ -288,8 +273,22 @@ fn pd_is_told_the_traffic_between_zones() {
         let read = crossed();
         crate::put(&client, "1").await?;
         sim.sleep(Duration::from_secs(11)).await;
+        let mut reported = (0, 0);
+        for request in requests.take() {
+            let Command::AcquireTokenBuckets(request) = request.message else {
+                continue;
+            };
+            for used in request
+                .requests
+                .iter()
+                .filter_map(|it| it.consumption_since_last_request)
+            {
+                reported.0 += used.read_cross_az_traffic_bytes;
+                reported.1 += used.write_cross_az_traffic_bytes;
+            }
+        }
         // Two followers get the prewrite's key, value and primary key, and the commit's key.
-        assert_eq!(*reported.lock().unwrap(), (read, crossed() + 2 * 4));
+        assert_eq!(reported, (read, crossed() + 2 * 4));
         assert!(read > 0);
         Ok(())
     });

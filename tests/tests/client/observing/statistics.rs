@@ -98,7 +98,8 @@ fn traffic_with_tiflash_and_pd_is_counted_apart() {
             data: "rows".into(),
             ..Default::default()
         });
-        *tap.streamed.lock().unwrap() = vec![packet; 2];
+        tap.streamed.push(packet.clone());
+        tap.streamed.push(packet);
         let connect = client.send(tikv_proto::mpp::EstablishMppConnectionRequest::default());
         let mut packets = connect.to_store(2).stats(&stats).stream();
         while packets.try_next().await?.is_some() {}

@@ -11,8 +11,16 @@ use super::{ROUND, Tap, detailed, plan, respond_once};
 use crate::{calm, keep_busy, leader_of, put, region_of, writing};
 
 /// The name of each event's variant.
-fn names(events: &[TraceEvent]) -> Vec<String> {
-    let name = |event| format!("{event:?}").split(' ').next().unwrap().to_owned();
+fn names(events: &[TraceEvent]) -> Vec<&'static str> {
+    let name = |event: &TraceEvent| match event {
+        TraceEvent::BatchSent { .. } => "BatchSent",
+        TraceEvent::BatchEnded { .. } => "BatchEnded",
+        TraceEvent::ResolveBegan { .. } => "ResolveBegan",
+        TraceEvent::ResolveEnded { .. } => "ResolveEnded",
+        TraceEvent::RequestSent { .. } => "RequestSent",
+        TraceEvent::RequestEnded { .. } => "RequestEnded",
+        other => panic!("{other:?}"),
+    };
     events.iter().map(name).collect()
 }
 

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, LocalBoxFuture, select};
@@ -183,7 +182,7 @@ fn raw_get() -> kvrpcpb::RawGetRequest {
 /// The objects of the calls, all with one timeout.
 struct Handles {
     timeout: Duration,
-    network: Arc<Network>,
+    network: Network,
     client: TransactionClient,
     raw: RawClient,
     atomic: RawClient,
@@ -207,7 +206,7 @@ struct Handles {
 impl Handles {
     async fn new(sim: &Sim, timeout: Duration, shared: ProtocolConfig) -> Result<Self> {
         let (client, network) = connect_with(sim, |config| *config = shared.clone()).await?;
-        let raw = RawClient::connect_on(network.clone(), sim.pd_endpoints(), shared).await?;
+        let raw = RawClient::connect_on(network.driver.clone(), sim.pd_endpoints(), shared).await?;
         let (client, raw) = (client.with_timeout(timeout), raw.with_timeout(timeout));
         client
             .pd()

@@ -1,7 +1,5 @@
 //! A hung store delays only the work that needs it. Here it leads the keys from `m` on.
 
-use std::sync::Arc;
-
 use futures_util::join;
 use tikv_core::{Error, Result, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::sim::Sim;
@@ -28,7 +26,7 @@ async fn separate_leaders(sim: &Sim) -> Option<u64> {
     Some(leader("z"))
 }
 
-async fn set_up(sim: &Sim) -> Result<(TransactionClient, Arc<Network>, Option<u64>)> {
+async fn set_up(sim: &Sim) -> Result<(TransactionClient, Network, Option<u64>)> {
     let store = separate_leaders(sim).await;
     let (client, network) = connect(sim).await?;
     Ok((client, network, store))

@@ -7,7 +7,7 @@ use tikv_core::{Error, HttpRequest};
 use tikv_mock::Failure;
 
 use super::{Fault, SECOND, connect, connect_with, long_run, timed};
-use crate::writing;
+use crate::{clear_rules, fail, writing};
 
 #[test]
 fn a_budget_applies_without_a_time_limit_or_if_the_program_has_set_it() {
@@ -70,11 +70,10 @@ fn each_phase_of_a_commit_outlasts_its_budget() {
         long_run(&[]).run(async |sim| {
             let client = connect(&sim).await?.0.with_timeout(800 * SECOND);
             let (txn, failure) = (writing(&client, &["k"]).await?, failure.clone());
-            sim.cluster()
-                .on_request(move |it| (it.command == command).then(|| failure.clone()));
+            fail(&sim, command, failure.clone());
             let commit = sim.spawn(txn.commit());
             sim.sleep(seconds * SECOND).await;
-            sim.cluster().on_request(|_| None);
+            clear_rules(&sim);
             commit.await?;
             Ok(())
         });
@@ -122,8 +121,7 @@ fn no_batch_starts_after_one_has_failed() {
             .begin_pessimistic()
             .await?;
         txn.put("a", "1").await?;
-        sim.cluster()
-            .on_request(|it| (it.command == "PessimisticLock").then_some(Failure::ServerIsBusy));
+        fail(&sim, "PessimisticLock", Failure::ServerIsBusy);
         let (result, took) = timed(&sim, txn.lock_keys(keys)).await;
         assert!(result.is_err() && took < 3 * SECOND, "{took:?}");
         Ok(())

@@ -9,17 +9,14 @@ mod slow_pd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tikv_core::driver::{
-    Action, Driver, Event, Instant, Reply, Responder, Rpc, Task, Ticket, TransportError,
-};
+use tikv_core::driver::{Action, Driver, Event, Reply, Responder, Rpc, Ticket, TransportError};
 use tikv_core::{ProtocolConfig, Result, Runtime, TransactionClient};
 use tikv_mock::sim::{SeededRun, Sim};
+use tikv_tests::kit::{Record, Wrapper};
 
 use crate::{WAY, calm};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The ticket of a request that the network has kept.
-const KEPT: Ticket = Ticket(u64::MAX, u64::MAX);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
@@ -33,10 +30,9 @@ type Rule = Box<dyn Fn(&str, Option<u64>) -> Option<Fault> + Send>;
 
 /// A driver whose requests fail by a rule. The cluster does not notice, so its leaders stay.
 struct Network {
-    inner: Arc<dyn Driver>,
-    rule: Mutex<Rule>,
-    /// The number of `PdUnavailable` events.
-    pd_outages: Mutex<u32>,
+    driver: Arc<Wrapper>,
+    rule: Arc<Mutex<Rule>>,
+    events: Record<Event>,
 }
 
 impl Network {
@@ -52,81 +48,68 @@ impl Network {
         self.set(|_, _| None);
     }
 
-    fn after(&self, time: Duration, act: impl FnOnce() + Send + 'static) -> Ticket {
-        let runtime = Runtime::new(self.inner.clone());
-        self.inner.spawn(Box::pin(async move {
-            runtime.sleep(time).await;
-            act();
-        }));
-        KEPT
+    /// The number of `PdUnavailable` events.
+    fn pd_outages(&self) -> usize {
+        self.events
+            .count_if(|it| matches!(it, Event::PdUnavailable { .. }))
     }
 }
 
-impl Driver for Network {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        let (label, address, store, deadline) = match action {
-            Action::Send(rpc) | Action::Open(rpc) | Action::Duplex { rpc, .. } => (
-                rpc.command.label(),
-                rpc.to.address(),
-                rpc.to.store_id(),
-                rpc.deadline,
-            ),
-            Action::Timestamp(request) => ("Tso", &request.url, None, request.deadline),
-            Action::Http(call) => ("Http", call.url, None, call.deadline),
-            _ => return self.inner.start(action, reply),
-        };
-        let (fault, address) = (self.rule.lock().unwrap()(label, store), address.clone());
-        let left = deadline.since(self.now());
-        let (time, error) = match (fault, action) {
-            (Some(Fault::Delay(time)), Action::Send(rpc)) => {
-                let (inner, to, command) = (self.inner.clone(), rpc.to.clone(), rpc.to_command());
-                return self.after(time, move || {
-                    inner.start(Action::Send(Rpc::new(&to, &command, deadline)), reply);
-                });
-            }
-            (Some(Fault::Hang), _) => (
-                left,
-                TransportError::Deadline {
-                    address,
-                    sent: true,
-                },
-            ),
-            (Some(Fault::Refuse), _) => {
-                let message = "refused".into();
-                (WAY.min(left), TransportError::Connect { address, message })
-            }
-            _ => return self.inner.start(action, reply),
-        };
-        let failed = match action {
-            Action::Send(_) => Reply::response(Err(error)),
-            Action::Timestamp(_) => Reply::Timestamp(Err(error)),
-            Action::Http(_) => Reply::Http(Err(error)),
-            _ => Reply::Stream(Err(error)),
-        };
-        self.after(time, move || reply.complete(failed))
-    }
+fn after(inner: &Arc<dyn Driver>, time: Duration, act: impl FnOnce() + Send + 'static) -> Ticket {
+    let runtime = Runtime::new(inner.clone());
+    inner.spawn(Box::pin(async move {
+        runtime.sleep(time).await;
+        act();
+    }));
+    Wrapper::HANDLED
+}
 
-    fn cancel(&self, ticket: Ticket) {
-        if ticket != KEPT {
-            self.inner.cancel(ticket);
+fn start(
+    rule: &Mutex<Rule>,
+    inner: &Arc<dyn Driver>,
+    action: Action<'_>,
+    reply: Responder,
+) -> Ticket {
+    let (label, address, store, deadline) = match action {
+        Action::Send(rpc) | Action::Open(rpc) | Action::Duplex { rpc, .. } => (
+            rpc.command.label(),
+            rpc.to.address(),
+            rpc.to.store_id(),
+            rpc.deadline,
+        ),
+        Action::Timestamp(request) => ("Tso", &request.url, None, request.deadline),
+        Action::Http(call) => ("Http", call.url, None, call.deadline),
+        _ => return inner.start(action, reply),
+    };
+    let (fault, address) = (rule.lock().unwrap()(label, store), address.clone());
+    let left = deadline.since(inner.now());
+    let (time, error) = match (fault, action) {
+        (Some(Fault::Delay(time)), Action::Send(rpc)) => {
+            let (driver, to, command) = (inner.clone(), rpc.to.clone(), rpc.to_command());
+            return after(inner, time, move || {
+                driver.start(Action::Send(Rpc::new(&to, &command, deadline)), reply);
+            });
         }
-    }
-
-    fn spawn(&self, task: Task) {
-        self.inner.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn report(&self, event: &Event) {
-        *self.pd_outages.lock().unwrap() += u32::from(matches!(event, Event::PdUnavailable { .. }));
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
-    }
+        (Some(Fault::Hang), _) => (
+            left,
+            TransportError::Deadline {
+                address,
+                sent: true,
+            },
+        ),
+        (Some(Fault::Refuse), _) => {
+            let message = "refused".into();
+            (WAY.min(left), TransportError::Connect { address, message })
+        }
+        _ => return inner.start(action, reply),
+    };
+    let failed = match action {
+        Action::Send(_) => Reply::response(Err(error)),
+        Action::Timestamp(_) => Reply::Timestamp(Err(error)),
+        Action::Http(_) => Reply::Http(Err(error)),
+        _ => Reply::Stream(Err(error)),
+    };
+    after(inner, time, move || reply.complete(failed))
 }
 
 /// As [`calm`], for calls that take long.
@@ -134,22 +117,28 @@ fn long_run(regions: &[&'static str]) -> SeededRun {
     calm(regions).configure(|config| config.call_deadline_after_faults = 7200 * SECOND)
 }
 
-async fn connect(sim: &Sim) -> Result<(TransactionClient, Arc<Network>)> {
+async fn connect(sim: &Sim) -> Result<(TransactionClient, Network)> {
     connect_with(sim, |_| {}).await
 }
 
 async fn connect_with(
     sim: &Sim,
     change: impl FnOnce(&mut ProtocolConfig),
-) -> Result<(TransactionClient, Arc<Network>)> {
-    let network = Arc::new(Network {
-        inner: Arc::new(sim.driver()),
-        rule: Mutex::new(Box::new(|_, _| None)),
-        pd_outages: Mutex::default(),
-    });
+) -> Result<(TransactionClient, Network)> {
+    let rule: Arc<Mutex<Rule>> = Arc::new(Mutex::new(Box::new(|_, _| None)));
+    let events = Record::default();
+    let (current, reported) = (rule.clone(), events.clone());
+    let driver = Wrapper::new(Arc::new(sim.driver()))
+        .on_start(move |inner, action, reply| start(&current, inner, action, reply))
+        .on_report(move |event| reported.push(event.clone()));
+    let network = Network {
+        driver: Arc::new(driver),
+        rule,
+        events,
+    };
     let mut config = ProtocolConfig::default();
     change(&mut config);
-    let client = TransactionClient::connect_on(network.clone(), sim.pd_endpoints(), config);
+    let client = TransactionClient::connect_on(network.driver.clone(), sim.pd_endpoints(), config);
     Ok((client.await?, network))
 }
 

@@ -91,14 +91,14 @@ fn a_leader_whose_etcd_hangs_is_available_to_a_client_with_few_calls() {
             sim.sleep(10 * SECOND).await;
             txn.get("k").await?;
         }
-        assert_eq!(*network.pd_outages.lock().unwrap(), 0);
+        assert_eq!(network.pd_outages(), 0);
         network.fail(None, Fault::Hang);
         client
             .with_timeout(60 * SECOND)
             .current_timestamp()
             .await
             .unwrap_err();
-        assert_eq!(*network.pd_outages.lock().unwrap(), 1);
+        assert_eq!(network.pd_outages(), 1);
         Ok(())
     });
 }

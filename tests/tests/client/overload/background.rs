@@ -120,8 +120,8 @@ fn secondaries_and_the_clean_up_of_readers_end_after_a_lock_ttl() {
         let (probe, client) = Probe::connect(&sim, |_| {}).await?;
         let idle = probe.tasks();
         delay_writes(&sim, |request| {
-            let is_secondary = request.command == "Commit" && request.keys() == ["z".into()];
-            (is_secondary || request.command == "ResolveLock").then_some(3600 * SECOND)
+            let is_secondary = request.is("Commit") && request.keys == ["z".into()];
+            (is_secondary || request.is("ResolveLock")).then_some(3600 * SECOND)
         });
         writing(&client, &["a", "z"]).await?.commit().await?;
         assert!(client.snapshot().await?.get("z").await?.is_some());
@@ -143,7 +143,7 @@ fn a_clean_up_that_makes_progress_finishes_however_long_it_takes() {
                 let txn = client.begin_with(options.clone()).await?;
                 txn.batch_put(keys.map(|key| (key, "1"))).await?;
                 delay_writes(&sim, |request| {
-                    let is_cleanup = ["Commit", "PessimisticRollback"].contains(&request.command);
+                    let is_cleanup = request.is_any(&["Commit", "PessimisticRollback"]);
                     is_cleanup.then_some(9 * SECOND)
                 });
                 match commits {
@@ -167,12 +167,12 @@ fn a_commit_that_is_stopped_after_its_commit_point_is_not_rolled_back() {
         calm(&["m"]).run(async |sim| {
             let (_, client) = Probe::connect(&sim, |_| {}).await?;
             let received = delay_writes(&sim, move |request| {
-                (request.command == late).then_some(25 * SECOND)
+                (request.is(late)).then_some(25 * SECOND)
             });
             let written = write(&client.with_timeout(TIMEOUT), options.clone(), "").await;
             assert!(written.is_err_and(|error| error.is_undetermined()));
             sim.sleep(30 * SECOND).await;
-            assert_eq!(received.named("BatchRollback"), [""; 0]);
+            assert_eq!(received.count("BatchRollback"), 0);
             hang(&sim, &[]);
             let found = client.snapshot().await?.batch_get(["a", "z"]).await?;
             assert_eq!(found[0], found[1]);
@@ -186,7 +186,7 @@ fn a_dropped_commit_that_is_stopped_before_its_commit_point_removes_its_locks() 
     calm(&["m"]).run(async |sim| {
         let (_, client) = Probe::connect(&sim, |_| {}).await?;
         delay_writes(&sim, |request| {
-            let hangs = request.command == "Prewrite" && request.keys() == ["z".into()];
+            let hangs = request.is("Prewrite") && request.keys == ["z".into()];
             hangs.then_some(3600 * SECOND)
         });
         let written = sim.within(TIMEOUT, write(&client, two_phase(), "")).await;
@@ -203,7 +203,7 @@ fn a_caller_that_waits_is_not_limited_by_the_lock_ttl() {
         calm(&["m"]).run(async |sim| {
             let (_, client) = Probe::connect(&sim, |it| it.txn.lock_ttl = 5 * SECOND).await?;
             delay_writes(&sim, |request| {
-                let locks = ["Prewrite", "PessimisticLock", "Flush"].contains(&request.command);
+                let locks = request.is_any(&["Prewrite", "PessimisticLock", "Flush"]);
                 locks.then_some(10 * SECOND)
             });
             Ok(write(&client, options.clone(), "").await?)

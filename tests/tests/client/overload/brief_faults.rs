@@ -70,9 +70,7 @@ fn a_lock_call_that_is_stopped_rolls_back_its_late_request() {
     calm(&["m"]).run(async |sim| {
         let (_, client) = Probe::connect(&sim, |_| ()).await?;
         let all = lock_many(&client).await?;
-        delay_writes(&sim, |it| {
-            (it.command == "PessimisticLock").then_some(4 * SECOND)
-        });
+        delay_writes(&sim, |it| (it.is("PessimisticLock")).then_some(4 * SECOND));
         let puts = all
             .iter()
             .enumerate()
@@ -95,9 +93,7 @@ fn the_regions_of_a_pipelined_transaction_may_take_longer_than_a_lock_ttl() {
         let txn = client.begin_with(TransactionOptions::pipelined()).await?;
         txn.batch_put(keys.map(|key| (key, "1"))).await?;
         txn.flush().await?;
-        delay_writes(&sim, |it| {
-            (it.command == "ResolveLock").then_some(22 * SECOND)
-        });
+        delay_writes(&sim, |it| (it.is("ResolveLock")).then_some(22 * SECOND));
         txn.commit().await?;
         sim.sleep(100 * SECOND).await;
         assert!(keys.iter().all(|key| lock_on(&sim, key).is_none()));

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tikv_core::{Error, ProtocolConfig, RawClient, Result, TransactionOptions};
 
-use super::{Probe, SECOND, all_modes, delay_writes, hang, write};
-use crate::{calm, client_with, two_phase, writing};
+use super::{Probe, SECOND, WRITES, all_modes, delay_writes, hang, write};
+use crate::{calm, client_with, fail, two_phase, writing};
 
 #[track_caller]
 fn assert_refused(result: Result<()>, option: &str) {
@@ -40,7 +40,7 @@ fn at_a_limit_new_transactions_are_refused_and_everything_else_goes_on() {
             flushed.put("f", "1").await?;
             flushed.flush().await?;
             let received = delay_writes(&sim, |request| {
-                let is_slow = request.keys().iter().any(|key| key.starts_with(b"s"));
+                let is_slow = request.keys.iter().any(|key| key.starts_with(b"s"));
                 is_slow.then_some(2 * SECOND)
             });
             let mut slow = Vec::new();
@@ -49,11 +49,11 @@ fn at_a_limit_new_transactions_are_refused_and_everything_else_goes_on() {
             }
             sim.sleep(SECOND / 10).await;
 
-            let sent = received.0.lock().unwrap().len();
+            let sent = received.count_any(WRITES);
             for options in all_modes() {
                 assert_refused(write(&client, options, "").await, option);
             }
-            assert_eq!(received.0.lock().unwrap().len(), sent);
+            assert_eq!(received.count_any(WRITES), sent);
             client
                 .transact(async |txn: tikv_core::Transaction| txn.get("a").await)
                 .await?;
@@ -99,8 +99,8 @@ fn clean_up_that_is_queued_at_a_busy_store_is_not_stopped() {
         let (_, client) = Probe::connect(&sim, |it| it.txn.max_stalled_tasks = 1).await?;
         // The stores respond all the time, but the last commit waits for 10 s.
         delay_writes(&sim, |request| {
-            let id = request.keys().first().map(|key| u32::from(key[1] - b'a'));
-            id.filter(|_| request.command == "Commit")
+            let id = request.keys.first().map(|key| u32::from(key[1] - b'a'));
+            id.filter(|_| request.is("Commit"))
                 .map(|id| id * SECOND / 2)
         });
         let commit = async |id: char| {
@@ -143,9 +143,7 @@ mod slow {
     fn ten_thousand_concurrent_transactions_commit_and_remove_their_locks() {
         calm(&["m"]).run(async |sim| {
             let (_, client) = Probe::connect(&sim, |_| {}).await?;
-            let received = delay_writes(&sim, |request| {
-                (request.command == "Commit").then_some(SECOND)
-            });
+            let received = delay_writes(&sim, |request| (request.is("Commit")).then_some(SECOND));
             let commit = |id: u32| {
                 let client = client.clone();
                 let options = TransactionOptions::optimistic();
@@ -155,7 +153,7 @@ mod slow {
                 committed?;
             }
             assert_eq!(client.close(60 * SECOND).await.left, 0);
-            assert_eq!(received.named("Commit").len(), 20_000);
+            assert_eq!(received.count("Commit"), 20_000);
             Ok(())
         });
     }
@@ -167,9 +165,7 @@ fn reads_wait_at_the_limit_of_bytes_and_refuse_no_write() {
         let client = client_with(&sim, |config| config.requests.max_queued_bytes = 2_500).await?;
         let snapshot = client.snapshot().await?;
         snapshot.get("k").await?;
-        let slow = |name| (name == "BatchGet").then_some(tikv_mock::Failure::Delay(SECOND));
-        sim.cluster()
-            .on_request(move |request| slow(request.command));
+        fail(&sim, "BatchGet", tikv_mock::Failure::Delay(SECOND));
         let (began, read) = (sim.now(), |number: u8| {
             snapshot.batch_get([[number; 1_000]])
         });

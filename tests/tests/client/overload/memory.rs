@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use tikv_core::wire::Command;
 use tikv_core::{Result, Transaction, TransactionOptions};
 
 use super::{Probe, SECOND, TIMEOUT, all_modes, hang};
@@ -17,7 +18,7 @@ fn tracked() -> (Bytes, Weak<[u8]>) {
 /// Reads one tracked value, and writes another.
 async fn read_and_write(probe: &Probe, txn: &Transaction) -> Result<[Weak<[u8]>; 2]> {
     let [(read, of_read), (written, of_written)] = [tracked(), tracked()];
-    *probe.next_value.lock().unwrap() = Some(read);
+    *probe.queue.next_value.lock().unwrap() = Some(read);
     assert!(txn.get("r").await?.is_some());
     txn.put("a", written).await?;
     txn.put("z", "1").await?;
@@ -46,9 +47,9 @@ fn the_removal_of_locks_keeps_no_value() {
                 txn.flush().await?;
                 assert!(kept(&values)[0]);
                 super::delay_writes(&sim, move |request| {
-                    let hangs = match request.command {
-                        "Prewrite" => end == "failed commit",
-                        "Commit" => request.keys() == ["z".into()],
+                    let hangs = match &request.message {
+                        Command::Prewrite(_) => end == "failed commit",
+                        Command::Commit(_) => request.keys == ["z".into()],
                         _ => true,
                     };
                     hangs.then_some(3600 * SECOND)

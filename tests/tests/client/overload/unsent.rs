@@ -5,10 +5,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tikv_core::{Error, ProtocolConfig, TransactionOptions};
 
-use super::{Probe, SECOND, TIMEOUT, delay_writes, hang, write};
-use crate::{calm, lock_on, two_phase, writing};
+use super::{Probe, SECOND, TIMEOUT, WRITES, delay_writes, hang, write};
+use crate::{Request, Requests, calm, lock_on, two_phase, writing};
 
-const NONE: [&str; 0] = [];
+/// The keys of each request of a name, separated by spaces.
+fn keys_of(received: &Requests, name: &str) -> Vec<String> {
+    let keys = |it: &Request| Vec::from_iter(it.keys.iter().map(ToString::to_string)).join(" ");
+    received.select(|it| it.is(name).then(|| keys(it)))
+}
 
 fn one_in_flight(config: &mut ProtocolConfig) {
     config.stores.max_in_flight = NonZeroU32::new(1);
@@ -30,8 +34,8 @@ fn a_commit_or_flush_that_the_limit_of_a_store_refused_sends_nothing() {
             );
         }
         sim.sleep(SECOND).await;
-        let all = received.0.lock().unwrap();
-        assert!(all.iter().all(|it| it.ends_with(" hung")), "{all:?}");
+        let all = received.select(|it| it.is_any(WRITES).then(|| it.keys.clone()));
+        assert!(all.iter().all(|keys| *keys == ["hung".into()]), "{all:?}");
         Ok(())
     });
 }
@@ -49,7 +53,7 @@ fn a_refused_pessimistic_commit_removes_its_locks() {
             "{refused:?}"
         );
         sim.sleep(SECOND).await;
-        assert_eq!(received.named("BatchRollback"), ["a z"]);
+        assert_eq!(keys_of(&received, "BatchRollback"), ["a z"]);
         assert!(lock_on(&sim, "a").is_none() && lock_on(&sim, "z").is_none());
         Ok(())
     });
@@ -68,7 +72,7 @@ fn batches_that_were_not_begun_are_not_rolled_back() {
         calm(&["m"]).run(async |sim| {
             let (_, client) = Probe::connect(&sim, |it| it.txn.commit_concurrency = 1).await?;
             let received = delay_writes(&sim, move |request| {
-                (request.command == command).then_some(3600 * SECOND)
+                (request.is(command)).then_some(3600 * SECOND)
             });
             let txn = client
                 .with_timeout(TIMEOUT)
@@ -78,7 +82,7 @@ fn batches_that_were_not_begun_are_not_rolled_back() {
                 assert!(txn.commit().await.is_err());
             }
             sim.sleep(SECOND).await;
-            assert_eq!(received.named(rollback), ["a"]);
+            assert_eq!(keys_of(&received, rollback), ["a"]);
             Ok(())
         });
     }
@@ -104,12 +108,12 @@ fn a_lock_request_that_is_queued_at_its_deadline_is_withdrawn() {
         let (probe, client) = Probe::connect(&sim, |_| {}).await?;
         let received = hang(&sim, &[]);
         let txn = client.with_timeout(TIMEOUT).begin_pessimistic().await?;
-        probe.is_blocked.store(true, Relaxed);
+        probe.queue.is_blocked.store(true, Relaxed);
         assert!(txn.put("a", "1").await.is_err());
         assert!(txn.batch_put([("a", "1"), ("b", "1")]).await.is_err());
-        assert_eq!(probe.queue.lock().unwrap().len(), 2);
+        assert_eq!(probe.queue.held.lock().unwrap().len(), 2);
         assert_eq!(client.close(SECOND).await.left, 0);
-        assert_eq!(received.named("PessimisticRollback"), NONE);
+        assert_eq!(received.count("PessimisticRollback"), 0);
         Ok(())
     });
 }
@@ -119,12 +123,12 @@ fn a_prewrite_that_is_dropped_while_it_is_queued_is_not_rolled_back() {
     calm(&["m"]).run(async |sim| {
         let (probe, client) = Probe::connect(&sim, |_| {}).await?;
         let received = hang(&sim, &[]);
-        probe.is_blocked.store(true, Relaxed);
+        probe.queue.is_blocked.store(true, Relaxed);
         let written = sim.within(TIMEOUT, write(&client, two_phase(), "")).await;
         assert!(written.is_none());
         // The commit is stopped.
         assert_eq!(client.close(30 * SECOND).await.left, 1);
-        assert_eq!(received.named("BatchRollback"), NONE);
+        assert_eq!(received.count("BatchRollback"), 0);
         Ok(())
     });
 }

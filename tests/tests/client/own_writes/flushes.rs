@@ -2,7 +2,6 @@
 //! client-go's callers call `Flush(false)`. (client-go: `PipelinedMemDB`)
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv_core::wire::Command;
@@ -10,7 +9,7 @@ use tikv_core::{Error, ProtocolConfig, Result, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{calm, client_with, fail_once};
+use crate::{Requests, calm, client_with, fail_once};
 
 /// The options `flush_min_keys`, `flush_min_bytes` and `flush_max_bytes`.
 type Limits = (usize, usize, usize);
@@ -48,18 +47,13 @@ async fn put(txn: &Transaction, keys: Range<u32>, len: usize) -> Result<usize> {
 
 /// Records the generation and the number of keys of each request of a flush.
 fn record_flushes(sim: &Sim) -> impl Fn() -> Vec<(u64, usize)> + use<> {
-    let flushes = Arc::new(Mutex::new(Vec::new()));
-    let seen = flushes.clone();
-    sim.cluster().on_request(move |request| {
-        if let Command::Flush(flush) = request.message {
-            flushes
-                .lock()
-                .expect("nobody panics")
-                .push((flush.generation, flush.mutations.len()));
-        }
-        None
-    });
-    move || seen.lock().expect("nobody panics").clone()
+    let requests = Requests::record(sim);
+    move || {
+        requests.select(|request| match &request.message {
+            Command::Flush(flush) => Some((flush.generation, flush.mutations.len())),
+            _ => None,
+        })
+    }
 }
 
 /// (client-go: `TestPipelinedFlushTrigger`)

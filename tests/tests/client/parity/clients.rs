@@ -1,7 +1,6 @@
 //! Options of clients, their closing, and the cache of snapshots.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -52,21 +51,20 @@ fn the_first_backoff_for_a_lock_is_an_option() {
 #[test]
 fn pd_sees_the_caller_component() {
     calm(&[]).run(async |sim| {
-        let seen = Arc::new(Mutex::new(BTreeSet::new()));
-        let names = seen.clone();
-        sim.cluster().on_request(move |request| {
-            if let Command::GetAllStores(request) = request.message {
-                let header = request.header.as_ref().expect("a header");
-                names
-                    .lock()
-                    .unwrap()
-                    .insert(header.caller_component.to_string());
-            }
-            None
-        });
+        let requests = Requests::record(&sim);
         let client = client_with(&sim, |it| it.pd.caller_component = Some("br".into())).await?;
         client.regions().stores().await?;
-        assert_eq!(*seen.lock().unwrap(), BTreeSet::from(["br".to_owned()]));
+        let names = requests.select(|request| match &request.message {
+            Command::GetAllStores(it) => Some(
+                it.header
+                    .as_ref()
+                    .expect("a header")
+                    .caller_component
+                    .to_string(),
+            ),
+            _ => None,
+        });
+        assert_eq!(BTreeSet::from_iter(names), ["br".to_owned()].into());
         Ok(())
     });
 }
@@ -99,8 +97,8 @@ fn invalid_backoffs_and_caller_components_are_refused() {
 
 #[test]
 fn evicted_keys_are_read_again() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         sim.cluster().put("short", "1");
         sim.cluster().put("long", vec![7_u8; 5_000]);
         let snapshot = sim.client().await?.snapshot().await?;
@@ -109,11 +107,11 @@ fn evicted_keys_are_read_again() {
         assert_eq!(snapshot.cache_len(), 3);
         snapshot.clone().evict(["long", "never read"]);
         assert_eq!(snapshot.cache_len(), 2);
-        let before = seen.count(&["Get"]);
+        let before = seen.count_any(&["Get", "BatchGet"]);
         assert_eq!(snapshot.get("short").await?, values[1]);
-        assert_eq!(seen.count(&["Get"]), before);
+        assert_eq!(seen.count_any(&["Get", "BatchGet"]), before);
         assert_eq!(snapshot.get("long").await?, values[2]);
-        assert!(seen.count(&["Get"]) > before);
+        assert!(seen.count_any(&["Get", "BatchGet"]) > before);
         snapshot.evict(keys);
         assert_eq!(snapshot.cache_len(), 0);
         Ok(())

@@ -9,7 +9,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::{coprocessor, kvrpcpb};
 
-use crate::{calm, cut_into_buckets, leader_of, report};
+use crate::{add_rule, calm, cut_into_buckets, fail, leader_of, report};
 
 #[test]
 fn a_replica_read_prefers_stores_by_id() {
@@ -145,8 +145,8 @@ fn a_request_to_tiflash_fails_over() {
             let (client, region, _) = with_tiflash(&sim).await?;
             // The store that gets the first request keeps failing.
             let (failing, failure) = (Mutex::new(None), failure.clone());
-            sim.cluster().on_request(move |request| {
-                let store = request.store.filter(|_| request.command == "Coprocessor")?;
+            add_rule(&sim, move |request| {
+                let store = request.store.filter(|_| request.is("Coprocessor"))?;
                 (*failing.lock().unwrap().get_or_insert(store) == store).then(|| failure.clone())
             });
             let (plan, began) = (plan(&client).await?, client.runtime().now());
@@ -164,8 +164,7 @@ fn a_region_that_tiflash_does_not_serve_is_looked_up_again() {
         calm(&[]).run(async move |sim| {
             let (client, region, _) = with_tiflash(&sim).await?;
             let (is_busy, failure) = (matches!(failure, Failure::ServerIsBusy), failure.clone());
-            sim.cluster()
-                .on_request(move |it| (it.command == "Coprocessor").then(|| failure.clone()));
+            fail(&sim, "Coprocessor", failure.clone());
             match client
                 .send(plan(&client).await?)
                 .to_tiflash(&region, |_| true)

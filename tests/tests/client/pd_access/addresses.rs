@@ -1,7 +1,5 @@
 //! The addresses that the user gives, and those that PD advertises.
 
-use std::sync::Arc;
-
 use tikv_core::wire::Response;
 use tikv_core::{Error, ProtocolConfig, RawClient, Result, TransactionClient};
 use tikv_mock::Failure;
@@ -10,15 +8,15 @@ use tikv_mock::sim::Sim;
 use tikv_proto::pdpb;
 
 use super::{Routed, SECOND, SERVICE, url_of, with_members};
-use crate::leader_of;
+use crate::{fail, leader_of};
 
 fn advertise(sim: &Sim, url: &str) {
     sim.with_cluster(|cluster, _| cluster.pd_mut().set_client_urls(0, vec![url.into()]));
 }
 
-async fn connect(driver: &Arc<Routed>, endpoint: &str) -> Result<TransactionClient> {
+async fn connect(driver: &Routed, endpoint: &str) -> Result<TransactionClient> {
     let config = ProtocolConfig::default();
-    let client = TransactionClient::connect_on(driver.clone(), endpoint, config).await?;
+    let client = TransactionClient::connect_on(driver.driver(), endpoint, config).await?;
     Ok(client.with_timeout(8 * SECOND))
 }
 
@@ -53,22 +51,21 @@ fn the_given_endpoint_must_lead_to_the_same_cluster() {
         client.current_timestamp().await?;
         driver.refuse(&url_of(&sim, 0));
         advertise(&sim, "http://other:2379");
-        sim.cluster().on_request(|request| {
-            let leader = pdpb::Member {
-                client_urls: vec!["http://other:2379".into()],
-                ..Default::default()
-            };
-            let of_another_cluster = Response::GetMembers(pdpb::GetMembersResponse {
-                header: Some(pdpb::ResponseHeader {
-                    cluster_id: 4242,
-                    error: None,
-                }),
-                leader: Some(leader.into()),
-                ..Default::default()
-            });
-            let reply = Failure::Reply(Box::new(of_another_cluster));
-            (request.command == "GetMembers").then_some(reply)
+
+        let leader = pdpb::Member {
+            client_urls: vec!["http://other:2379".into()],
+            ..Default::default()
+        };
+        let of_another_cluster = Response::GetMembers(pdpb::GetMembersResponse {
+            header: Some(pdpb::ResponseHeader {
+                cluster_id: 4242,
+                error: None,
+            }),
+            leader: Some(leader.into()),
+            ..Default::default()
         });
+        let reply = Failure::Reply(Box::new(of_another_cluster));
+        fail(&sim, "GetMembers", reply);
         let failed = client.current_timestamp().await;
         assert!(
             matches!(failed, Err(Error::DeadlineExceeded(_))),
@@ -88,7 +85,7 @@ fn errors_name_the_option_for_an_advertised_address_of_pd() {
         assert_advice(client.begin().await, option);
         assert_advice(client.ready(8 * SECOND).await, option);
         let config = ProtocolConfig::default();
-        let raw = RawClient::connect_on(driver, SERVICE, config).await?;
+        let raw = RawClient::connect_on(driver.driver(), SERVICE, config).await?;
         assert_advice(raw.with_timeout(SECOND).get("k").await, option);
         Ok(())
     });

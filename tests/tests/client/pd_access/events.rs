@@ -1,7 +1,5 @@
 //! The changes of PD that a client notices and reports.
 
-use std::sync::Arc;
-
 use tikv_core::driver::{Event, TransportError};
 use tikv_core::wire::Response;
 use tikv_core::{Result, TransactionClient};
@@ -10,11 +8,12 @@ use tikv_mock::sim::Sim;
 use tikv_proto::pdpb;
 
 use super::{Routed, SECOND, url_of, with_members};
+use crate::fail;
 
-async fn connect(sim: &Sim) -> Result<(TransactionClient, Arc<Routed>)> {
+async fn connect(sim: &Sim) -> Result<(TransactionClient, Routed)> {
     let driver = Routed::new(sim);
     let client =
-        TransactionClient::connect_on(driver.clone(), url_of(sim, 0), Default::default()).await?;
+        TransactionClient::connect_on(driver.driver(), url_of(sim, 0), Default::default()).await?;
     client.get("k").await?;
     Ok((client, driver))
 }
@@ -26,7 +25,7 @@ fn availability(driver: &Routed) -> Vec<bool> {
         Event::PdUnavailable { .. } => Some(false),
         _ => None,
     };
-    driver.routes().events.iter().filter_map(state).collect()
+    driver.events.select(state)
 }
 
 #[test]
@@ -63,8 +62,7 @@ fn an_outage_is_reported_once_although_members_respond() {
 fn a_leader_that_serves_timestamps_but_no_members_is_available() {
     with_members(3).run(async |sim| {
         let (client, driver) = connect(&sim).await?;
-        sim.cluster()
-            .on_request(|it| (it.command == "GetMembers").then_some(Failure::LoseReply));
+        fail(&sim, "GetMembers", Failure::LoseReply);
         for _ in 0..130 {
             client.current_timestamp().await?;
             sim.sleep(SECOND).await;
@@ -110,7 +108,7 @@ fn timestamps_that_go_backwards_are_reported_once() {
             };
             driver.routes().grants = vec![granted; 3];
             assert!(client.current_timestamp().await? > before);
-            let mut events = driver.routes().events.clone();
+            let mut events = driver.events.all();
             events.retain(|it| matches!(it, Event::TimestampRejected { .. }));
             assert_eq!(events.len(), 1);
             Ok(())

@@ -1,17 +1,15 @@
 //! Requests to a leader of PD that only the other members can reach.
 
-use std::sync::Arc;
-
 use tikv_core::{Error, ProtocolConfig, Result, TransactionClient};
 use tikv_mock::sim::Sim;
 
 use super::{Routed, SECOND, url_of, with_members};
 use crate::writing;
 
-async fn connect(sim: &Sim, driver: &Arc<Routed>, forwarding: bool) -> Result<TransactionClient> {
+async fn connect(sim: &Sim, driver: &Routed, forwarding: bool) -> Result<TransactionClient> {
     let mut config = ProtocolConfig::default();
     config.forwarding = forwarding;
-    let client = TransactionClient::connect_on(driver.clone(), url_of(sim, 1), config).await?;
+    let client = TransactionClient::connect_on(driver.driver(), url_of(sim, 1), config).await?;
     Ok(client.with_timeout(10 * SECOND))
 }
 

@@ -64,7 +64,7 @@ fn raw_calls_survive_a_pause(callers: usize) {
         let run = with_members(1).server_version(version);
         run.run(async |sim| {
             let (driver, config) = (Routed::new(&sim), ProtocolConfig::default());
-            let raw = RawClient::connect_on(driver.clone(), sim.pd_endpoints(), config).await?;
+            let raw = RawClient::connect_on(driver.driver(), sim.pd_endpoints(), config).await?;
             raw.get("z").await?;
             let raw = raw.with_timeout(TIMEOUT);
             let get = async |number| raw.get(format!("k{number}")).await.map(drop);
@@ -80,7 +80,7 @@ fn transactions_with_a_paused_pd_leave_few_tasks() {
         let run = with_members(1).server_version(version);
         run.run(async |sim| {
             let (driver, config) = (Routed::new(&sim), ProtocolConfig::default());
-            let client = TransactionClient::connect_on(driver.clone(), sim.pd_endpoints(), config);
+            let client = TransactionClient::connect_on(driver.driver(), sim.pd_endpoints(), config);
             let client = client.await?.with_timeout(TIMEOUT);
             let old = client.snapshot().await?;
             let get = async |number| match number % 2 {
@@ -99,7 +99,7 @@ fn callers_with_short_timeouts_get_regions_from_a_slow_pd() {
         let run = with_members(1).server_version(version);
         run.run(async |sim| {
             let (driver, config) = (Routed::new(&sim), ProtocolConfig::default());
-            let raw = RawClient::connect_on(driver.clone(), sim.pd_endpoints(), config).await?;
+            let raw = RawClient::connect_on(driver.driver(), sim.pd_endpoints(), config).await?;
             let raw = raw.with_timeout(TIMEOUT);
             driver.routes().pd_delay = 5 * TIMEOUT;
             let get = async |number| raw.get(format!("k{number}")).await.map(drop);
@@ -115,7 +115,7 @@ fn a_pd_that_needs_more_than_a_second_is_found() {
     with_members(1).run(async |sim| {
         let (driver, config) = (Routed::new(&sim), ProtocolConfig::default());
         driver.routes().pd_delay = 2 * SECOND;
-        let raw = RawClient::connect_on(driver, sim.pd_endpoints(), config).await?;
+        let raw = RawClient::connect_on(driver.driver(), sim.pd_endpoints(), config).await?;
         raw.put("k", "v").await?;
         Ok(())
     });

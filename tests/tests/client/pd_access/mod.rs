@@ -10,9 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tikv_core::driver::{
-    Action, Driver, Endpoint, Event, Instant, Reply, Responder, Rpc, Task, Ticket, TransportError,
+    Action, Driver, Endpoint, Event, Reply, Responder, Rpc, Ticket, TransportError,
 };
-use tikv_mock::sim::{SeededRun, Sim, SimDriver};
+use tikv_mock::sim::{SeededRun, Sim};
+use tikv_tests::kit::{Record, Wrapper};
 
 use crate::calm;
 
@@ -29,13 +30,11 @@ fn with_members(members: u64) -> SeededRun {
     })
 }
 
-/// A simulated driver whose routes a test can change, and that counts its tasks.
+/// A simulated driver whose routes a test can change.
 struct Routed {
-    sim: Sim,
-    inner: SimDriver,
-    routes: Mutex<Routes>,
-    /// Each task holds a clone.
-    tasks: Arc<()>,
+    driver: Arc<Wrapper>,
+    routes: Arc<Mutex<Routes>>,
+    events: Record<Event>,
 }
 
 #[derive(Default)]
@@ -50,17 +49,26 @@ struct Routes {
     forwarded: usize,
     /// The results of the next requests for timestamps, the last one first.
     grants: Vec<Result<tikv_core::Timestamp, TransportError>>,
-    events: Vec<Event>,
 }
 
 impl Routed {
-    fn new(sim: &Sim) -> Arc<Self> {
-        Arc::new(Routed {
-            sim: sim.clone(),
-            inner: sim.driver(),
-            routes: Mutex::default(),
-            tasks: Arc::default(),
-        })
+    fn new(sim: &Sim) -> Self {
+        let (routes, events) = (Arc::<Mutex<Routes>>::default(), Record::default());
+        let (sim, current, reported) = (sim.clone(), routes.clone(), events.clone());
+        let driver = Wrapper::new(Arc::new(sim.driver()))
+            .on_start(move |inner, action, reply| {
+                current.lock().unwrap().start(&sim, inner, action, reply)
+            })
+            .on_report(move |event| reported.push(event.clone()));
+        Routed {
+            driver: Arc::new(driver),
+            routes,
+            events,
+        }
+    }
+
+    fn driver(&self) -> Arc<Wrapper> {
+        self.driver.clone()
     }
 
     fn routes(&self) -> MutexGuard<'_, Routes> {
@@ -72,11 +80,13 @@ impl Routed {
     }
 
     fn tasks(&self) -> usize {
-        Arc::strong_count(&self.tasks) - 1
+        self.driver.running_tasks()
     }
+}
 
+impl Routes {
     fn refusal(&self, address: &Arc<str>) -> Option<TransportError> {
-        let is_refused = self.routes().refused.contains(&**address);
+        let is_refused = self.refused.contains(&**address);
         is_refused.then(|| TransportError::Connect {
             address: address.clone(),
             message: "connection refused".into(),
@@ -84,84 +94,59 @@ impl Routed {
     }
 
     fn changes(&self, to: &Endpoint) -> bool {
-        let is_late = to.store_id().is_none() && !self.routes().pd_delay.is_zero();
+        let is_late = to.store_id().is_none() && !self.pd_delay.is_zero();
         is_late || &**to.address() == SERVICE
     }
 
-    fn send_to_pd(&self, rpc: Rpc<'_>, reply: Responder) {
+    fn send_to_pd(&self, sim: &Sim, inner: &Arc<dyn Driver>, rpc: Rpc<'_>, reply: Responder) {
         let to = match &**rpc.to.address() {
-            SERVICE => Endpoint::pd(url_of(&self.sim, 0)),
+            SERVICE => Endpoint::pd(url_of(sim, 0)),
             _ => rpc.to.clone(),
         };
-        let (via, delay) = (rpc.via.cloned(), self.routes().pd_delay);
+        let (via, delay) = (rpc.via.cloned(), self.pd_delay);
         let (command, deadline) = (rpc.command.clone(), rpc.deadline);
-        let (sim, inner) = (self.sim.clone(), self.inner.clone());
-        self.sim.spawn(async move {
+        let (sim, inner) = (sim.clone(), inner.clone());
+        sim.clone().spawn(async move {
             sim.sleep(delay.min(deadline.since(sim.now()))).await;
             let mut rpc = Rpc::new(&to, &command, deadline);
             rpc.via = via.as_ref();
             inner.start(Action::Send(rpc), reply);
         });
     }
-}
 
-impl Driver for Routed {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
+    fn start(
+        &mut self,
+        sim: &Sim,
+        inner: &Arc<dyn Driver>,
+        action: Action<'_>,
+        reply: Responder,
+    ) -> Ticket {
         match action {
             Action::Send(rpc) => match self.refusal(rpc.via.unwrap_or(rpc.to).address()) {
                 Some(error) => reply.complete(Reply::Response(Err(error))),
                 None if self.changes(rpc.to) => {
-                    self.send_to_pd(rpc, reply);
+                    self.send_to_pd(sim, inner, rpc, reply);
                 }
-                None => return self.inner.start(action, reply),
+                None => return inner.start(action, reply),
             },
-            Action::Timestamp(_) if !self.routes().grants.is_empty() => {
-                let granted = self.routes().grants.pop().expect("there is one");
+            Action::Timestamp(_) if !self.grants.is_empty() => {
+                let granted = self.grants.pop().expect("there is one");
                 reply.complete(Reply::Timestamp(granted));
             }
             Action::Timestamp(request) => match self.refusal(&request.url) {
                 Some(error) => reply.complete(Reply::Timestamp(Err(error))),
-                None => return self.inner.start(action, reply),
+                None => return inner.start(action, reply),
             },
-            Action::ForwardedTimestamp { .. } if self.routes().lacks_forwarding => drop(reply),
+            Action::ForwardedTimestamp { .. } if self.lacks_forwarding => drop(reply),
             Action::ForwardedTimestamp { .. } => {
-                self.routes().forwarded += 1;
-                return self.inner.start(action, reply);
+                self.forwarded += 1;
+                return inner.start(action, reply);
             }
-            _ => return self.inner.start(action, reply),
+            _ => return inner.start(action, reply),
         }
-        NOT_STARTED
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        if ticket != NOT_STARTED {
-            self.inner.cancel(ticket);
-        }
-    }
-
-    fn spawn(&self, task: Task) {
-        let counted = self.tasks.clone();
-        self.inner.spawn(Box::pin(async move {
-            let _counted = counted;
-            task.await;
-        }));
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn report(&self, event: &Event) {
-        self.routes().events.push(event.clone());
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
+        Wrapper::HANDLED
     }
 }
-
-/// The ticket of an action that the simulator can't cancel.
-const NOT_STARTED: Ticket = Ticket(u64::MAX, u64::MAX);
 
 /// The URL that a member of PD advertises.
 fn url_of(sim: &Sim, member: usize) -> String {

@@ -6,9 +6,10 @@ mod safe_timestamps;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tikv_core::driver::{Action, Driver, Instant, Reply, Responder, Task, Ticket, TransportError};
+use tikv_core::driver::{Action, Driver, HttpCall, Reply, Responder, Ticket, TransportError};
 use tikv_core::{HttpRequest, HttpResponse, ProtocolConfig, Result, TransactionClient};
-use tikv_mock::sim::{Sim, SimDriver};
+use tikv_mock::sim::Sim;
+use tikv_tests::kit::{Record, Wrapper};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -29,23 +30,26 @@ enum Outcome {
 type Script = Box<dyn FnMut(&HttpRequest) -> Outcome + Send>;
 
 struct Scripted {
-    sim: Sim,
-    inner: SimDriver,
-    script: Mutex<Script>,
+    script: Arc<Mutex<Script>>,
     /// The URL and the request of each attempt.
-    attempts: Mutex<Vec<(String, HttpRequest)>>,
+    attempts: Record<(String, HttpRequest)>,
 }
 
 impl Scripted {
-    async fn connect(sim: &Sim, config: ProtocolConfig) -> Result<(Arc<Self>, TransactionClient)> {
-        let driver = Arc::new(Scripted {
-            sim: sim.clone(),
-            inner: sim.driver(),
-            script: Mutex::new(Box::new(|_| Outcome::Served)),
-            attempts: Mutex::default(),
+    async fn connect(sim: &Sim, config: ProtocolConfig) -> Result<(Self, TransactionClient)> {
+        let script: Arc<Mutex<Script>> = Arc::new(Mutex::new(Box::new(|_| Outcome::Served)));
+        let attempts = Record::default();
+        let (clock, current, attempted) = (sim.clone(), script.clone(), attempts.clone());
+        let driver = Wrapper::new(Arc::new(sim.driver())).on_start(move |inner, action, reply| {
+            let Action::Http(call) = action else {
+                return inner.start(action, reply);
+            };
+            attempted.push((call.url.to_string(), call.request.clone()));
+            let outcome = current.lock().unwrap()(call.request);
+            respond(&clock, &**inner, call, outcome, reply)
         });
-        let client = TransactionClient::connect_on(driver.clone(), sim.pd_endpoints(), config);
-        Ok((driver, client.await?))
+        let client = TransactionClient::connect_on(Arc::new(driver), sim.pd_endpoints(), config);
+        Ok((Scripted { script, attempts }, client.await?))
     }
 
     fn script(&self, script: impl FnMut(&HttpRequest) -> Outcome + Send + 'static) {
@@ -54,62 +58,43 @@ impl Scripted {
 
     /// The attempts since the last call.
     fn take_attempts(&self) -> Vec<(String, HttpRequest)> {
-        std::mem::take(&mut self.attempts.lock().unwrap())
+        self.attempts.take()
     }
 }
 
-impl Driver for Scripted {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        let Action::Http(call) = action else {
-            return self.inner.start(action, reply);
-        };
-        let attempt = (call.url.to_string(), call.request.clone());
-        self.attempts.lock().unwrap().push(attempt);
-        let (address, message, sent) = (call.url.clone(), "scripted".into(), true);
-        let outcome = self.script.lock().unwrap()(call.request);
-        match outcome {
-            Outcome::Served => return self.inner.start(action, reply),
-            Outcome::Response(status, body) => {
-                let response = HttpResponse::new(status, Vec::new(), body);
-                reply.complete(Reply::Http(Ok(Box::new(response))));
-            }
-            Outcome::Refused => {
-                reply.complete(Reply::Http(Err(TransportError::Connect {
-                    address,
-                    message,
-                })));
-            }
-            Outcome::Broken => reply.complete(Reply::Http(Err(TransportError::Broken {
+fn respond(
+    sim: &Sim,
+    inner: &dyn Driver,
+    call: HttpCall<'_>,
+    outcome: Outcome,
+    reply: Responder,
+) -> Ticket {
+    let (address, message, sent) = (call.url.clone(), "scripted".into(), true);
+    match outcome {
+        Outcome::Served => return inner.start(Action::Http(call), reply),
+        Outcome::Response(status, body) => {
+            let response = HttpResponse::new(status, Vec::new(), body);
+            reply.complete(Reply::Http(Ok(Box::new(response))));
+        }
+        Outcome::Refused => {
+            reply.complete(Reply::Http(Err(TransportError::Connect {
                 address,
                 message,
-                sent,
-            }))),
-            Outcome::Hangs => {
-                let (sim, time) = (self.sim.clone(), call.deadline.since(self.now()));
-                self.sim.spawn(async move {
-                    sim.sleep(time).await;
-                    reply.complete(Reply::Http(Err(TransportError::Deadline { address, sent })));
-                });
-            }
-            Outcome::Unknown => drop(reply),
+            })));
         }
-        // The simulator has no action of this number.
-        Ticket(u64::MAX, 0)
+        Outcome::Broken => reply.complete(Reply::Http(Err(TransportError::Broken {
+            address,
+            message,
+            sent,
+        }))),
+        Outcome::Hangs => {
+            let (clock, time) = (sim.clone(), call.deadline.since(sim.now()));
+            sim.spawn(async move {
+                clock.sleep(time).await;
+                reply.complete(Reply::Http(Err(TransportError::Deadline { address, sent })));
+            });
+        }
+        Outcome::Unknown => drop(reply),
     }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.inner.cancel(ticket);
-    }
-
-    fn spawn(&self, task: Task) {
-        self.inner.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
-    }
+    Wrapper::HANDLED
 }

@@ -1,15 +1,13 @@
 //! The sources of the safe timestamp: PD's minimum of the cluster, PD's value of each store, and
 //! the stores. (client-go: `tikv/kv_test.go`, `integration_tests/pd_api_test.go`)
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use tikv_core::Oracle;
 use tikv_core::wire::Response;
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb::StoreSafeTsResponse;
 
 use super::*;
-use crate::calm;
+use crate::{Requests, add_rule, calm, clear_rules};
 
 const TIKV: u64 = 1;
 const TIFLASH: u64 = 2;
@@ -17,9 +15,9 @@ const TIFLASH: u64 = 2;
 /// A store of TiKV in the zone `z1` that reports 100, and one of TiFlash in `z2` that reports 80.
 struct Zones {
     sim: Sim,
-    driver: Arc<Scripted>,
+    driver: Scripted,
     oracle: Oracle,
-    store_requests: Arc<AtomicUsize>,
+    requests: Requests,
 }
 
 fn in_zones(from_pd: bool, test: impl AsyncFn(&Zones)) {
@@ -37,7 +35,7 @@ fn in_zones(from_pd: bool, test: impl AsyncFn(&Zones)) {
             sim: sim.clone(),
             driver,
             oracle: client.oracle(),
-            store_requests: Arc::default(),
+            requests: Requests::record(&sim),
         };
         zones.stores_report(100, 80);
         zones.pd_reports(0, 0, 0);
@@ -48,18 +46,13 @@ fn in_zones(from_pd: bool, test: impl AsyncFn(&Zones)) {
 
 impl Zones {
     fn stores_report(&self, tikv: u64, tiflash: u64) {
-        let count = self.store_requests.clone();
-        self.sim.cluster().on_request(move |request| {
-            (request.command == "GetStoreSafeTs").then(|| {
-                count.fetch_add(1, Ordering::Relaxed);
-                let safe_ts = if request.store == Some(TIKV) {
-                    tikv
-                } else {
-                    tiflash
-                };
-                let response = Response::GetStoreSafeTs(StoreSafeTsResponse { safe_ts });
-                Failure::Reply(Box::new(response))
-            })
+        clear_rules(&self.sim);
+        add_rule(&self.sim, move |request| {
+            let is_tikv = request.store == Some(TIKV);
+            let safe_ts = if is_tikv { tikv } else { tiflash };
+            let response = Response::GetStoreSafeTs(StoreSafeTsResponse { safe_ts });
+            let reply = Failure::Reply(Box::new(response));
+            request.is("GetStoreSafeTs").then_some(reply)
         });
     }
 
@@ -97,7 +90,7 @@ impl Zones {
     }
 
     fn store_requests(&self) -> usize {
-        self.store_requests.load(Ordering::Relaxed)
+        self.requests.count("GetStoreSafeTs")
     }
 }
 

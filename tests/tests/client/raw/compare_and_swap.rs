@@ -50,6 +50,8 @@ fn compare_and_swap() -> Result<()> {
 mod example;
 use example::lead;
 
+use crate::{add_rule, clear_rules};
+
 #[test]
 fn one_of_two_leads() -> Result<()> {
     let cluster = Cluster::builder().server_version("8.5.0").raw_ttl().start();
@@ -90,9 +92,9 @@ fn a_leader_whose_release_has_failed_can_lead_again() -> Result<()> {
     pollster::block_on(async {
         let raw = cluster.raw_client().await?;
         let hasty = raw.with_timeout(Duration::from_secs(1));
-        let work = async { cluster.on_request(|_| Some(Failure::ServerIsBusy)) };
+        let work = async { add_rule(&cluster, |_| Some(Failure::ServerIsBusy)) };
         assert!(lead(&hasty, "ann", 1, work).await?);
-        cluster.on_request(|_| None);
+        clear_rules(&cluster);
         assert!(!lead(&raw, "bob", 1, async {}).await?);
         assert!(lead(&raw, "ann", 2, async {}).await?);
         assert!(lead(&raw, "bob", 2, async {}).await?);

@@ -57,20 +57,20 @@ fn scan() {
 
 #[test]
 fn a_scan_asks_no_more_regions_than_it_needs() {
-    let seen = Requests::default();
-    let regions = calm_raw(&["b", "c", "d"]).event_log(seen.clone());
-    regions.run(async move |sim| {
+    let regions = calm_raw(&["b", "c", "d"]);
+    regions.run(async |sim| {
+        let seen = Requests::record(&sim);
         let raw = sim.raw_client().await?;
         let mut rows = pairs([("a", "1"), ("b", "1"), ("c", "1"), ("d", "1")]);
         raw.batch_put(["a", "b", "c", "d"].map(|key| (key, "1")))
             .await?;
         for reverse in [false, true] {
             for limit in 1..=4 {
-                let before = seen.count(&[" RawScan "]);
+                let before = seen.count("RawScan");
                 let scan = raw.scan(..).limit(limit);
                 let scan = if reverse { scan.reverse() } else { scan };
                 assert_eq!(scan.into_vec().await?, rows[..limit]);
-                assert_eq!(seen.count(&[" RawScan "]), before + limit);
+                assert_eq!(seen.count("RawScan"), before + limit);
             }
             rows.reverse();
         }
@@ -206,9 +206,8 @@ fn many_rows_in_many_regions() {
 fn regions_are_done_side_by_side_within_the_clients_timeout() {
     let letters: Vec<&str> = "abcdefghijklmnopqrstuvwxyz".split("").collect();
     let borders = &letters[1..27];
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm_raw(borders).event_log(requests).run(async move |sim| {
+    calm_raw(borders).run(async |sim| {
+        let seen = Requests::record(&sim);
         let raw = sim.raw_client().await?;
         // Loads the regions, and connects to all stores.
         raw.checksum(..).await?;
@@ -216,8 +215,8 @@ fn regions_are_done_side_by_side_within_the_clients_timeout() {
         raw.checksum(..).await?;
         raw.delete_range(..).await?;
         assert_eq!(sim.now() - began, WAY * 4);
-        assert_eq!(seen.count(&[" RawChecksum "]), 2 * 27);
-        assert_eq!(seen.count(&[" RawDeleteRange "]), 27);
+        assert_eq!(seen.count("RawChecksum"), 2 * 27);
+        assert_eq!(seen.count("RawDeleteRange"), 27);
 
         sim.with_cluster(|cluster, _| {
             let region = cluster.regions().find(b"m");

@@ -67,9 +67,8 @@ fn each_value_of_a_batch_has_its_own_time_to_live() -> Result<()> {
 /// TiKV would panic.
 #[test]
 fn a_cluster_without_times_to_live_is_not_asked_for_one() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm_raw(&[]).event_log(requests).run(async move |sim| {
+    calm_raw(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let raw = sim.raw_client().await?;
         raw.put("key", "value").await?;
         for refused in [
@@ -80,7 +79,7 @@ fn a_cluster_without_times_to_live_is_not_asked_for_one() {
             let error = refused.unwrap_err();
             assert!(error.to_string().contains("ttl is not enabled"), "{error}");
         }
-        assert_eq!(seen.count(&[" RawGetKeyTtl "]), 0);
+        assert_eq!(seen.count("RawGetKeyTtl"), 0);
         assert_eq!(raw.get("key").await?.as_deref(), Some(&b"value"[..]));
         Ok(())
     });

@@ -1,6 +1,5 @@
 //! The read options and the read timestamp of a transaction.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +13,10 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb::{Context, IsolationLevel};
 
-use crate::{Requests, calm, fail_once, leader_of, put, region_of, until_locked, writing};
+use crate::{
+    ClientRecord, Requests, add_rule, calm, fail_for_key, fail_once, leader_of, put, region_of,
+    until_locked, writing,
+};
 
 fn value(text: &'static str) -> Option<Bytes> {
     Some(text.into())
@@ -25,43 +27,27 @@ async fn move_to_now(client: &TransactionClient, txn: &Transaction) -> Result<Ti
     txn.set_read_timestamp(now).map(|()| now)
 }
 
-/// The command, store and context of each read, lock request, flush and prewrite.
-#[derive(Clone, Default)]
-struct Sent(Arc<Mutex<Vec<SentRequest>>>);
-
-type SentRequest = (&'static str, u64, Context);
-
-impl Sent {
-    fn record(sim: &Sim) -> Self {
-        let sent = Sent::default();
-        let log = sent.0.clone();
-        sim.cluster().on_request(move |request| {
-            let context = match request.message {
-                Command::Get(it) => &it.context,
-                Command::BatchGet(it) => &it.context,
-                Command::Scan(it) => &it.context,
-                Command::BufferBatchGet(it) => &it.context,
-                Command::PessimisticLock(it) => &it.context,
-                Command::Flush(it) => &it.context,
-                Command::Prewrite(it) => &it.context,
-                _ => return None,
-            };
-            let entry = (request.command, request.store?, *context.clone()?);
-            log.lock().unwrap().push(entry);
-            None
-        });
-        sent
-    }
-
-    /// Checks the requests since the last check: they are these `commands`, and each `fits`.
-    #[track_caller]
-    fn check(&self, commands: &[&str], fits: impl Fn(u64, &Context) -> bool) {
-        let sent = std::mem::take(&mut *self.0.lock().unwrap());
-        let names: Vec<_> = sent.iter().map(|(name, ..)| *name).collect();
-        assert_eq!(names, commands);
-        for (name, store, context) in sent {
-            assert!(fits(store, &context), "{name} at {store}: {context:?}");
-        }
+/// Checks the reads, lock requests, flushes and prewrites since the last check: they are these
+/// `commands`, and each `fits`.
+#[track_caller]
+fn check(sent: &Requests, commands: &[&str], fits: impl Fn(u64, &Context) -> bool) {
+    let sent = sent.take_selected(|request| {
+        let context = match &request.message {
+            Command::Get(it) => &it.context,
+            Command::BatchGet(it) => &it.context,
+            Command::Scan(it) => &it.context,
+            Command::BufferBatchGet(it) => &it.context,
+            Command::PessimisticLock(it) => &it.context,
+            Command::Flush(it) => &it.context,
+            Command::Prewrite(it) => &it.context,
+            _ => return None,
+        };
+        Some((request.message.label(), request.store?, context.clone()?))
+    });
+    let names: Vec<_> = sent.iter().map(|(name, ..)| *name).collect();
+    assert_eq!(names, commands);
+    for (name, store, context) in sent {
+        assert!(fits(store, &context), "{name} at {store}: {context:?}");
     }
 }
 
@@ -115,7 +101,7 @@ fn plain_reads_have_the_options_and_see_own_writes() {
             txn.put("a", "2").await?;
             txn.delete("b").await?;
             read_nearby(&txn);
-            let sent = Sent::record(&sim);
+            let sent = Requests::record(&sim);
             assert_eq!(txn.get("a").await?, value("2"));
             assert_eq!(txn.get("c").await?, value("1"));
             let found = txn.batch_get(["a", "b", "d"]).await?;
@@ -124,9 +110,13 @@ fn plain_reads_have_the_options_and_see_own_writes() {
             assert_eq!(rows, [KvPair::new("a", "2"), KvPair::new("c", "1")]);
             assert_eq!(txn.snapshot().get("a").await?, value("1"));
             let reads = ["Get", "BatchGet", "Scan", "Get"];
-            sent.check(&reads, |at, context| at == follower && is_nearby(context));
+            check(&sent, &reads, |at, context| {
+                at == follower && is_nearby(context)
+            });
             txn.commit().await?;
-            sent.check(&["Prewrite"], |_, context| has_no_read_options(context));
+            check(&sent, &["Prewrite"], |_, context| {
+                has_no_read_options(context)
+            });
             Ok(())
         });
     }
@@ -141,15 +131,15 @@ fn the_replicas_can_depend_on_the_number_of_keys() {
             1 => ReplicaRead::Leader,
             _ => ReplicaRead::Follower,
         });
-        let sent = Sent::record(&sim);
+        let sent = Requests::record(&sim);
         txn.get("a").await?;
-        sent.check(&["Get"], |at, _| at == leader);
+        check(&sent, &["Get"], |at, _| at == leader);
         txn.batch_get(["b", "c"]).await?;
-        sent.check(&["BatchGet"], |at, _| at != leader);
+        check(&sent, &["BatchGet"], |at, _| at != leader);
         txn.set_stale_read(true);
         let error = txn.get("d").await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
-        sent.check(&[], |_, _| true);
+        check(&sent, &[], |_, _| true);
         Ok(())
     });
 }
@@ -175,7 +165,7 @@ fn locking_reads_ignore_the_options() {
             read_nearby(&txn);
             txn.set_stale_read(true);
             txn.set_isolation(Isolation::ReadCommitted);
-            let sent = Sent::record(&sim);
+            let sent = Requests::record(&sim);
             assert_eq!(txn.get_for_update("a").await?, value("1"));
             let found = txn.batch_get_for_update(["a", "b"]).await?;
             assert_eq!(found, [value("1"), value("1")]);
@@ -183,7 +173,7 @@ fn locking_reads_ignore_the_options() {
             assert_eq!(rows, [KvPair::new("c", "1")]);
             txn.put("a", "2").await?;
             txn.commit().await?;
-            sent.check(&commands, |at, context| {
+            check(&sent, &commands, |at, context| {
                 at == leader && has_no_read_options(context)
             });
             Ok(())
@@ -198,21 +188,23 @@ fn flushed_writes_are_read_from_the_leader() {
         let client = sim.client().await?;
         let txn = client.begin_with(TransactionOptions::pipelined()).await?;
         read_nearby(&txn);
-        let sent = Sent::record(&sim);
+        let sent = Requests::record(&sim);
         txn.put("a", "own").await?;
         txn.flush().await?;
         put(&client, "new").await?;
         move_to_now(&client, &txn).await?;
         let own = txn.get_with_commit_ts("a").await?;
         assert_eq!(own, Some(("own".into(), None)));
-        sent.check(&["Flush", "Prewrite", "BufferBatchGet"], |at, context| {
-            at == leader && has_no_read_options(context)
-        });
+        check(
+            &sent,
+            &["Flush", "Prewrite", "BufferBatchGet"],
+            |at, context| at == leader && has_no_read_options(context),
+        );
         assert_eq!(txn.get("k").await?, value("new"));
         // Its own lock does not block a read at the new timestamp.
         assert_eq!(txn.snapshot().get("a").await?, None);
         let own = [txn.start_timestamp().as_u64()];
-        sent.check(&["Get", "Get"], |at, context| {
+        check(&sent, &["Get", "Get"], |at, context| {
             at == follower && is_nearby(context) && context.resolved_locks == own
         });
         txn.commit().await?;
@@ -232,9 +224,9 @@ fn a_stale_read_sees_own_writes() {
         txn.put("a", "own").await?;
         txn.set_stale_read(true);
         txn.set_labels([("zone", "near")]);
-        let sent = Sent::record(&sim);
+        let sent = Requests::record(&sim);
         assert_eq!(txn.batch_get(["a", "k"]).await?, [value("own"), value("1")]);
-        sent.check(&["BatchGet"], |at, context| {
+        check(&sent, &["BatchGet"], |at, context| {
             at == follower && context.stale_read
         });
         txn.commit().await?;
@@ -379,10 +371,8 @@ fn a_lock_that_was_bypassed_counts_again_at_a_later_timestamp() {
         until_locked(&sim, "z").await;
         assert_eq!(txn.get("z").await?, value("0"));
         // The secondary key stays locked after the commit.
-        sim.cluster().on_request(|request| {
-            let is_secondary = request.command == "Commit" && request.keys() == ["z".into()];
-            is_secondary.then_some(Failure::Delay(Duration::from_secs(5)))
-        });
+        let delay = Failure::Delay(Duration::from_secs(5));
+        fail_for_key(&sim, "Commit", "z", delay);
         txn.set_read_timestamp(commit.await?.commit_ts.expect("it has written"))?;
         assert!(crate::lock_on(&sim, "z").is_some());
         assert_eq!(txn.get("z").await?, value("1"));
@@ -407,9 +397,8 @@ fn an_optimistic_commit_conflicts_with_a_version_that_it_has_read() {
 /// The store of the written key has not seen the read, so its `max_ts` does not order the commit.
 #[test]
 fn a_causal_commit_is_above_the_versions_that_it_has_read() {
-    let seen = Requests::default();
-    calm(&["j"]).event_log(seen.clone()).run(async move |sim| {
-        let client = sim.client().await?;
+    calm(&["j"]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
         while sim.with_cluster(|it, _| leader_of(it, "a").0 == leader_of(it, "k").0) {
             assert!(sim.cluster().move_leader_of("k"));
         }
@@ -421,9 +410,9 @@ fn a_causal_commit_is_above_the_versions_that_it_has_read() {
         assert_eq!(txn.get("k").await?, value("1"));
         txn.set_read_timestamp(txn.start_timestamp())?;
         txn.put("a", "copy of k").await?;
-        let before = seen.count(&["Tso"]);
+        let before = record.timestamp_count();
         assert!(txn.commit().await?.commit_ts > Some(written_at));
-        assert!(seen.count(&["Tso"]) > before);
+        assert!(record.timestamp_count() > before);
         Ok(())
     });
 }
@@ -455,13 +444,10 @@ fn a_lock_refuses_the_timestamp_of_a_read_that_may_have_missed_a_commit() {
         calm(&["m"]).run(async move |sim| {
             let client = sim.client().await?;
             sim.cluster().put("x", "0");
-            let delay = Mutex::new(Some(Failure::Delay(Duration::from_secs(1))));
-            sim.cluster().on_request(move |request| {
-                let is_secondary = request.command == "Commit" && request.keys() == ["x".into()];
-                delay
-                    .lock()
-                    .expect("nobody panics")
-                    .take_if(|_| is_secondary)
+            let mut delay = Some(Failure::Delay(Duration::from_secs(1)));
+            add_rule(&sim, move |request| {
+                let is_secondary = request.is("Commit") && request.keys == ["x".into()];
+                delay.take_if(|_| is_secondary)
             });
             writing(&client, &["a", "x"]).await?.commit().await?;
             let txn = client.begin_pessimistic().await?;

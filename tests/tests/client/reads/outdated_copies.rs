@@ -8,6 +8,8 @@ use tikv_mock::sim::Simulation;
 
 use crate::{Requests, calm, client_with};
 
+const SCANS: &[&str] = &["Scan", "ScanLock", "BatchScanRegions"];
+
 #[test]
 fn a_stale_read_of_its_snapshot_does_not_change_what_a_transaction_reads() {
     // The seed chooses the replica.
@@ -104,9 +106,8 @@ fn no_scan_returns_a_write_that_was_undone() {
 
 #[test]
 fn an_undo_of_writes_made_during_a_scan_fetches_no_page_again() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let txn = client_with(&sim, |_| {}).await?.begin().await?;
         txn.batch_put([("a", "1"), ("b", "1"), ("c", "1")]).await?;
         let (mut rows, mut count) = (txn.scan(..), 0);
@@ -115,29 +116,28 @@ fn an_undo_of_writes_made_during_a_scan_fetches_no_page_again() {
             let savepoint = txn.savepoint();
             txn.delete(row.key().clone()).await?;
             txn.rollback_to(savepoint)?;
-            scans.get_or_insert(seen.count(&["Scan"]));
+            scans.get_or_insert(seen.count_any(SCANS));
             count += 1;
         }
-        assert_eq!((count, scans), (3, Some(seen.count(&["Scan"]))));
+        assert_eq!((count, scans), (3, Some(seen.count_any(SCANS))));
         Ok(())
     });
 }
 
 #[test]
 fn an_undo_of_writes_to_other_keys_fetches_no_page_again() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let txn = client_with(&sim, |_| {}).await?.begin().await?;
         txn.batch_put([("a", "1"), ("b", "1")]).await?;
         let savepoint = txn.savepoint();
         txn.put("z", "undone").await?;
         let (mut rows, mut for_update) = (txn.scan("a".."m"), txn.scan_for_update("a".."m"));
         assert!(rows.try_next().await?.is_some() && for_update.try_next().await?.is_some());
-        let scans = seen.count(&["Scan"]);
+        let scans = seen.count_any(SCANS);
         txn.rollback_to(savepoint)?;
         assert_eq!(rows.into_vec().await?, for_update.into_vec().await?);
-        assert_eq!(seen.count(&["Scan"]), scans);
+        assert_eq!(seen.count_any(SCANS), scans);
         Ok(())
     });
 }

@@ -12,9 +12,8 @@ use tikv_core::{
 use tikv_mock::{Cluster, Failure};
 use tikv_proto::kvrpcpb;
 
-use crate::commits::sent::Sent;
 use crate::locking::abandoned_locks::{commit_key, prewrite, send};
-use crate::{WAY, calm, fail_once, leader_of, lock_on, writing};
+use crate::{Requests, WAY, add_rule, calm, fail_once, leader_of, lock_on, writing};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -39,12 +38,12 @@ fn snapshot_cache() {
         txn.batch_put([("x", "x"), ("a", "a")]).await?;
         txn.batch_delete(["y", "b"]).await?;
         let commit_ts = txn.commit().await?.commit_ts.expect("it has written");
-        let (snapshot, sent) = (client.begin().await?.snapshot(), Sent::record(&sim));
+        let (snapshot, sent) = (client.begin().await?.snapshot(), Requests::record(&sim));
         for requests in [3, 0] {
             assert_eq!(snapshot.batch_get(["x", "y"]).await?, [some("x"), None]);
             assert_eq!(snapshot.get("a").await?, some("a"));
             assert_eq!(snapshot.get("b").await?, None);
-            assert_eq!(sent.take().len(), requests);
+            assert_eq!(sent.take_at_stores().len(), requests);
         }
         let dated = |value: &'static str| Some((Bytes::from(value), commit_ts));
         for requests in [2, 0] {
@@ -53,7 +52,7 @@ fn snapshot_cache() {
             assert_eq!(snapshot.get_with_commit_ts("a").await?, dated("a"));
             assert_eq!(snapshot.get_with_commit_ts("b").await?, None);
             assert_eq!(snapshot.get("a").await?, some("a"));
-            assert_eq!(sent.take().len(), requests);
+            assert_eq!(sent.take_at_stores().len(), requests);
         }
         Ok(())
     });
@@ -65,7 +64,7 @@ fn snapshot_cache_bypass_max_uint64() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         put_keys(&client, &["x", "y", "z"]).await?;
-        let (now, sent) = (client.current_timestamp().await?, Sent::record(&sim));
+        let (now, sent) = (client.current_timestamp().await?, Requests::record(&sim));
         for (version, again, cached) in [(now, 0, 3), (Timestamp::MAX, 2, 0)] {
             let snapshot = client.snapshot_at(version);
             for requests in [2, again] {
@@ -74,7 +73,7 @@ fn snapshot_cache_bypass_max_uint64() {
                     snapshot.batch_get(["y", "z"]).await?,
                     [some("y"), some("z")]
                 );
-                assert_eq!(sent.take().len(), requests);
+                assert_eq!(sent.take_at_stores().len(), requests);
                 assert_eq!(snapshot.cache_len(), cached);
             }
         }
@@ -141,8 +140,8 @@ fn retry_max_ts_point_get_skip_lock() {
         // A later timestamp shows the client that these locks have expired.
         client.current_timestamp().await?;
         let gets = AtomicU32::new(0);
-        sim.cluster().on_request(move |request| {
-            let is_retry = request.command == "Get" && gets.fetch_add(1, Ordering::Relaxed) == 1;
+        add_rule(&sim, move |request| {
+            let is_retry = request.is("Get") && gets.fetch_add(1, Ordering::Relaxed) == 1;
             is_retry.then_some(Failure::Delay(2 * SECOND))
         });
         let latest = client.snapshot_at(Timestamp::MAX);
@@ -163,14 +162,13 @@ fn retry_point_get_resolve_ts() {
         let client = sim.client().await?;
         let first = Arc::new(OnceLock::new());
         let seen = first.clone();
-        sim.cluster()
-            .on_request(move |request| match request.message {
-                Command::Commit(it) => seen
-                    .set(it.commit_version)
-                    .ok()
-                    .map(|()| Failure::Delay(SECOND)),
-                _ => None,
-            });
+        add_rule(&sim, move |request| match &request.message {
+            Command::Commit(it) => seen
+                .set(it.commit_version)
+                .ok()
+                .map(|()| Failure::Delay(SECOND)),
+            _ => None,
+        });
         let txn = writing(&client, &["k1", "k2"]).await?;
         txn.set_causal_consistency(true)?;
         let commit = sim.spawn(txn.commit());
@@ -244,8 +242,8 @@ fn scan_response_key_error() {
 fn commit_ts_required_assertion() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
-        sim.cluster().on_request(|request| {
-            let response = match request.message {
+        add_rule(&sim, |request| {
+            let response = match &request.message {
                 Command::Get(_) => Response::Get(kvrpcpb::GetResponse {
                     value: "v".into(),
                     ..Default::default()
@@ -286,10 +284,13 @@ fn commit_ts_required_assertion() {
         let txn = client.begin_with(TransactionOptions::pipelined()).await?;
         txn.put("bufk", "bufv").await?;
         txn.flush().await?;
-        let sent = Sent::record(&sim);
+        let sent = Requests::record(&sim);
         let found = txn.batch_get_with_commit_ts(["bufk"]).await?;
         assert_eq!(found, [Some(("bufv".into(), None))]);
-        assert!(matches!(sent.take()[..], [Command::BufferBatchGet(_)]));
+        assert!(matches!(
+            sent.take_at_stores()[..],
+            [Command::BufferBatchGet(_)]
+        ));
         txn.rollback().await?;
         Ok(())
     });
@@ -308,7 +309,7 @@ fn replica_read_adjuster() {
             (ReplicaRead::Mixed, true),
             (ReplicaRead::Leader, false),
         ] {
-            let (mut replica_reads, sent) = (0, Sent::record(&sim));
+            let (mut replica_reads, sent) = (0, Requests::record(&sim));
             for _ in 0..10 {
                 let txn = client.begin().await?;
                 txn.set_replica_read(ReplicaRead::Mixed);
@@ -319,7 +320,7 @@ fn replica_read_adjuster() {
                 txn.batch_get(["y", "z"]).await?;
                 txn.rollback().await?;
             }
-            let sent = sent.take();
+            let sent = sent.take_at_stores();
             assert_eq!(sent.len(), 30);
             for command in sent {
                 let (context, key) = match command {

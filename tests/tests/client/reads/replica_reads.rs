@@ -5,16 +5,13 @@ use std::time::Duration;
 use tikv_core::{
     ErrorKind, Isolation, ReplicaRead, Result, Snapshot, Timestamp, TransactionClient,
 };
-use tikv_mock::sim::{SeededRun, Sim};
+use tikv_mock::sim::Sim;
 
-use crate::{Requests, WAY, calm, leader_of, lock_on, region_of, until_locked, writing};
+use crate::{
+    ClientRecord, Requests, WAY, calm, leader_of, lock_on, region_of, until_locked, writing,
+};
 
 const STORES: [u64; 3] = [1, 2, 3];
-
-/// One region with a replica on each of three stores, each in the zone of its number.
-fn zones(requests: &Requests) -> SeededRun {
-    calm(&[]).event_log(requests.clone())
-}
 
 fn label(sim: &Sim) {
     sim.with_cluster(|cluster, _| {
@@ -46,22 +43,17 @@ fn complete(sim: &Sim) {
     sim.with_cluster(|cluster, now_ms| cluster.advance_safe_ts(now_ms, region_of(cluster, "a")));
 }
 
-impl Requests {
-    /// How many requests of a name a store has answered.
-    fn at(&self, store: u64, command: &str) -> usize {
-        self.count(&[&format!(" s{store} {command} ")])
-    }
-
-    /// The stores that answered reads while `read` ran, one for each request, ordered by their numbers.
-    pub(crate) async fn during(&self, read: impl Future<Output = Result<()>>) -> Result<Vec<u64>> {
-        let count =
-            |store| self.at(store, "Get") + self.at(store, "BatchGet") + self.at(store, "Scan");
-        let before = STORES.map(count);
-        read.await?;
-        let new = STORES.into_iter().zip(before);
-        let new = new.flat_map(|(store, before)| vec![store; count(store) - before]);
-        Ok(new.collect())
-    }
+/// The stores that received reads while `read` ran, one for each request, ordered by their numbers.
+pub(crate) async fn stores_of(
+    seen: &Requests,
+    read: impl Future<Output = Result<()>>,
+) -> Result<Vec<u64>> {
+    let stores = || seen.select(|it| it.store.filter(|_| it.is_any(&["Get", "BatchGet", "Scan"])));
+    let before = stores().len();
+    read.await?;
+    let mut stores = stores().split_off(before);
+    stores.sort_unstable();
+    Ok(stores)
 }
 
 pub(crate) async fn put(client: &TransactionClient, value: &'static str) -> Result<()> {
@@ -78,8 +70,8 @@ pub(crate) async fn read(snapshot: &Snapshot, value: &str) -> Result<()> {
 
 #[test]
 fn each_kind_of_replica_read_goes_where_it_says() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         put(&client, "1").await?;
         let (leader, _) = places(&sim);
@@ -94,7 +86,7 @@ fn each_kind_of_replica_read_goes_where_it_says() {
             // Reads of the newest version are never answered from memory.
             let latest = client.snapshot_at(Timestamp::MAX);
             let latest = latest.with_replica_read(replicas);
-            let stores = seen.during(async {
+            let stores = stores_of(&seen, async {
                 for _ in 0..20 {
                     read(&latest, "1").await?;
                 }
@@ -112,8 +104,8 @@ fn each_kind_of_replica_read_goes_where_it_says() {
 
 #[test]
 fn every_sort_of_read_stays_in_its_zone_and_is_fresh() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         label(&sim);
         let client = sim.client().await?;
         for store in STORES {
@@ -128,7 +120,7 @@ fn every_sort_of_read_stays_in_its_zone_and_is_fresh() {
                 near(client.snapshot().await?),
                 near(client.snapshot().await?),
             );
-            let stores = seen.during(async {
+            let stores = stores_of(&seen, async {
                 read(&get, "new").await?;
                 assert_eq!(batch_get.batch_get(["a"]).await?, [Some("new".into())]);
                 assert_eq!(scan.scan(..).into_vec().await?[0].value(), "new");
@@ -148,10 +140,10 @@ fn every_sort_of_read_stays_in_its_zone_and_is_fresh() {
 
 #[test]
 fn a_stale_read_is_answered_by_any_replica_and_as_old_as_was_asked_for() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         label(&sim);
-        let client = sim.client().await?;
+        let (record, client) = ClientRecord::connect(&sim).await?;
         let (leader, follower) = places(&sim);
         let zone = [("zone", follower.to_string())];
         put(&client, "oldest").await?;
@@ -161,18 +153,18 @@ fn a_stale_read_is_answered_by_any_replica_and_as_old_as_was_asked_for() {
         complete(&sim);
         put(&client, "new").await?;
 
-        let asked = seen.count(&["Tso"]);
+        let asked = record.timestamp_count();
         let snapshot = client.stale_snapshot(Duration::from_secs(5)).await?;
-        assert_eq!(seen.count(&["Tso"]), asked, "the time is known");
+        assert_eq!(record.timestamp_count(), asked, "the time is known");
         let near = snapshot.with_labels(zone.clone());
-        assert_eq!(seen.during(read(&near, "old")).await?, [follower]);
+        assert_eq!(stores_of(&seen, read(&near, "old")).await?, [follower]);
         let at = snapshot.timestamp().physical_ms();
         let now = client.current_timestamp().await?.physical_ms();
         assert!((5_000..5_100).contains(&(now - at)), "{}", now - at);
 
         // The follower does not have that yet.
         let now = client.snapshot().await?.with_stale_read(true);
-        let stores = seen.during(read(&now.with_labels(zone), "new")).await?;
+        let stores = stores_of(&seen, read(&now.with_labels(zone), "new")).await?;
         let mut both = [leader, follower];
         both.sort_unstable();
         assert_eq!(stores, both);
@@ -182,17 +174,17 @@ fn a_stale_read_is_answered_by_any_replica_and_as_old_as_was_asked_for() {
 
 #[test]
 fn a_busy_replica_is_passed_over_and_the_leader_answers_if_all_are_busy() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         put(&client, "1").await?;
         let (leader, _) = places(&sim);
         let latest = client.snapshot_at(Timestamp::MAX);
         let latest = latest.with_busy_threshold(Duration::from_millis(100));
         load(&sim, &[leader], 2_000);
-        let stores = seen.during(read(&latest, "1")).await?;
+        let stores = stores_of(&seen, read(&latest, "1")).await?;
         assert_eq!(stores.len(), 2, "the leader refuses it: {stores:?}");
-        let stores = seen.during(read(&latest, "1")).await?;
+        let stores = stores_of(&seen, read(&latest, "1")).await?;
         assert!(stores.len() == 1 && stores[0] != leader, "{stores:?}");
         load(&sim, &STORES, 2_000);
         for replicas in [
@@ -201,11 +193,11 @@ fn a_busy_replica_is_passed_over_and_the_leader_answers_if_all_are_busy() {
             ReplicaRead::Mixed,
             ReplicaRead::PreferLeader,
         ] {
-            let asked = seen.count(&["BatchScanRegions"]);
+            let asked = seen.count("BatchScanRegions");
             let latest = latest.with_replica_read(replicas);
-            let stores = seen.during(read(&latest, "1")).await?;
+            let stores = stores_of(&seen, read(&latest, "1")).await?;
             assert!(stores.contains(&leader), "{replicas:?}: {stores:?}");
-            assert_eq!(seen.count(&["BatchScanRegions"]), asked, "{replicas:?}");
+            assert_eq!(seen.count("BatchScanRegions"), asked, "{replicas:?}");
         }
         Ok(())
     });
@@ -213,8 +205,8 @@ fn a_busy_replica_is_passed_over_and_the_leader_answers_if_all_are_busy() {
 
 #[test]
 fn a_read_that_times_out_tries_each_replica() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         put(&client, "1").await?;
         let (leader, _) = places(&sim);
@@ -223,12 +215,12 @@ fn a_read_that_times_out_tries_each_replica() {
         // A store drops a read that would take longer than its client waits.
         load(&sim, &[leader], 60);
         let began = sim.now();
-        let stores = seen.during(read(&latest, "1")).await?;
+        let stores = stores_of(&seen, read(&latest, "1")).await?;
         assert_eq!(stores.len(), 2, "{stores:?}");
         // Without a pause. The second store asks the leader how far it has to be.
         assert_eq!(sim.now() - began, WAY * 6);
         load(&sim, &STORES, 60);
-        let mut stores = seen.during(read(&latest, "1")).await?;
+        let mut stores = stores_of(&seen, read(&latest, "1")).await?;
         assert_eq!(stores.len(), 4, "{stores:?}");
         stores.dedup();
         assert_eq!(stores, STORES, "each, and then one for as long as it takes");
@@ -239,8 +231,8 @@ fn a_read_that_times_out_tries_each_replica() {
 /// Followers can't resolve locks, nor can they say how a transaction stands.
 #[test]
 fn locks_that_a_replica_read_meets_are_resolved_at_the_leader() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let (driver, reader) = (sim.driver(), sim.client().await?);
         let txn = writing(&sim.client_on(&driver).await?, &["a", "b"]).await?;
         let commit = sim.spawn(txn.commit());
@@ -255,8 +247,9 @@ fn locks_that_a_replica_read_meets_are_resolved_at_the_leader() {
         sim.sleep(WAY * 4).await;
         assert!(lock_on(&sim, "b").is_none());
         for command in ["CheckTxnStatus", "ResolveLock"] {
-            let all = seen.count(&[&format!(" {command} ")]);
-            assert_eq!(seen.at(leader, command), all, "{command}");
+            let all = seen.count(command);
+            let at_leader = seen.count_if(|it| it.is(command) && it.store == Some(leader));
+            assert_eq!(at_leader, all, "{command}");
             assert!(all > 0);
         }
         Ok(())
@@ -265,8 +258,8 @@ fn locks_that_a_replica_read_meets_are_resolved_at_the_leader() {
 
 #[test]
 fn the_number_of_keys_can_choose_the_replica() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         put(&client, "1").await?;
         let (leader, _) = places(&sim);
@@ -275,9 +268,9 @@ fn the_number_of_keys_can_choose_the_replica() {
             1 => ReplicaRead::Leader,
             _ => ReplicaRead::Follower,
         });
-        assert_eq!(seen.during(read(&snapshot, "1")).await?, [leader]);
+        assert_eq!(stores_of(&seen, read(&snapshot, "1")).await?, [leader]);
         let many = async { snapshot.batch_get(["b", "c", "d"]).await.map(drop) };
-        let stores = seen.during(many).await?;
+        let stores = stores_of(&seen, many).await?;
         assert!(stores.len() == 1 && stores[0] != leader, "{stores:?}");
         Ok(())
     });
@@ -285,13 +278,13 @@ fn the_number_of_keys_can_choose_the_replica() {
 
 #[test]
 fn options_that_can_not_work_together_fail_before_anything_is_sent() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let snapshot = client.snapshot().await?;
         snapshot.get("a").await?;
         let check = snapshot.with_isolation(Isolation::ReadCommittedCheck);
-        let asked = seen.during(async {
+        let asked = stores_of(&seen, async {
             for wrong in [
                 snapshot.with_labels([("zone", "1")]),
                 check.with_replica_read(ReplicaRead::Follower),
@@ -319,25 +312,24 @@ fn options_that_can_not_work_together_fail_before_anything_is_sent() {
 
 #[test]
 fn a_call_that_is_dropped_leaves_its_region_in_use() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         put(&client, "1").await?;
-        let loaded = seen.count(&[" BatchScanRegions "]);
+        let loaded = seen.count("BatchScanRegions");
         let latest = client.snapshot_at(Timestamp::MAX);
         for _ in 0..5 {
             assert!(sim.within(WAY / 2, latest.get("a")).await.is_none());
             read(&latest, "1").await?;
         }
-        assert_eq!(seen.count(&[" BatchScanRegions "]), loaded);
+        assert_eq!(seen.count("BatchScanRegions"), loaded);
         Ok(())
     });
 }
 
 #[test]
 fn a_call_moves_from_a_stopped_store_to_the_new_leader() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         put(&client, "1").await?;
         let (leader, follower) = places(&sim);
@@ -357,8 +349,8 @@ fn a_call_moves_from_a_stopped_store_to_the_new_leader() {
 /// A replica that PD reports as down is not read, and is read again once the region has been reloaded.
 #[test]
 fn tikv_recovered_from_down() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         label(&sim);
         let (_, follower) = places(&sim);
         let report = |down| {
@@ -376,7 +368,11 @@ fn tikv_recovered_from_down() {
         let near = near.with_labels([("zone", follower.to_string())]);
         // As often as it takes the region to be reloaded.
         for _ in 0..70 {
-            assert!(!seen.during(read(&near, "1")).await?.contains(&follower));
+            assert!(
+                !stores_of(&seen, read(&near, "1"))
+                    .await?
+                    .contains(&follower)
+            );
             sim.sleep(Duration::from_secs(10)).await;
         }
         report(false);
@@ -385,15 +381,15 @@ fn tikv_recovered_from_down() {
             read(&near, "1").await?;
             sim.sleep(Duration::from_secs(10)).await;
         }
-        assert_eq!(seen.during(read(&near, "1")).await?, [follower]);
+        assert_eq!(stores_of(&seen, read(&near, "1")).await?, [follower]);
         Ok(())
     });
 }
 
 #[test]
 fn reads_go_back_to_a_replica_whose_store_has_restarted() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         label(&sim);
         let client = sim.client().await?;
         put(&client, "1").await?;
@@ -401,7 +397,7 @@ fn reads_go_back_to_a_replica_whose_store_has_restarted() {
         let latest = client.snapshot_at(Timestamp::MAX);
         let near = latest.with_replica_read(ReplicaRead::Mixed);
         let near = near.with_labels([("zone", follower.to_string())]);
-        assert_eq!(seen.during(read(&near, "1")).await?, [follower]);
+        assert_eq!(stores_of(&seen, read(&near, "1")).await?, [follower]);
         sim.with_cluster(|cluster, _| cluster.stop_store(follower));
         read(&near, "1").await?;
         sim.with_cluster(|cluster, now_ms| cluster.start_store(now_ms, follower));
@@ -409,7 +405,7 @@ fn reads_go_back_to_a_replica_whose_store_has_restarted() {
         let mut reads = 1;
         loop {
             sim.sleep(Duration::from_secs(30)).await;
-            if seen.during(read(&near, "1")).await? == [follower] {
+            if stores_of(&seen, read(&near, "1")).await? == [follower] {
                 break;
             }
             reads += 1;
@@ -421,8 +417,8 @@ fn reads_go_back_to_a_replica_whose_store_has_restarted() {
 
 #[test]
 fn follower_reads_find_a_follower_that_was_added_to_a_region_without_one() {
-    let seen = Requests::default();
-    zones(&seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let (leader, follower) = places(&sim);
         let region = sim.with_cluster(|cluster, now_ms| {
             let region = region_of(cluster, "a");
@@ -441,12 +437,12 @@ fn follower_reads_find_a_follower_that_was_added_to_a_region_without_one() {
         });
         let latest = client.snapshot_at(Timestamp::MAX);
         let latest = latest.with_replica_read(ReplicaRead::Follower);
-        assert_eq!(seen.during(read(&latest, "1")).await?, [leader]);
+        assert_eq!(stores_of(&seen, read(&latest, "1")).await?, [leader]);
         for _ in 0..30 {
             sim.sleep(Duration::from_secs(1)).await;
             read(&latest, "1").await?;
         }
-        assert_eq!(seen.during(read(&latest, "1")).await?, [follower]);
+        assert_eq!(stores_of(&seen, read(&latest, "1")).await?, [follower]);
         Ok(())
     });
 }

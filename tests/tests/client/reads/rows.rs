@@ -7,9 +7,8 @@ use tikv_core::wire::Command;
 use tikv_core::{ErrorKind, Isolation, KeyRange, KvPair, Priority, Result, TransactionClient};
 use tikv_proto::kvrpcpb::CommandPri;
 
-use crate::commits::sent::Sent;
 use crate::locking::abandoned_locks::{prewrite, send};
-use crate::{calm, client_with, keep_busy, lock_on, split_at, two_phase, writing};
+use crate::{Requests, calm, client_with, keep_busy, lock_on, split_at, two_phase, writing};
 
 fn key(n: usize) -> String {
     format!("key{n:08}")
@@ -96,11 +95,11 @@ fn scan() {
 
             let start_ts = client.current_timestamp().await?;
             send(&client, prewrite(start_ts, "key00000000", &[key(0)])).await?;
-            let (committed, sent) = (client.begin().await?, Sent::record(&sim));
+            let (committed, sent) = (client.begin().await?, Requests::record(&sim));
             committed.set_isolation(Isolation::ReadCommitted);
             assert_eq!(committed.scan("key"..).into_vec().await?, all);
             let is_scan = |command: &Command| matches!(command, Command::Scan(_));
-            assert!(sent.take().iter().all(is_scan), "no lock was met");
+            assert!(sent.take_at_stores().iter().all(is_scan), "no lock was met");
             assert_eq!(client.locks().resolve(..).roll_back_open().await?, 1);
         }
         Ok(())
@@ -133,13 +132,16 @@ fn split_batch_get() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.regions().locate("a").await?;
-        let (txn, sent) = (client.begin().await?, Sent::record(&sim));
+        let (txn, sent) = (client.begin().await?, Requests::record(&sim));
         split_at(&sim, &["b"]);
         assert_eq!(txn.batch_get(["a", "b", "c"]).await?, [None, None, None]);
-        let batches = sent.take().into_iter().map(|command| match command {
-            Command::BatchGet(get) => get.keys.concat(),
-            other => panic!("{other:?}"),
-        });
+        let batches = sent
+            .take_at_stores()
+            .into_iter()
+            .map(|command| match command {
+                Command::BatchGet(get) => get.keys.concat(),
+                other => panic!("{other:?}"),
+            });
         let mut batches: Vec<_> = batches.collect();
         batches[1..].sort();
         assert_eq!(batches, [&b"abc"[..], b"a", b"bc"]);
@@ -242,15 +244,18 @@ fn large_request() {
 #[test]
 fn request_priority() {
     calm(&[]).run(async |sim| {
-        let (client, sent) = (sim.client().await?, Sent::record(&sim));
+        let (client, sent) = (sim.client().await?, Requests::record(&sim));
         let priorities = || -> Vec<CommandPri> {
-            let contexts = sent.take().into_iter().map(|command| match command {
-                Command::Prewrite(it) => it.context,
-                Command::Commit(it) => it.context,
-                Command::Get(it) => it.context,
-                Command::Scan(it) => it.context,
-                other => panic!("{other:?}"),
-            });
+            let contexts = sent
+                .take_at_stores()
+                .into_iter()
+                .map(|command| match command {
+                    Command::Prewrite(it) => it.context,
+                    Command::Commit(it) => it.context,
+                    Command::Get(it) => it.context,
+                    Command::Scan(it) => it.context,
+                    other => panic!("{other:?}"),
+                });
             contexts.flatten().map(|it| it.priority()).collect()
         };
         let txn = client.begin_with(two_phase()).await?;
@@ -285,7 +290,7 @@ fn rc_read_of_many_rows() {
             put_rows(&client, count).await?;
             let start_ts = client.current_timestamp().await?;
             send(&client, prewrite(start_ts, "key00000000", &[key(0)])).await?;
-            let (txn, sent) = (client.begin().await?, Sent::record(&sim));
+            let (txn, sent) = (client.begin().await?, Requests::record(&sim));
             txn.set_isolation(Isolation::ReadCommitted);
             assert_eq!(txn.get(key(0)).await?, Some("0".into()));
             let values: Vec<_> = (0..count)
@@ -293,7 +298,7 @@ fn rc_read_of_many_rows() {
                 .collect();
             assert_eq!(txn.batch_get((0..count).map(key)).await?, values);
             let is_read = |it: &Command| matches!(it, Command::Get(_) | Command::BatchGet(_));
-            assert!(sent.take().iter().all(is_read), "no lock was met");
+            assert!(sent.take_at_stores().iter().all(is_read), "no lock was met");
             assert_eq!(client.locks().resolve(..).roll_back_open().await?, 1);
             delete_rows(&client, count).await?;
         }

@@ -8,7 +8,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, calm, region_of, writing};
+use crate::{Requests, add_rule, calm, region_of, writing};
 
 /// Has the replicas of the only region learn how far their data is complete.
 fn complete(sim: &Sim) -> Timestamp {
@@ -20,9 +20,8 @@ fn complete(sim: &Sim) -> Timestamp {
 
 #[test]
 fn every_replica_has_the_data_of_the_safe_timestamp() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let oracle = client.oracle();
         assert_eq!(oracle.safe_timestamp(None).await?, Timestamp::ZERO);
@@ -31,12 +30,12 @@ fn every_replica_has_the_data_of_the_safe_timestamp() {
         let complete_at = complete(&sim);
 
         // Callers share the questions to the stores, and the answers are kept for a while.
-        let asked = seen.count(&["GetStoreSafeTs"]);
+        let asked = seen.count("GetStoreSafeTs");
         let (first, second) =
             futures_util::join!(oracle.safe_timestamp(None), oracle.safe_timestamp(None));
         assert_eq!((first?, second?), (complete_at, complete_at));
         assert_eq!(oracle.safe_timestamp(None).await?, complete_at);
-        assert_eq!(seen.count(&["GetStoreSafeTs"]), asked + 3);
+        assert_eq!(seen.count("GetStoreSafeTs"), asked + 3);
 
         sim.with_cluster(|cluster, _| {
             for store in [1, 2, 3] {
@@ -48,7 +47,7 @@ fn every_replica_has_the_data_of_the_safe_timestamp() {
             let near = snapshot.with_labels([("zone", zone)]);
             assert!(near.get("a").await?.is_some());
         }
-        assert_eq!(seen.count(&["data_is_not_ready"]), 0);
+        assert_eq!(seen.count("Get"), 3, "no replica has refused its read");
 
         // A store that has stopped holds the result back, and harms nobody else.
         sim.sleep(Duration::from_secs(2)).await;
@@ -73,11 +72,11 @@ fn stores_without_replicas_do_not_raise_the_safe_timestamp() {
             writing(&client, &["a"]).await?.commit().await?;
             sim.sleep(Duration::from_secs(2)).await;
             let complete_at = complete(&sim);
-            sim.cluster().on_request(move |request| {
+            add_rule(&sim, move |request| {
                 let is_empty = request.store.is_some_and(|store| empty.contains(&store));
                 let reply = kvrpcpb::StoreSafeTsResponse { safe_ts: u64::MAX };
                 let reply = Failure::Reply(Box::new(Response::GetStoreSafeTs(reply)));
-                (is_empty && request.command == "GetStoreSafeTs").then_some(reply)
+                (is_empty && request.is("GetStoreSafeTs")).then_some(reply)
             });
             let expected = match has_others {
                 true => complete_at,

@@ -1,7 +1,7 @@
 //! Scans: over regions, in pages, to be gone on with, and over rows that are locked.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -10,13 +10,12 @@ use tikv_core::{Error, KeyRange, KvPair, Result, Scan, TransactionClient};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{Requests, WAY, calm, client_with, keep_busy};
+use crate::{Requests, WAY, add_rule, calm, client_with, keep_busy};
 
 #[test]
 fn locked_rows_are_read_together() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&["b"]).event_log(requests).run(async move |sim| {
+    calm(&["b"]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let txn = client.begin().await?;
         txn.put("a", "0").await?;
@@ -41,7 +40,7 @@ fn locked_rows_are_read_together() {
             let wanted: Vec<_> = (0..20).map(|n| n.to_string()).collect();
             assert_eq!(found, wanted);
         }
-        assert!(seen.count(&[" Get "]) + seen.count(&[" BatchGet "]) <= 2);
+        assert!(seen.count("Get") + seen.count("BatchGet") <= 2);
         Ok(())
     });
 }
@@ -190,8 +189,8 @@ fn a_failed_prefetch_leaves_the_caller_its_whole_timeout() {
             let mut scan = scan.page_size(5).prefetch(1);
             let is_down = Arc::new(AtomicBool::new(false));
             let hangs = is_down.clone();
-            sim.cluster().on_request(move |request| {
-                let hangs = request.command == "Scan" && hangs.load(Ordering::Relaxed);
+            add_rule(&sim, move |request| {
+                let hangs = request.is("Scan") && hangs.load(Ordering::Relaxed);
                 hangs.then_some(Failure::Delay(timeout * 2))
             });
             scan.next_page().await?;
@@ -338,20 +337,14 @@ fn a_limited_scan_of_own_writes_can_be_resumed() {
 #[test]
 fn each_request_is_bounded_in_keys_and_rows() {
     calm(&["b"]).run(async |sim| {
-        let seen = Arc::new(Mutex::new(Vec::new()));
-        let log = seen.clone();
-        sim.cluster().on_request(move |request| {
-            if let Command::Scan(scan) = request.message {
-                log.lock().unwrap().push((scan.end_key.clone(), scan.limit));
-            }
-            None
-        });
+        let requests = Requests::record(&sim);
         let snapshot = sim.client().await?.snapshot().await?;
         snapshot.scan("a".."c").page_size(u32::MAX).count().await?;
-        assert_eq!(
-            *seen.lock().unwrap(),
-            [("b".into(), 65_536), ("c".into(), 65_536)]
-        );
+        let bounds = requests.select(|request| match &request.message {
+            Command::Scan(scan) => Some((scan.end_key.clone(), scan.limit)),
+            _ => None,
+        });
+        assert_eq!(bounds, [("b".into(), 65_536), ("c".into(), 65_536)]);
         Ok(())
     });
 }
@@ -369,9 +362,8 @@ fn the_stream_ends_after_a_final_error() {
 
 #[test]
 fn a_few_pages_are_collected_by_one_request() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = client_with(&sim, |config| config.requests.page_size = 2).await?;
         (0..9).for_each(|n| sim.cluster().put(n.to_string(), "1"));
         let snapshot = client.snapshot().await?;
@@ -385,7 +377,7 @@ fn a_few_pages_are_collected_by_one_request() {
                     .len(),
                 limit
             );
-            assert_eq!(seen.count(&[" Scan "]), sent);
+            assert_eq!(seen.count("Scan"), sent);
         }
         // After a page with large rows, the rest is read page by page.
         sim.cluster().put("0", vec![7; 1 << 20]);
@@ -396,16 +388,15 @@ fn a_few_pages_are_collected_by_one_request() {
             .limit(9)
             .into_vec()
             .await?;
-        assert_eq!(seen.count(&[" Scan "]), 3 + 4);
+        assert_eq!(seen.count("Scan"), 3 + 4);
         Ok(())
     });
 }
 
 #[test]
 fn deleted_rows_are_skipped_by_growing_requests() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let key = |n: u32| format!("k{n:03}");
         (0..600).for_each(|n| sim.cluster().put(key(n), "1"));
         let txn = sim.client().await?.begin().await?;
@@ -414,7 +405,7 @@ fn deleted_rows_are_skipped_by_growing_requests() {
         assert_eq!(scan.try_next().await?, Some(KvPair::new(key(550), "1")));
         assert_eq!(scan.try_next().await?, None);
         // For one row, for 128 more, and for the rest.
-        assert_eq!(seen.count(&[" Scan "]), 3);
+        assert_eq!(seen.count("Scan"), 3);
         let next = txn.scan(scan.remaining()).limit(1).into_vec().await?;
         assert_eq!(next, [KvPair::new(key(551), "1")]);
         Ok(())
@@ -428,8 +419,8 @@ fn a_deletion_elsewhere_does_not_make_a_scan_read_beyond_its_limit() {
         (0..9).for_each(|n| sim.cluster().put(format!("k{n}"), "1"));
         let txn = sim.client().await?.begin().await?;
         txn.delete("z").await?;
-        sim.cluster().on_request(|request| {
-            assert!(!matches!(request.message, Command::Scan(scan) if scan.limit > 1));
+        add_rule(&sim, |request| {
+            assert!(!matches!(&request.message, Command::Scan(scan) if scan.limit > 1));
             None
         });
         let rows = txn.scan(KeyRange::all()).limit(1).into_vec().await?;

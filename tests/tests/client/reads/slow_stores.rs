@@ -7,8 +7,9 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
+use crate::reads::replica_reads::stores_of;
 use crate::reads::replica_reads::{put, read};
-use crate::{Requests, WAY, calm, leader_of};
+use crate::{Requests, WAY, add_rule, calm, leader_of};
 
 /// How long a hundredth of the reads take, or longer. They run for so long, one after the other.
 async fn p99(
@@ -65,8 +66,8 @@ fn a_slow_consumer_of_a_scan_does_not_make_a_store_slow() {
         let replicas = ReplicaRead::PreferLeader;
         p99(&sim, &client, replicas, Duration::from_secs(60)).await?;
         let leader = sim.with_cluster(|cluster, _| leader_of(cluster, "a").0);
-        sim.cluster().on_request(move |request| {
-            assert!(request.command != "Scan" || request.store == Some(leader));
+        add_rule(&sim, move |request| {
+            assert!(!request.is("Scan") || request.store == Some(leader));
             None
         });
         let snapshot = client.snapshot().await?.with_replica_read(replicas);
@@ -87,8 +88,8 @@ fn a_prefetched_page_leaves_a_hanging_store_after_one_timeout() {
         scan.try_next().await?;
         let old_leader = sim.with_cluster(|cluster, _| leader_of(cluster, "k").0);
         assert!(sim.cluster().move_leader_of("k"));
-        sim.cluster().on_request(move |request| {
-            let hangs = request.command == "Scan" && request.store == Some(old_leader);
+        add_rule(&sim, move |request| {
+            let hangs = request.is("Scan") && request.store == Some(old_leader);
             hangs.then_some(Failure::Delay(Duration::from_secs(61)))
         });
         let began = sim.now();
@@ -101,9 +102,9 @@ fn a_prefetched_page_leaves_a_hanging_store_after_one_timeout() {
 
 #[test]
 fn get_health_feedback() {
-    let seen = Requests::default();
     let run = calm(&[]).configure(|config| config.batch_commands = true);
-    run.event_log(seen.clone()).run(async move |sim| {
+    run.run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         put(&client, "1").await?;
         let leader = sim.with_cluster(|cluster, _| leader_of(cluster, "a").0);
@@ -126,20 +127,20 @@ fn get_health_feedback() {
         }
 
         report(100);
-        assert_eq!(seen.during(read(&latest, "1")).await?, [leader]);
+        assert_eq!(stores_of(&seen, read(&latest, "1")).await?, [leader]);
         let request = kvrpcpb::GetHealthFeedbackRequest::default();
         let reply = client.send(request).to_store(leader).await?.message;
         let feedback = reply.health_feedback.expect("it has a score");
         assert_eq!((feedback.store_id, feedback.slow_score), (leader, 100));
         assert_ne!(feedback.feedback_seq_no, 0);
         for _ in 0..200 {
-            assert_ne!(seen.during(read(&latest, "1")).await?, [leader]);
+            assert_ne!(stores_of(&seen, read(&latest, "1")).await?, [leader]);
             sim.sleep(Duration::from_secs(1)).await;
         }
         // Nobody reads there, so the client asks.
         report(1);
         sim.sleep(Duration::from_secs(15)).await;
-        assert_eq!(seen.during(read(&latest, "1")).await?, [leader]);
+        assert_eq!(stores_of(&seen, read(&latest, "1")).await?, [leader]);
         Ok(())
     });
 }

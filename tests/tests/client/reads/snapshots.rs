@@ -8,12 +8,13 @@ use tikv_proto::errorpb;
 
 use crate::locking::abandoned_locks::lock_of;
 use crate::reads::replica_reads::{put, read};
-use crate::{Requests, WAY, calm, keep_busy, lock_on, region_of, two_phase, until_locked, writing};
+use crate::{
+    ClientRecord, WAY, calm, fail, keep_busy, lock_on, region_of, two_phase, until_locked, writing,
+};
 
 #[test]
 fn rc_read() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         put(&client, "old").await?;
         let txn = client.begin_with(two_phase()).await?;
@@ -51,8 +52,7 @@ fn rc_read() {
 
 #[test]
 fn get_and_batch_get_with_return_commit_ts() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = writing(&client, &["a", "b", "c"]).await?;
         let commit_ts = txn.commit().await?.commit_ts.expect("it has written");
@@ -155,10 +155,8 @@ fn snapshot_use_resolve_for_read() {
         calm(&["b"]).run(async |sim| {
             let client = sim.client().await?;
             keep_busy(&sim, "b", "Commit", u32::MAX);
-            sim.cluster().on_request(|request| {
-                let delay = tikv_mock::Failure::Delay(Duration::from_millis(500));
-                (request.command == "ResolveLock").then_some(delay)
-            });
+            let delay = tikv_mock::Failure::Delay(Duration::from_millis(500));
+            fail(&sim, "ResolveLock", delay);
             let txn = client
                 .begin_with(two_phase().async_commit(async_commit))
                 .await?;
@@ -189,13 +187,13 @@ fn snapshot_use_resolve_for_read() {
 /// What is read in the future could change: a transaction may still commit below.
 #[test]
 fn validate_read_ts() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
-        let (client, other) = (sim.client().await?, sim.client().await?);
+    calm(&[]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
+        let other = sim.client().await?;
         put(&client, "1").await?;
         let now = other.current_timestamp().await?;
         let after = |ms| Timestamp::new(now.physical_ms() + ms, 0);
-        let asked = || seen.count(&["Tso"]);
+        let asked = || record.timestamp_count();
         let before = asked();
         read(&client.snapshot_at(Timestamp::MAX), "1").await?;
         assert_eq!(asked(), before);

@@ -1,7 +1,5 @@
 //! Connecting, and the first call of a new client.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tikv_core::wire::Response;
@@ -62,18 +60,18 @@ fn the_first_read_takes_a_timestamp_a_region_and_the_value() {
 #[test]
 fn the_first_raw_get_takes_a_region_and_the_value() {
     for version in VERSIONS {
-        let requests = Requests::default();
         let run = calm(&["g", "p"]).server_version(version);
-        run.event_log(requests.clone()).run(async |sim| {
+        run.run(async |sim| {
+            let requests = Requests::record(&sim);
             let driver = sim.driver();
             sim.raw_client_on(&driver).await?.get("k").await?;
             let (raw, connecting) = round_trips(&sim, sim.raw_client_on(&driver)).await;
             let taken = (connecting, round_trips(&sim, raw?.get("k")).await);
             assert_eq!(taken, (2, (Ok(None), 2)), "{version}");
+            assert!(requests.count("GetAllStores") > 0);
+            assert_eq!(requests.count("GetClusterInfo"), 0);
             Ok(())
         });
-        assert!(requests.count(&["GetAllStores"]) > 0);
-        assert_eq!(requests.count(&["GetClusterInfo"]), 0);
     }
 }
 
@@ -83,17 +81,9 @@ fn the_first_read_joins_the_lookup_of_the_microservice() {
         let service = Some(TsoService { primary: Some(0) });
         sim.with_cluster(|cluster, now_ms| cluster.pd_mut().set_tso_service(now_ms, service));
         let driver = open_driver(&sim).await?;
-        let lookups = Arc::new(AtomicUsize::new(0));
-        let seen = lookups.clone();
-        sim.cluster().on_request(move |request| {
-            seen.fetch_add(
-                (request.command == "GetClusterInfo").into(),
-                Ordering::Relaxed,
-            );
-            None
-        });
+        let requests = Requests::record(&sim);
         assert_eq!(connect_and_read(&sim, &driver).await?, (2, 4));
-        assert_eq!(lookups.load(Ordering::Relaxed), 1);
+        assert_eq!(requests.count("GetClusterInfo"), 1);
 
         let client = sim.client_on(&driver).await?;
         sim.sleep(2 * WAY).await;

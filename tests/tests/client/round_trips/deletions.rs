@@ -1,15 +1,12 @@
 //! Scans among the rows that their transaction has deleted.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-
 use tikv_core::wire::Command;
 use tikv_core::{KvPair, Result, Transaction};
 use tikv_mock::sim::Sim;
 
 use super::round_trips;
 use super::scans::{key, limits};
-use crate::{calm, client_with, report, split_at};
+use crate::{Request, Requests, calm, client_with, report, split_at};
 
 async fn take_first(txn: &Transaction, reverse: bool, skips: bool) -> Result<Option<KvPair>> {
     let scan = txn.scan_for_update(..).limit(1);
@@ -103,19 +100,14 @@ fn a_row_that_is_added_between_the_deleted_ones_is_found() {
 }
 
 /// Counts the values that stores are asked for from now on.
-fn count_values(sim: &Sim) -> Arc<AtomicU32> {
-    let values = Arc::new(AtomicU32::new(0));
-    let counted = values.clone();
-    sim.cluster().on_request(move |request| {
-        let more = match request.message {
-            Command::Scan(scan) if !scan.key_only => scan.limit,
-            Command::BatchGet(get) => get.keys.len() as u32,
-            _ => 0,
-        };
-        counted.fetch_add(more, Ordering::Relaxed);
-        None
-    });
-    values
+fn count_values(sim: &Sim) -> impl Fn() -> u32 + use<> {
+    let requests = Requests::record(sim);
+    let values = |request: &Request| match &request.message {
+        Command::Scan(scan) if !scan.key_only => Some(scan.limit),
+        Command::BatchGet(get) => Some(get.keys.len() as u32),
+        _ => None,
+    };
+    move || requests.select(values).iter().sum()
 }
 
 #[test]
@@ -140,7 +132,7 @@ fn a_small_limit_requests_few_values_wherever_the_deletions_are() {
                 rows?,
                 Vec::from_iter(expected.map(|row| KvPair::new(key(row), "1")))
             );
-            let values = values.load(Ordering::Relaxed);
+            let values = values();
             assert!(
                 values <= 256 && trips <= trips_max,
                 "{index}: {values} {trips}"
@@ -165,7 +157,7 @@ fn a_small_limit_reads_no_values_ahead_among_empty_regions() {
         let expected = (1_800..1_810).map(|row| KvPair::new(key(row), "1"));
         let found = txn.scan(..).limit(10).into_vec().await?;
         assert_eq!(found, Vec::from_iter(expected));
-        let values = values.load(Ordering::Relaxed);
+        let values = values();
         assert!(values <= 256, "{values}");
         Ok(())
     });
@@ -183,7 +175,7 @@ fn deletions_in_many_regions_cost_a_few_rows_for_each_region() {
         txn.batch_delete((0..220).map(key)).await?;
         let values = count_values(&sim);
         assert_eq!(txn.scan(..).limit(10).into_vec().await?.len(), 10);
-        assert!(values.load(Ordering::Relaxed) <= 256);
+        assert!(values() <= 256);
 
         let (txn, limits) = (client.begin_pessimistic().await?, limits(&sim));
         for number in 0..400 {

@@ -1,7 +1,6 @@
 //! Scans that pass many regions before they find their first row.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use tikv_mock::Failure;
 
 use super::round_trips;
 use super::scans::{key, limits, regions};
-use crate::{calm, client_with, region_of, report};
+use crate::{Requests, add_rule, calm, client_with, region_of, report};
 
 const KINDS: usize = 7;
 
@@ -101,8 +100,8 @@ fn a_stream_that_was_not_awaited_finds_a_row_that_was_written_meanwhile() {
         regions(&sim, 60, 1000, &"1".into());
         let client = client_with(&sim, |_| {}).await?;
         let mut scan = client.snapshot_at(Timestamp::MAX).scan(key(1)..);
-        sim.cluster().on_request(|request| {
-            let is_slow = request.command == "Scan" && request.keys()[0] == Key::from(key(30));
+        add_rule(&sim, |request| {
+            let is_slow = request.is("Scan") && request.keys[0] == Key::from(key(30));
             is_slow.then_some(Failure::Delay(Duration::from_secs(1)))
         });
         let first = sim.within(Duration::from_millis(500), scan.next()).await;
@@ -120,14 +119,15 @@ fn a_stream_discards_what_it_has_read_ahead_only_once() {
         regions(&sim, 60, 1000, &"1".into());
         let client = client_with(&sim, |_| {}).await?;
         let mut scan = client.snapshot_at(Timestamp::MAX).scan(key(1)..);
-        let requests = Arc::new(AtomicUsize::new(0));
-        let counted = requests.clone();
-        sim.cluster().on_request(move |request| {
-            let is_slow = request.command == "Scan" && counted.fetch_add(1, Relaxed) % 3 == 2;
+        let (requests, mut scans) = (Requests::record(&sim), 0_u32);
+        add_rule(&sim, move |request| {
+            scans += u32::from(request.is("Scan"));
+            let is_slow = request.is("Scan") && scans.is_multiple_of(3);
             is_slow.then_some(Failure::Delay(Duration::from_millis(150)))
         });
         assert!(scan.next().await.is_none());
-        assert!(requests.load(Relaxed) <= 60 + 16, "{requests:?}");
+        let scans = requests.count("Scan");
+        assert!(scans <= 60 + 16, "{scans}");
         Ok(())
     });
 }

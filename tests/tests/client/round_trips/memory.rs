@@ -1,7 +1,7 @@
 //! Memory and requests that follow the size of the data.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::join;
@@ -11,7 +11,7 @@ use tikv_mock::sim::{SeededRun, Sim};
 use tikv_proto::kvrpcpb;
 
 use super::round_trips;
-use crate::{calm, client_with};
+use crate::{Requests, calm, client_with};
 
 const MIB: usize = 1 << 20;
 
@@ -231,18 +231,13 @@ fn a_raw_call_over_regions_sends_one_store_24_requests_at_once() {
             });
             let raw = sim.raw_client().await?;
             raw.batch_put(keys.iter().map(|key| (key, "v"))).await?;
-            let arrivals = Arc::new(Mutex::new(Vec::new()));
-            let seen = arrivals.clone();
-            sim.cluster().on_request(move |request| {
-                let is_range = matches!(request.command, "RawChecksum" | "RawDeleteRange");
-                seen.lock()
-                    .unwrap()
-                    .extend(request.store.filter(|_| is_range));
-                None
-            });
+            let requests = Requests::record(&sim);
             let first_wave = async || {
                 sim.sleep(2 * crate::WAY).await;
-                let arrived = arrivals.lock().unwrap();
+                let arrived = requests.select(|it| {
+                    it.store
+                        .filter(|_| it.is_any(&["RawChecksum", "RawDeleteRange"]))
+                });
                 Vec::from_iter(
                     (1..=leaders).map(|id| arrived.iter().filter(|it| **it == id).count()),
                 )
@@ -251,7 +246,7 @@ fn a_raw_call_over_regions_sends_one_store_24_requests_at_once() {
             let ((sum, trips), first) =
                 join(round_trips(&sim, raw.checksum(..)), first_wave()).await;
             assert_eq!((sum?.keys, trips, &first), (1_000, expected, &wave));
-            arrivals.lock().unwrap().clear();
+            requests.take();
             let deleted = join(round_trips(&sim, raw.delete_range(..)), first_wave()).await;
             assert_eq!(deleted, ((Ok(()), expected), wave));
             assert_eq!(raw.checksum(..).await?.keys, 0);

@@ -68,9 +68,8 @@ fn a_first_read_takes_a_round_trip_less_than_that_of_a_snapshot() {
 #[test]
 fn the_version_of_the_leader_decides_whether_a_read_needs_a_timestamp() {
     for version in ["8.5.1", "nightly"] {
-        let requests = Requests::default();
-        let seen = requests.clone();
-        calm(&[]).event_log(requests).run(async move |sim| {
+        calm(&[]).run(async |sim| {
+            let seen = Requests::record(&sim);
             let (region, new, old) = sim.with_cluster(|cluster, _| {
                 let new = leader_of(cluster, "k").0;
                 let old = new % 3 + 1;
@@ -93,10 +92,10 @@ fn the_version_of_the_leader_decides_whether_a_read_needs_a_timestamp() {
                 (new, (1, 1)),
             ] {
                 sim.with_cluster(|cluster, now_ms| cluster.transfer_leader(now_ms, region, leader));
-                let before = seen.count(&[" Get "]);
+                let before = seen.count("Get");
                 let (found, trips) = round_trips(&sim, client.get("k")).await;
                 assert_eq!(found, Ok(Some("1".into())));
-                assert_eq!((trips, seen.count(&[" Get "]) - before), expected);
+                assert_eq!((trips, seen.count("Get") - before), expected);
             }
             Ok(())
         });

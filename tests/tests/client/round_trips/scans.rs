@@ -1,7 +1,5 @@
 //! Scans over many regions, behind own deletions, and of large rows.
 
-use std::sync::{Arc, Mutex};
-
 use bytes::Bytes;
 use tikv_core::wire::Command;
 use tikv_core::{KvPair, Scan};
@@ -9,7 +7,7 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
 use super::round_trips;
-use crate::{WAY, calm, client_with, report, split_at};
+use crate::{Requests, WAY, add_rule, calm, client_with, report, split_at};
 
 pub(super) fn key(number: usize) -> String {
     format!("k{number:04}")
@@ -27,15 +25,13 @@ pub(super) fn regions(sim: &Sim, count: usize, step: usize, value: &Bytes) {
 
 /// Records the row limit of each request. The function takes those recorded so far.
 pub(super) fn limits(sim: &Sim) -> impl Fn() -> Vec<u32> + use<> {
-    let seen = Arc::new(Mutex::new(Vec::new()));
-    let log = seen.clone();
-    sim.cluster().on_request(move |request| {
-        if let Command::Scan(scan) = request.message {
-            log.lock().unwrap().push(scan.limit);
-        }
-        None
-    });
-    move || std::mem::take(&mut *seen.lock().unwrap())
+    let requests = Requests::record(sim);
+    move || {
+        requests.take_selected(|request| match &request.message {
+            Command::Scan(scan) => Some(scan.limit),
+            _ => None,
+        })
+    }
 }
 
 fn directed(scan: Scan, reverse: bool) -> Scan {
@@ -102,8 +98,8 @@ fn a_cold_reverse_scan_lists_only_regions_near_its_position() {
 fn a_failure_ahead_is_not_seen_and_not_retried() {
     calm(&[]).run(async |sim| {
         regions(&sim, 40, 1, &"1".into());
-        sim.cluster().on_request(|request| {
-            let fails = matches!(request.message, Command::Scan(it) if it.start_key >= key(20));
+        add_rule(&sim, |request| {
+            let fails = matches!(&request.message, Command::Scan(it) if it.start_key >= key(20));
             fails.then_some(Failure::ServerIsBusy)
         });
         let mut scan = sim.client().await?.snapshot().await?.scan(..);

@@ -1,31 +1,19 @@
 //! Look-ups of regions at PD. Those that come while one is under way share the next request.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tikv_core::wire::{Command, Response};
 use tikv_core::{CircuitBreaker, Error, ErrorKind, ProtocolConfig, TransactionClient};
 use tikv_mock::Failure;
-use tikv_mock::sim::Sim;
 use tikv_proto::pdpb;
 
-use crate::{WAY, calm, region_of, report, split_at, writing};
+use crate::{
+    Requests, WAY, add_rule, calm, clear_rules, fail, fail_once, forbid, region_of, report,
+    split_at, writing,
+};
 
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
-
-/// How many look-ups each request has from now on.
-fn watch(sim: &Sim) -> Arc<Mutex<Vec<usize>>> {
-    let sizes = Arc::<Mutex<Vec<usize>>>::default();
-    let seen = sizes.clone();
-    sim.cluster().on_request(move |request| {
-        if let Command::BatchScanRegions(query) = request.message {
-            seen.lock().unwrap().push(query.ranges.len());
-        }
-        None
-    });
-    sizes
-}
 
 #[test]
 fn a_single_look_up_takes_one_round_trip() {
@@ -45,7 +33,7 @@ fn look_ups_that_wait_share_the_next_request() {
     calm(&KEYS[1..]).run(async |sim| {
         let client = sim.client().await?;
         client.regions().locate("z").await?;
-        let (sizes, began) = (watch(&sim), sim.now());
+        let (requests, began) = (Requests::record(&sim), sim.now());
         let mut look_ups = Vec::new();
         for key in &KEYS[..5] {
             let regions = client.regions();
@@ -55,7 +43,11 @@ fn look_ups_that_wait_share_the_next_request() {
         for look_up in look_ups {
             look_up.await?;
         }
-        assert_eq!(*sizes.lock().unwrap(), [1, 4]);
+        let sizes = requests.select(|request| match &request.message {
+            Command::BatchScanRegions(query) => Some(query.ranges.len()),
+            _ => None,
+        });
+        assert_eq!(sizes, [1, 4]);
         assert_eq!(sim.now() - began, WAY * 4);
         Ok(())
     });
@@ -117,14 +109,8 @@ fn look_ups_survive_what_happens_to_their_request() {
     ] {
         calm(&KEYS[1..]).run(async move |sim| {
             let client = sim.client().await?;
-            let left = Mutex::new(2);
-            let failing = failure.clone();
-            sim.cluster().on_request(move |request| {
-                let mut left = left.lock().unwrap();
-                let fails = matches!(request.message, Command::BatchScanRegions(_)) && *left > 0;
-                *left -= i32::from(fails);
-                fails.then(|| failing.clone())
-            });
+            fail_once(&sim, "BatchScanRegions", failure.clone());
+            fail_once(&sim, "BatchScanRegions", failure.clone());
             let look_ups = KEYS.map(|key| {
                 let regions = client.regions();
                 sim.spawn(async move { regions.locate(key).await })
@@ -223,15 +209,9 @@ fn look_ups_are_held_back_while_pd_is_overloaded() {
         let driver = Arc::new(sim.driver());
         let client = TransactionClient::connect_on(driver, sim.pd_endpoints(), config).await?;
 
-        let asked = Arc::new(AtomicUsize::new(0));
-        let (counted, count) = (asked.clone(), || asked.load(Ordering::Relaxed));
-        sim.cluster().on_request(move |request| {
-            let is_look_up = matches!(request.message, Command::BatchScanRegions(_));
-            is_look_up.then(|| {
-                counted.fetch_add(1, Ordering::Relaxed);
-                Failure::LoseReply
-            })
-        });
+        let requests = Requests::record(&sim);
+        let count = || requests.count("BatchScanRegions");
+        fail(&sim, "BatchScanRegions", Failure::LoseReply);
         let regions = client.regions();
         let look_up = sim.spawn(async move { regions.locate("a").await });
         sim.sleep(Duration::from_secs(5)).await;
@@ -239,7 +219,7 @@ fn look_ups_are_held_back_while_pd_is_overloaded() {
         assert!(before > 1);
         sim.sleep(Duration::from_secs(5)).await;
         assert_eq!(count(), before);
-        sim.cluster().on_request(|_| None);
+        clear_rules(&sim);
         look_up.await?;
         Ok(())
     });
@@ -249,13 +229,11 @@ fn look_ups_are_held_back_while_pd_is_overloaded() {
 fn a_deadline_during_the_second_look_up_names_the_failure_of_the_first() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
-        sim.cluster().on_request(|request| {
-            let nothing = Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
-                header: Some(Default::default()),
-                ..Default::default()
-            });
-            (request.command == "BatchScanRegions").then(|| Failure::Reply(Box::new(nothing)))
+        let nothing = Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
+            header: Some(Default::default()),
+            ..Default::default()
         });
+        fail(&sim, "BatchScanRegions", Failure::Reply(Box::new(nothing)));
         let regions = client.regions();
         let first = sim.spawn(async move { regions.locate("a").await });
         sim.sleep(Duration::from_secs(39)).await;
@@ -293,10 +271,7 @@ fn a_call_that_joins_a_look_up_late_has_its_own_budget() {
 #[test]
 fn not_even_the_applications_own_query_region_is_sent() {
     calm(&["g", "p"]).run(async |sim| {
-        sim.cluster().on_request(|request| {
-            assert_ne!(request.command, "QueryRegion");
-            None
-        });
+        forbid(&sim, &["QueryRegion"]);
         let client = sim.client().await?;
         let id = client.regions().locate("h").await?.id;
         let encoded = |key: &str| tikv_core::codec::encode(key.as_bytes());
@@ -323,9 +298,9 @@ fn a_follower_serves_look_ups_on_every_version() {
         let run = calm(&[]).configure(|config| config.pd_members = 3);
         run.server_version(version).run(async |sim| {
             let client = crate::client_with(&sim, |config| config.pd.follower_reads = true).await?;
-            sim.cluster().on_request(|request| {
+            add_rule(&sim, |request| {
                 let is_for_leader = request.message.metadata().is_empty();
-                assert!(!(request.command == "BatchScanRegions" && is_for_leader));
+                assert!(!(request.is("BatchScanRegions") && is_for_leader));
                 None
             });
             client.get("a").await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tikv_core::{Error, Key, KeyRange, Regions, Result, TransactionClient};
 use tikv_mock::sim::Sim;
 
-use crate::calm;
+use crate::{calm, fail};
 
 const LETTERS: &str = "abcdefghijklmnopqrstuvwxyz";
 
@@ -220,9 +220,7 @@ fn a_deletion_that_is_longer_than_the_timeout_ends_with_small_parts() {
     calm(&borders()).run(async |sim| {
         let (client, second) = (sim.client().await?, Duration::from_secs(1));
         crate::writing(&client, &borders()).await?.commit().await?;
-        sim.cluster().on_request(move |request| {
-            (request.command == "DeleteRange").then_some(tikv_mock::Failure::Delay(second))
-        });
+        fail(&sim, "DeleteRange", tikv_mock::Failure::Delay(second));
         let hasty = client.with_timeout(second * 3 / 2);
         let delete = hasty.gc().delete_range("a".."z");
         let error = delete

@@ -1,16 +1,16 @@
 //! Calls succeed again once the cluster can serve them.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tikv_core::driver::Event;
 use tikv_core::wire::Response;
 use tikv_core::{Liveness, ReplicaRead};
 use tikv_mock::Failure;
 use tikv_proto::{errorpb, kvrpcpb, metapb};
 
-use crate::{calm, client_with, keep_busy, leader_of, region_of};
+use crate::{
+    ClientRecord, Requests, calm, client_with, fail, keep_busy, leader_of, region_of, slow_calls,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -51,16 +51,15 @@ fn a_region_that_expires_during_a_pause_is_loaded_again() {
                 config.regions.ttl_jitter = Duration::ZERO;
             })
             .await?;
-            let lookups = Arc::new(AtomicUsize::new(0));
-            let count = lookups.clone();
-            sim.cluster().on_request(move |request| {
-                count.fetch_add(usize::from(request.command == "BatchScanRegions"), Relaxed);
-                None
-            });
+            let requests = Requests::record(&sim);
             keep_busy(&sim, "k", "Get", 1);
             let snapshot = client.with_timeout(5 * SECOND).snapshot().await?;
             assert_eq!(snapshot.get("k").await?, None);
-            assert_eq!(lookups.load(Relaxed), expected, "with a TTL of {ttl:?}");
+            assert_eq!(
+                requests.count("BatchScanRegions"),
+                expected,
+                "with a TTL of {ttl:?}"
+            );
             Ok(())
         });
     }
@@ -122,9 +121,7 @@ fn an_epoch_error_that_names_no_usable_region_uses_up_the_budget() {
             region_error: Some(error.into()),
             ..Default::default()
         });
-        sim.cluster().on_request(move |request| {
-            (request.command == "Get").then(|| Failure::Reply(response.clone().into()))
-        });
+        fail(&sim, "Get", Failure::Reply(response.clone().into()));
         let snapshot = sim.client().await?.snapshot().await?;
         let read = sim.within(100 * SECOND, snapshot.get("k")).await;
         assert!(read.is_some_and(|read| read.is_err()));
@@ -134,17 +131,17 @@ fn an_epoch_error_that_names_no_usable_region_uses_up_the_budget() {
 
 #[test]
 fn the_probes_of_a_hung_store_are_no_slow_calls() {
-    let requests = crate::Requests::default();
     let run = calm(&[]).configure(|config| config.fault_duration = 600 * SECOND);
-    run.event_log(requests.clone()).run(async |sim| {
-        let client = sim.client().await?;
+    run.run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
         let leader = sim.with_cluster(|cluster, _| leader_of(cluster, "k").0);
         sim.delay_replies(leader, 300 * SECOND);
         let snapshot = client.with_timeout(60 * SECOND).snapshot().await?;
         snapshot.get("k").await.unwrap_err();
         sim.sleep(10 * SECOND).await;
-        assert_eq!(requests.count(&["reports StoreUnreachable"]), 1);
-        assert_eq!(requests.count(&["reports SlowCall", "probe_store"]), 0);
+        let is_unreachable = |event: &Event| matches!(event, Event::StoreUnreachable { .. });
+        assert_eq!(record.events.count_if(is_unreachable), 1);
+        assert_eq!(slow_calls(&record), ["get"]);
         Ok(())
     });
 }

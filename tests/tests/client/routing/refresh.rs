@@ -1,15 +1,15 @@
 //! Loads of the whole region cache: when connecting, periodically, and on request.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
+use tikv_core::wire::Command;
 use tikv_core::{KeyRange, Regions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{calm, client_with, report, split_at};
+use crate::{Request, Requests, add_rule, calm, client_with, report, split_at};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 
@@ -18,16 +18,15 @@ fn cached(regions: &Regions, key: &str) -> Option<KeyRange> {
 }
 
 /// Counts the scans of regions that reach PD, and delays each.
-fn count_scans(sim: &Sim, delay: Option<Duration>) -> impl Fn() -> u32 + use<> {
-    let count = Arc::new(AtomicU32::new(0));
-    let seen = count.clone();
-    sim.cluster().on_request(move |request| {
-        // A lookup of single keys has no limit.
-        let is_scan = matches!(request.message, tikv_core::wire::Command::BatchScanRegions(it) if it.limit > 0);
-        seen.fetch_add(is_scan.into(), Ordering::Relaxed);
-        delay.filter(|_| is_scan).map(Failure::Delay)
+fn count_scans(sim: &Sim, delay: Option<Duration>) -> impl Fn() -> usize + use<> {
+    // A lookup of single keys has no limit.
+    let is_scan =
+        |it: &Request| matches!(&it.message, Command::BatchScanRegions(it) if it.limit > 0);
+    add_rule(sim, move |it| {
+        delay.filter(|_| is_scan(it)).map(Failure::Delay)
     });
-    move || count.load(Ordering::Relaxed)
+    let requests = Requests::record(sim);
+    move || requests.count_if(is_scan)
 }
 
 #[test]

@@ -86,22 +86,21 @@ fn scan_regions_with_gaps() {
 
 #[test]
 fn only_the_given_version_of_a_region_is_invalidated() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let regions = sim.client().await?.regions();
         let found = regions.locate("a").await?;
         assert_eq!(regions.locate("b").await?, found);
-        let asked = seen.count(&[" BatchScanRegions"]);
+        let asked = seen.count("BatchScanRegions");
         regions.invalidate(&found);
         assert_eq!(regions.locate("a").await?, found);
-        assert_eq!(seen.count(&[" BatchScanRegions"]), asked + 1);
+        assert_eq!(seen.count("BatchScanRegions"), asked + 1);
         // Another version is cached by now: that one stays.
         let mut old = found;
         old.epoch.version -= 1;
         regions.invalidate(&old);
         regions.locate("a").await?;
-        assert_eq!(seen.count(&[" BatchScanRegions"]), asked + 1);
+        assert_eq!(seen.count("BatchScanRegions"), asked + 1);
         Ok(())
     });
 }
@@ -156,18 +155,17 @@ fn a_leader_is_found_after_the_cached_one_was_removed() {
 /// there.
 #[test]
 fn stale_epoch() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         writing(&client, &["a", "c"]).await?.commit().await?;
         split_at(&sim, &["b"]);
-        let asked = seen.count(&[" BatchScanRegions"]);
+        let asked = seen.count("BatchScanRegions");
         let snapshot = client.snapshot().await?;
         for key in ["a", "c"] {
             assert!(snapshot.get(key).await?.is_some());
         }
-        assert_eq!(seen.count(&[" BatchScanRegions"]), asked);
+        assert_eq!(seen.count("BatchScanRegions"), asked);
         assert_eq!(
             client.regions().locate("c").await?.range,
             KeyRange::from("b"..)
@@ -213,19 +211,17 @@ fn regions_are_found_by_id() {
 
 #[test]
 fn many_ranges_are_looked_up_by_one_request() {
-    let requests = Requests::default();
-    calm(&["c", "f", "m"])
-        .event_log(requests.clone())
-        .run(async |sim| {
-            let regions = sim.client().await?.regions();
-            let found = regions
-                .locate_ranges(["g".."n", "a".."aa", "b".."c"])
-                .await?;
-            assert_eq!(
-                ranges(&found),
-                [(.."c").into(), ("f".."m").into(), ("m"..).into()]
-            );
-            assert_eq!(requests.count(&[" BatchScanRegions"]), 1);
-            Ok(())
-        });
+    calm(&["c", "f", "m"]).run(async |sim| {
+        let requests = Requests::record(&sim);
+        let regions = sim.client().await?.regions();
+        let found = regions
+            .locate_ranges(["g".."n", "a".."aa", "b".."c"])
+            .await?;
+        assert_eq!(
+            ranges(&found),
+            [(.."c").into(), ("f".."m").into(), ("m"..).into()]
+        );
+        assert_eq!(requests.count("BatchScanRegions"), 1);
+        Ok(())
+    });
 }

@@ -26,9 +26,8 @@ async fn borders(client: &TransactionClient) -> Result<Vec<String>> {
 
 #[test]
 fn each_key_begins_a_region_and_a_split_can_be_repeated() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&["m"]).event_log(requests).run(async move |sim| {
+    calm(&["m"]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         let regions = client.regions();
         let keys = ["t", "c", "m", "", "f", "c"];
@@ -45,11 +44,11 @@ fn each_key_begins_a_region_and_a_split_can_be_repeated() {
             ["", "c", "f", "m", "t"]
         );
         // One request for each region that has a key to be split at.
-        assert_eq!(seen.count(&[" SplitRegion "]), 2);
+        assert_eq!(seen.count("SplitRegion"), 2);
         client.snapshot().await?.batch_get(keys).await?;
         assert!(regions.split_at(keys).await?.is_empty());
         assert!(regions.split_at([""; 0]).await?.is_empty());
-        assert_eq!(seen.count(&[" SplitRegion "]), 2);
+        assert_eq!(seen.count("SplitRegion"), 2);
         Ok(())
     });
 }
@@ -110,10 +109,9 @@ fn new_regions_are_scattered_over_the_stores() {
 
 #[test]
 fn what_is_split_is_scattered_although_another_region_fails() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&["m"]).event_log(requests).run(async move |sim| {
-        let regions = sim.client().await?.regions();
+    calm(&["m"]).run(async |sim| {
+        let client = sim.client().await?;
+        let regions = client.regions();
         sim.with_cluster(|cluster, _| {
             let region = region_of(cluster, "x");
             cluster.inject_region_error(InjectedError {
@@ -126,11 +124,19 @@ fn what_is_split_is_scattered_although_another_region_fails() {
         let split = sim.spawn(split.into_future());
         sim.sleep(Duration::from_secs(1)).await;
         let all: Vec<u64> = sim.with_cluster(|cluster, _| cluster.regions().ids().collect());
+
         report(&sim, &all);
         let ended = split.await;
         assert!(matches!(ended, Err(Error::Region(_))), "{ended:?}");
-        let scattered =
-            seen.count(&[" ScatterRegion"]) - seen.count(&[" ScatterRegion", "not found"]);
+        let mut scattered = 0;
+        for &region_id in &all {
+            let request = tikv_proto::pdpb::GetOperatorRequest {
+                region_id,
+                ..Default::default()
+            };
+            let operator = client.pd().send(request).await;
+            scattered += usize::from(operator.is_ok_and(|it| it.region_id == region_id));
+        }
         assert!(scattered >= 2, "{scattered}");
         assert_eq!(all.len(), 4);
         Ok(())
@@ -175,10 +181,9 @@ fn split_region_in_2pc() {
         TransactionOptions::pessimistic(),
         TransactionOptions::pipelined(),
     ] {
-        let requests = Requests::default();
-        let seen = requests.clone();
         let options = &options;
-        calm(&[]).event_log(requests).run(async move |sim| {
+        calm(&[]).run(async |sim| {
+            let seen = Requests::record(&sim);
             let mut config = ProtocolConfig::default();
             config.txn.presplit_keys = 500;
             config.txn.presplit_bytes = 2_000;
@@ -194,7 +199,7 @@ fn split_region_in_2pc() {
                 txn.commit().await
             };
             keys(498).await?;
-            assert_eq!(seen.count(&[" SplitRegion "]), 0);
+            assert_eq!(seen.count("SplitRegion"), 0);
             let mut commit = pin!(keys(500));
             assert!(sim.within(WAY * 8, commit.as_mut()).await.is_none());
             let all: Vec<u64> = sim.with_cluster(|cluster, _| cluster.regions().ids().collect());

@@ -8,6 +8,7 @@ use tikv_proto::{kvrpcpb, metapb, pdpb};
 
 use crate::locking::abandoned_locks::lock_of;
 use crate::reads::replica_reads::read;
+use crate::reads::replica_reads::stores_of;
 use crate::{Requests, WAY, calm, keep_busy, leader_of, region_of, writing};
 
 #[test]
@@ -69,21 +70,20 @@ fn stores_that_do_not_answer_say_so_and_removed_ones_are_gone() {
 
 #[test]
 fn stores_are_listed_every_ten_seconds_until_the_client_is_closed() {
-    let requests = Requests::default();
-    let seen = requests.clone();
-    calm(&[]).event_log(requests).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let driver = sim.driver();
         let client = sim.client_on(&driver).await?;
         let other = sim.client_on(&driver).await?;
         sim.sleep(Duration::from_secs(25)).await;
         // Each has listed them when it connected, too.
-        assert_eq!(seen.count(&[" GetAllStores"]), 6);
+        assert_eq!(seen.count("GetAllStores"), 6);
         client.close(Duration::ZERO).await;
         sim.sleep(Duration::from_secs(20)).await;
-        assert_eq!(seen.count(&[" GetAllStores"]), 8);
+        assert_eq!(seen.count("GetAllStores"), 8);
         drop(other);
         sim.sleep(Duration::from_secs(20)).await;
-        assert_eq!(seen.count(&[" GetAllStores"]), 8);
+        assert_eq!(seen.count("GetAllStores"), 8);
         Ok(())
     });
 }
@@ -169,8 +169,8 @@ fn a_store_comes_back_with_another_address_and_labels() {
 /// Such a store never answers again.
 #[test]
 fn a_removed_store_is_no_longer_probed() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         writing(&client, &["a"]).await?.commit().await?;
         let (region, lost) =
@@ -181,7 +181,7 @@ fn a_removed_store_is_no_longer_probed() {
             cluster.stop_store(lost);
         });
         read(&client.snapshot().await?, "1").await?;
-        let probes = || seen.count(&["HealthCheck"]);
+        let probes = || seen.count("HealthCheck");
         let before = probes();
         sim.sleep(Duration::from_secs(5)).await;
         assert!(probes() > before);
@@ -200,13 +200,13 @@ fn a_removed_store_is_no_longer_probed() {
 
 #[test]
 fn fail_busy_server_kv() {
-    let seen = Requests::default();
-    calm(&[]).event_log(seen.clone()).run(async move |sim| {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
         let client = sim.client().await?;
         writing(&client, &["a"]).await?.commit().await?;
         keep_busy(&sim, "a", "Get", 1);
         let snapshot = client.snapshot().await?;
-        let stores = seen.during(read(&snapshot, "1")).await?;
+        let stores = stores_of(&seen, read(&snapshot, "1")).await?;
         assert_eq!(stores.len(), 2, "one refuses: {stores:?}");
         Ok(())
     });

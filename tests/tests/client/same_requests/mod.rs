@@ -18,8 +18,8 @@ use serde_json::Value;
 use tikv_core::{ProtocolConfig, TransactionClient};
 use tikv_mock::sim::Sim;
 
-use crate::{calm, region_of, report};
-use recording::{Recorder, name_timestamps};
+use crate::{ClientRecord, calm, region_of, report};
+use recording::{name_timestamps, take_requests};
 
 const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/client-go-requests");
 
@@ -146,9 +146,9 @@ fn requests(name: &str, is_split: bool) -> (Vec<Value>, bool) {
                 &[sim.with_cluster(|cluster, _| region_of(cluster, key))],
             );
         }
-        let recorder = Recorder::new(sim.cluster().driver());
+        let recorder = ClientRecord::new(sim.cluster().driver());
         let connecting =
-            TransactionClient::connect_on(recorder.clone(), sim.pd_endpoints(), config);
+            TransactionClient::connect_on(recorder.driver.clone(), sim.pd_endpoints(), config);
         // client-go calls a source that nobody has named `unknown`.
         let client = connecting.await?.with_request_source("");
         if !name.starts_with("region_miss") {
@@ -168,7 +168,7 @@ fn requests(name: &str, is_split: bool) -> (Vec<Value>, bool) {
         };
         // What follows in the background.
         sim.sleep(Duration::from_secs(1)).await;
-        result = (recorder.take(), played.is_err());
+        result = (take_requests(&recorder), played.is_err());
         Ok(())
     });
     result

@@ -7,10 +7,10 @@ use serde_json::Value;
 use tikv_core::{ProtocolConfig, RawClient, Result, TransactionClient};
 use tikv_mock::Failure;
 
-use super::recording::Recorder;
+use super::recording::take_requests;
 use super::{BORDERS, LEADERS, lead};
 use crate::raw::{calm_raw, split_raw_at};
-use crate::{region_of, report};
+use crate::{ClientRecord, region_of, report};
 
 pub(super) async fn play(name: &str, client: &TransactionClient) -> Result<()> {
     let gc = client.gc();
@@ -40,16 +40,16 @@ pub(super) fn raw_requests(name: &str, is_split: bool) -> Vec<Value> {
                 &[sim.with_cluster(|cluster, _| region_of(cluster, key))],
             );
         }
-        let recorder = Recorder::new(sim.cluster().driver());
+        let recorder = ClientRecord::new(sim.cluster().driver());
         let raw = RawClient::connect_on(
-            recorder.clone(),
+            recorder.driver.clone(),
             sim.pd_endpoints(),
             ProtocolConfig::default(),
         )
         .await?;
         raw.batch_put([("a1", "v1"), ("a2", "v2"), ("h1", "v3")])
             .await?;
-        recorder.take();
+        take_requests(&recorder);
         match name.strip_prefix("raw_").expect("a prefix") {
             "get" => drop((raw.get("a1").await?, raw.get("a9").await?)),
             "batch_put_ttl" => {
@@ -88,7 +88,7 @@ pub(super) fn raw_requests(name: &str, is_split: bool) -> Vec<Value> {
                 raw.get("a1").await?;
             }
         }
-        requests = recorder.take();
+        requests = take_requests(&recorder);
         Ok(())
     });
     requests

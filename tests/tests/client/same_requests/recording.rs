@@ -1,72 +1,27 @@
 //! Records requests to stores, in the form of the data.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::LazyLock;
 
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, Kind, ReflectMessage, Value as Field,
 };
 use serde_json::{Value, json};
-use tikv_core::driver::{Action, Driver, Event, Instant, Responder, Task, Ticket};
 use tikv_core::wire::{Command, encode_request};
+
+use crate::ClientRecord;
 
 /// Fields of the context that the data does not have. client-go also sends a keyspace that stands for none, an
 /// empty context of resource control, and flags for a trace although there is none.
 const NOT_COMPARED: [&str; 4] = ["cluster_id", "peer", "region_epoch", "region_id"];
 
-/// A driver that writes down requests to stores.
-pub(super) struct Recorder {
-    inner: Arc<dyn Driver>,
-    sent: Mutex<Vec<(u64, Command)>>,
-}
-
-impl Driver for Recorder {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        if let Action::Send(rpc) = &action
-            && let Some(store) = rpc.to.store_id()
-        {
-            let mut sent = self.sent.lock().expect("nobody panics");
-            sent.push((store, rpc.to_command()));
-        }
-        self.inner.start(action, reply)
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.inner.cancel(ticket);
-    }
-
-    fn spawn(&self, task: Task) {
-        self.inner.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
-    }
-
-    fn report(&self, event: &Event) {
-        self.inner.report(event);
-    }
-}
-
-impl Recorder {
-    pub(super) fn new(inner: Arc<dyn Driver>) -> Arc<Self> {
-        Arc::new(Recorder {
-            inner,
-            sent: Mutex::default(),
-        })
-    }
-
-    /// The requests since the last call.
-    pub(super) fn take(&self) -> Vec<Value> {
-        let sent = std::mem::take(&mut *self.sent.lock().expect("nobody panics"));
-        sent.iter()
-            .map(|(store, command)| request(*store, command))
-            .collect()
-    }
+/// The requests to stores since the last call.
+pub(super) fn take_requests(record: &ClientRecord) -> Vec<Value> {
+    record.requests.take_selected(|sent| {
+        let mut command = sent.command.clone();
+        command.set_context(Box::new(sent.context.clone()));
+        Some(request(sent.store?, &command))
+    })
 }
 
 static DESCRIPTORS: LazyLock<DescriptorPool> =

@@ -7,8 +7,8 @@ use tikv_core::{ErrorKind, Result, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_proto::{coprocessor, kvrpcpb, pdpb};
 
-use super::{Arrivals, SECOND, put, refusal};
-use crate::{WAY, calm, fail_once, lock_on};
+use super::{SECOND, put, refusal};
+use crate::{Requests, WAY, calm, fail_once, lock_on};
 
 async fn lock_shared(client: &TransactionClient) -> Result<()> {
     let txn = client.begin_pessimistic().await?;
@@ -38,7 +38,7 @@ fn each_version_has_its_features() {
             };
             let client = sim.client().await?;
             put(&client, "1").await?;
-            let arrivals = Arrivals::count(&sim);
+            let arrivals = Requests::record(&sim);
 
             let begun = client.begin_with(TransactionOptions::pipelined()).await;
             check(begun.map(drop), Feature::PipelinedTransactions, pipelined)?;
@@ -48,16 +48,19 @@ fn each_version_has_its_features() {
             let snapshot = client.snapshot().await?;
             let many = snapshot.batch_get_with_commit_ts(["absent"]).await;
             check(many.map(drop), Feature::ReadCommitTimestamps, shared)?;
-            assert_eq!(arrivals.of("Get") + arrivals.of("BatchGet") > 0, shared);
+            assert_eq!(
+                arrivals.count("Get") + arrivals.count("BatchGet") > 0,
+                shared
+            );
 
             check(lock_shared(&client).await, Feature::SharedLocks, shared)?;
-            assert_eq!(arrivals.of("PessimisticLock"), 1 + usize::from(shared));
+            assert_eq!(arrivals.count("PessimisticLock"), 1 + usize::from(shared));
             assert_eq!(sim.cluster().get("k").as_deref(), Some(&b"1"[..]));
 
             let raw = sim.raw_client().await?.with_atomic();
             let deleted = raw.compare_and_delete("raw", "1").await;
             check(deleted.map(drop), Feature::CompareAndDelete, delete)?;
-            assert_eq!(arrivals.of("RawCompareAndSwap"), usize::from(delete));
+            assert_eq!(arrivals.count("RawCompareAndSwap"), usize::from(delete));
             Ok(())
         });
     }
@@ -102,10 +105,10 @@ fn a_shared_lock_in_the_buffer_stops_the_commit_before_its_first_prewrite() {
         txn.put("a", "1").await?;
         let flags = [FlagOp::SetKeyLocked, FlagOp::SetKeyLockedInShareMode];
         txn.buffer().update_flags(b"k", &flags)?;
-        let arrivals = Arrivals::count(&sim);
+        let arrivals = Requests::record(&sim);
         refusal(txn.commit().await, Feature::SharedLocks);
         sim.sleep(SECOND).await;
-        assert_eq!(arrivals.of("Prewrite"), 0);
+        assert_eq!(arrivals.count("Prewrite"), 0);
         assert!(lock_on(&sim, "a").is_none());
         assert_eq!(sim.cluster().get("k").as_deref(), Some(&b"1"[..]));
         Ok(())
@@ -117,7 +120,7 @@ fn requests_of_the_application_are_checked_too() {
     calm(&[]).server_version("8.5.5").run(async |sim| {
         let client = sim.client().await?;
         let now = client.current_timestamp().await?.as_u64();
-        let arrivals = Arrivals::count(&sim);
+        let arrivals = Requests::record(&sim);
         let lock = kvrpcpb::PessimisticLockRequest {
             mutations: vec![kvrpcpb::Mutation {
                 op: kvrpcpb::Op::SharedPessimisticLock.into(),
@@ -137,8 +140,8 @@ fn requests_of_the_application_are_checked_too() {
         };
         let sent = client.send(limited).to_key("k").await;
         refusal(sent, Feature::CoprocessorLimits);
-        assert_eq!(arrivals.of("PessimisticLock"), 0);
-        assert_eq!(arrivals.of("Coprocessor"), 0);
+        assert_eq!(arrivals.count("PessimisticLock"), 0);
+        assert_eq!(arrivals.count("Coprocessor"), 0);
         Ok(())
     });
 }
@@ -169,9 +172,9 @@ fn a_feature_is_refused_until_the_last_store_has_it() {
 fn a_supported_feature_costs_no_request() {
     calm(&[]).server_version("8.5.7").run(async |sim| {
         let client = sim.client().await?;
-        let arrivals = Arrivals::count(&sim);
+        let arrivals = Requests::record(&sim);
         lock_shared(&client).await?;
-        assert_eq!(arrivals.of("GetAllStores"), 0);
+        assert_eq!(arrivals.count("GetAllStores"), 0);
         Ok(())
     });
 }

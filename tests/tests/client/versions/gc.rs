@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
+use tikv_core::driver::Event;
 use tikv_core::error::Feature;
 use tikv_core::wire::Command;
 use tikv_core::{Error, Result, Timestamp, TransactionClient};
@@ -12,8 +13,8 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::{meta_storagepb, pdpb};
 
-use super::{Arrivals, MINUTE, SECOND, VERSIONS, put, refusal};
-use crate::{Requests, WAY, calm, client_with, lock_on};
+use super::{MINUTE, SECOND, VERSIONS, put, refusal};
+use crate::{ClientRecord, Requests, WAY, add_rule, calm, clear_rules, client_with, fail, lock_on};
 
 pub(super) const SAVED: &str = "/tidb/store/gcworker/saved_safe_point";
 
@@ -131,10 +132,10 @@ fn one_of_many_workers_runs_each_round() {
         for _ in 0..4 {
             clients.push(sim.client().await?);
         }
-        let arrivals = Arrivals::count(&sim);
+        let arrivals = Requests::record(&sim);
         let _workers: Vec<_> = clients.iter().map(|it| it.gc().worker(MINUTE)).collect();
         sim.sleep(25 * MINUTE).await;
-        assert_eq!(arrivals.of("UpdateGcSafePoint"), 3);
+        assert_eq!(arrivals.count("UpdateGcSafePoint"), 3);
         let (txn_safe_point, gc_safe_point) = safe_points(&sim);
         let now = clients[0].current_timestamp().await?;
         assert!(now.physical_ms() - gc_safe_point.physical_ms() < 7 * 60_000);
@@ -188,8 +189,7 @@ fn a_safe_point_that_is_no_number_fails_old_reads() {
             ..Default::default()
         };
         let reply = Failure::Reply(Box::new(tikv_core::wire::Response::GetMetadata(response)));
-        sim.cluster()
-            .on_request(move |request| (request.command == "GetMetadata").then(|| reply.clone()));
+        fail(&sim, "GetMetadata", reply.clone());
         let error = old.get("k").await.unwrap_err();
         assert!(error.to_string().contains(SAVED), "{error}");
         Ok(())
@@ -218,22 +218,23 @@ fn a_barrier_stops_tidb_unless_its_round_has_begun() {
 
 #[test]
 fn a_renewal_that_tidb_has_overtaken_is_reported() {
-    let requests = Requests::default();
     let run = calm(&[]).server_version("8.5.7");
-    run.event_log(requests.clone()).run(async |sim| {
-        let (client, tidb) = (sim.client().await?, Tidb(sim.client().await?));
+    run.run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
+let tidb = Tidb(sim.client().await?);
         let at = put(&client, "1").await?;
         let _barrier = client.gc().barrier("b", at, MINUTE).await?;
-        sim.cluster().on_request(|request| {
+        add_rule(&sim, |request| {
             let is_renewal =
-                matches!(request.message, Command::UpdateServiceGcSafePoint(it) if it.service_id == "b");
+                matches!(&request.message, Command::UpdateServiceGcSafePoint(it) if it.service_id == "b");
             is_renewal.then_some(Failure::ServerIsBusy)
         });
         sim.sleep(2 * MINUTE).await;
         assert!(tidb.claim(client.current_timestamp().await?).await? > at);
-        sim.cluster().on_request(|_| None);
+        clear_rules(&sim);
         sim.sleep(MINUTE).await;
-        assert_eq!(requests.count(&["reports BarrierLost"]), 1);
+        let is_lost = |event: &Event| matches!(event, Event::BarrierLost { .. });
+assert_eq!(record.events.count_if(is_lost), 1);
         Ok(())
     });
 }
@@ -294,9 +295,9 @@ fn a_higher_safe_point_that_a_round_overwrites_is_restored() {
             sim.sleep(10 * MINUTE).await;
             let high = tidb.claim(client.current_timestamp().await?).await?;
             let (writes, text) = (writes_of_high.clone(), high.as_u64().to_string());
-            sim.cluster().on_request(move |request| {
+            add_rule(&sim, move |request| {
                 let is_high =
-                    matches!(request.message, Command::PutMetadata(it) if it.value == text);
+                    matches!(&request.message, Command::PutMetadata(it) if it.value == text);
                 let is_write_back = is_high && writes.fetch_add(1, Ordering::Relaxed) == 1;
                 (is_write_back && loses_write_back).then_some(Failure::ServerIsBusy)
             });
@@ -374,9 +375,7 @@ fn a_renewal_does_not_depend_on_reading_the_safe_point() {
         let client = sim.client().await?;
         let at = put(&client, "1").await?;
         let _barrier = client.gc().barrier("b", at, MINUTE).await?;
-        sim.cluster().on_request(|request| {
-            (request.command == "GetGcState").then_some(Failure::ServerIsBusy)
-        });
+        fail(&sim, "GetGcState", Failure::ServerIsBusy);
         sim.sleep(10 * MINUTE).await;
         assert_eq!(client.gc().run(MINUTE).await?.safe_point, at.previous());
         Ok(())
@@ -388,12 +387,10 @@ fn a_round_that_has_timed_out_is_not_retried() {
     for (version, write) in [("8.5.7", "PutMetadata"), ("master", "AdvanceTxnSafePoint")] {
         calm(&[]).server_version(version).run(async |sim| {
             let client = sim.client().await?.with_timeout(SECOND);
-            sim.cluster().on_request(move |request| {
-                (request.command == write).then_some(Failure::ServerIsBusy)
-            });
+            fail(&sim, write, Failure::ServerIsBusy);
             assert!(client.gc().run(MINUTE).await.unwrap_err().is_temporary());
             assert_eq!(client.close(MINUTE).await.left, 0);
-            sim.cluster().on_request(|_| None);
+            clear_rules(&sim);
             sim.sleep(MINUTE).await;
             assert_eq!(safe_points(&sim), Default::default());
             Ok(())
@@ -433,7 +430,7 @@ fn names_that_pd_would_clean_as_paths_are_refused() {
     calm(&[]).server_version("8.5.7").run(async |sim| {
         let client = sim.client().await?;
         let (gc, at) = (client.gc(), client.current_timestamp().await?);
-        let arrivals = Arrivals::count(&sim);
+        let arrivals = Requests::record(&sim);
         for name in ["..", "a//b", "gc_worker/", "./a"] {
             refusal(
                 gc.barrier(name, at, MINUTE).await,
@@ -445,7 +442,7 @@ fn names_that_pd_would_clean_as_paths_are_refused() {
             assert!(matches!(set, Err(Error::Pd { .. })), "{name}: {set:?}");
         }
         sim.sleep(SECOND).await;
-        assert_eq!(arrivals.of("UpdateServiceGcSafePoint"), 0);
+        assert_eq!(arrivals.count("UpdateServiceGcSafePoint"), 0);
         Ok(())
     });
 }

@@ -12,9 +12,8 @@ use crate::{Requests, calm, client_with};
 #[test]
 fn the_status_lists_all_barriers_and_changes_nothing() {
     for version in VERSIONS {
-        let requests = Requests::default();
         let run = calm(&[]).server_version(version);
-        run.event_log(requests.clone()).run(async |sim| {
+        run.run(async |sim| {
             let (client, other) = (sim.client().await?, sim.client().await?);
             let empty = client.gc().status().await?;
             assert!(empty.safe_point.is_zero() && empty.collected.is_zero());
@@ -36,11 +35,16 @@ fn the_status_lists_all_barriers_and_changes_nothing() {
             other.pd().send(for_ever).await?;
             other.gc().run(Duration::ZERO).await?;
 
-            let writes = [" Update", " Advance", " Put", " SetGc", " Delete"];
-            let writes = || writes.map(|word| requests.count(&[word]));
-            let before = writes();
+            let requests = Requests::record(&sim);
             let status = client.gc().status().await?;
-            assert_eq!(writes(), before);
+            let reads = [
+                "GetGcState",
+                "GetGcSafePoint",
+                "GetMetadata",
+                "GetClusterInfo",
+            ];
+            let sent = requests.take();
+            assert!(sent.iter().all(|it| it.is_any(&reads)), "{sent:?}");
             let held = early.previous();
             assert_eq!((status.safe_point, status.collected), (held, held));
             assert!(status.now > late);
@@ -115,9 +119,9 @@ fn compatible_txn_safe_point_loader_value_parsing() {
 #[test]
 fn load_txn_safe_point_fallback() {
     for (version, is_separate) in [("8.5.7", false), ("master", true)] {
-        let requests = Requests::default();
         let run = calm(&[]).keyspace("shop").server_version(version);
-        run.event_log(requests.clone()).run(async |sim| {
+        run.run(async |sim| {
+            let requests = Requests::record(&sim);
             let own = [("gc_management_type".to_owned(), "keyspace_level".to_owned())];
             let id = sim.with_cluster(|it, now_ms| it.create_keyspace(now_ms, "own", own.into()));
             let mut clients = Vec::new();
@@ -139,7 +143,7 @@ fn load_txn_safe_point_fallback() {
             advanced.expect("it moves forward");
             let expected = [1, 1, u64::from(!is_separate)];
             assert_eq!(seen().await?, expected);
-            let attempts = requests.count(&[" GetGcState"]);
+            let attempts = requests.count("GetGcState");
             assert!(attempts > 0);
             assert_eq!(seen().await?, expected);
             if is_separate {
@@ -154,11 +158,7 @@ fn load_txn_safe_point_fallback() {
                 assert_eq!(clients[2].pd().send(request).await?.new_txn_safe_point, 2);
                 assert_eq!(seen().await?, [1, 1, 2]);
             } else {
-                assert_eq!(
-                    requests.count(&[" GetGcState"]),
-                    attempts,
-                    "it is tried once"
-                );
+                assert_eq!(requests.count("GetGcState"), attempts, "it is tried once");
             }
             Ok(())
         });

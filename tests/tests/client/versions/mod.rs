@@ -9,14 +9,11 @@ mod pd;
 mod store_errors;
 mod upgrades;
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv_core::error::{Feature, Unsupported};
 use tikv_core::{Error, Result};
-use tikv_mock::sim::Sim;
 
 use crate::put;
 
@@ -31,24 +28,5 @@ fn refusal<T: Debug>(result: Result<T>, feature: Feature) -> Unsupported {
     match result {
         Err(Error::Unsupported(unsupported)) if unsupported.feature == feature => *unsupported,
         other => panic!("{feature:?} was not refused: {other:?}"),
-    }
-}
-
-/// The numbers of requests that have arrived at servers, by name. It replaces the cluster's request hook.
-struct Arrivals(Arc<Mutex<BTreeMap<&'static str, usize>>>);
-
-impl Arrivals {
-    fn count(sim: &Sim) -> Self {
-        let counts = Arc::<Mutex<BTreeMap<_, _>>>::default();
-        let seen = counts.clone();
-        sim.cluster().on_request(move |request| {
-            *seen.lock().unwrap().entry(request.command).or_default() += 1;
-            None
-        });
-        Arrivals(counts)
-    }
-
-    fn of(&self, command: &str) -> usize {
-        self.0.lock().unwrap().get(command).copied().unwrap_or(0)
     }
 }

@@ -4,24 +4,14 @@ use tikv_core::{Error, ProtocolConfig, ResourceGroup, TransactionClient};
 use tikv_mock::Cluster;
 use tikv_proto::{pdpb, resource_manager};
 
+use crate::forbid;
+
 const PATHS: [&str; 6] = ["..", ".", "a/../b", "../controller", "a//b", "a/"];
 
 fn of_version(version: &str) -> Cluster {
     let cluster = Cluster::start();
     cluster.with(|state, _| state.set_server_version(version.parse().unwrap()));
     cluster
-}
-
-/// Fails the test if one of these requests arrives.
-fn forbid(cluster: &Cluster, commands: &'static [&str]) {
-    cluster.on_request(move |request| {
-        assert!(
-            !commands.contains(&request.command),
-            "{:?}",
-            request.message
-        );
-        None
-    });
 }
 
 #[track_caller]

@@ -12,8 +12,8 @@ use tikv_proto::resource_manager::{
 };
 use tikv_tests::conformance;
 
-use super::{Arrivals, MINUTE, SECOND, VERSIONS, put, refusal};
-use crate::{WAY, calm, client_with};
+use super::{MINUTE, SECOND, VERSIONS, put, refusal};
+use crate::{Requests, WAY, calm, client_with, fail};
 
 #[test]
 fn the_conformance_suite_passes_on_every_version() {
@@ -34,12 +34,12 @@ fn regions_are_found_on_the_first_release() {
         for key in ["a", "h", "z"] {
             sim.cluster().put(key, "1");
         }
-        let arrivals = Arrivals::count(&sim);
+        let arrivals = Requests::record(&sim);
         let client = client_with(&sim, |config| config.pd.follower_reads = true).await?;
         let snapshot = client.snapshot().await?;
         assert_eq!(snapshot.scan("a".."p").reverse().count().await?, 2);
         assert_eq!(snapshot.scan(KeyRange::all()).reverse().count().await?, 3);
-        assert!(arrivals.of("BatchScanRegions") > 0);
+        assert!(arrivals.count("BatchScanRegions") > 0);
 
         let id = client.regions().locate("h").await?.id;
         let cold = sim.client().await?.regions();
@@ -88,7 +88,7 @@ fn a_look_up_that_is_not_polled_holds_no_lane() {
 fn waiting_look_ups_share_the_response_for_their_region() {
     calm(&["5"]).server_version("8.5.0").run(async |sim| {
         let regions = sim.client().await?.regions();
-        let arrivals = Arrivals::count(&sim);
+        let arrivals = Requests::record(&sim);
         let keys = || (0..1_000).map(|number| format!("{number:03}"));
         let found = try_join_all(keys().map(|key| regions.locate(key))).await?;
         assert!(
@@ -96,7 +96,7 @@ fn waiting_look_ups_share_the_response_for_their_region() {
                 .zip(found)
                 .all(|(key, region)| region.range.contains(key.as_bytes()))
         );
-        let requests = arrivals.of("BatchScanRegions");
+        let requests = arrivals.count("BatchScanRegions");
         assert!((1..=2).contains(&requests), "{requests}");
         Ok(())
     });
@@ -107,11 +107,11 @@ fn look_ups_whose_callers_have_left_are_not_sent() {
     calm(&[]).server_version("8.5.0").run(async |sim| {
         let regions = sim.client().await?.regions();
         regions.locate("a").await?;
-        let arrivals = Arrivals::count(&sim);
+        let arrivals = Requests::record(&sim);
         let all = try_join_all((1_000..2_000).map(|id| regions.locate_id(id)));
         assert!(sim.within(WAY, all).await.is_none());
         sim.sleep(MINUTE).await;
-        assert_eq!(arrivals.of("GetRegionById"), 32);
+        assert_eq!(arrivals.count("GetRegionById"), 32);
         Ok(())
     });
 }
@@ -123,9 +123,7 @@ fn failed_single_look_ups_open_the_circuit_breaker() {
         (breaker.error_percent, breaker.min_requests_per_second) = (60, 0);
         (breaker.window, breaker.cool_down) = (5 * SECOND, 10 * MINUTE);
         let client = client_with(&sim, |config| config.pd.circuit_breaker = Some(breaker)).await?;
-        sim.cluster().on_request(|request| {
-            (request.command == "GetRegionById").then_some(Failure::ServerIsBusy)
-        });
+        fail(&sim, "GetRegionById", Failure::ServerIsBusy);
         let error = client.regions().locate_id(9).await.unwrap_err();
         assert!(error.to_string().contains("circuit breaker"), "{error}");
         Ok(())
@@ -158,10 +156,10 @@ fn newer_methods_are_used_again_after_an_upgrade() {
         client.gc().safe_point().await?;
         sim.cluster().upgrade("master");
         sim.sleep(2 * MINUTE).await;
-        let arrivals = Arrivals::count(&sim);
+        let arrivals = Requests::record(&sim);
         client.gc().safe_point().await?;
         let counts = ["GetGcState", "GetGcSafePoint"];
-        assert_eq!(counts.map(|name| arrivals.of(name)), [1, 0]);
+        assert_eq!(counts.map(|name| arrivals.count(name)), [1, 0]);
         Ok(())
     });
 }

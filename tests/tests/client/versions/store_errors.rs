@@ -1,7 +1,5 @@
 //! Errors and responses of stores that differ by version, and timestamps that could stop a store.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use tikv_core::txn::buffer::FlagOp;
 use tikv_core::wire::Response;
 use tikv_core::{AssertionLevel, Error, KeyRange, TransactionOptions};
@@ -10,7 +8,7 @@ use tikv_mock::cluster::pd::tso::service::TsoService;
 use tikv_proto::kvrpcpb;
 
 use super::{MINUTE, SECOND, VERSIONS};
-use crate::{calm, fail_once, two_phase, writing};
+use crate::{calm, fail, fail_once, two_phase, writing};
 
 /// `RegionNotFound`, which is frequent right after a split, leaves open whether the prewrite was applied.
 #[test]
@@ -35,15 +33,8 @@ fn a_repeated_commit_whose_lock_is_gone_is_a_certain_failure() {
         calm(&[]).server_version(version).run(async |sim| {
             let (client, other) = (sim.client().await?, sim.client().await?);
             let txn = writing(&client, &["k"]).await?;
-            let is_first = AtomicBool::new(true);
-            sim.cluster().on_request(move |request| {
-                (request.command == "Commit").then(|| {
-                    match is_first.swap(false, Ordering::Relaxed) {
-                        true => Failure::StaleCommand,
-                        false => Failure::Delay(2 * SECOND),
-                    }
-                })
-            });
+            fail_once(&sim, "Commit", Failure::StaleCommand);
+            fail(&sim, "Commit", Failure::Delay(2 * SECOND));
             let rolls_back = async {
                 sim.sleep(SECOND).await;
                 let now = other.current_timestamp().await?;
