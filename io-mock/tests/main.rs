@@ -13,3 +13,6 @@ mod served_streams;
 mod served_versions;
 #[cfg(unix)]
 mod tikv_mock;
+#[path = "../../tests/src/kit/wrapper.rs"]
+#[allow(dead_code, unreachable_pub)] // These tests use a part of it.
+mod wrapper;

@@ -32,3 +32,6 @@ mod typed_requests;
 mod waiting;
 #[cfg(not(any(feature = "gzip", feature = "tls-no-provider")))]
 mod without_features;
+#[path = "../../tests/src/kit/wrapper.rs"]
+#[allow(dead_code, unreachable_pub)] // These tests use a part of it.
+mod wrapper;

@@ -3,9 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tikv::driver::{
-    Action, Driver, Event, Instant, ProtocolConfig, Responder, Task, Ticket, TokioDriver,
-};
+use tikv::driver::{Event, ProtocolConfig};
 use tikv::request::proto::kvrpcpb;
 use tikv::{Timestamp, TransactionClient};
 use tikv_mock::Failure;
@@ -14,44 +12,12 @@ use tikv_mock::server::GrpcCluster;
 use tokio::time::timeout;
 
 use crate::common::simulated::driver_on;
-
-/// A tokio driver that keeps the reports of slow calls.
-struct Reporting {
-    inner: TokioDriver,
-    slow: Mutex<Vec<Event>>,
-}
-
-impl Driver for Reporting {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        self.inner.start(action, reply)
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.inner.cancel(ticket);
-    }
-
-    fn spawn(&self, task: Task) {
-        self.inner.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn seed(&self) -> u64 {
-        7
-    }
-
-    fn report(&self, event: &Event) {
-        if matches!(event, Event::SlowCall { .. }) {
-            self.slow.lock().unwrap().push(event.clone());
-        }
-    }
-}
+use crate::wrapper::Wrapper;
 
 struct Setup {
     cluster: GrpcCluster,
-    driver: Arc<Reporting>,
+    /// The reports of slow calls.
+    slow: Arc<Mutex<Vec<Event>>>,
     client: TransactionClient,
     /// The only region and the only store.
     target: (Option<u64>, Option<u64>),
@@ -62,17 +28,23 @@ impl Setup {
         let network = Network::new();
         let cluster = GrpcCluster::builder().stores(1).network(&network);
         let cluster = cluster.start().await.unwrap();
-        let (inner, slow) = (driver_on(&network), Mutex::default());
-        let driver = Arc::new(Reporting { inner, slow });
+        let slow = Arc::<Mutex<Vec<Event>>>::default();
+        let reported = slow.clone();
+        let driver = Wrapper::new(Arc::new(driver_on(&network))).with_seed(7);
+        let driver = driver.on_report(move |event| {
+            if matches!(event, Event::SlowCall { .. }) {
+                reported.lock().unwrap().push(event.clone());
+            }
+        });
         let (pd, config) = (cluster.pd_endpoints(), ProtocolConfig::default());
-        let client = TransactionClient::connect_on(driver.clone(), pd, config);
+        let client = TransactionClient::connect_on(Arc::new(driver), pd, config);
         let client = client.await.unwrap();
         client.snapshot().await.unwrap().get("k").await.unwrap();
         let store = cluster.stores().next().map(|(id, _)| id);
         let target = (Some(cluster.regions()[0]), store);
         Setup {
             cluster,
-            driver,
+            slow,
             client,
             target,
         }
@@ -93,7 +65,7 @@ impl Setup {
         release: impl FnOnce(),
     ) -> Event {
         let (mut call, ms) = (Box::pin(call), Duration::from_millis);
-        let reported = || std::mem::take(&mut *self.driver.slow.lock().unwrap());
+        let reported = || std::mem::take(&mut *self.slow.lock().unwrap());
         assert!(timeout(ms(990), &mut call).await.is_err());
         assert_eq!(reported(), []);
         assert!(timeout(ms(270), &mut call).await.is_err());

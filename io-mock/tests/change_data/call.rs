@@ -6,14 +6,16 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use futures_util::{FutureExt, StreamExt};
 use tikv_core::driver::{
-    Action, Driver, Endpoint, Instant, Io, RequestSender, RequestStream, Responder, ResponseStream,
-    Rpc, Task, Ticket, TransportError, Why,
+    Action, Driver, Endpoint, Io, RequestSender, RequestStream, ResponseStream, Rpc,
+    TransportError, Why,
 };
 use tikv_core::wire::{Command, Response};
 use tikv_mock::Cluster;
 use tikv_mock::cluster::key;
 use tikv_proto::cdcpb::event::{Event, Row};
 use tikv_proto::cdcpb::{self, ChangeDataEvent, ChangeDataRequest};
+
+use crate::wrapper::Wrapper;
 
 pub(super) struct Call {
     driver: Arc<dyn Driver>,
@@ -64,7 +66,11 @@ impl Call {
     ) -> Result<Call, TransportError> {
         let address = tikv.with(|cluster, _| cluster.store(store).unwrap().meta.address.clone());
         let (requests, more) = RequestStream::new();
-        let driver: Arc<dyn Driver> = Arc::new(OpensDuplex { driver, more });
+        let driver = Wrapper::new(driver).on_start(move |inner, action, reply| match action {
+            Action::Open(rpc) => inner.start(Action::Duplex { rpc, more: &more }, reply),
+            other => inner.start(other, reply),
+        });
+        let driver: Arc<dyn Driver> = Arc::new(driver);
         let (to, command) = (Endpoint::store(store, address), Command::ChangeData(first));
         let rpc = Rpc::new(&to, &command, driver.now() + Duration::from_secs(10));
         let responses = Io::new(&driver, "feed").open(rpc).await?;
@@ -140,36 +146,4 @@ pub(super) fn brief(items: &[Item]) -> Vec<String> {
         Item::End(_) => "end".to_owned(),
     };
     items.iter().map(|it| brief(it).trim().to_owned()).collect()
-}
-
-/// Turns `Action::Open` into `Action::Duplex`.
-struct OpensDuplex {
-    driver: Arc<dyn Driver>,
-    more: RequestStream,
-}
-
-impl Driver for OpensDuplex {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        let more = &self.more;
-        match action {
-            Action::Open(rpc) => self.driver.start(Action::Duplex { rpc, more }, reply),
-            other => self.driver.start(other, reply),
-        }
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.driver.cancel(ticket);
-    }
-
-    fn spawn(&self, task: Task) {
-        self.driver.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.driver.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.driver.seed()
-    }
 }

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use tikv::driver::{Action, Driver, Endpoint, Io, Responder, Rpc, Task, Ticket, TokioDriver};
+use tikv::driver::{Driver, Endpoint, Io, Rpc, TokioDriver};
 use tikv::error::BackoffKind;
 use tikv::request::Command;
 use tikv::{Error, Priority};
 use tokio::time::timeout;
 
 use super::*;
+use crate::wrapper::Wrapper;
 
 fn unbatched(setup: &Setup) -> Config {
     let mut config = setup.config();
@@ -91,20 +92,23 @@ async fn without_batching_only_a_write_that_was_sent_is_undetermined() {
 #[tokio::test(start_paused = true)]
 async fn without_batching_a_queued_request_can_be_withdrawn() {
     let setup = Setup::new().await;
-    let driver = Arc::new(WithTickets(
-        TokioDriver::new(&with_one_slot(&setup)).unwrap(),
-        Mutex::default(),
-    ));
-    let on: Arc<dyn Driver> = driver.clone();
-    let (io, store) = (Io::new(&on, "test"), Endpoint::store(1, &*setup.store));
+    let tickets = Arc::new(Mutex::new(Vec::new()));
+    let started = tickets.clone();
+    let driver = Wrapper::new(Arc::new(TokioDriver::new(&with_one_slot(&setup)).unwrap()));
+    let driver: Arc<dyn Driver> = Arc::new(driver.on_start(move |inner, action, reply| {
+        let ticket = inner.start(action, reply);
+        started.lock().unwrap().push(ticket);
+        ticket
+    }));
+    let (io, store) = (Io::new(&driver, "test"), Endpoint::store(1, &*setup.store));
     let get = Command::RawGet(Default::default());
     let rpc = Rpc::new(&store, &get, io.now() + secs(60));
     setup.cluster.set_store_latency(1, secs(2));
     let mut both = Box::pin(join_all([io.send(rpc), io.send(rpc)]));
     assert!(timeout(secs(1), &mut both).await.is_err());
-    let tickets = driver.1.lock().unwrap().clone();
+    let tickets = tickets.lock().unwrap().clone();
     assert_eq!(
-        [0, 1].map(|index| driver.0.withdraw(tickets[index])),
+        [0, 1].map(|index| driver.withdraw(tickets[index])),
         [false, true]
     );
     assert!(both.await[0].is_ok());
@@ -130,31 +134,4 @@ async fn a_read_that_times_out_does_not_fail_its_store() {
     assert_eq!(report.commands["Get"].count, 2, "{report}");
     assert_eq!(report.errors.values().sum::<u64>(), 1, "{report}");
     assert!(!report.backoffs.contains_key(&BackoffKind::TikvRpc));
-}
-
-/// Records the tickets of a driver.
-struct WithTickets(TokioDriver, Mutex<Vec<Ticket>>);
-
-impl Driver for WithTickets {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        let ticket = self.0.start(action, reply);
-        self.1.lock().unwrap().push(ticket);
-        ticket
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.0.cancel(ticket);
-    }
-
-    fn spawn(&self, task: Task) {
-        self.0.spawn(task);
-    }
-
-    fn now(&self) -> tikv::driver::Instant {
-        self.0.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.0.seed()
-    }
 }
