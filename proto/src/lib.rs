@@ -44,7 +44,7 @@
 #![warn(missing_docs)]
 
 /// Encoded descriptors of all packages: a `google.protobuf.FileDescriptorSet`, without comments.
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("GENERATED"), "/descriptors.bin"));
 
 /// Declares the module of one package. What is generated answers to the compiler only, not to
 /// lints.
@@ -54,7 +54,7 @@ macro_rules! package {
         #[allow(missing_docs, deprecated, unreachable_pub, rust_2018_idioms)]
         #[allow(clippy::all, clippy::pedantic)]
         pub mod $name {
-            include!(concat!(env!("OUT_DIR"), "/", stringify!($name), ".rs"));
+            include!(concat!(env!("GENERATED"), "/", stringify!($name), ".rs"));
         }
     };
 }

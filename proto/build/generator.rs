@@ -1,12 +1,12 @@
 //! Compiles `proto/*.proto` to Rust, without an installed `protoc`.
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use prost::Message as _;
 use prost_types::field_descriptor_proto::Label;
 use prost_types::{DescriptorProto, FileDescriptorSet};
+use protox::prost_reflect::prost::Message as _;
 
 /// Where the `.proto` files are, seen from this package.
 const SOURCES: &str = "proto";
@@ -32,8 +32,8 @@ const BOXED: [&str; 14] = [
     ".pdpb.StoreStats",
 ];
 
-fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=build.rs");
+/// Writes the messages and services to `OUT_DIR`, and returns that folder.
+pub(crate) fn generate() -> Result<PathBuf, Box<dyn Error>> {
     println!("cargo:rerun-if-changed={SOURCES}");
 
     let mut files = Vec::new();
@@ -49,18 +49,28 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
 
     let descriptors = protox::compile(&files, [SOURCES])?;
-    write_descriptors(descriptors.clone())?;
-    generate(descriptors)?;
-    Ok(())
+    let out = PathBuf::from(env::var("OUT_DIR")?);
+    write_with_services(descriptors.clone(), &out)?;
+
+    // The test `generated` compares these files with the committed ones.
+    let messages = out.join("messages");
+    if messages.exists() {
+        fs::remove_dir_all(&messages)?;
+    }
+    fs::create_dir(&messages)?;
+    write_descriptors(descriptors.clone(), &messages)?;
+    config(&descriptors)
+        .out_dir(messages)
+        .compile_fds(descriptors)?;
+    Ok(out)
 }
 
 /// Keeps the descriptors beside the generated code, without comments and positions.
-fn write_descriptors(mut descriptors: FileDescriptorSet) -> Result<(), Box<dyn Error>> {
+fn write_descriptors(mut descriptors: FileDescriptorSet, out: &Path) -> Result<(), Box<dyn Error>> {
     for file in &mut descriptors.file {
         file.source_code_info = None;
     }
-    let out = PathBuf::from(env::var("OUT_DIR")?).join("descriptors.bin");
-    fs::write(out, descriptors.encode_to_vec())?;
+    fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     Ok(())
 }
 
@@ -99,13 +109,8 @@ fn config(descriptors: &FileDescriptorSet) -> prost_build::Config {
     config
 }
 
-#[cfg(not(feature = "grpc"))]
-fn generate(descriptors: FileDescriptorSet) -> Result<(), Box<dyn Error>> {
-    Ok(config(&descriptors).compile_fds(descriptors)?)
-}
-
-#[cfg(feature = "grpc")]
-fn generate(descriptors: FileDescriptorSet) -> Result<(), Box<dyn Error>> {
+fn write_with_services(descriptors: FileDescriptorSet, out: &Path) -> Result<(), Box<dyn Error>> {
+    write_descriptors(descriptors.clone(), out)?;
     let config = config(&descriptors);
     // The generated code takes any transport, so that users choose theirs.
     tonic_prost_build::configure()
