@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use tikv_proto::kvrpcpb;
 
@@ -20,7 +20,7 @@ use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
 use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
 use crate::routing::{Engine, Liveness};
-use crate::task::until;
+use crate::task::{try_join_all, until};
 
 /// Connects to PD, enters the keyspace, and starts refreshing the list of stores.
 pub(super) fn connect(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, join_all, ready};
+use futures_util::future::{Either, ready};
 use tikv_proto::{kvrpcpb, metapb};
 
 use super::StoreMonitor;
@@ -18,7 +18,7 @@ use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Io};
 use crate::pd::{MinResolved, PdClient};
 use crate::routing::{Engine, StoreEntry};
-use crate::task::Loads;
+use crate::task::{Loads, join_all};
 use crate::telemetry::metrics::{AdminMeasure, PD_STORE_ID};
 use crate::wire::{Command, Response};
 

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use tikv_proto::metapb;
 
 use super::Background;
@@ -14,7 +13,7 @@ use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Io, ResponseStream, Rpc};
 use crate::pd::PdClient;
 use crate::routing::{Liveness, ResolveState, StoreEntry, StoreTable};
-use crate::task::{Flights, Loads};
+use crate::task::{Flights, Loads, join_all};
 use crate::telemetry::metrics::{ClusterState, Measure, StoreReading};
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, Response};

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tikv_proto::kvrpcpb::GetHealthFeedbackRequest;
 use tikv_proto::metapb;
 
@@ -17,7 +16,7 @@ use crate::call::Call;
 use crate::driver::{Io, Rpc};
 use crate::pd::BRIEF_PD_TIMEOUT;
 use crate::routing::{Liveness, Probed, ResolveState, StoreEntry};
-use crate::task::{Flight, until};
+use crate::task::{Flight, join_all, until};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::{Command, HealthCheckRequest, Response, ServingStatus};

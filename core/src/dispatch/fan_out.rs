@@ -5,107 +5,29 @@
 //! [`BatchWork`] builds the requests and handles the responses. (client-go: `batchExecutor`)
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
 use super::batch::cut;
+use super::batch_work::{AnyWork, Batch};
 use super::concurrency::concurrency;
 use super::store_queues::FairQueues;
 use super::to_key::Failed;
-use super::to_region::{Relocate, SendOptions, SendOutcome, send};
+use super::to_region::Relocate;
 use crate::base::config::TxnConfig;
-use crate::base::{Error, Instant, Key, Mutex, Result, Why, boxed};
+use crate::base::{Instant, Mutex, Result, Why, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::plant;
-use crate::routing::CachedRegion;
 use crate::task::until;
 use crate::telemetry::metrics::TxnMeasure;
-use crate::wire::{RegionResponse, TikvRequest};
 
 /// The longest wait of a clean-up for its first batch.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// An operation on many keys. Its items are indexes into a sorted list.
-pub(crate) trait BatchWork: Sync {
-    type Request: TikvRequest<Response: RegionResponse + Send>;
-    /// The cause of a blocked request: the locks of other transactions, or `Infallible`.
-    type Blocker: Send;
-    /// The state that a batch carries across retries.
-    type State: Default + Send;
-
-    fn key(&self, item: usize) -> &[u8];
-
-    /// The item's contribution to the size of its batch.
-    fn weight(&self, item: usize) -> usize;
-
-    /// Whether the item needs no request, given its region.
-    fn is_done(&self, _item: usize, _region: &CachedRegion) -> bool {
-        false
-    }
-
-    fn request(&self, batch: &Batch<Self::State>) -> Self::Request;
-
-    fn options(&self, batch: &mut Batch<Self::State>) -> SendOptions;
-
-    /// Called when a request that locks these items has ended or was dropped, if it may have left
-    /// the process.
-    fn on_locks_sent(&self, _items: &[usize]) {}
-
-    /// Handles the response to a batch. Any error fails the batch.
-    fn on_response(
-        &self,
-        batch: &mut Batch<Self::State>,
-        response: <Self::Request as TikvRequest>::Response,
-    ) -> Result<BatchOutcome<Self::Blocker>>;
-
-    /// Called at the failure that ends the work while other batches are in flight. Returns how long
-    /// to wait for them; by default they are dropped.
-    fn on_failure(&self, _error: &Error) -> Option<Duration> {
-        None
-    }
-
-    /// Waits until the batch can be sent again. Boxed, since it is rare.
-    fn wait_for_blocker<'a>(
-        &'a self,
-        call: &'a mut Call<'_>,
-        state: &'a mut Self::State,
-        blocker: Self::Blocker,
-    ) -> BoxFuture<'a, Result<()>>;
-}
-
-/// The outcome of a response to a batch.
-#[derive(Debug, PartialEq)]
-pub(crate) enum BatchOutcome<O> {
-    /// The whole batch is done.
-    Done,
-    /// The remaining items of the batch must be retried once this blocker is gone.
-    Blocked(O),
-}
-
-/// The items of one request.
-#[derive(Debug)]
-pub(crate) struct Batch<S> {
-    pub(crate) region: Arc<CachedRegion>,
-    /// In order, at least one.
-    pub(crate) items: Vec<usize>,
-    /// The number of items in its region at the first grouping. `None` if the region has split or
-    /// merged since.
-    pub(crate) region_items: Option<usize>,
-    /// Whether a request with these items was sent before.
-    pub(crate) is_retry: bool,
-    /// Whether a request without a response may have been executed.
-    may_be_applied: bool,
-    /// The time at which it was queued again after a region error.
-    requeued_at: Option<Instant>,
-    pub(crate) state: S,
-}
 
 /// The size, order and concurrency of batches.
 #[derive(Clone, Copy, Debug)]
@@ -154,41 +76,41 @@ pub(crate) enum FanOutMetrics {
 
 /// Does the work on all items. Fails with the first failure of a batch, at once unless the others
 /// continue. Batches that are in flight then may be executed anyway.
-pub(crate) async fn fan_out<W: BatchWork>(
-    cluster: &Arc<Cluster>,
-    call: &mut Call<'_>,
-    work: &W,
+pub(crate) fn fan_out<'a>(
+    cluster: &'a Arc<Cluster>,
+    call: &'a mut Call<'_>,
+    work: &'a dyn AnyWork,
     items: Vec<usize>,
     policy: FanOutPolicy,
-) -> Result<(), Failed> {
+) -> BoxFuture<'a, Result<(), Failed>> {
     let fan_out = FanOut {
         cluster,
         work,
         policy,
         served_at: Mutex::new(Instant::ZERO),
     };
-    fan_out.run(call, items).await
+    boxed(async move { fan_out.run(call, items).await })
 }
 
-struct FanOut<'a, W> {
+struct FanOut<'a> {
     cluster: &'a Arc<Cluster>,
-    work: &'a W,
+    work: &'a dyn AnyWork,
     policy: FanOutPolicy,
     /// The last time at which a batch had succeeded, or had waited for a blocker.
     served_at: Mutex<Instant>,
 }
 
 /// Batches that wait to be sent, each with its part of the call.
-type BatchQueue<'c, S> = VecDeque<(Call<'c>, Batch<S>)>;
+type BatchQueue<'c> = VecDeque<(Call<'c>, Batch<()>)>;
 
-impl<W: BatchWork> FanOut<'_, W> {
+impl FanOut<'_> {
     async fn run(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<(), Failed> {
         let (batches, regions) = self.group(call, items).await.map_err(Failed::unsent)?;
         if self.policy.metrics == FanOutMetrics::All {
-            call.note_regions(W::Request::LABEL, || regions);
+            call.note_regions(self.work.label(), || regions);
         }
         let queued = batches.into_iter().map(|batch| (call.split(), batch));
-        let mut queue: BatchQueue<'_, W::State> = queued.collect();
+        let mut queue: BatchQueue<'_> = queued.collect();
         // Most calls have one batch. It needs no `FuturesUnordered`, which makes two large
         // allocations.
         while queue.len() <= 1 {
@@ -199,13 +121,13 @@ impl<W: BatchWork> FanOut<'_, W> {
             call.merge(&part);
             queue.extend(moved?.into_iter().map(|batch| (part.split(), batch)));
         }
-        self.run_together(call, queue).await
+        boxed(self.run_together(call, queue)).await
     }
 
     async fn run_together<'c>(
         &self,
         call: &mut Call<'c>,
-        mut queue: BatchQueue<'c, W::State>,
+        mut queue: BatchQueue<'c>,
     ) -> Result<(), Failed> {
         let is_cleanup = self.policy.continue_on_error;
         let first_until = is_cleanup.then(|| call.now() + FIRST_WAIT_MAX);
@@ -269,7 +191,7 @@ impl<W: BatchWork> FanOut<'_, W> {
                 }
                 Err(mut failed) => {
                     failed.may_be_applied |= !sent.is_empty();
-                    if let Some(limit) = self.work.on_failure(&failed.error) {
+                    if let Some(limit) = self.work.wait_after(&failed.error) {
                         let (limit, ended) = (Some(call.now() + limit), sent.count());
                         let _ = boxed(until(call.io(), limit, Why::Response, ended)).await;
                     }
@@ -284,18 +206,18 @@ impl<W: BatchWork> FanOut<'_, W> {
         &self,
         call: &mut Call<'_>,
         items: Vec<usize>,
-    ) -> Result<(Vec<Batch<W::State>>, usize)> {
-        let keys: Vec<&[u8]> = items.iter().map(|item| self.work.key(*item)).collect();
+    ) -> Result<(Vec<Batch<()>>, usize)> {
+        let keys = self.work.keys(&items);
         let mut batches = Vec::new();
         let groups = self.cluster.regions.group(call, &keys).await?;
         let regions = groups.len();
-        call.count_regions(W::Request::LABEL, regions);
+        call.count_regions(self.work.label(), regions);
         for (region, indexes) in groups {
             let of_region = items.get(indexes).unwrap_or_default();
-            let weight = |item| self.work.weight(item);
+            let weight = |item| self.work.weight_of(item);
             for items in cut(of_region, self.policy.batch_limit, weight) {
                 let mut items = items.to_vec();
-                items.retain(|item| !self.work.is_done(*item, &region));
+                self.work.remove_done(&mut items, &region);
                 if items.is_empty() {
                     continue;
                 }
@@ -306,7 +228,7 @@ impl<W: BatchWork> FanOut<'_, W> {
                     is_retry: false,
                     may_be_applied: false,
                     requeued_at: None,
-                    state: W::State::default(),
+                    state: (),
                 });
             }
         }
@@ -317,57 +239,31 @@ impl<W: BatchWork> FanOut<'_, W> {
     async fn finish<'c>(
         &self,
         mut call: Call<'c>,
-        mut batch: Batch<W::State>,
-    ) -> (Call<'c>, Result<Vec<Batch<W::State>>, Failed>) {
-        let ended = self.send(&mut call, &mut batch).await;
-        let ended = ended.map_err(|error| Failed {
+        batch: Batch<()>,
+    ) -> (Call<'c>, Result<Vec<Batch<()>>, Failed>) {
+        let sent = self
+            .work
+            .send(self.cluster, &mut call, batch, &self.served_at);
+        let (mut batch, sent) = sent.await;
+        let moved = match sent {
+            Ok(None) => Ok(Vec::new()),
+            Ok(Some(relocate)) => boxed(self.regroup(&mut call, &mut batch, relocate)).await,
+            Err(error) => Err(error),
+        };
+        let moved = moved.map_err(|error| Failed {
             error,
             may_be_applied: batch.may_be_applied,
         });
-        (call, ended)
-    }
-
-    async fn send(
-        &self,
-        call: &mut Call<'_>,
-        batch: &mut Batch<W::State>,
-    ) -> Result<Vec<Batch<W::State>>> {
-        loop {
-            let (request, options) = (self.work.request(batch), self.work.options(batch));
-            let sent = {
-                let (work, items) = (self.work, &batch.items);
-                let sending = Sending { call, work, items };
-                send(self.cluster, sending.call, &batch.region, request, &options).await
-            };
-            batch.is_retry |= sent.sends > 1 || sent.may_be_applied;
-            batch.may_be_applied |= sent.may_be_applied;
-            match sent.outcome? {
-                SendOutcome::Response(response) => match self.work.on_response(batch, response)? {
-                    BatchOutcome::Done => {
-                        call.io().advance();
-                        return Ok(Vec::new());
-                    }
-                    BatchOutcome::Blocked(blocker) => {
-                        self.work
-                            .wait_for_blocker(call, &mut batch.state, blocker)
-                            .await?;
-                        *self.served_at.lock() = call.now();
-                    }
-                },
-                SendOutcome::Relocate(relocate) => {
-                    return boxed(self.regroup(call, batch, relocate)).await;
-                }
-            }
-        }
+        (call, moved)
     }
 
     /// Backs off after a region error, and groups the items of a batch by region again.
     async fn regroup(
         &self,
         call: &mut Call<'_>,
-        batch: &mut Batch<W::State>,
+        batch: &mut Batch<()>,
         relocate: Relocate,
-    ) -> Result<Vec<Batch<W::State>>> {
+    ) -> Result<Vec<Batch<()>>> {
         plant!(OmitMovedKeys => Ok(Vec::new()));
         relocate.back_off(call).await?;
         let (mut moved, _) = self.group(call, std::mem::take(&mut batch.items)).await?;
@@ -384,25 +280,9 @@ impl<W: BatchWork> FanOut<'_, W> {
     }
 }
 
-/// Calls [`BatchWork::on_locks_sent`] when it is dropped: the failure of one batch drops the
-/// others.
-struct Sending<'a, 'c, W: BatchWork> {
-    call: &'a mut Call<'c>,
-    work: &'a W,
-    items: &'a [usize],
-}
-
-impl<W: BatchWork> Drop for Sending<'_, '_, W> {
-    fn drop(&mut self) {
-        if self.call.take_sent_locks() {
-            self.work.on_locks_sent(self.items);
-        }
-    }
-}
-
 /// Moves the batch that holds an item to the front. Returns whether there is one.
-fn to_front<S>(queue: &mut BatchQueue<'_, S>, item: usize) -> bool {
-    let holds = |(_, batch): &(_, Batch<S>)| batch.items.binary_search(&item).is_ok();
+fn to_front(queue: &mut BatchQueue<'_>, item: usize) -> bool {
+    let holds = |(_, batch): &(_, Batch<()>)| batch.items.binary_search(&item).is_ok();
     let Some(index) = queue.iter().position(holds) else {
         return false;
     };
@@ -410,112 +290,14 @@ fn to_front<S>(queue: &mut BatchQueue<'_, S>, item: usize) -> bool {
     true
 }
 
-/// Work whose requests are never blocked by locks.
-pub(crate) struct KeyWork<'a, K, R, A> {
-    /// Sorted.
-    pub(crate) items: &'a [K],
-    pub(crate) key: fn(&K) -> &[u8],
-    pub(crate) weight: fn(&K) -> usize,
-    pub(crate) options: SendOptions,
-    /// Builds the request for some of the items.
-    pub(crate) request: R,
-    /// Handles the response to a request.
-    pub(crate) on_response: A,
-}
-
-/// The request that a response of [`KeyWork`] belongs to.
-#[derive(Clone, Copy)]
-pub(crate) struct KeyRequest {
-    /// The number of its items.
-    pub(crate) len: usize,
-    /// Its first and its last item.
-    pub(crate) bounds: (usize, usize),
-    /// Whether it was sent before. That copy may still arrive.
-    pub(crate) is_retry: bool,
-}
-
-impl<K, C, R, A> BatchWork for KeyWork<'_, K, R, A>
-where
-    K: Sync,
-    C: TikvRequest<Response: RegionResponse + Send>,
-    R: Fn(Vec<&K>) -> C + Sync,
-    A: Fn(KeyRequest, C::Response) -> Result<()> + Sync,
-{
-    type Request = C;
-    type Blocker = Infallible;
-    type State = ();
-
-    fn key(&self, item: usize) -> &[u8] {
-        (self.key)(&self.items[item])
-    }
-
-    fn weight(&self, item: usize) -> usize {
-        (self.weight)(&self.items[item])
-    }
-
-    fn request(&self, batch: &Batch<()>) -> C {
-        (self.request)(batch.items.iter().map(|item| &self.items[*item]).collect())
-    }
-
-    fn options(&self, _: &mut Batch<()>) -> SendOptions {
-        self.options.clone()
-    }
-
-    fn on_response(
-        &self,
-        batch: &mut Batch<()>,
-        response: C::Response,
-    ) -> Result<BatchOutcome<Infallible>> {
-        let (len, is_retry) = (batch.items.len(), batch.is_retry);
-        let bounds = (batch.items[0], batch.items[len - 1]);
-        (self.on_response)(
-            KeyRequest {
-                len,
-                bounds,
-                is_retry,
-            },
-            response,
-        )?;
-        Ok(BatchOutcome::Done)
-    }
-
-    fn wait_for_blocker<'a>(
-        &'a self,
-        _: &'a mut Call<'_>,
-        (): &'a mut (),
-        blocker: Infallible,
-    ) -> BoxFuture<'a, Result<()>> {
-        match blocker {}
-    }
-}
-
-pub(crate) fn key_of(key: &Key) -> &[u8] {
-    key
-}
-
-/// The index of a response's key among the sorted `keys`. Stores return keys in order, so `likely`
-/// is tried first.
-pub(crate) fn index_of(keys: &[Key], key: &[u8], likely: usize) -> Result<usize> {
-    if keys.get(likely).is_some_and(|known| **known == *key) {
-        return Ok(likely);
-    }
-    let found = keys.binary_search_by(|known| (**known).cmp(key));
-    found.map_err(|_| Error::protocol("a store returned a key that was not requested"))
-}
-
-/// Converts keys for a request.
-pub(crate) fn to_bytes(keys: Vec<&Key>) -> Vec<Bytes> {
-    keys.into_iter().map(|key| key.as_bytes().clone()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use tikv_proto::{errorpb, kvrpcpb};
 
     use super::*;
-    use crate::base::{KeyMode, Mutex, ProtocolConfig};
+    use crate::base::{Error, Key, KeyMode, ProtocolConfig};
     use crate::call::CallOptions;
-    use crate::dispatch::RequestKind;
+    use crate::dispatch::{KeyWork, RequestKind, SendOptions, key_of, to_bytes};
     use crate::driver::test_driver::{TestDriver, region_per_letter};
     use crate::driver::{Driver, Io};
     use crate::pd::PdClient;

@@ -5,6 +5,7 @@
 //! | `to_region` | one request to the replicas of one region |
 //! | `to_key` | one request to the region that holds a key |
 //! | `fan_out` | requests to all regions that hold some keys |
+//! | `batch_work` | the requests and responses of one such operation |
 //! | `measure` | the metrics of requests to regions, and of range tasks |
 //! | `over_range` | work over all regions of some ranges |
 //! | `batch` | the size limit of a request |
@@ -18,6 +19,7 @@
 //! | `handle` | the context from which the calls of a client start |
 
 mod batch;
+mod batch_work;
 pub(crate) mod concurrency;
 mod cursor;
 pub(crate) mod fan_out;
@@ -33,12 +35,12 @@ mod to_key;
 mod to_region;
 
 pub(crate) use batch::cut;
+pub(crate) use batch_work::{
+    Batch, BatchOutcome, BatchWork, KeyRequest, KeyWork, index_of, key_of, to_bytes,
+};
 pub(crate) use concurrency::concurrency;
 pub(crate) use cursor::{PARTS_MAX, ScanCursor};
-pub(crate) use fan_out::{
-    Batch, BatchOutcome, BatchWork, FanOutMetrics, FanOutPolicy, KeyRequest, KeyWork, fan_out,
-    index_of, key_of, to_bytes,
-};
+pub(crate) use fan_out::{FanOutMetrics, FanOutPolicy, fan_out};
 pub(crate) use handle::ClientHandle;
 pub use over_range::Progress;
 pub(crate) use over_range::{

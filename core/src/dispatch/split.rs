@@ -8,7 +8,8 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::batch::cut;
-use super::fan_out::{Batch, BatchOutcome, BatchWork, FanOutPolicy, fan_out};
+use super::batch_work::{Batch, BatchOutcome, BatchWork};
+use super::fan_out::{FanOutPolicy, fan_out};
 use super::to_region::{RequestKind, SendOptions};
 use crate::backoff::budget;
 use crate::base::error::refusal::summary;

@@ -3,21 +3,26 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use futures_core::Stream;
-use futures_util::stream::{self, FuturesUnordered};
+use futures_util::stream;
 use futures_util::{FutureExt, StreamExt};
 
 use super::concurrency::concurrency;
 use super::over_range::RegionPart;
 use crate::cluster::Cluster;
+use crate::task::Unordered;
 
 /// Runs `work` on each part, and yields the results as they complete. At most `wanted` run at once,
 /// and `per_store` of those whose cached leader is the same when this is called.
-pub(crate) fn run_parts_per_store<W: FnMut(RegionPart) -> F, F: Future>(
+pub(crate) fn run_parts_per_store<W, F>(
     cluster: &Cluster,
     (wanted, per_store): (usize, usize),
     parts: Vec<RegionPart>,
     mut work: W,
-) -> impl Stream<Item = F::Output> + use<W, F> {
+) -> impl Stream<Item = F::Output> + use<W, F>
+where
+    W: FnMut(RegionPart) -> F,
+    F: Future<Output: Send> + Send + 'static,
+{
     let leader = |part: &RegionPart| {
         let region = cluster.regions.cached(&part.next_key()?)?;
         Some(region.peers()[region.leader_index()].store.id())
@@ -26,7 +31,7 @@ pub(crate) fn run_parts_per_store<W: FnMut(RegionPart) -> F, F: Future>(
     let parts = parts.into_iter().map(|it| (leader(&it).unwrap_or(0), it));
     let mut waiting = StoreQueues::new(parts, per_store);
     let at_once = concurrency(&cluster.call_options.config, wanted);
-    let mut running = FuturesUnordered::new();
+    let mut running = Unordered::new();
     stream::poll_fn(move |cx| {
         while running.len() < at_once
             && let Some((store, part)) = waiting.begin()

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
 use smallvec::SmallVec;
 use tikv_proto::errorpb;
 
@@ -25,7 +24,7 @@ use crate::replica::{self, SelectedReplica, Selector};
 use crate::routing::{
     CachedRegion, Effect, Flag, Liveness, RegionError, RegionVerdict, RetryDecision,
 };
-use crate::task::{BytePermit, until};
+use crate::task::{BytePermit, join_all, until};
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::command::RequestEncoder;
 use crate::wire::context::{AttemptContext, RequestContext};
@@ -320,7 +319,7 @@ impl<'a> Attempts<'a> {
         loop {
             if self.selector.lost_stores().next().is_some() {
                 let (stores, lost) = (&self.cluster.stores, self.selector.lost_stores());
-                boxed(join_all(lost.map(|store| stores.probe_needed(call, store)))).await;
+                join_all(lost.map(|store| stores.probe_needed(call, store))).await;
             }
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::{StreamExt, stream};
+use futures_util::StreamExt;
 use tikv_proto::kvrpcpb::Op;
 
 use super::lookups::FeedLookups;
 use super::machine::{BlockingLock, LockFindings, LockRound, STALL_MAX, StalledPiece};
 use crate::base::{Key, KeyRange, Result, Timestamp, Why, earliest};
 use crate::call::Call;
-use crate::task::until;
+use crate::task::{unordered, until};
 use crate::txn::lock_scan::LockScanner;
 use crate::txn::rollback_records::record_rollback;
 
@@ -31,9 +31,9 @@ impl FeedLookups {
         // While PD is down, resolved timestamps stand still without a lock, and this fails.
         let at = self.handle.cluster.oracle.timestamp(call).await?;
         let (least, call) = (round.least, &*call);
-        let pieces = stream::iter(round.pieces.clone());
+        let pieces = round.pieces.clone().into_iter();
         let pieces = pieces.map(|piece| self.resolve_piece(call, piece, at));
-        let mut pieces = pieces.buffer_unordered(CONCURRENCY);
+        let mut pieces = unordered(pieces, CONCURRENCY);
         let (mut oldest, mut holders, mut failure) = (None, BTreeMap::new(), None);
         while let Some(found) = pieces.next().await {
             // After a failure, the other pieces go on.
@@ -146,11 +146,11 @@ impl FeedLookups {
         call: &Call<'_>,
         suspects: BTreeMap<Timestamp, BTreeSet<Key>>,
     ) -> Result<()> {
-        let records = stream::iter(suspects).map(|(start_ts, keys)| async move {
+        let records = suspects.into_iter().map(|(start_ts, keys)| async move {
             let keys = Vec::from_iter(keys);
             record_rollback(&self.handle.cluster, &mut call.split(), start_ts, &keys).await
         });
-        let mut records = records.buffer_unordered(CONCURRENCY);
+        let mut records = unordered(records, CONCURRENCY);
         while records.next().await.transpose()?.is_some() {}
         Ok(())
     }

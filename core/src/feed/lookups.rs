@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::TryStreamExt;
 use tikv_proto::kvrpcpb::{GetRequest, RawScanRequest};
 
 use super::client_feeds::ClientFeeds;
@@ -21,7 +21,7 @@ use crate::dispatch::{
 };
 use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::ByteLimit;
+use crate::task::{ByteLimit, unordered};
 use crate::telemetry::event::Event;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::snapshot::ReadServices;
@@ -172,9 +172,9 @@ impl FeedLookups {
             .locate_ranges(&mut call.split(), &range)
             .await?;
         let parts = regions.iter().map(|it| it.range().intersect(&range[0]));
-        let parts = stream::iter(Vec::from_iter(parts));
+        let parts = Vec::from_iter(parts).into_iter();
         let leaders = parts.map(|part| self.leaders_of(call.split(), part));
-        let mut leaders = leaders.buffer_unordered(CONCURRENCY);
+        let mut leaders = unordered(leaders, CONCURRENCY);
         while let Some(leaders) = leaders.try_next().await? {
             found.extend(leaders);
             if enough_at.is_some_and(|at| call.now() >= at) {

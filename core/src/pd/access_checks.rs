@@ -3,14 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::PdClient;
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Result, Why};
 use crate::call::Call;
 use crate::driver::Io;
-use crate::task::{Flight, until};
+use crate::task::{Flight, join_all, until};
 
 /// The time for which `connect` waits for other endpoints, beyond twice that of the first response.
 const ENDPOINTS_GRACE: Duration = Duration::from_millis(200);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use tikv_proto::pdpb;
 
 use super::client::{MEMBER_TIMEOUT, PdClient, read};
@@ -13,7 +12,7 @@ use super::forwarding::{LeaderRoute, is_unreachable};
 use super::leader::MemberList;
 use crate::base::{Error, Result, Why};
 use crate::call::Call;
-use crate::task::until;
+use crate::task::{Unordered, until};
 use crate::wire::Command;
 
 /// The time without a response after which a new client also queries its next endpoint.
@@ -59,7 +58,7 @@ impl PdClient {
         };
         // The decision to forward needs the result of the leader's query.
         let overlaps = self.cluster_id() == 0 && !call.config().forwarding;
-        let (mut next, mut queries) = (urls.iter().enumerate(), FuturesUnordered::new());
+        let (mut next, mut queries) = (urls.iter().enumerate(), Unordered::new());
         loop {
             if let Some((index, url)) = next.next() {
                 // PD may be slower than the short timeout, and no other member is left to try.
@@ -96,7 +95,8 @@ impl PdClient {
         let urls = members.leader_candidates().iter();
         let urls = urls.filter(|url| !failures.unreachable.iter().any(|(it, _)| it == *url));
         let query = async |url| (url, self.member_list(call, url, MEMBER_TIMEOUT).await);
-        let mut queries: FuturesUnordered<_> = urls.map(query).collect();
+        let mut queries = Unordered::new();
+        urls.for_each(|url| queries.push(query(url)));
         while let Some((url, reply)) = queries.next().await {
             // A private URL may lead to another cluster from here.
             match reply.and_then(|reply| members.clone().learn(url, &reply).map(|()| reply)) {

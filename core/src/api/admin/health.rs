@@ -2,12 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::{BoxFuture, TryFutureExt, try_join_all};
+use futures_util::future::{BoxFuture, TryFutureExt};
 
 use super::regions::{Peer, Region, RegionEpoch, Regions, Store};
 use crate::base::{KeyRange, Result, Why, boxed};
 use crate::call::counted;
 use crate::routing::{RegionData, RegionVerId, StoreTable, remaining};
+use crate::task::try_join_all;
 
 /// The time without a heartbeat after which PD shows a store as disconnected.
 const DISCONNECTED_AFTER: Duration = Duration::from_secs(20);

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::BoxFuture;
 use tikv_proto::metapb;
 
 use crate::base::{Error, Instant, Key, KeyRange, Result, boxed, sorted_keys};
@@ -13,6 +13,7 @@ use crate::call::{Call, counted};
 use crate::cluster::LookupKey;
 use crate::dispatch::ClientHandle;
 use crate::routing::{self, Engine, Liveness, RegionVerId, in_order, store};
+use crate::task::try_join_all;
 
 /// The maximum number of regions whose buckets a range lookup requests at once.
 const BUCKET_LOOKUPS: usize = 64;

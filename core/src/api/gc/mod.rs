@@ -17,7 +17,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 pub use self::barrier::Barrier;
@@ -33,6 +33,7 @@ use crate::base::{BackoffKind, Error, Instant, KeyRange, Result, Timestamp, boxe
 use crate::call::{Call, RequestSource, counted};
 use crate::dispatch::{PartTask, RangeTimeout};
 use crate::routing::Engine;
+use crate::task::join_all;
 use crate::telemetry::metrics::AdminMeasure;
 use crate::txn::gc::Collector;
 use crate::txn::gc::barriers::BarrierOwner;

@@ -10,13 +10,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, select};
 
 use super::call::TxnCall;
 use super::candidates::Candidates;
 use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Key, KvPair, Mutex, Result, Why, sorted_keys};
-use crate::task::until;
+use crate::task::{join_all, until};
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::pessimistic::{LockOptions, TxnLocks};
 use crate::txn::snapshot::FRESH_COMMIT_BACKOFF;

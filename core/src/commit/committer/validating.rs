@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
+use futures_util::TryStreamExt;
 use futures_util::future::{BoxFuture, try_join3};
-use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{Committer, planted};
 use crate::backoff::budget;
@@ -20,6 +20,7 @@ use crate::commit::validation::{read_changed, waits_for};
 use crate::dispatch::{ScanCursor, concurrency};
 use crate::driver::Io;
 use crate::plant;
+use crate::task::unordered;
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::read_set::{ExpectedRange, ExpectedRow, ValidationPlan};
 use crate::txn::snapshot::{LockedRows, SnapshotReader, ValidationWaits, ValueRequest};
@@ -60,10 +61,9 @@ impl Committer {
         };
         let values = self.reread_keys(call, reader, values, ValueRequest::Value);
         let versions = self.reread_keys(call, reader, versions, ValueRequest::CommitTs);
-        let ranges = stream::iter(0..ranges.len())
-            .map(|index| self.reread_range(call, reader, &ranges[index]))
-            .buffer_unordered(concurrency(call.config(), SCAN_CONCURRENCY))
-            .try_collect::<()>();
+        let ranges = ranges.iter().map(|it| self.reread_range(call, reader, it));
+        let at_once = concurrency(call.config(), SCAN_CONCURRENCY);
+        let ranges = unordered(ranges, at_once).try_collect::<()>();
         if call.config().stores.max_in_flight.is_none() {
             return try_join3(values, versions, ranges).await.map(drop);
         }

@@ -5,11 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use crate::base::{Timestamp, Why};
 use crate::driver::{Action, Io, Reply, SpillFile};
-use crate::task::until;
+use crate::task::{join_all, until};
 
 /// The time after which a disk is taken to hang. The feed may not be reading its calls meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(20);

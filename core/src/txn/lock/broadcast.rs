@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tikv_proto::kvrpcpb;
 
 use crate::backoff::budget;
@@ -14,6 +13,7 @@ use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::Io;
 use crate::routing::StoreEntry;
+use crate::task::join_all;
 use crate::wire::Command;
 
 /// The timeout of each request (client-go: `broadcastRpcTimeout`).

@@ -26,7 +26,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream;
 use tikv_proto::kvrpcpb::{self, ResolveLockResponse};
 
 use crate::backoff::budget;
@@ -39,7 +38,7 @@ use crate::dispatch::{
 };
 use crate::driver::Io;
 use crate::routing::CachedRegion;
-use crate::task::{Flights, Loads};
+use crate::task::{Flights, Loads, unordered};
 use crate::telemetry::metrics::{Measure, TxnMeasure};
 use crate::telemetry::trace::{TraceCategories, TraceEvent};
 use crate::txn::debug_info::check_outcome_applied;
@@ -573,16 +572,15 @@ impl LockResolver {
             }));
         }
         let (io, at_once) = (call.io(), concurrency(call.config(), CLEANUP_CONCURRENCY));
-        let mut work = stream::iter(work).buffer_unordered(at_once);
+        let mut work = unordered(work, at_once);
         while let Some(ended) = work.next().await {
             ended?;
             io.advance();
         }
         let complete =
             |(txn, keys)| complete_rollback(&self.cluster, call.split(), txn, sorted_keys(keys));
-        stream::iter(unrecorded)
-            .for_each_concurrent(at_once, complete)
-            .await;
+        let mut rollbacks = unordered(unrecorded.into_iter().map(complete), at_once);
+        while rollbacks.next().await.is_some() {}
         Ok(())
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, stream};
 use tikv_proto::kvrpcpb;
 
 use super::{CLEANUP_CONCURRENCY, CheckedStatus, LockResolver, Statuses, status_query};
@@ -12,6 +12,7 @@ use crate::base::{Error, Key, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::dispatch::concurrency;
 use crate::routing::CachedRegion;
+use crate::task::unordered;
 use crate::txn::key_error::{KeyFailure, check_key_error};
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::{LockCaller, LockCleanup, LowResolution, TxnOutcome, judge};
@@ -47,7 +48,7 @@ impl LockResolver {
         };
         let checks: Vec<BoxFuture<'_, _>> = distinct.map(check).collect();
         let at_once = concurrency(call.config(), CLEANUP_CONCURRENCY);
-        let mut checks = stream::iter(checks).buffer_unordered(at_once);
+        let mut checks = unordered(checks, at_once);
         let mut statuses = Statuses::new();
         while let Some((part, lock, result)) = checks.next().await {
             call.merge(&part);

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 use tikv_proto::kvrpcpb;
@@ -49,7 +49,7 @@ use crate::dispatch::{
 };
 use crate::driver::{Endpoint, Io};
 use crate::routing::{CachedRegion, RegionError, RegionVerId, in_order};
-use crate::task::{attached, until};
+use crate::task::{Unordered, attached, until};
 use crate::wire::{Command, Response};
 
 /// The response to a [`Request`](crate::Request), with its origin (client-go: `ResponseExt`,
@@ -278,7 +278,7 @@ impl Sender {
         let pages = |part: RegionPart| Pages::new(part.into_ranges(), order);
         let waiting: VecDeque<Pages> = parts.into_iter().map(pages).collect();
         let at_once = concurrency(&self.handle.call_options.config, self.concurrency);
-        let state = (self, waiting, FuturesUnordered::new());
+        let state = (self, waiting, Unordered::new());
         stream::try_unfold(
             state,
             move |(sender, mut waiting, mut running)| async move {

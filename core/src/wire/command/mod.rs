@@ -211,6 +211,7 @@ macro_rules! catalogue {
 
             /// Reads the request of this gRPC path. For servers; `None` if the catalogue has no
             /// such path.
+            #[inline] // So that only servers compile it.
             pub fn decode_request(path: &str, bytes: Bytes) -> Option<Result<Command, prost::DecodeError>> {
                 Some(match path {
                     $( concat!("/", $service, "/", $method) => <$request>::decode(bytes).map(Command::$variant), )*
@@ -222,6 +223,7 @@ macro_rules! catalogue {
 
             /// Reads the request in field `arm` of a BatchCommands frame. For servers; `None` if
             /// the catalogue has no such field.
+            #[inline] // So that only servers compile it.
             pub fn decode_batched(arm: u32, bytes: Bytes) -> Option<Result<Command, prost::DecodeError>> {
                 $(
                     const _: Option<u32> = $arm;
@@ -246,6 +248,7 @@ macro_rules! catalogue {
             }
 
             /// Encodes the response. For servers.
+            #[inline] // So that only servers compile it.
             pub fn encode(&self) -> Bytes {
                 match self {
                     $( Response::$variant(response) => response.encode_to_vec().into(), )*
