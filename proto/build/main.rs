@@ -12,7 +12,10 @@ use std::error::Error;
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build");
     #[cfg(feature = "grpc")]
-    println!("cargo:rustc-env=GENERATED={}", generator::generate()?.display());
+    println!(
+        "cargo:rustc-env=GENERATED={}",
+        generator::generate()?.display()
+    );
     // Relative to `src`, so that the checkout can be moved.
     #[cfg(not(feature = "grpc"))]
     println!("cargo:rustc-env=GENERATED=../generated");

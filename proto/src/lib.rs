@@ -44,7 +44,8 @@
 #![warn(missing_docs)]
 
 /// Encoded descriptors of all packages: a `google.protobuf.FileDescriptorSet`, without comments.
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("GENERATED"), "/descriptors.bin"));
+pub const FILE_DESCRIPTOR_SET: &[u8] =
+    include_bytes!(concat!(env!("GENERATED"), "/descriptors.bin"));
 
 /// Declares the module of one package. What is generated answers to the compiler only, not to
 /// lints.

@@ -27,5 +27,8 @@ fn the_committed_messages_are_current() {
     let committed = files(&folder);
     let mut names = current.keys().chain(committed.keys());
     let outdated = names.find(|name| current.get(*name) != committed.get(*name));
-    assert_eq!(outdated, None, "proto/generated is outdated; run `just proto`");
+    assert_eq!(
+        outdated, None,
+        "proto/generated is outdated; run `just proto`"
+    );
 }

@@ -50,6 +50,8 @@ pub(crate) fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
+const NOT_WRITTEN_BY_HAND: [&str; 5] = [".git", "artifacts", "corpus", "generated", "target"];
+
 /// Every file under these folders whose name ends so.
 pub(crate) fn files(folders: &[&str], endings: &[&str]) -> Vec<Source> {
     let mut found = Vec::new();
@@ -59,7 +61,7 @@ pub(crate) fn files(folders: &[&str], endings: &[&str]) -> Vec<Source> {
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();
             if path.is_dir() {
-                if name != "target" && name != ".git" && name != "corpus" && name != "artifacts" {
+                if !NOT_WRITTEN_BY_HAND.contains(&name.as_str()) {
                     folders.push(path);
                 }
             } else if endings.iter().any(|ending| name.ends_with(ending))
