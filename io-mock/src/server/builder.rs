@@ -160,12 +160,14 @@ impl GrpcClusterBuilder {
             names.try_for_each(|name| cluster.ensure_keyspace(now_ms, name).map(|_| ()))
         });
         created.map_err(|message| io::Error::new(io::ErrorKind::InvalidInput, message))?;
-        self.servers.start(&cluster).await
+        self.servers.start(&cluster)
     }
 }
 
 impl Servers {
-    async fn start(self, cluster: &Cluster) -> io::Result<GrpcCluster> {
+    /// Needs a tokio runtime. It is not async, or each program that awaits it would compile the
+    /// servers again.
+    fn start(self, cluster: &Cluster) -> io::Result<GrpcCluster> {
         let host: Arc<dyn Any + Send + Sync> = cluster.host.clone();
         let host: Arc<in_process::Shared> = host.downcast().map_err(|_| {
             let message = "the cluster of a simulation has no real time, so it can't be served";
@@ -243,7 +245,7 @@ impl Cluster {
     /// No port can be bound, or the cluster belongs to a simulation.
     pub async fn serve(&self) -> io::Result<Endpoints> {
         let start = async || {
-            let served = Servers::default().start(self).await?;
+            let served = Servers::default().start(self)?;
             Ok::<Arc<dyn Any + Send + Sync>, io::Error>(Arc::new(served))
         };
         self.servers.get_or_try_init(start).await?;

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use tikv_proto::kvrpcpb::ApiVersion;
 
 use super::config::SimConfig;
@@ -231,6 +232,11 @@ impl SeededRun {
     where
         F: AsyncFnOnce(Sim) -> Result<(), Violation>,
     {
+        self.try_run_boxed(Box::new(|sim| Box::pin(body(sim))))
+    }
+
+    /// Not generic, or each test would compile the executors again: 130 functions with tokio.
+    fn try_run_boxed(self, body: BoxedBody<'_>) -> Result<Report, Box<Failure>> {
         self.try_execute(|runner, sim| runner.run(async { body(sim).await }))
     }
 
@@ -316,6 +322,8 @@ impl SeededRun {
         result
     }
 }
+
+type BoxedBody<'a> = Box<dyn FnOnce(Sim) -> LocalBoxFuture<'a, Result<(), Violation>> + 'a>;
 
 /// The first request that would have crashed a real server.
 fn mistake(cluster: &ClusterState) -> Option<Violation> {
