@@ -66,10 +66,8 @@ impl ClusterState {
 }
 
 fn mistake_in(answer: &[u8]) -> Option<String> {
-    let start = MARKERS.iter().find_map(|marker| {
-        let marker = marker.as_bytes();
-        answer.windows(marker.len()).position(|part| part == marker)
-    })?;
+    let find = |marker: &&str| memchr::memmem::find(answer, marker.as_bytes());
+    let start = MARKERS.iter().find_map(find)?;
     let text = answer.get(start..)?;
     let end = text.iter().position(|byte| byte.is_ascii_control());
     let text = text.get(..end.unwrap_or(text.len()))?;
