@@ -347,8 +347,22 @@ fn violations(row: Row) -> Vec<String> {
     found
 }
 
+fn check(calls: impl Iterator<Item = &'static Row>) {
+    let found: Vec<_> = calls.copied().flat_map(violations).collect();
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
 #[test]
 fn a_call_tries_until_its_timeout_and_names_the_cause() {
-    let found: Vec<_> = CALLS.iter().copied().flat_map(violations).collect();
-    assert!(found.is_empty(), "{}", found.join("\n"));
+    check(CALLS.iter().step_by(10));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn every_call_tries_until_its_timeout_and_names_the_cause() {
+        check(CALLS.iter());
+    }
 }
