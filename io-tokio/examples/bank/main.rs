@@ -2,11 +2,12 @@
 //! neither grow nor vanish.
 //!
 //! ```text
-//! cargo run --release --example bank                          # on an embedded cluster
-//! cargo run --release --example bank -- --pd 127.0.0.1:2379   # on a real one
+//! cargo run --example bank                          # on an embedded cluster
+//! cargo run --example bank -- --pd 127.0.0.1:2379   # on a real one
 //! ```
 //!
-//! Ends with an error if the total is wrong, at the end or in any snapshot on the way.
+//! Ends with an error if the total is wrong, at the end or in any snapshot on the way. Add
+//! `--release` if the throughput and the latencies matter.
 
 mod audit;
 mod chaos;
