@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tikv::config::PageSizing;
-use tikv::driver::{Driver, Measure, ProtocolConfig};
+use tikv::driver::{Measure, ProtocolConfig};
 use tikv::{TransactionClient, codec};
 use tikv_mock::cluster::key::Key as StoredKey;
 use tikv_mock::cluster::mvcc::lock::KeyLock;
