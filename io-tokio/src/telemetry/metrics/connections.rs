@@ -35,9 +35,9 @@ metrics! {
     BATCH_SIZE: Histogram "batch_requests" ["target"] Count
         "Requests in a batch.";
     ARRIVALS: Histogram "batch_head_arrival_interval_seconds" ["target"] Seconds
-        "Interval between the first requests of a group's successive batches.";
+        "Interval between the first requests of successive batches.";
     SEND_LOOP: Histogram "batch_send_loop_duration_seconds" ["target", "step"] Seconds
-        "Time from a group's previous batch until the next has a request (wait-head), and until it is sent (send).";
+        "Time from the previous batch until the next has a request (wait-head), and until it is sent (send).";
     SEND_TAIL: Histogram "batch_send_tail_latency_seconds" ["target"] Seconds
         "Time that a batch waited to be sent, if over 20 ms.";
     STAGES: Histogram "batch_request_stage_duration_seconds" ["store", "stage", "result"] Seconds
