@@ -19,10 +19,24 @@ env:
   CARGO_INCREMENTAL: 0
 
 jobs:
-  # Everything, as on a developer's machine: `just ci`.
-  all:
+  plan:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: echo "names=$(.ci/run --list | cut -d ' ' -f 1 | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  # Everything that `just ci` runs on a developer's machine, with one job for each step.
+  check:
+    needs: plan
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.plan.outputs.names) }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -32,22 +46,13 @@ jobs:
           components: rustfmt, clippy
           targets: wasm32-unknown-unknown
       - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.step }}
       # The newest version, which reads the rustdoc output of the newest Rust.
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks,cargo-deny,mdbook
-      - run: .ci/run
-
-  # The core needs nothing from its environment.
-  wasm:
-    runs-on: ubuntu-latest
-    steps:
-      - uses: actions/checkout@v4
-      - uses: dtolnay/rust-toolchain@stable
-        with:
-          targets: wasm32-unknown-unknown
-      - run: cargo build -p tikv-core --target wasm32-unknown-unknown
-      - run: .ci/wasm-proof
+      - run: .ci/run ${{ matrix.step }}
 
   # The version promised in the README and in Cargo.toml.
   msrv:
@@ -69,20 +74,6 @@ jobs:
         with:
           tool: cargo-hack
       - run: cargo hack check --workspace --feature-powerset --no-dev-deps
-
-  doc:
-    runs-on: ubuntu-latest
-    steps:
-      - uses: actions/checkout@v4
-      - uses: dtolnay/rust-toolchain@stable
-      - uses: Swatinem/rust-cache@v2
-      - run: cargo doc --locked --workspace --no-deps
-        env:
-          RUSTDOCFLAGS: -D warnings
-      - uses: taiki-e/install-action@v2
-        with:
-          tool: mdbook
-      - run: mdbook build docs
 
   # Lines of the client that no test runs. What prost generates is not counted.
   coverage:
@@ -115,12 +106,6 @@ jobs:
           tool: cargo-semver-checks
       - run: .ci/release-check
       - run: .ci/semver ${{ github.event.pull_request.base.sha }}
-
-  deny:
-    runs-on: ubuntu-latest
-    steps:
-      - uses: actions/checkout@v4
-      - uses: EmbarkStudios/cargo-deny-action@v2
 
   other-systems:
     runs-on: ${{ matrix.os }}
