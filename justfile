@@ -5,13 +5,22 @@ set shell := ["bash", "-euo", "pipefail", "-c"]
 default:
     @just --list --unsorted
 
-# The checks that each change must pass (.ci/run)
-ci:
-    .ci/run
+# The loop while you work: formats, then runs the unit tests, the house rules and the checks of the book
+quick *args:
+    cargo fmt --all
+    CARGO_INCREMENTAL=1 cargo test --workspace --lib --test house_rules --test book {{ args }}
+
+# The checks that each change must pass: all, or some by name; `just ci --list` names them
+ci *steps:
+    .ci/run {{ steps }}
 
 # The tests that need no cluster, with short samples of the long ones
 test *args:
-    cargo test --workspace {{ args }}
+    CARGO_INCREMENTAL=1 cargo test --workspace {{ args }}
+
+# Writes proto/generated again, after a change of a .proto file
+proto:
+    TIKV_UPDATE_GENERATED=1 cargo test -p tikv-proto --features grpc --test generated
 
 # The slow tests, which `just test` ignores
 slow:
@@ -89,6 +98,10 @@ chaos folder *args:
 # All benchmarks
 bench *args:
     cargo bench --workspace {{ args }}
+
+# The CPU time of clean builds, against e8eed29c and tikv-client: first, tests, debug or release
+build-times *names:
+    .ci/build-times {{ names }}
 
 # Line coverage of the tests, as HTML
 cover:
