@@ -114,13 +114,13 @@ pub(crate) trait AnyWork: Sync {
     fn keys(&self, items: &[usize]) -> Vec<&[u8]>;
 
     /// See [`BatchWork::weight`].
-    fn weight_of(&self, item: usize) -> usize;
+    fn item_weight(&self, item: usize) -> usize;
 
     /// Removes the items that need no request; see [`BatchWork::is_done`].
     fn remove_done(&self, items: &mut Vec<usize>, region: &CachedRegion);
 
     /// See [`BatchWork::on_failure`].
-    fn wait_after(&self, error: &Error) -> Option<Duration>;
+    fn drain_timeout(&self, error: &Error) -> Option<Duration>;
 
     /// Sends a batch until it is done, or until its items must be located again. Sets `served_at`
     /// after each wait for a blocker.
@@ -142,7 +142,7 @@ impl<W: BatchWork> AnyWork for W {
         items.iter().map(|item| self.key(*item)).collect()
     }
 
-    fn weight_of(&self, item: usize) -> usize {
+    fn item_weight(&self, item: usize) -> usize {
         self.weight(item)
     }
 
@@ -150,7 +150,7 @@ impl<W: BatchWork> AnyWork for W {
         items.retain(|item| !self.is_done(*item, region));
     }
 
-    fn wait_after(&self, error: &Error) -> Option<Duration> {
+    fn drain_timeout(&self, error: &Error) -> Option<Duration> {
         self.on_failure(error)
     }
 

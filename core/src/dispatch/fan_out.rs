@@ -191,7 +191,7 @@ impl FanOut<'_> {
                 }
                 Err(mut failed) => {
                     failed.may_be_applied |= !sent.is_empty();
-                    if let Some(limit) = self.work.wait_after(&failed.error) {
+                    if let Some(limit) = self.work.drain_timeout(&failed.error) {
                         let (limit, ended) = (Some(call.now() + limit), sent.count());
                         let _ = boxed(until(call.io(), limit, Why::Response, ended)).await;
                     }
@@ -214,7 +214,7 @@ impl FanOut<'_> {
         call.count_regions(self.work.label(), regions);
         for (region, indexes) in groups {
             let of_region = items.get(indexes).unwrap_or_default();
-            let weight = |item| self.work.weight_of(item);
+            let weight = |item| self.work.item_weight(item);
             for items in cut(of_region, self.policy.batch_limit, weight) {
                 let mut items = items.to_vec();
                 self.work.remove_done(&mut items, &region);

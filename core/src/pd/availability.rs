@@ -30,10 +30,10 @@ struct Outage {
 }
 
 impl Availability {
-    /// Records the start of a refresh. `has_served`: a response or a slow etcd has caused it, so
-    /// its failure shows no outage.
-    pub(super) fn on_refresh_started(&self, has_served: bool) {
-        self.change(|state| state.has_served = has_served);
+    /// Records the start of a refresh. The leader is serving if one of its responses, or a slow
+    /// etcd, has caused the refresh. A failure of the refresh then shows no outage.
+    pub(super) fn on_refresh_started(&self, is_leader_serving: bool) {
+        self.change(|state| state.has_served = is_leader_serving);
     }
 
     /// Records that a refresh has found no reachable leader. Returns whether an outage begins.
@@ -66,7 +66,7 @@ impl Availability {
         })
     }
 
-    /// Whether there is an outage.
+    /// Whether PD's leader is lost, which is an outage.
     pub(super) fn is_lost(&self) -> bool {
         self.state.lock().outage.is_some()
     }
