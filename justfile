@@ -5,10 +5,10 @@ set shell := ["bash", "-euo", "pipefail", "-c"]
 default:
     @just --list --unsorted
 
-# The loop while you work: formats, then runs the unit tests, the house rules and the checks of the book
+# The loop while you work: formats, then runs the libraries' unit tests, the house rules and the checks of the book
 quick *args:
     cargo fmt --all
-    CARGO_INCREMENTAL=1 cargo test --workspace --lib --test house_rules --test book {{ args }}
+    CARGO_PROFILE_DEV_INCREMENTAL=true cargo test --workspace --lib --test house_rules --test book {{ args }}
 
 # The checks that each change must pass: all, or some by name; `just ci --list` names them
 ci *steps:
@@ -16,7 +16,7 @@ ci *steps:
 
 # The tests that need no cluster, with short samples of the long ones
 test *args:
-    CARGO_INCREMENTAL=1 cargo test --workspace {{ args }}
+    CARGO_PROFILE_DEV_INCREMENTAL=true cargo test --workspace {{ args }}
 
 # Writes proto/generated again, after a change of a .proto file
 proto:
