@@ -2,8 +2,8 @@
 //!
 //! The compiler makes a copy of `FuturesUnordered`, about 170 functions, for each type of future in
 //! it, and `join_all` and `buffer_unordered` contain one. The functions here box the futures and
-//! pass their outputs aside, so that all callers share one copy. They poll in the same order as
-//! the originals. Each future costs one more allocation.
+//! pass their outputs aside, so that all callers share one copy. Each future costs one or two
+//! more allocations.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -58,7 +58,8 @@ impl<T> Stream for Unordered<'_, T> {
     }
 }
 
-/// Runs at most `limit` of the futures at once, and yields their outputs as they complete.
+/// Runs at most `limit` of the futures at once, and yields their outputs as they complete. The
+/// limit is at least 1.
 pub(crate) fn unordered<'a, F>(
     futures: impl IntoIterator<Item = F, IntoIter: Send + 'a>,
     limit: usize,
@@ -66,6 +67,7 @@ pub(crate) fn unordered<'a, F>(
 where
     F: Future<Output: Send + 'a> + Send + 'a,
 {
+    debug_assert!(limit > 0, "no future would run");
     let (mut waiting, mut running) = (futures.into_iter().fuse(), Unordered::new());
     Box::pin(stream::poll_fn(move |cx| {
         while running.len() < limit
@@ -87,17 +89,15 @@ where
     boxed(outputs.map(|Ok(outputs)| outputs))
 }
 
-/// As [`join_all`], but the first error drops the other futures.
+/// As [`join_all`], but an error drops the other futures. With more than 30 futures, it first waits
+/// for those before the one that has failed.
 pub(crate) fn try_join_all<'a, T: Send + 'a>(
     futures: impl IntoIterator<Item = impl Future<Output = Result<T>> + Send + 'a>,
 ) -> BoxFuture<'a, Result<Vec<T>>> {
     boxed(join(futures.into_iter().map(boxed).collect()))
 }
 
-async fn join<T: Send, E>(futures: Vec<BoxFuture<'_, Result<T, E>>>) -> Result<Vec<T>, E>
-where
-    E: Send,
-{
+async fn join<T: Send, E: Send>(futures: Vec<BoxFuture<'_, Result<T, E>>>) -> Result<Vec<T>, E> {
     let mut outputs: Vec<Option<T>> = futures.iter().map(|_| None).collect();
     let mut running = Vec::with_capacity(futures.len());
     for (future, slot) in futures.into_iter().zip(&mut outputs) {
@@ -108,4 +108,59 @@ where
     }
     future::try_join_all(running).await?;
     Ok(outputs.into_iter().flatten().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+    use crate::base::Error;
+
+    /// Completes at its poll number `polls`, counted from zero.
+    async fn after(polls: usize) -> usize {
+        let mut left = 0..polls;
+        future::poll_fn(|cx| {
+            cx.waker().wake_by_ref();
+            left.next().map_or(Poll::Ready(polls), |_| Poll::Pending)
+        })
+        .await
+    }
+
+    fn complete<F: Future + Unpin>(mut future: F) -> F::Output {
+        let mut polled = (0..1_000).map(|_| (&mut future).now_or_never());
+        polled.find_map(|output| output).expect("it completes")
+    }
+
+    #[test]
+    fn a_limit_delays_later_futures_and_loses_no_output() {
+        for (limit, expected) in [
+            (1, [9, 1, 0, 0]),
+            (2, [1, 0, 0, 9]),
+            (usize::MAX, [0, 0, 1, 9]),
+        ] {
+            let outputs = unordered([9, 1, 0, 0].map(after), limit);
+            assert_eq!(complete(outputs.collect::<Vec<_>>()), expected, "{limit}");
+        }
+    }
+
+    #[test]
+    fn joined_outputs_keep_the_order_of_their_futures() {
+        for count in [0, 3, 40] {
+            let polls = Vec::from_iter((0..count).rev());
+            assert_eq!(complete(join_all(polls.iter().copied().map(after))), polls);
+        }
+    }
+
+    #[test]
+    fn an_error_drops_the_other_futures() {
+        let held = Arc::new(());
+        let run = async |(fails, _held): (bool, Arc<()>)| match fails {
+            true => Err::<(), _>(Error::Closed),
+            false => pending().await,
+        };
+        let joined = try_join_all([false, true].map(|fails| run((fails, held.clone()))));
+        assert_eq!(complete(joined), Err(Error::Closed));
+        assert_eq!(Arc::strong_count(&held), 1);
+    }
 }
