@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tikv_core::driver::{Action, Driver, Why};
+use tikv_core::driver::{Action, Why};
 use tikv_core::wire::Command;
 use tikv_core::{
     Error, Key, ProtocolConfig, Result, Timestamp, Transaction, TransactionClient,

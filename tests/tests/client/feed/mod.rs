@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tikv_core::driver::{Action, Driver, Event, FeedMeasure, Measure, Reply, ResponseStream};
+use tikv_core::driver::{Action, Event, FeedMeasure, Measure, Reply, ResponseStream};
 use tikv_core::wire::{Command, Response};
 use tikv_core::{Change, ChangeFeed, Error, Result, Timestamp, TransactionClient};
 use tikv_mock::sim::Sim;

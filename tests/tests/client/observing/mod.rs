@@ -9,9 +9,7 @@ mod traces;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_core::driver::{
-    Action, Driver, Event, Reply, ResponseStream, TraceCategories, TraceEvent,
-};
+use tikv_core::driver::{Action, Event, Reply, ResponseStream, TraceCategories, TraceEvent};
 use tikv_core::wire::Response;
 use tikv_core::{ProtocolConfig, Result, TransactionClient};
 use tikv_mock::Failure;
