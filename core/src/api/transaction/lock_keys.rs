@@ -249,9 +249,10 @@ impl LockedKeys {
         self.0.get(&key.into())
     }
 
-    /// Returns the newest commit timestamp of these keys that is above the statement's read
-    /// timestamp, or `None` if there was no conflict. For statements with [fair
-    /// locking](crate::FairLocking). (client-go: `MaxLockedWithConflictTS`)
+    /// Returns the newest commit timestamp of these keys that is above the call's `for_update_ts`,
+    /// by default [`for_update_timestamp`](Transaction::for_update_timestamp). `None` means that
+    /// there was no conflict. For statements with [fair locking](crate::FairLocking). (client-go:
+    /// `MaxLockedWithConflictTS`)
     #[doc(alias = "MaxLockedWithConflictTS")]
     pub fn max_conflict_ts(&self) -> Option<Timestamp> {
         self.0.values().filter_map(|key| key.conflict_ts).max()
