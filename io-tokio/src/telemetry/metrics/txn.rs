@@ -45,7 +45,7 @@ metrics! {
     TOO_OLD: Counter "ttl_lifetime_reach_total" [] Count
         "Heartbeats not sent because the maximum lifetime had passed.";
     FAIR_LOCKS: Counter "aggressive_locking_count" ["type"] Count
-        "Keys of fair locking: requested (new) or reused (derived). Other types are subsets of new.";
+        "Keys of fair locking: requested (new) or reused (derived). Of the new ones, locked_with_conflict had a newer commit, and non_force_lock were locked in the ordinary way.";
     BATCH_GETS: Counter "async_batch_get_total" ["result"] Count
         "BatchGet requests, without cancelled ones and those that `request_retry_times` counts as retries.";
     FLUSHED_KEYS: Histogram "pipelined_flush_len" [] Count
