@@ -8,7 +8,7 @@ default:
 # The loop while you work: formats, then runs the libraries' unit tests, the house rules and the checks of the book
 quick *args:
     cargo fmt --all
-    CARGO_PROFILE_DEV_INCREMENTAL=true cargo test --workspace --lib --test house_rules --test book {{ args }}
+    CARGO_PROFILE_DEV_INCREMENTAL=true cargo test --workspace --no-fail-fast --lib --test house_rules --test book {{ args }}
 
 # The checks that each change must pass: all, or some by name; `just ci --list` names them
 ci *steps:

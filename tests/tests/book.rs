@@ -382,7 +382,10 @@ fn the_complete_file_has_every_option_at_its_default() {
     // A connector consists of functions.
     for option in options().iter().filter(|it| *it != "connector") {
         let line = format!("\n{option} = ");
-        assert!(uncommented.contains(&line), "the file lacks {option}");
+        assert!(
+            uncommented.contains(&line),
+            "configuration.md has no line for {option} under \"A complete file\""
+        );
     }
 }
 

@@ -185,7 +185,10 @@ fn every_field_of_the_configuration_is_set_by_a_workload_or_the_model() {
     ];
     let setters = setters.map(source).concat();
     missing.retain(|field| !setters.contains(&format!("{field} = ")));
-    assert!(missing.is_empty(), "nothing assigns {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "assign these in io-mock/src/workload/tuning.rs: {missing:#?}"
+    );
 }
 
 #[test]
