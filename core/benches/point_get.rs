@@ -6,10 +6,10 @@ use std::hint::black_box;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
-use criterion::{Criterion, criterion_group, criterion_main};
+use criterion::{Criterion, criterion_group};
 use tikv_core::driver::{Action, Driver, Instant, Reply, Responder, Task, Ticket};
 use tikv_core::wire::{Command, Response};
-use tikv_core::{ProtocolConfig, Timestamp, TransactionClient};
+use tikv_core::{ProtocolConfig, Snapshot, Timestamp, TransactionClient};
 use tikv_proto::{kvrpcpb, metapb, pdpb};
 
 /// Responds to every request at once. Its clock stands still, so no sleep ends.
@@ -132,7 +132,8 @@ fn block_on<F: Future>(driver: &InMemory, future: F) -> F::Output {
     }
 }
 
-fn point_get(c: &mut Criterion) {
+/// Connects, and checks that a get returns the driver's value.
+fn connect() -> (Arc<InMemory>, Snapshot) {
     let driver = Arc::new(InMemory::default());
     let connecting =
         TransactionClient::connect_on(driver.clone(), "pd:1", ProtocolConfig::default());
@@ -143,7 +144,11 @@ fn point_get(c: &mut Criterion) {
         block_on(&driver, snapshot.get("key")).unwrap().as_deref(),
         Some(&b"value"[..])
     );
+    (driver, snapshot)
+}
 
+fn point_get(c: &mut Criterion) {
+    let (driver, snapshot) = connect();
     let mut group = c.benchmark_group("core");
     group.bench_function("cached point get", |b| {
         b.iter(|| block_on(&driver, snapshot.get(black_box("key"))));
@@ -156,4 +161,14 @@ fn point_get(c: &mut Criterion) {
 }
 
 criterion_group!(benches, point_get);
-criterion_main!(benches);
+
+fn main() {
+    // `cargo test` passes the options of the standard harness, and Criterion rejects some of them,
+    // such as `--skip`. Only `cargo bench` passes `--bench`.
+    if std::env::args().any(|argument| argument == "--bench") {
+        benches();
+        Criterion::default().configure_from_args().final_summary();
+    } else {
+        connect();
+    }
+}
