@@ -103,9 +103,9 @@ bench *args:
 build-times *names:
     .ci/build-times {{ names }}
 
-# Line coverage of the tests, as HTML
+# Line coverage of `cargo test --workspace`, as HTML; needs cargo-llvm-cov
 cover:
-    cargo llvm-cov --workspace --html --open -- --include-ignored --skip tasks_grow_no_faster
+    cargo llvm-cov --workspace --html --open
 
 # The book, rendered into docs/book
 book:

@@ -88,7 +88,7 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-llvm-cov
-      - run: cargo llvm-cov --locked --workspace --no-report -- --include-ignored --skip tasks_grow_no_faster
+      - run: cargo llvm-cov --locked --workspace --no-report
       - run: cargo llvm-cov report -p tikv-core --fail-under-lines 80
       - run: cargo llvm-cov report -p tikv --fail-under-lines 80
 
