@@ -203,7 +203,7 @@ fn assert_same(kind: &str) {
     let extra: Vec<_> = compiled.difference(table).collect();
     assert!(
         missing.is_empty() && extra.is_empty(),
-        "in the table only: {missing:#?}\ncompiled only: {extra:#?}"
+        "in proto/tests/data/kvproto.tsv only: {missing:#?}\ncompiled only: {extra:#?}"
     );
 }
 
