@@ -42,7 +42,7 @@ release-check *checks:
 sim seeds="0..200" *args:
     cargo run --release -p tikv-tests --features mutations --bin sim -- --seeds {{ seeds }} {{ args }}
 
-# One seed again, told and drawn in target/sim
+# Runs one seed again, and writes its event log and its timeline to target/sim
 replay seed *args:
     mkdir -p target/sim
     cargo run --release -p tikv-tests --features mutations --bin sim -- --seed {{ seed }} --event-log target/sim/{{ seed }}.txt --html target/sim/{{ seed }}.html {{ args }}
@@ -63,7 +63,7 @@ mutants *args:
 fuzz target seconds="60":
     .ci/fuzz {{ target }} {{ seconds }}
 
-# Another client at work on the simulated cluster
+# Runs another client against the simulated cluster
 peers *args:
     cargo test --locked --manifest-path tests/peers/Cargo.toml {{ args }}
 
@@ -75,7 +75,7 @@ dependents check="quick":
 differential seeds="0..48":
     TIKV_PEERS_SEEDS={{ seeds }} .ci/peers --nocapture
 
-# The official Go client at work on tikv-mock; needs a Go toolchain
+# Runs the official Go client against tikv-mock; needs a Go toolchain
 peers-go *args:
     cargo build --locked -p tikv-mock --features serve --bin tikv-mock
     TIKV_MOCK="$(realpath "${CARGO_TARGET_DIR:-target}/debug/tikv-mock")" go -C tests/peers/go test -count=1 ./... {{ args }}
