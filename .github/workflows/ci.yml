@@ -89,8 +89,9 @@ jobs:
         with:
           tool: cargo-llvm-cov
       - run: cargo llvm-cov --locked --workspace --no-report
-      - run: cargo llvm-cov report -p tikv-core --fail-under-lines 80
-      - run: cargo llvm-cov report -p tikv --fail-under-lines 80
+      # A test limits the file size of a process, which truncates its profile.
+      - run: cargo llvm-cov report -p tikv-core --failure-mode all --fail-under-lines 80
+      - run: cargo llvm-cov report -p tikv --failure-mode all --fail-under-lines 80
 
   # The packages can be published, and their API does not break: every state of main counts as released.
   release:
