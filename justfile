@@ -105,8 +105,7 @@ build-times *names:
 
 # Line coverage of `cargo test --workspace`, as HTML; needs cargo-llvm-cov
 cover:
-    @# A test limits the file size of a process, which truncates its profile.
-    cargo llvm-cov --workspace --failure-mode all --html --open
+    cargo llvm-cov --workspace --html --open
 
 # The book, rendered into docs/book
 book:

@@ -89,9 +89,8 @@ jobs:
         with:
           tool: cargo-llvm-cov
       - run: cargo llvm-cov --locked --workspace --no-report
-      # A test limits the file size of a process, which truncates its profile.
-      - run: cargo llvm-cov report -p tikv-core --failure-mode all --fail-under-lines 80
-      - run: cargo llvm-cov report -p tikv --failure-mode all --fail-under-lines 80
+      - run: cargo llvm-cov report -p tikv-core --fail-under-lines 80
+      - run: cargo llvm-cov report -p tikv --fail-under-lines 80
 
   # The packages can be published, and their API does not break: every state of main counts as released.
   release:

@@ -224,6 +224,8 @@ fn a_full_disk_leaves_a_barrier_only_with_rows_to_resume_from() {
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", &line, crate::program::PROGRAM]);
         shell.env("PD_ADDRS", &site.pd).current_dir(&site.folder);
+        // The limit would truncate a coverage profile, and one such file fails the whole report.
+        shell.env("LLVM_PROFILE_FILE", "/dev/null");
         Process::start(shell).ends(1, "can't write f: ");
         assert_eq!(
             (
