@@ -1,4 +1,4 @@
-//! Version 1 of commit tokens. The checksums of the samples are those of zlib's `crc32`.
+//! Version 1 of commit tokens, as `3f0a4b35` writes them. The checksums are those of zlib's `crc32`.
 
 use std::time::Duration;
 
@@ -7,6 +7,18 @@ use tikv_mock::Cluster;
 
 const PLAIN: &str = "tikv-commit.1.1.none.445644799000000001.0.6f726465722f00ff.41f9c8c6";
 const IN_KEYSPACE: &str = "tikv-commit.1.1.258.445644799000000001.0.6f726465722f00ff.d99cecb4";
+/// From an undetermined async commit of the locked key `a` and an unlocked one.
+const WITH_MAX_COMMIT_TS: &str =
+    "tikv-commit.1.1.none.471521684960051201.471521685484601344.61.5e389197";
+
+#[test]
+fn a_token_keeps_its_highest_commit_timestamp() -> Result<()> {
+    assert_eq!(
+        WITH_MAX_COMMIT_TS.parse::<CommitToken>()?.to_string(),
+        WITH_MAX_COMMIT_TS
+    );
+    Ok(())
+}
 
 #[tokio::test]
 async fn a_token_is_written_and_read_as_in_version_1() -> Result<()> {

@@ -91,7 +91,7 @@ fn every_option_is_read() {
     assert_eq!(read(include_str!("every_option.toml")), expected);
 }
 
-/// The options that `56714ef7` and `e8eed29c` have added.
+/// The options that `56714ef7`, `e8eed29c` and `3f0a4b35` have added.
 #[test]
 fn each_later_option_sets_its_own_field() {
     let secs = Duration::from_secs;
@@ -133,6 +133,12 @@ fn each_later_option_sets_its_own_field() {
     });
     check("txn.resolve_lock_lite_threshold = 33", &|it| {
         it.txn.resolve_lock_lite_threshold = 33
+    });
+    check("txn.read_set_max_bytes = '3MiB'", &|it| {
+        it.txn.read_set_max_bytes = 3 << 20
+    });
+    check("grpc.max_read_bytes = '17MiB'", &|it| {
+        it.grpc.max_read_bytes = 17 << 20
     });
     check("metrics.pending_requests_histogram = true", &|it| {
         it.metrics.pending_requests_histogram = true

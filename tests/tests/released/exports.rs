@@ -1,4 +1,4 @@
-//! The paths of all public items and re-exports of `764d7d0`, `56714ef7` and `e8eed29c`.
+//! The paths of all public items and re-exports of the releases `764d7d0` to `3f0a4b35`.
 //!
 //! `.ci/semver` checks an item only in the crate that defines it.
 //!
@@ -11,16 +11,16 @@ mod of_tikv {
     #[deny(deprecated)]
     mod root {
         use tikv::{
-            AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, Committed,
-            Config, Connector, DiskFullPolicy, Endpoints, Error, ErrorKind, FairLocking,
+            AssertionLevel, Burstable, Checksum, Closed, ColumnFamily, CommitMode, CommitToken,
+            Committed, Config, Connector, DiskFullPolicy, Endpoints, Error, ErrorKind, FairLocking,
             HttpRequest, HttpResponse, Isolation, JoinHandle, Key, KeyMode, KeyRange, Keyspace,
             KeyspaceCodec, KeyspaceInfo, KvPair, Lock, LockKeys, LockScan, LockedKey, LockedKeys,
-            Locks, MetadataChange, MetricsConfig, MinResolved, Mode, Oracle, Page, PageIter, Pd,
-            Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks, ResolvedLocks,
-            ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange, Savepoint, Scan,
-            ScanForUpdate, Snapshot, Swap, Timestamp, Tls, TraceContext, TraceFlags, Transaction,
-            TransactionClient, TransactionOptions, Ttl, TxnStatus, Update, Updated, Value, Watch,
-            connect, connect_raw, redact_keys, transact_fn,
+            Locks, MetadataChange, MetricsConfig, MinResolved, Mode, Oracle, Outcome, Page,
+            PageIter, Pd, Priority, RawClient, ReplicaRead, RequestSource, ResolveLocks,
+            ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime, SafePointChange,
+            Savepoint, Scan, ScanForUpdate, Snapshot, Swap, Timestamp, Tls, TraceContext,
+            TraceFlags, Transaction, TransactionClient, TransactionOptions, Ttl, TxnStatus, Update,
+            Updated, Value, Watch, connect, connect_raw, redact_keys, transact_fn,
         };
     }
 
@@ -112,8 +112,8 @@ mod of_tikv {
             EndedCall, EndedRequest, Endpoint, Event, FeedMeasure, HttpCall, Instant, Io, Measure,
             Payload, ProtocolConfig, ReadFrom, Received, Reply, RequestContext, RequestSender,
             RequestStream, Responder, ResponseStream, RoutingMeasure, Rpc, SlowCallWatch, Span,
-            StoreReading, Task, Ticket, TokioDriver, TraceCategories, TraceEvent, TransportError,
-            TsoGroup, TsoRequest, TxnMeasure, WaitReason, Why,
+            SpillFile, StoreReading, Task, Ticket, TokioDriver, TraceCategories, TraceEvent,
+            TransportError, TsoGroup, TsoRequest, TxnMeasure, WaitReason, Why,
         };
     }
 
@@ -170,18 +170,18 @@ mod of_tikv_core {
     mod root {
         use tikv_core::{
             AssertionLevel, Backoff, Barrier, BarrierInfo, Burstable, Change, ChangeBatch,
-            ChangeFeed, Checksum, CircuitBreaker, Closed, ColumnFamily, CommitMode, Committed,
-            DiskFullPolicy, Endpoints, Engine, Error, ErrorKind, FairLocking, Gc, GcReport, GcRun,
-            GcStatus, GcWorker, HttpRequest, HttpResponse, Isolation, JoinHandle, Key, KeyMode,
-            KeyRange, Keyspace, KeyspaceCodec, KeyspaceInfo, KvPair, Liveness, Lock, LockKeys,
-            LockScan, LockedKey, LockedKeys, Locks, MetadataChange, MinResolved, Mode, Oracle,
-            Page, PageIter, Pd, Peer, Priority, Progress, ProtocolConfig, RangeTask, RawClient,
-            Region, RegionEpoch, Regions, ReplicaRead, Replies, Reply, Request, RequestSource,
-            ResolveLocks, ResolvedLocks, ResolvingLock, ResourceGroup, Result, Runtime,
-            SafePointChange, Savepoint, Scan, ScanForUpdate, Snapshot, Split, Store, StoreState,
-            Swap, Timestamp, TraceContext, TraceFlags, Transaction, TransactionClient,
-            TransactionOptions, Ttl, TxnStatus, Update, Updated, Value, Watch, WatchRange,
-            redact_keys, transact_fn,
+            ChangeFeed, Checksum, CircuitBreaker, Closed, ColumnFamily, CommitMode, CommitToken,
+            Committed, DiskFullPolicy, Endpoints, Engine, Error, ErrorKind, FairLocking, Gc,
+            GcReport, GcRun, GcStatus, GcWorker, HttpRequest, HttpResponse, Isolation, JoinHandle,
+            Key, KeyMode, KeyRange, Keyspace, KeyspaceCodec, KeyspaceInfo, KvPair, Liveness, Lock,
+            LockKeys, LockScan, LockedKey, LockedKeys, Locks, MetadataChange, MinResolved, Mode,
+            Oracle, Outcome, Page, PageIter, Pd, Peer, Priority, Progress, ProtocolConfig,
+            RangeTask, RawClient, Region, RegionEpoch, Regions, ReplicaRead, Replies, Reply,
+            Request, RequestSource, ResolveLocks, ResolvedLocks, ResolvingLock, ResourceGroup,
+            Result, Runtime, SafePointChange, Savepoint, Scan, ScanForUpdate, Snapshot, Split,
+            Store, StoreState, Swap, Timestamp, TraceContext, TraceFlags, Transaction,
+            TransactionClient, TransactionOptions, Ttl, TxnStatus, Update, Updated, Value, Watch,
+            WatchRange, redact_keys, transact_fn,
         };
     }
 
@@ -222,9 +222,9 @@ mod of_tikv_core {
             Action, AdminMeasure, AttemptContext, BackoffKind, CallResult, ClusterState, Driver,
             EndedCall, EndedRequest, Endpoint, Event, FeedMeasure, HttpCall, Instant, Io, Measure,
             Payload, ReadFrom, Received, Reply, RequestContext, RequestSender, RequestStream,
-            Responder, ResponseStream, RoutingMeasure, Rpc, SlowCallWatch, Span, StoreReading,
-            Task, Ticket, TraceCategories, TraceEvent, TransportError, TsoGroup, TsoRequest,
-            TxnMeasure, WaitReason, Why,
+            Responder, ResponseStream, RoutingMeasure, Rpc, SlowCallWatch, Span, SpillFile,
+            StoreReading, Task, Ticket, TraceCategories, TraceEvent, TransportError, TsoGroup,
+            TsoRequest, TxnMeasure, WaitReason, Why,
         };
     }
 

@@ -1,9 +1,9 @@
 //! Format 1: the names, bytes and files that users of a release depend on.
 //!
-//! All expected values are literals, taken from the commits `764d7d0`, `56714ef7` and `e8eed29c`.
+//! All expected values are literals, taken from the releases `764d7d0` to `3f0a4b35`.
 //! If a test here fails, repair the code and keep the value. A new option or format gets a new
 //! test. The command lines have such modules in their own packages, and
-//! `io-tokio/cli/tests/copy/samples` has the export files and the checkpoint of a mirror.
+//! `io-tokio/cli/tests/copy/samples` has the export files and the records of copies.
 
 mod barriers;
 mod codec;

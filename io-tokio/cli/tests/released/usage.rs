@@ -8,6 +8,67 @@ use tikv_mock::server::GrpcCluster;
 use crate::program::{command, run, start, tikv};
 
 #[tokio::test]
+async fn each_released_flag_exists() {
+    let cluster = start().await;
+    for (name, flags) in [
+        (
+            "",
+            "-V --version --pd --ca --cert --client-key --address-map --timeout --keyspace \
+             --raw --max-value-bytes --json",
+        ),
+        ("get", "--allow-missing --value-file"),
+        ("put", "--value-file --ttl"),
+        ("delete", "--prefix -y --yes"),
+        (
+            "scan",
+            "--prefix --from --to --limit --all --reverse --keys-only",
+        ),
+        (
+            "watch",
+            "--prefix --from --to --after --old-values --barrier --barrier-ttl --max-bytes \
+             --spill-dir --spill-max-bytes --no-split",
+        ),
+        (
+            "export",
+            "--prefix --from --to -o --output --overwrite --at --min-rows --base64 \
+             --barrier-ttl --rate --page-size",
+        ),
+        (
+            "import",
+            "--overwrite --verify --no-header --only-missing --check --prefix --rename \
+             --dry-run --max-deletes --spill-dir --spill-max-bytes --rate --page-size",
+        ),
+        (
+            "mirror",
+            "--prefix --from --to --overwrite --once --forget --source-lost --verify --status \
+             --max-lag --dry-run --max-deletes --barrier-ttl --max-bytes --spill-dir \
+             --spill-max-bytes --no-split --rate --page-size --target --target-keyspace \
+             --target-ca --target-cert --target-client-key --target-address-map",
+        ),
+        ("stores", "-l --long --check"),
+        ("regions", "--prefix --from --to --check"),
+        ("locks", "--prefix --from --to --older-than --resolve"),
+        ("gc", "--keep -y --yes --status --remove-barrier"),
+        (
+            "bench",
+            "--callers --time --reads --keys --value-bytes --workload --distribution",
+        ),
+    ] {
+        let help = tikv(&cluster, &format!("{name} -h"))
+            .await
+            .ok()
+            .replace(',', "");
+        let entries = || {
+            help.lines()
+                .flat_map(|line| line.split_whitespace().take(2))
+        };
+        for flag in flags.split(' ') {
+            assert!(entries().any(|it| it == flag), "{name} {flag}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn help_names_the_defaults() {
     let cluster = start().await;
     for (name, flag, default) in [
@@ -15,6 +76,10 @@ async fn help_names_the_defaults() {
         ("", "timeout", "30s"),
         ("scan", "limit", "100"),
         ("locks", "older-than", "0s"),
+        ("watch", "barrier-ttl", "1h"),
+        ("watch", "spill-max-bytes", "16GiB"),
+        ("export", "barrier-ttl", "1h"),
+        ("mirror", "barrier-ttl", "24h"),
         ("gc", "keep", "10m"),
         ("bench", "callers", "64"),
         ("bench", "time", "10s"),

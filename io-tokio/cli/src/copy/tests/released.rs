@@ -1,4 +1,5 @@
-//! Files and checkpoints that the program of `e8eed29c` has written, of the same four rows.
+//! Files and records that the programs of `e8eed29c` and `3f0a4b35` have written,
+//! of the same four rows.
 
 use std::fs;
 
@@ -8,22 +9,29 @@ use tikv_mock::server::GrpcCluster;
 use super::*;
 use crate::copy::batch::RESERVED;
 
-/// The timestamp in `cut.jsonl.partial`, which is before those of the checkpoints.
-const EXPORTED: Timestamp = Timestamp::from_u64(471500004467146753);
+/// The timestamps in each `cut.jsonl.partial`, which are shortly before those of the records.
+const AT_E8EED29C: Timestamp = Timestamp::from_u64(471500004467146753);
+const AT_3F0A4B35: Timestamp = Timestamp::from_u64(471521669433786370);
+const ENDED_KEY: &[u8] = b"\xfftikv-mirror/\xffended/6c019dcae109903f";
+const INCOMPLETE_KEY: &[u8] = b"\xfftikv-mirror/\xffincomplete/6c019dcae109903f";
 const VALUE: &[u8] = b"\xff\0\xc3\xbc";
 
-fn sample(name: &str) -> Vec<u8> {
+fn sample(release: &str, name: &str) -> Vec<u8> {
     fs::read(format!(
-        "{}/tests/copy/samples/e8eed29c/{name}",
+        "{}/tests/copy/samples/{release}/{name}",
         env!("CARGO_MANIFEST_DIR")
     ))
     .unwrap()
 }
 
-/// The source of the samples, a minute after them.
-async fn source() -> (GrpcCluster, TransactionClient) {
+/// A cluster with the rows of the samples, a minute after this time.
+async fn after(exported: Timestamp, cluster_id: u64) -> (GrpcCluster, TransactionClient) {
     // On a simulated network, its clock begins before them.
     let served = GrpcCluster::builder()
+        .config(tikv_mock::cluster::Config {
+            cluster_id,
+            ..Default::default()
+        })
         .network(&Network::new())
         .start()
         .await
@@ -32,46 +40,113 @@ async fn source() -> (GrpcCluster, TransactionClient) {
     let client = cluster.client().await.unwrap();
     (0..4).for_each(|index| cluster.put(format!("k/{index}"), VALUE));
     cluster.advance_time(
-        crate::gc::age(client.current_timestamp().await.unwrap(), EXPORTED) + secs(60),
+        crate::gc::age(client.current_timestamp().await.unwrap(), exported) + secs(60),
     );
     (served, client)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_file_is_imported_and_a_partial_one_resumed() {
-    let ((_source, source), folder) = (source().await, tempfile::tempdir().unwrap());
-    source
-        .gc()
-        .barrier(&format!("tikv export {EXPORTED}"), EXPORTED, secs(60))
-        .await
-        .unwrap()
-        .leave();
-    fs::write(folder.path().join("f.partial"), sample("cut.jsonl.partial")).unwrap();
-    assert_eq!(
-        export(&source, &folder.path().join("f"), "").await.unwrap(),
-        EXPORTED
-    );
-    for file in [
-        sample("whole.jsonl.gz"),
-        fs::read(folder.path().join("f")).unwrap(),
+    for (release, at, barrier, flags) in [
+        (
+            "e8eed29c",
+            AT_E8EED29C,
+            "tikv export 471500004467146753",
+            "",
+        ),
+        (
+            "3f0a4b35",
+            AT_3F0A4B35,
+            "tikv export 471521669435359234",
+            "--base64 --at now",
+        ),
     ] {
-        let (_target, target) = site(2).await;
-        import(&target, file, "").await.unwrap();
-        assert_eq!(all_rows(&target).await, all_rows(&source).await);
+        let ((_source, source), folder) = (after(at, 1).await, tempfile::tempdir().unwrap());
+        source
+            .gc()
+            .barrier(barrier, at, secs(60))
+            .await
+            .unwrap()
+            .leave();
+        let path = folder.path().join("f");
+        fs::write(
+            path.with_extension("partial"),
+            sample(release, "cut.jsonl.partial"),
+        )
+        .unwrap();
+        assert_eq!(export(&source, &path, flags).await.unwrap(), at);
+        for file in [sample(release, "whole.jsonl.gz"), fs::read(path).unwrap()] {
+            let (_target, target) = site(2).await;
+            import(&target, file, "").await.unwrap();
+            assert_eq!(all_rows(&target).await, all_rows(&source).await);
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_checkpoint_is_resumed() {
-    for (name, copied) in [("copying.json", 2), ("following.json", 4)] {
-        let ((_source, source), (cluster, target)) = (source().await, site(2).await);
-        (0..copied).for_each(|index| cluster.put(format!("k/{index}"), VALUE));
-        cluster.put([RESERVED, b"k/"].concat(), sample(name));
-        source.delete("k/0").await.unwrap();
-        mirror(&source, &target, "--once").await.unwrap();
-        assert_eq!(rows(&target).await.unwrap(), all_rows(&source).await);
-        // Its service may have had `--overwrite`.
-        forget(&target, false).await.unwrap();
-        assert_fails(mirror(&source, &target, "--overwrite").await, "was ended");
+    for (release, at) in [("e8eed29c", AT_E8EED29C), ("3f0a4b35", AT_3F0A4B35)] {
+        for (name, copied) in [("copying.json", 2), ("following.json", 4)] {
+            let ((_source, source), (cluster, target)) = (after(at, 1).await, site(2).await);
+            (0..copied).for_each(|index| cluster.put(format!("k/{index}"), VALUE));
+            cluster.put([RESERVED, b"k/"].concat(), sample(release, name));
+            source.delete("k/0").await.unwrap();
+            mirror(&source, &target, "--once").await.unwrap();
+            assert_eq!(rows(&target).await.unwrap(), all_rows(&source).await);
+        }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_mirror_protects_its_target_but_allows_a_refresh() {
+    for (name, flags, source_id, change, is_allowed) in [
+        ("ended.json", "--once", 1, "source", true),
+        ("ended.json", "", 1, "source", false),
+        ("ended.json", "--once", 3, "source", false),
+        ("ended.json", "--once", 1, "target", false),
+        ("ended.json", "--once", 1, "cleared", false),
+        ("ended-source-lost.json", "--once", 1, "source", false),
+    ] {
+        let ((_source, source), (_target, target)) = (
+            after(AT_3F0A4B35, source_id).await,
+            after(AT_3F0A4B35, 2).await,
+        );
+        target
+            .put(ENDED_KEY, sample("3f0a4b35", name))
+            .await
+            .unwrap();
+        match change {
+            "source" => _ = source.put("k/new", "").await.unwrap(),
+            "target" => _ = target.put("k/new", "").await.unwrap(),
+            "cleared" => {
+                _ = source
+                    .delete_range_in_batches(range(), |_, _| {})
+                    .await
+                    .unwrap()
+            }
+            _ => {}
+        }
+        let (before, flags) = (all_rows(&target).await, format!("--overwrite {flags}"));
+        let ended = tokio::time::timeout(secs(60), mirror(&source, &target, &flags))
+            .await
+            .unwrap();
+        if is_allowed {
+            ended.unwrap();
+            assert_eq!(rows(&target).await, rows(&source).await);
+        } else {
+            assert_fails(ended, "was ended at 2026-12-31T10:20:");
+            assert_eq!(all_rows(&target).await, before);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_import_is_completed_and_its_record_removed() {
+    let ((_source, source), (cluster, target)) = (after(AT_3F0A4B35, 1).await, site(2).await);
+    cluster.put("k/0", VALUE);
+    cluster.put(INCOMPLETE_KEY, sample("3f0a4b35", "incomplete.json"));
+    import(&target, sample("3f0a4b35", "whole.jsonl.gz"), "")
+        .await
+        .unwrap();
+    assert_eq!(all_rows(&target).await, all_rows(&source).await);
 }
