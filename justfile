@@ -34,6 +34,10 @@ search name="all":
 semver *commit:
     .ci/semver {{ commit }}
 
+# Compares behaviour and speed with a commit, by default the latest release; needs valgrind
+regress *args:
+    .ci/regress {{ args }}
+
 # Checks that the crates are ready to be published, and publishes nothing: all checks, or some by name
 release-check *checks:
     .ci/release-check {{ checks }}

@@ -11,6 +11,8 @@ mod commit_tokens;
 mod configuration;
 mod exports;
 mod keyspaces;
+#[cfg(unix)]
+mod losses;
 
 use tikv_mock::Cluster;
 

@@ -22,17 +22,17 @@ use super::{PATIENCE, eventually};
 use crate::program;
 
 /// A cluster on threads of its own, so that a test can block, and a folder in which commands run.
-struct Site {
+pub(crate) struct Site {
     /// `None` for a real cluster.
     served: Option<GrpcCluster>,
-    pd: String,
-    client: TransactionClient,
+    pub(crate) pd: String,
+    pub(crate) client: TransactionClient,
     folder: TempDir,
     runtime: Runtime,
 }
 
 impl Site {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Site::with(GrpcCluster::builder(), None)
     }
 
@@ -87,12 +87,12 @@ impl Site {
         }
     }
 
-    fn cluster(&self) -> tikv_mock::Cluster {
+    pub(crate) fn cluster(&self) -> tikv_mock::Cluster {
         self.served.as_ref().unwrap().cluster()
     }
 
     #[track_caller]
-    fn wait<T>(&self, call: impl IntoFuture<Output = tikv::Result<T>>) -> T {
+    pub(crate) fn wait<T>(&self, call: impl IntoFuture<Output = tikv::Result<T>>) -> T {
         self.runtime.block_on(call.into_future()).unwrap()
     }
 
@@ -100,7 +100,7 @@ impl Site {
         self.wait(config(keyspace).connect_raw(&*self.pd))
     }
 
-    fn put(&self, key: &str, value: &str) {
+    pub(crate) fn put(&self, key: &str, value: &str) {
         self.wait(self.client.put(key, value));
     }
 
@@ -110,7 +110,7 @@ impl Site {
         self.wait(self.client.batch_put((0..rows).map(row)));
     }
 
-    fn rows(&self, prefix: &str) -> Vec<KvPair> {
+    pub(crate) fn rows(&self, prefix: &str) -> Vec<KvPair> {
         self.wait(
             self.wait(self.client.snapshot())
                 .scan(KeyRange::prefix(prefix))
@@ -118,13 +118,13 @@ impl Site {
         )
     }
 
-    fn barriers(&self) -> Vec<String> {
+    pub(crate) fn barriers(&self) -> Vec<String> {
         let barriers = self.wait(self.client.gc().status()).barriers;
         barriers.into_iter().map(|barrier| barrier.name).collect()
     }
 
     /// Runs GC as far as the barriers allow.
-    fn collect_garbage(&self) {
+    pub(crate) fn collect_garbage(&self) {
         let now = self.wait(self.client.current_timestamp()).as_u64();
         let served = self.served.as_ref().unwrap();
         for command in [
@@ -136,7 +136,7 @@ impl Site {
         }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
@@ -171,13 +171,13 @@ fn config(keyspace: Option<&str>) -> tikv::Config {
 
 /// A running command, which is killed when this is dropped. It prints to files, so that it never
 /// blocks.
-struct Process {
+pub(crate) struct Process {
     child: Child,
     folder: TempDir,
 }
 
 impl Process {
-    fn start(command: Command) -> Self {
+    pub(crate) fn start(command: Command) -> Self {
         Process::with_output(command, None)
     }
 
@@ -214,7 +214,7 @@ impl Process {
         (Process { child, folder }, unread)
     }
 
-    fn printed(&self, name: &str) -> String {
+    pub(crate) fn printed(&self, name: &str) -> String {
         String::from_utf8_lossy(&fs::read(self.folder.path().join(name)).unwrap()).into()
     }
 
@@ -226,7 +226,7 @@ impl Process {
 
     /// Waits for a condition, while the command must keep running.
     #[track_caller]
-    fn until(mut self, mut is_so: impl FnMut(&Self) -> bool) -> Self {
+    pub(crate) fn until(mut self, mut is_so: impl FnMut(&Self) -> bool) -> Self {
         eventually(|| {
             assert_eq!(
                 self.child.try_wait().unwrap(),
@@ -240,7 +240,7 @@ impl Process {
     }
 
     #[cfg(unix)]
-    fn interrupt(self) -> Self {
+    pub(crate) fn interrupt(self) -> Self {
         self.signal("INT")
     }
 
@@ -251,14 +251,14 @@ impl Process {
     }
 
     #[track_caller]
-    fn exited(mut self) -> Self {
+    pub(crate) fn exited(mut self) -> Self {
         eventually(|| self.child.try_wait().unwrap().is_some());
         self
     }
 
     /// Checks the exit status and a part of standard error. Returns the output.
     #[track_caller]
-    fn ends(mut self, status: i32, part: &str) -> String {
+    pub(crate) fn ends(mut self, status: i32, part: &str) -> String {
         self = self.exited();
         let (found, error) = (self.child.wait().unwrap(), self.printed("error"));
         assert!(
