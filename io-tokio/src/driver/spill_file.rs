@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -17,6 +17,8 @@ use crate::runtime::sync::lock;
 /// The most threads that the files of a driver use. A disk that hangs must not take all of tokio's,
 /// which also resolve host names.
 const THREADS_MAX: usize = 8;
+/// The free space that all files together leave, or a twentieth of a smaller disk.
+const RESERVE_BYTES: u64 = 64 << 20;
 
 /// Runs the file operations of a driver.
 #[derive(Clone, Debug)]
@@ -33,6 +35,7 @@ impl FileThreads {
 
     /// Creates a file without a name, which the system removes when it is closed.
     pub(super) async fn create(self, folder: PathBuf) -> io::Result<Box<dyn SpillFile>> {
+        let shared_folder = Arc::from(&*folder);
         let file = self.run(|| {
             let file = tempfile::tempfile_in(folder)?;
             #[cfg(unix)]
@@ -41,6 +44,7 @@ impl FileThreads {
         });
         Ok(Box::new(UnnamedFile {
             file: Some(Arc::new(Mutex::new(file.await?))),
+            folder: shared_folder,
             turn: Semaphore::new(1),
             threads: self,
         }))
@@ -63,6 +67,7 @@ impl FileThreads {
 struct UnnamedFile {
     /// `None` only while it is dropped.
     file: Option<Arc<Mutex<File>>>,
+    folder: Arc<Path>,
     /// Operations wait here, so that one file does not block several threads.
     turn: Semaphore,
     threads: FileThreads,
@@ -87,7 +92,27 @@ impl UnnamedFile {
 
 impl SpillFile for UnnamedFile {
     fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        self.at(offset, move |file| file.write_all(&data)).boxed()
+        let (folder, end) = (
+            self.folder.clone(),
+            offset.saturating_add(data.len() as u64),
+        );
+        let write = move |file: &mut File| {
+            let len = file.metadata()?.len();
+            // Other feeds and programs write too, so the free space is read for each write. Some
+            // file systems do not report it.
+            if end > len
+                && let Ok(disk) = fs4::statvfs(&folder)
+                && disk.total_space() > 0
+                && !may_grow(len, end, disk.available_space(), disk.total_space())
+            {
+                return Err(io::Error::new(
+                    io::ErrorKind::StorageFull,
+                    "the disk is almost full",
+                ));
+            }
+            file.write_all(&data)
+        };
+        self.at(offset, write).boxed()
     }
 
     fn read(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
@@ -102,5 +127,51 @@ impl Drop for UnnamedFile {
     fn drop(&mut self) {
         let file = self.file.take();
         self.threads.runtime.spawn_blocking(move || drop(file));
+    }
+}
+
+/// Whether a file may grow from `len` to `end` bytes. It leaves the reserve, and a tenth of the
+/// space that would be free without it.
+fn may_grow(len: u64, end: u64, available: u64, total: u64) -> bool {
+    let reserve = RESERVE_BYTES.min(total / 20).max(end / 9);
+    available.saturating_sub(reserve) >= end - len
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_number_of_files_leave_free_space() {
+        // In MiB. The files grow one after the other, as far as they may.
+        for (files, mut free, total, left) in [
+            (1, 1000, 100_000, 100),
+            (50, 1000, 100_000, 64),
+            (1, 10, 100_000, 10),
+            (1, 40, 40, 4),
+            (50, 40, 40, 2),
+        ] {
+            for _ in 0..files {
+                let mut len = 0;
+                while may_grow(len << 20, (len + 1) << 20, free << 20, total << 20) {
+                    (len, free) = (len + 1, free - 1);
+                }
+            }
+            assert_eq!(free, left, "{files} files on {total} MiB");
+        }
+    }
+
+    /// The file would be sparse, so a failure of this test does not fill the disk.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_write_beyond_the_free_space_fails_and_keeps_the_data() -> io::Result<()> {
+        let folder = std::env::temp_dir();
+        let total = fs4::total_space(&folder)?;
+        let file = FileThreads::new(Handle::current()).create(folder).await?;
+        file.write(0, "kept".into()).await?;
+        let error = file.write(total, "more".into()).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        assert_eq!(file.read(0, 4).await?, "kept");
+        Ok(())
     }
 }
