@@ -22,8 +22,7 @@ pub(crate) enum Start {
 impl Start {
     /// Parses a timestamp, a time with its zone, or a duration.
     pub(crate) fn parse(text: &str) -> Result<Start, String> {
-        // A copy of `checkpoint_str` has quotes.
-        let text = text.trim().trim_matches('"');
+        let text = unquoted(text);
         if text.eq_ignore_ascii_case("now") {
             return Ok(Start::Ago(Duration::ZERO));
         }
@@ -47,7 +46,7 @@ impl Start {
     /// As [`parse`](Self::parse), for a snapshot. An export prints its time, so a missing zone is
     /// only a warning. A snapshot of 1970 would be an empty backup.
     pub(crate) fn parse_snapshot(text: &str) -> Result<Start, String> {
-        let text = text.trim().trim_matches('"').trim_start_matches('-');
+        let text = unquoted(text).trim_start_matches('-');
         if text
             .parse()
             .is_ok_and(|it| Timestamp::from_u64(it).physical_ms() < PLAUSIBLE_FROM_MS)
@@ -76,26 +75,61 @@ impl Start {
     }
 }
 
-/// Parses a time of RFC 3339, also without its seconds or its time of day. The zone is required,
-/// since a wrong guess would skip changes.
+/// A copy of `checkpoint_str` has quotes, and a time from the log of a server has brackets.
+fn unquoted(text: &str) -> &str {
+    text.trim().trim_matches(['"', '[', ']'])
+}
+
+/// Parses a time of RFC 3339, also without its seconds or its time of day, and as TiKV, PostgreSQL,
+/// Go and `date` print it. The zone is required, since a wrong guess would skip changes.
 fn time(text: &str) -> Option<SystemTime> {
-    let text = text.to_uppercase().replace("UTC", "Z");
+    let text = text.to_uppercase().replace('/', "-").replace(',', ".");
+    // Go prints the name of the zone after its offset.
+    let text = match text.rsplit_once(' ') {
+        Some((rest, name))
+            if name.chars().all(char::is_alphabetic)
+                && (rest.contains(" +") || rest.contains(" -")) =>
+        {
+            rest.into()
+        }
+        _ => text.replace("UTC", "Z"),
+    };
     let (local, zone) = text.split_at(text.rfind(['Z', '+', '-'])?);
+    // The end of `2026-01-31-09` is an hour, and not a zone.
+    if zone != "Z" && zone.len() <= 3 && !local.contains(':') {
+        return None;
+    }
     let local = local.trim_end().replace(' ', "T");
+    // `humantime` would ignore a second zone.
+    if local.trim_end_matches('Z').contains(['Z', '+']) {
+        return None;
+    }
     let complete = |rest: &str| humantime::parse_rfc3339(&format!("{local}{rest}Z")).ok();
     let local = ["", ":00", "T00:00:00"].into_iter().find_map(complete)?;
-    if zone == "Z" {
-        return Some(local);
+    match zone.split_at(1) {
+        ("Z", "") => Some(local),
+        ("+", digits) => local.checked_sub(offset(digits)?),
+        ("-", digits) => local.checked_add(offset(digits)?),
+        _ => None,
     }
-    let (hours, minutes) = zone[1..]
-        .split_once(':')
-        .or(zone[1..].split_at_checked(2))?;
-    let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
-    let offset = Duration::from_secs(u64::from(hours) * 3600 + u64::from(minutes) * 60);
-    match zone.starts_with('+') {
-        true => local.checked_sub(offset),
-        false => local.checked_add(offset),
+}
+
+/// Parses the offset of a zone without its sign: `05:30`, `0530` or `05`.
+fn offset(text: &str) -> Option<Duration> {
+    let (hours, minutes) = match text.split_once(':') {
+        Some(parts) => parts,
+        None if text.len() <= 2 => (text, "0"),
+        None => text.split_at_checked(2)?,
+    };
+    let hours: u64 = hours.parse().ok().filter(|it| *it < 24)?;
+    let minutes: u64 = minutes.parse().ok().filter(|it| *it < 60)?;
+    if text.len() == 3 && !text.contains(':') {
+        let (first, rest) = text.split_at_checked(1)?;
+        warn(format_args!(
+            "the offset {text} is taken as {hours:02}:{minutes:02}, and not as 0{first}:{rest}"
+        ));
     }
+    Some(Duration::from_secs(hours * 3600 + minutes * 60))
 }
 
 #[cfg(test)]
@@ -120,6 +154,19 @@ mod tests {
     }
 
     #[test]
+    fn an_impossible_offset_is_refused() {
+        for zone in [
+            "+530", "-800", "+24", "+05:60", "+05300", "+", "Z0100", "CST",
+        ] {
+            for time in ["09:00", "09:00:00", "09:00:00.123", "09:00:00.123 "] {
+                let text = format!("2026-01-31 {time}{zone}");
+                assert!(Start::parse_snapshot(&text).is_err(), "{text}");
+            }
+        }
+        assert!(Start::parse_snapshot("2026-01-31-09").is_err());
+    }
+
+    #[test]
     fn a_start_is_a_timestamp_a_time_or_an_age() {
         let exact = Start::At(463_000_000_000_000_001.into());
         let nine = Start::At(Timestamp::new(1_769_850_000_000, 0));
@@ -134,6 +181,14 @@ mod tests {
             ("2026-01-31T01:00:00-08:00", nine),
             ("2026-01-31 10:00 +0100", nine),
             ("2026-01-31 09:00:00 UTC", nine),
+            ("2026/01/31 17:00:00.000 +08:00", nine),
+            ("[2026/01/31 01:00:00.000 -08:00]", nine),
+            ("2026-01-31 10:00:00+01", nine),
+            ("2026-01-31 04:00 -5", nine),
+            ("2026-01-31 19:00 +100", nine),
+            ("2026-01-31T10:00:00,000000000+01:00", nine),
+            ("2026-01-31 17:00:00 +0800 CST", nine),
+            ("2026-01-31 09:00:00 +0000 UTC", nine),
             ("now", Start::Ago(Duration::ZERO)),
             ("10m", ago),
             ("10 min ago", ago),
