@@ -49,11 +49,15 @@ impl Lease {
         }
     }
 
+    /// The time between two renewals. PD keeps the barrier for a third longer than its time to
+    /// live, which covers this.
+    pub(crate) fn interval(&self) -> Duration {
+        INTERVAL.min(self.ttl / 4)
+    }
+
     /// Sets the barrier for work that no earlier run has begun.
     pub(crate) async fn set(&self, at: Timestamp) -> tikv::Result<()> {
-        // PD keeps it for a third longer than `ttl`, which covers this interval.
-        self.next_renewal
-            .set(Instant::now() + INTERVAL.min(self.ttl / 4));
+        self.next_renewal.set(Instant::now() + self.interval());
         let (gc, name, ttl) = (self.client.gc(), self.name.clone(), self.ttl);
         // It takes several requests, and `watch` blocks its own task while it prints.
         let set = tokio::spawn(async move { gc.barrier(&name, at, ttl).await.map(Barrier::leave) });

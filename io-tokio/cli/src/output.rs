@@ -23,10 +23,9 @@ impl Output {
         rest: impl std::fmt::Display,
         json: &Value,
     ) -> io::Result<()> {
-        let (name, rest) = (Escaped::whole(name), Escaped::whole(rest));
         match self.json {
-            true => print_json(&json.to_string()),
-            false => writeln!(anstream::stdout(), "{NAME}{name}{NAME:#}  {rest}"),
+            true => print_json(&json.to_string()).map(drop),
+            false => print_text(name, rest).map(drop),
         }
     }
 
@@ -38,8 +37,18 @@ impl Output {
         rest: impl std::fmt::Display,
         parts: &[Value],
     ) -> io::Result<()> {
+        self.measured_line(name, rest, parts).map(drop)
+    }
+
+    /// As [`joined_line`](Self::joined_line), and returns the bytes of the line without its colours.
+    pub(crate) fn measured_line(
+        self,
+        name: impl std::fmt::Display,
+        rest: impl std::fmt::Display,
+        parts: &[Value],
+    ) -> io::Result<usize> {
         if !self.json {
-            return self.line(name, rest, &Value::Null);
+            return print_text(name, rest);
         }
         let fields = parts.iter().filter_map(Value::as_object).flatten();
         let fields = fields.map(|(name, value)| format!("{}:{value}", Value::from(&**name)));
@@ -50,14 +59,24 @@ impl Output {
     pub(crate) fn name(self, name: impl std::fmt::Display, json: &Value) -> io::Result<()> {
         let name = Escaped::whole(name);
         match self.json {
-            true => print_json(&json.to_string()),
+            true => print_json(&json.to_string()).map(drop),
             false => writeln!(anstream::stdout(), "{NAME}{name}{NAME:#}"),
         }
     }
 }
 
-fn print_json(json: &str) -> io::Result<()> {
-    writeln!(anstream::stdout(), "{}", escape_json(json))
+fn print_text(name: impl std::fmt::Display, rest: impl std::fmt::Display) -> io::Result<usize> {
+    let (name, rest) = (
+        Escaped::whole(name).to_string(),
+        Escaped::whole(rest).to_string(),
+    );
+    writeln!(anstream::stdout(), "{NAME}{name}{NAME:#}  {rest}")?;
+    Ok(name.len() + rest.len() + "  \n".len())
+}
+
+fn print_json(json: &str) -> io::Result<usize> {
+    let line = escape_json(json);
+    writeln!(anstream::stdout(), "{line}").map(|()| line.len() + 1)
 }
 
 /// Makes JSON safe for a terminal. `serde_json` escapes only the characters below a space. The others can

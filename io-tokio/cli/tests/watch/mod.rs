@@ -230,6 +230,30 @@ fn a_signal_ends_it_and_leaves_the_barrier() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn the_barrier_waits_for_a_consumer_that_is_stuck() {
+    let setup = Setup::new();
+    let barrier = || {
+        setup
+            .runtime
+            .block_on(setup.client.gc().status())
+            .unwrap()
+            .barriers[0]
+            .at
+    };
+    let mut watch = setup.watch("--prefix a --barrier index --barrier-ttl 3s");
+    let checkpoint =
+        |line: String| Timestamp::from_u64(line["checkpoint  ".len()..].parse().unwrap());
+    let saved = checkpoint(watch.line().unwrap());
+    // The process has no virtual time. It renews the barrier three times meanwhile.
+    std::thread::sleep(Duration::from_millis(2500));
+    assert!(barrier() <= saved);
+    while barrier() <= saved {
+        assert!(barrier() <= checkpoint(watch.line().unwrap()));
+    }
+}
+
 #[test]
 fn a_commit_above_the_limit_names_both_ways_to_go_on() {
     let setup = Setup::new();

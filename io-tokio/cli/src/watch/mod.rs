@@ -1,5 +1,7 @@
 //! Prints the changes of a range as they are committed.
 
+mod consumer;
+
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -7,7 +9,9 @@ use futures_util::{Stream, StreamExt};
 use serde_json::json;
 use tikv::feed::{Change, ChangeBatch, ChangeFeed};
 use tikv::{Error, Key, KeyRange, Timestamp, TransactionClient, Value};
+use tokio::time::Instant;
 
+use self::consumer::{Consumer, unread_bytes};
 use crate::args::{Args, WatchArgs};
 use crate::failure::{Failure, warn};
 use crate::key::word;
@@ -112,16 +116,20 @@ impl Printer {
         lease: Option<&Lease>,
     ) -> Result<(), Failure> {
         self.checkpoint(checkpoint)?;
+        let mut barrier = lease.map(|it| (it, Consumer::new(checkpoint, it.interval())));
         while let Some(batch) = batches.next().await {
             match batch {
                 Ok(batch) => {
+                    let mut bytes = 0;
                     for change in batch.changes {
-                        self.change(change)?;
+                        bytes += self.change(change)?;
                     }
                     checkpoint = batch.checkpoint;
-                    self.checkpoint(checkpoint)?;
-                    if let Some(lease) = lease {
-                        lease.on_progress(checkpoint);
+                    bytes += self.checkpoint(checkpoint)?;
+                    if let Some((lease, consumer)) = &mut barrier {
+                        let needed =
+                            consumer.on_batch(checkpoint, bytes, unread_bytes(), Instant::now());
+                        lease.on_progress(needed);
                     }
                 }
                 Err(error) if error.is_temporary() => {
@@ -135,14 +143,16 @@ impl Printer {
         Ok(())
     }
 
-    fn checkpoint(self, checkpoint: Timestamp) -> io::Result<()> {
+    /// Prints a checkpoint, and returns its bytes.
+    fn checkpoint(self, checkpoint: Timestamp) -> io::Result<usize> {
         let json = json!({ "checkpoint": checkpoint.as_u64() });
         let json = with_strings(json, &["checkpoint"]);
-        self.out.line("checkpoint", checkpoint, &json)?;
-        io::stdout().flush()
+        let bytes = self.out.measured_line("checkpoint", checkpoint, &[json])?;
+        io::stdout().flush().map(|()| bytes)
     }
 
-    fn change(self, change: Change) -> io::Result<()> {
+    /// Prints a change, and returns its bytes.
+    fn change(self, change: Change) -> io::Result<usize> {
         let escaped = |value: Value| Key::from(value.into_bytes()).to_string();
         let (value, old_value) = (change.value.map(escaped), change.old_value.map(escaped));
         let (key, commit_ts) = (change.key, change.commit_ts);
@@ -152,20 +162,19 @@ impl Printer {
             let times =
                 json!({ "commit_ts": commit_ts.as_u64(), "start_ts": change.start_ts.as_u64() });
             row.push(with_strings(times, &["commit_ts", "start_ts"]));
-            return self.out.joined_line("", "", &row);
+            return self.out.measured_line("", "", &row);
         }
         let key = word(&key);
         let line = |name, rest: String| {
             let rest = format!("{commit_ts}  {key}{rest}");
-            self.out.line(name, rest, &serde_json::Value::Null)
+            self.out.measured_line(name, rest, &[])
         };
-        if let Some(old_value) = old_value {
-            line("old", format!("  {old_value}"))?;
-        }
-        match value {
-            Some(value) => line("put", format!("  {value}")),
-            None => line("delete", String::new()),
-        }
+        let old = old_value.map_or(Ok(0), |value| line("old", format!("  {value}")))?;
+        let new = match value {
+            Some(value) => line("put", format!("  {value}"))?,
+            None => line("delete", String::new())?,
+        };
+        Ok(old + new)
     }
 }
 
