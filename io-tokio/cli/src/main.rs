@@ -60,6 +60,8 @@ async fn main() -> ExitCode {
 
 async fn run(args: Args) -> Result<(), Failure> {
     args.check()?;
+    args.warnings.iter().for_each(background::warn);
+    background::flush();
     let out = Output { json: args.json };
     match &args.command {
         Command::Get {
@@ -70,21 +72,12 @@ async fn run(args: Args) -> Result<(), Failure> {
         Command::Put(put) => data::put(&args, put).await,
         Command::Delete(delete) => delete::run(&args, out, delete).await,
         Command::Scan(scan) => data::scan(&args, out, scan).await,
-        Command::Watch(_) if args.raw => {
-            Err("only the changes of transactions can be watched; leave out `--raw`".into())
-        }
         Command::Watch(watch) => watch::run(&args, out, watch).await,
         Command::Export(export) => copy::export::run(&args, out, export).await,
         Command::Import(import) => copy::import::run(&args, out, import).await,
-        Command::Mirror(_) if args.raw => {
-            Err("raw data has no change feed; copy it with `export` and `import`".into())
-        }
         Command::Mirror(mirror) => copy::mirror::run(&args, out, mirror).await,
         Command::Stores { long, check } => health::stores(&args, out, *long, *check).await,
         Command::Regions { range, check } => health::regions(&args, out, range, *check).await,
-        Command::Locks { .. } | Command::Gc(_) if args.raw => {
-            Err("raw data has neither locks nor old versions; leave out `--raw`".into())
-        }
         Command::Locks {
             range,
             older_than,

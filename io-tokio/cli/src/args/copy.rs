@@ -86,24 +86,30 @@ pub(crate) struct MirrorArgs {
     pub(crate) range: RangeArgs,
     /// Let the first copy replace the data that the target has in the range, and DELETE the keys that the source lacks.
     ///
-    /// This option, --max-deletes and --dry-run are only about the first copy. Later deletions of the source are always followed.
+    /// This option and --max-deletes are only about the first copy, which keeps them when it is resumed. Later deletions of the source are always followed.
     #[arg(long)]
     pub(crate) overwrite: bool,
     /// End when the target has everything that was committed before this command began.
+    ///
+    /// With --verify, --status or --end, the command copies first, and then does that.
     #[arg(long)]
     pub(crate) once: bool,
-    /// End the mirror: remove its checkpoint from the target and its barrier from the source. The data stays.
+    /// Remove the mirror: its checkpoint or the record of its end from the target, and its barrier from the source. The data stays.
     ///
-    /// If the source does not respond within --timeout, it is taken as lost, and its barrier stays.
-    #[arg(long, conflicts_with = "dry_run")]
+    /// A new mirror can then start, so finish a move with --end instead. If the source does not respond within --timeout, the
+    /// mirror ends, but the command fails; repeat it to remove the barrier.
+    #[arg(long, group = "ending", conflicts_with = "dry_run")]
     pub(crate) forget: bool,
-    /// With --forget, do not contact the source, since it is lost or another cluster has its address.
-    #[arg(long, requires = "forget", conflicts_with_all = ["dry_run", "verify", "status"])]
+    /// Finish a move: as --forget, but leave a record in the target that refuses every mirror into the range until --forget.
+    #[arg(long, group = "ending", conflicts_with_all = ["dry_run", "verify", "status", "max_lag"])]
+    pub(crate) end: bool,
+    /// With --forget or --end, do not contact the source, since it is lost or another cluster has its address.
+    #[arg(long, requires = "ending", conflicts_with_all = ["dry_run", "verify", "status"])]
     pub(crate) source_lost: bool,
-    /// Write nothing. Compare the target with the source at the checkpoint, and fail if they differ. The mirror may be running.
+    /// Compare the target with the source at the checkpoint, and fail if they differ. Without --once, it writes nothing, and the mirror may be running.
     #[arg(long, conflicts_with_all = ["forget", "dry_run", "status"])]
     pub(crate) verify: bool,
-    /// Write nothing. Print the state and lag of the mirror, and fail unless it is following. It also fails if the source responds, but lacks its barrier or history.
+    /// Print the state and lag of the mirror, and fail unless it is following. It also fails if the source responds, but lacks its barrier or history. Without --once, it writes nothing.
     #[arg(long, conflicts_with_all = ["forget", "dry_run"])]
     pub(crate) status: bool,
     /// With --status, also fail if the checkpoint is older than this.
@@ -125,6 +131,36 @@ pub(crate) struct MirrorArgs {
     pub(crate) target: TargetArgs,
 }
 
+/// A task of one `mirror` command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MirrorStep {
+    Copy,
+    Verify,
+    Status,
+    /// `--end` or `--forget`.
+    End,
+}
+
+impl MirrorArgs {
+    /// The first step, and the one that follows its success.
+    pub(crate) fn steps(&self) -> (MirrorStep, Option<MirrorStep>) {
+        let last = if self.verify {
+            MirrorStep::Verify
+        } else if self.status {
+            MirrorStep::Status
+        } else if self.end || self.forget {
+            MirrorStep::End
+        } else {
+            return (MirrorStep::Copy, None);
+        };
+        // Scripts add `--forget` to the line of a mirror that can't resume.
+        match self.once && !self.forget && !self.source_lost {
+            true => (MirrorStep::Copy, Some(last)),
+            false => (last, None),
+        }
+    }
+}
+
 /// The guards against a mistaken `--overwrite`.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct GuardArgs {
@@ -132,6 +168,8 @@ pub(crate) struct GuardArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Fail before the first write if --overwrite would delete more keys.
+    ///
+    /// The import of a pipe that does not fit into --spill-dir fails before the first deletion.
     #[arg(long, value_name = "N")]
     pub(crate) max_deletes: Option<u64>,
 }
@@ -180,15 +218,6 @@ pub(crate) struct TargetArgs {
 }
 
 impl TargetArgs {
-    /// The options that select the target in other commands, each after a space.
-    pub(crate) fn as_options(&self) -> String {
-        let keyspace = self
-            .target_keyspace
-            .as_ref()
-            .map(|name| format!(" --keyspace {name}"));
-        format!(" --pd '{}'{}", self.address, keyspace.unwrap_or_default())
-    }
-
     /// Replaces the connection in the source's configuration.
     pub(super) fn config(&self, mut config: Config) -> Config {
         config.grpc.address_map = self.target_address_map.iter().cloned().collect();

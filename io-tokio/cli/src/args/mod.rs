@@ -2,6 +2,7 @@
 
 mod copy;
 mod feed;
+mod warnings;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tikv::driver::{ProtocolConfig, TokioDriver};
 use tikv::error::Escaped;
 use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Scan, Tls, TransactionClient};
 
-pub(crate) use self::copy::{ExportArgs, ImportArgs, MirrorArgs, TargetArgs};
+pub(crate) use self::copy::{ExportArgs, ImportArgs, MirrorArgs, MirrorStep, TargetArgs};
 use self::feed::FeedArgs;
 use crate::failure::{AT_SOURCE, AT_TARGET, note, warn};
 use crate::feed_events::WarningDriver;
@@ -62,6 +63,9 @@ pub(crate) struct Args {
     pub(crate) timeout: Duration,
     #[arg(skip)]
     has_default_timeout: bool,
+    /// The warnings about options that have no effect, or probably not the intended one.
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
     /// The keyspace, for clusters with API version 2.
     #[arg(long, value_name = "NAME", global = true)]
     keyspace: Option<String>,
@@ -139,7 +143,7 @@ pub(crate) enum Command {
     Export(ExportArgs),
     /// Write a file of `export` into the cluster, or compare the two.
     ///
-    /// The input is checked before anything is written. The range must have no other rows than the
+    /// A file is checked before anything is written. The range must have no other rows than the
     /// file's, so an interrupted import can be repeated.
     ///
     /// It is not atomic: readers see the rows appear in batches of about 1 MiB, in any order.
@@ -147,8 +151,9 @@ pub(crate) enum Command {
     /// An error in the input names its line, and a failed import reports how many rows it has
     /// written. A row above 6 MiB (raw: 64 MiB) needs --max-value-bytes.
     ///
-    /// A pipe is saved in --spill-dir for the check. One that does not fit is imported as it
-    /// arrives if it need not delete, as in an empty range; otherwise it is refused.
+    /// A pipe is saved in --spill-dir for the check. One that does not fit is written as it
+    /// arrives, and keys are deleted only after its checksum. With --no-header, a pipe is always
+    /// written as it arrives.
     ///
     /// The header says whether the data is raw. A raw value expires at its original time, by the
     /// clocks of the machines that ran the export and the import. An expired value is not written.
@@ -356,7 +361,8 @@ pub(crate) struct WatchArgs {
     pub(crate) old_values: bool,
     /// Hold back garbage collection with a barrier of this name, so that --after can resume later.
     ///
-    /// It follows the printed checkpoints, even if a pipe has not passed them on yet. Each consumer needs its own name.
+    /// It follows the printed checkpoints by 10 to 30 s, or less with a --barrier-ttl below 40s. On Linux, it also waits until
+    /// the reader of a pipe has read beyond a checkpoint. Each consumer needs its own name.
     /// `gc --remove-barrier` removes it.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) barrier: Option<String>,
@@ -501,6 +507,7 @@ impl Args {
             let mut args = Args::from_arg_matches(&matches)?;
             args.has_default_timeout =
                 matches.value_source("timeout") == Some(ValueSource::DefaultValue);
+            args.warnings = warnings::of(&matches);
             Ok(args)
         });
         parsed.unwrap_or_else(|error| {
@@ -557,7 +564,18 @@ impl Args {
         if self.cert.is_some() && self.ca.is_none() {
             return Err("`--cert` needs `--ca`");
         }
-        Ok(())
+        match self.command {
+            Command::Watch(_) if self.raw => {
+                Err("only the changes of transactions can be watched; leave out `--raw`")
+            }
+            Command::Mirror(_) if self.raw => {
+                Err("raw data has no change feed; copy it with `export` and `import`")
+            }
+            Command::Locks { .. } | Command::Gc(_) if self.raw => {
+                Err("raw data has neither locks nor old versions; leave out `--raw`")
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The limit of a value that is written at this key.

@@ -99,6 +99,14 @@ impl Batcher {
         Some(self.take(span))
     }
 
+    /// The rows so far, which may be none. Only for rows without a range.
+    pub(crate) fn flush(&mut self) -> Batch {
+        Batch {
+            is_last: false,
+            ..self.take(None)
+        }
+    }
+
     /// The next batch of a stream, or `None` after the last one.
     pub(crate) async fn next(
         &mut self,

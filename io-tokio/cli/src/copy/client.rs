@@ -93,13 +93,13 @@ impl Client {
         }
     }
 
-    /// The records about a range, at a timestamp unless the data is raw. Warns and returns `None`
+    /// The records about a range, at a timestamp unless the data is raw. Warns and returns none
     /// if they are unavailable although the range is not.
     pub(crate) async fn available_records(
         &self,
         range: &KeyRange,
         at: Option<Timestamp>,
-    ) -> tikv::Result<Option<Vec<Record>>> {
+    ) -> tikv::Result<Vec<Record>> {
         let read = async |client: &Client| match (client, at) {
             (Client::Transactional(client), Some(at)) => {
                 records::overlapping(range, |keys| client.snapshot_at(at).scan(keys)).await
@@ -116,9 +116,9 @@ impl Client {
         match records {
             Err(error) if error.is_temporary() => {
                 warn(records::unavailable(error));
-                Ok(None)
+                Ok(Vec::new())
             }
-            other => other.map(Some),
+            other => other,
         }
     }
 

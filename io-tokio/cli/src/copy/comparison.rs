@@ -9,7 +9,7 @@ use super::batch::{Mutation, Row, Rows, unix_time};
 
 /// TTLs are relative, so the time of a request and its retries moves an expiry. In seconds.
 pub(crate) const EXPIRY_TOLERANCE: u64 = 60;
-const DIFFERENCES_PER_CHUNK: usize = 4096;
+pub(crate) const DIFFERENCES_PER_CHUNK: usize = 4096;
 
 /// A key at which a cluster differs from the wanted rows.
 #[derive(Clone, Debug, PartialEq, Eq)]

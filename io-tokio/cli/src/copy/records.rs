@@ -9,7 +9,8 @@ use tikv::error::Escaped;
 use tikv::{Key, KeyRange, Scan, Timestamp, TransactionClient};
 
 use super::batch::RESERVED;
-use super::text::{Bounds, Digits, Text, quoted};
+use super::tally::Consent;
+use super::text::{Bounds, Digits, Text};
 use crate::failure::Failure;
 
 const VERSION: u64 = 1;
@@ -64,6 +65,9 @@ pub(crate) struct MirrorState {
     /// Whether it is known that no process of the mirror had `--overwrite`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) without_overwrite: bool,
+    /// The data that the first copy may destroy, if a process had `--overwrite`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) consent: Option<Consent>,
     /// A timestamp that the source's barrier has reached, by default `started`; zero if the source
     /// need not have a barrier.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,6 +99,7 @@ impl MirrorState {
             checkpoint: now,
             copy_from: Some(Text(range.start().clone())),
             without_overwrite: false,
+            consent: None,
             source_as_of: None,
             barrier: None,
             samples: Vec::new(),
@@ -145,21 +150,38 @@ impl MirrorState {
     }
 }
 
-/// A mirror that `--forget` has ended, and whose command could delete data if it is repeated.
+/// A mirror that has ended. `--forget` removes this record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ended {
     pub(crate) mirror: MirrorState,
     /// The target's timestamp of the end.
     pub(crate) at: Digits,
-    /// False if a process was still running, or if the target may be the only good copy.
+    /// Whether the release `3f0a4b35` has allowed another copy into an unchanged target. That
+    /// release can't read a record without this field.
     pub(crate) may_copy_again: bool,
+    #[serde(default)]
+    pub(crate) refuses: Refuses,
+}
+
+/// The new mirrors that the end of another one refuses in its range, from the fewest to the most.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Refuses {
+    /// The record only names the barrier that `--forget` has yet to remove.
+    Nothing,
+    /// Those with `--overwrite`: such a process was still running, or `3f0a4b35` wrote the record.
+    #[default]
+    Overwrite,
+    /// All of them, after `--end`.
+    All,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
     Mirror(MirrorState),
     Ended(Ended),
-    /// An import or first copy has written only a part of these keys.
+    /// An import or first copy has written only a part of these keys. Only the release
+    /// `3f0a4b35` writes this record.
     Incomplete(Bounds),
     /// The key of a record that is damaged, or from a later version.
     Unreadable(Key),
@@ -225,11 +247,6 @@ impl Record {
     pub(crate) fn is_completed_by(&self, range: &KeyRange) -> bool {
         matches!(self, Record::Incomplete(_)) && self.range().intersect(range) == self.range()
     }
-
-    /// The command with which an operator removes this record. `options` select its cluster.
-    pub(crate) fn removal(&self, options: &str) -> String {
-        format!("`tikv delete{options} {}`", quoted(&self.key()))
-    }
 }
 
 pub(crate) fn checkpoint_key(range: &KeyRange) -> Key {
@@ -290,26 +307,17 @@ pub(crate) fn mirrors(records: &[Record]) -> impl Iterator<Item = &MirrorState> 
     })
 }
 
-/// Fails if a copy into the range of these records is not complete.
+/// Fails if the first copy of a mirror among these records is not complete.
 pub(crate) fn check_complete(records: &[Record]) -> Result<(), Failure> {
-    for record in records {
-        let cause = match record {
-            Record::Mirror(state) if !state.is_complete() => {
-                "a mirror is still copying them; wait until it prints `following`".into()
-            }
-            Record::Incomplete(_) => format!(
-                "an import or mirror has written only a part of them; finish that copy, or accept \
-                 them as they are with {} and the same `--pd`, `--keyspace` and `--raw`",
-                record.removal("")
-            ),
-            _ => continue,
-        };
-        let bounds = Bounds::of(&record.range());
-        return Err(
-            IncompleteSource(format!("{} are incomplete: {cause}", Escaped::new(bounds))).into(),
-        );
+    match mirrors(records).find(|state| !state.is_complete()) {
+        Some(state) => Err(IncompleteSource(format!(
+            "{} are incomplete: a mirror is still copying them; wait until it prints `following`, \
+             or `--forget` it",
+            Escaped::new(&state.bounds)
+        ))
+        .into()),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// The data to copy is itself an incomplete copy.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use humantime::format_rfc3339_seconds;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tikv::error::Escaped;
 use tikv::{Key, Timestamp};
@@ -134,8 +135,8 @@ fn print(out: Output, name: &str, text: &str, json: &Value) -> Result<(), Failur
     ignore_closed_pipe(out.line(name, text, json).map_err(Into::into))
 }
 
-/// The data that the user allows a command to destroy.
-#[derive(Clone, Copy, Debug)]
+/// The data that the user allows a command to destroy. The checkpoint of a mirror stores it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Consent {
     pub(crate) overwrite: bool,
     pub(crate) max_deletes: Option<u64>,

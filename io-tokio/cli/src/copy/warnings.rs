@@ -12,6 +12,7 @@ use tikv::{Timestamp, TransactionClient};
 use tokio::time::timeout;
 
 use super::records::{self, Record};
+use super::text::quoted;
 use crate::background::warn;
 use crate::gc::age;
 
@@ -78,7 +79,7 @@ pub(crate) async fn of_feeds(client: &TransactionClient) {
     }
 }
 
-/// Warns if the data to copy is that of a mirror that is far behind, or if that is unknown.
+/// Warns if the data to copy may be incomplete, or is that of a mirror that is far behind.
 pub(crate) fn of_source_records(records: &[Record], now: Timestamp) {
     for record in records {
         match record {
@@ -91,6 +92,12 @@ pub(crate) fn of_source_records(records: &[Record], now: Timestamp) {
                     format_rfc3339_seconds(state.as_of().to_time()),
                 ));
             }
+            Record::Incomplete(bounds) => warn(format_args!(
+                "{} may be incomplete, since a copy into them was interrupted; finish that copy, or \
+                 end this warning with `tikv delete {}` and the same `--pd`, `--keyspace` and `--raw`",
+                Escaped::new(bounds),
+                quoted(&record.key()),
+            )),
             Record::Unreadable(key) => warn(records::unreadable(key)),
             _ => {}
         }

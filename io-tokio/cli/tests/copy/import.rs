@@ -286,3 +286,19 @@ fn ctrl_c_during_a_write_without_a_response_has_an_unknown_outcome() {
     );
     import.ends(3, "writes in flight may still be applied");
 }
+
+#[test]
+fn rows_without_a_header_are_written_while_their_producer_runs() {
+    use std::io::Write;
+
+    let site = Site::new();
+    let mut import = site.start("import --no-header -");
+    for value in ["1", "2"] {
+        let pipe = import.child.stdin.as_mut().unwrap();
+        writeln!(pipe, r#"{{"key":"k","value":"{value}"}}"#).unwrap();
+        import = import.until(|_| site.cluster().get("k") == Some(value.into()));
+    }
+    import
+        .input("damaged")
+        .ends(1, "the import is incomplete: 2 rows written");
+}

@@ -240,7 +240,7 @@ fn a_barrier_that_forgetting_missed_can_be_removed() {
             "{line} --pd {} --timeout 2s --forget",
             lost.local_addr().unwrap()
         ))
-        .ends(0, &format!("`tikv gc --remove-barrier '{listed}'`"));
+        .ends(1, &format!("`tikv gc --remove-barrier '{listed}'`"));
         for (status, part) in [(0, ""), (1, "there is no barrier")] {
             let mut remove = site.command(&format!("gc {keyspace} --remove-barrier"));
             remove.arg(if is_listed { &listed } else { name });

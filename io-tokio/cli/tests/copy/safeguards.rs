@@ -169,3 +169,51 @@ fn a_monitor_finds_a_mirror_that_differs_or_has_stopped() {
         .start(&line(&target, "--max-lag 1m"))
         .ends(2, "--status");
 }
+
+#[test]
+fn once_copies_before_the_other_step() {
+    let (source, target) = (Site::new(), Site::new());
+    source.run(&line(&target, "--once"));
+    for (flags, last) in [
+        ("--verify", "verified  1 row"),
+        ("--status --max-lag 10m", "barrier"),
+        ("--end", "ended  "),
+    ] {
+        source.put("k/last", flags);
+        let printed = source.run(&line(&target, &format!("--once {flags}")));
+        assert!(printed.lines().last().unwrap().contains(last), "{printed}");
+        assert_eq!(target.rows("k/"), source.rows("k/"));
+    }
+    source
+        .start(&line(&target, "--once --forget"))
+        .ends(0, "warning: `--once` has no effect");
+}
+
+#[test]
+fn a_closed_output_does_not_skip_the_comparison() {
+    let (source, target) = (Site::new(), Site::new());
+    source.run(&line(&target, "--once"));
+    target.put("k/other", "");
+    let both = source.command(&line(&target, "--once --verify"));
+    Process::with_output(both, Some(closed_pipe().into())).ends(1, "at 1 key");
+}
+
+#[test]
+fn a_mirror_that_resumes_counts_the_deletions_of_its_source() {
+    let (source, target) = (Site::new(), Site::new());
+    let once = line(&target, "--once --overwrite --max-deletes 0 --json");
+    source.fill(5);
+    source.run(&once);
+    source.run("delete k/000 k/001");
+    target.put("k/other", "");
+    for (flags, left) in [("--dry-run", 6), ("", 4)] {
+        let printed = source
+            .start(&format!("{once} {flags}"))
+            .ends(0, "`--max-deletes` has no effect");
+        assert!(
+            printed.lines().last().unwrap().contains(r#""deleted":2"#),
+            "{printed}"
+        );
+        assert_eq!(target.rows("k/").len(), left);
+    }
+}

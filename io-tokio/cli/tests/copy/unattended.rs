@@ -18,23 +18,38 @@ fn a_service_that_was_ended_does_not_start_again() {
     let service = follow(&source, &target, "--overwrite");
     source.run(&line(&target, "--forget"));
     service.ends(1, "the checkpoint was removed");
-    source.run(&line(&target, "--forget"));
     let again = line(&target, "--overwrite --once");
-    let key = r"\xfftikv-mirror/\xffended/6c019dcae109903f";
-    source.fails(
-        &again,
-        &format!("`tikv delete --pd '{}' '{key}'`", target.pd),
-    );
+    source.fails(&again, "first pass `--forget`");
     assert!(
         source
             .fails(&line(&target, "--status"), "has ended")
             .starts_with("ended  ")
     );
     assert_eq!(source.barriers(), [""; 0]);
-    target.run(&format!("delete {key}"));
+    source
+        .start(&line(&target, "--forget"))
+        .ends(0, "can now replace the target's data");
     source.run(&again);
-    source.run(&line(&target, "--forget --source-lost --pd none"));
-    source.fails(&again, "its source was lost");
+    source.run(&line(&target, "--end --source-lost --pd none"));
+    source.fails(&again, "was ended");
+}
+
+#[test]
+fn ending_fails_until_a_repetition_has_removed_the_barrier() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    for (flag, records) in [("--forget", 0), ("--end", 1)] {
+        let (source, target) = (Site::new(), Site::new());
+        source.run(&line(&target, "--once"));
+        let unreachable = format!("{flag} --timeout 2s --pd {}", silent.local_addr().unwrap());
+        source.fails(&line(&target, &unreachable), &format!("repeat `{flag}`"));
+        source.fails(&line(&target, "--status"), "has ended");
+        assert_eq!(source.barriers().len(), 1);
+        source.run(&line(&target, flag));
+        assert_eq!(
+            (source.barriers().len(), target.rows("").len()),
+            (0, records)
+        );
+    }
 }
 
 #[test]

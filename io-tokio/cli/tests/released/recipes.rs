@@ -212,6 +212,25 @@ fn move_over_other_data_and_verify() {
 }
 
 #[test]
+fn move_and_end() {
+    let shop = Shop::new(3);
+    shop.move_with(
+        "tikv mirror --prefix shop/ --target new-pd:2379 --once
+         tikv export --prefix shop/ | tikv import --pd new-pd:2379 --verify -
+         tikv mirror --prefix shop/ --target new-pd:2379 --end",
+    );
+    shop.mirror("--once --overwrite", 1);
+}
+
+#[test]
+fn restore_a_part_of_a_backup() {
+    let shop = Shop::new(3);
+    shop.run("tikv export --prefix shop/ --output shop.jsonl.gz; tikv put shop/cart/2 new; tikv put shop/user/9 new");
+    shop.run("tikv import shop.jsonl.gz --prefix shop/cart/ --overwrite --max-deletes 10");
+    assert_eq!(shop.run("tikv scan | grep new"), "shop/user/9  new\n");
+}
+
+#[test]
 fn monitor_a_standby_and_fail_over() {
     let shop = Shop::new(3);
     let service = shop.follow("");

@@ -221,18 +221,17 @@ fn too_old(at: Timestamp, safe_point: Timestamp) -> Failure {
     format!("GC has removed the state of {at}; the oldest time for `--at` is {oldest} (timestamp {safe_point})").into()
 }
 
-/// Refuses data that is itself an incomplete copy. Returns its time.
+/// Refuses the unfinished first copy of a mirror. Returns the time of the data.
 async fn check_data(client: &Client, header: &Header) -> Result<Timestamp, Failure> {
     let (range, at) = (header.bounds.range(), header.timestamp());
-    let records = client
-        .available_records(&range, Some(at))
-        .await?
-        .unwrap_or_default();
-    records::check_complete(&records).inspect_err(|_| {
-        if header.at.is_some() {
-            note("a copy was incomplete at that time; choose an `--at` before or after it".into());
-        }
-    })?;
+    let records = client.available_records(&range, Some(at)).await?;
+    match records::check_complete(&records) {
+        // Nothing can complete an earlier state, and GC will soon remove it.
+        Err(_) if header.at.is_some() => warn(
+            "the first copy of a mirror was incomplete at that time, so the export may lack rows",
+        ),
+        checked => checked?,
+    }
     warnings::of_source_records(&records, at);
     Ok(records::mirrors(&records)
         .map(|state| state.as_of())

@@ -2,6 +2,8 @@
 //! ends.
 
 use std::io::{self, BufRead, BufReader, Read};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::read::MultiGzDecoder;
@@ -20,6 +22,8 @@ pub(super) const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 pub(super) const SYNTAX_BYTES: usize = 1 << 20;
 /// The longest spelling of one byte: `\u003c`.
 const ESCAPE_BYTES: usize = 6;
+/// The longest time for which rows without a header wait for more rows of their producer.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The rows that a cluster accepts.
 #[derive(Clone, Copy, Debug)]
@@ -103,21 +107,32 @@ impl Input {
     ) -> impl Stream<Item = Result<(Batch, u32), Failure>> {
         let mut batcher = Batcher::new(self.range.clone(), batch_bytes);
         batcher.rows_max = batch_rows;
-        let read = move |mut input: Input, mut batcher: Batcher| {
-            blocking::run(move || {
+        // The reading thread shares it, and may be blocked on a pipe.
+        let (batcher, may_flush) = (Arc::new(Mutex::new(batcher)), self.range.is_none());
+        let read = move |mut input: Input, batcher: Arc<Mutex<Batcher>>| {
+            let shared = batcher.clone();
+            let reading = blocking::run(move || {
                 loop {
                     let row = input.next_row(limits).map_err(|cause| input.error(cause))?;
-                    if let Some(batch) = batcher.push(row) {
-                        return Ok((batch, input, batcher));
+                    if let Some(batch) = lock(&shared).push(row) {
+                        return Ok((batch, input));
                     }
                 }
-            })
+            });
+            (Box::pin(reading), batcher)
         };
-        stream::try_unfold(Some(read(self, batcher)), move |reading| async move {
-            let Some(reading) = reading else {
+        stream::try_unfold(Some(read(self, batcher)), move |next| async move {
+            let Some((mut reading, batcher)) = next else {
                 return Ok(None);
             };
-            let (batch, input, batcher) = reading.await?;
+            let (batch, input) = tokio::select! {
+                biased;
+                read = &mut reading => read?,
+                () = tokio::time::sleep(FLUSH_INTERVAL), if may_flush => {
+                    let batch = lock(&batcher).flush();
+                    return Ok(Some(((batch, 0), Some((reading, batcher)))));
+                }
+            };
             let checksum = input.state.as_ref().map_or(0, |state| state.checksum);
             let next = (!batch.is_last).then(|| read(input, batcher));
             Ok(Some(((batch, checksum), next)))
@@ -189,6 +204,10 @@ impl Input {
     fn error(&self, cause: String) -> Failure {
         format!("{}, line {}: {cause}", self.name, self.number).into()
     }
+}
+
+fn lock(batcher: &Mutex<Batcher>) -> MutexGuard<'_, Batcher> {
+    batcher.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn decoded(mut source: impl Read + Send + 'static) -> io::Result<Box<dyn BufRead + Send>> {

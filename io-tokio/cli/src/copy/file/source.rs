@@ -14,6 +14,7 @@ use crate::failure::{Failure, note};
 
 /// A pipe up to this size needs no disk.
 const MEMORY_BYTES: u64 = 8 << 20;
+const NOT_SAVED: &str = "the pipe was not saved";
 
 pub(crate) type Reader = Box<dyn Read + Send>;
 
@@ -22,6 +23,8 @@ pub(crate) enum Source {
     /// A file, and the position at which the input begins.
     File(File, u64),
     Pipe(Receiver<Replay>),
+    /// A pipe that is read only once.
+    Unsaved,
 }
 
 /// An input from its beginning.
@@ -54,10 +57,10 @@ impl Source {
     }
 
     pub(crate) fn of_pipe(pipe: Reader, spill: Option<(PathBuf, u64)>) -> (Reader, Self) {
-        let (replay, receiver) = channel();
         let Some((folder, limit)) = spill else {
-            return (pipe, Source::Pipe(receiver));
+            return (pipe, Source::Unsaved);
         };
+        let (replay, receiver) = channel();
         // Other programs need the disk, too.
         let free = fs4::available_space(&folder).map_or(limit, |free| free / 10 * 9);
         let recorder = Recorder {
@@ -83,7 +86,8 @@ impl Source {
                     overflow: None,
                 })
             }
-            Source::Pipe(saved) => Ok(saved.try_recv().map_err(|_| "the pipe was not saved")?),
+            Source::Pipe(saved) => Ok(saved.try_recv().map_err(|_| NOT_SAVED)?),
+            Source::Unsaved => Err(NOT_SAVED.into()),
         }
     }
 }

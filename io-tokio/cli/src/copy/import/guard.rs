@@ -35,13 +35,6 @@ impl Guard {
         }
     }
 
-    /// The guard for an input that is written before all of it is checked; `None` if that is not
-    /// allowed. Rows may be missing from it, so it must not delete.
-    pub(super) fn for_unchecked(mut self, only_adds: bool) -> Option<Self> {
-        self.consent.overwrite &= self.range.is_none();
-        (only_adds || self.range.is_none()).then_some(self)
-    }
-
     pub(super) fn consent(&self) -> Consent {
         self.consent
     }
@@ -87,12 +80,11 @@ mod tests {
             value: "".into(),
             expires_at: None,
         };
-        for (overwrite, has_header, is_checked, expected) in [
-            (false, true, true, [false, false]),
-            (false, false, true, [true, false]),
-            (true, true, true, [true, true]),
-            (true, true, false, [false, false]),
-            (true, false, false, [true, true]),
+        for (overwrite, has_header, expected) in [
+            (false, true, [false, false]),
+            (false, false, [true, false]),
+            (true, true, [true, true]),
+            (true, false, [true, true]),
         ] {
             let mut guard = Guard::new(
                 Consent {
@@ -101,13 +93,10 @@ mod tests {
                 },
                 has_header.then(KeyRange::all),
             );
-            if !is_checked {
-                guard = guard.for_unchecked(has_header).unwrap();
-            }
             guard.admit(&[Difference::Missing(row("own"))]).unwrap();
             let found =
                 ["own", "other"].map(|key| guard.admit(&[Difference::Changed(row(key))]).is_ok());
-            assert_eq!(found, expected, "{overwrite}, {has_header}, {is_checked}");
+            assert_eq!(found, expected, "{overwrite}, {has_header}");
         }
     }
 }

@@ -1,7 +1,10 @@
 //! Writes an export file into a cluster, compares the two, or checks the file.
 //!
 //! An import has two passes over its input. The first checks it, and counts what it would destroy.
+//! A pipe that is not saved for the second pass is written as it arrives, and only its deletions
+//! wait for its end.
 
+mod deletions;
 mod guard;
 mod pass;
 mod writer;
@@ -16,31 +19,32 @@ use serde_json::json;
 use tikv::KeyRange;
 use tikv::error::Escaped;
 
+use self::deletions::Deletions;
 use self::guard::Guard;
-use self::pass::{BATCH_BYTES, Chunk, Pass, Stop};
+use self::pass::{BATCH_BYTES, Pass, Stop};
 use self::writer::{Existing, Writer};
 use super::batch::{Row, unix_time};
 use super::client::Client;
-use super::comparison::{Difference, EXPIRY_TOLERANCE};
+use super::comparison::{DIFFERENCES_PER_CHUNK, Difference, EXPIRY_TOLERANCE};
 use super::file::format::Kind;
 use super::file::input::{Input, Limits};
 use super::file::selection::Selection;
 use super::file::source::{Reader, Source};
 use super::meter::Meter;
 use super::records::Record;
-use super::tally::Consent;
-use super::text::Bounds;
-use super::{STOP_GRACE, records, warnings};
+use super::tally::{Consent, NoConsent};
+use super::{CLEAN_UP_TIME, STOP_GRACE, records, warnings};
 use crate::args::{Args, ImportArgs};
 use crate::background::{note, warn};
-use crate::failure::{Failure, UnfinishedWrites};
+use crate::failure::{Failure, Interrupted, UnfinishedWrites};
 use crate::output::{Output, counted, with_strings};
 use crate::signal::stop_signal;
 use crate::value_limit::RAW_BYTES_MAX;
 
 pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Result<(), Failure> {
     let writes = !(options.check || options.verify || options.guard.dry_run);
-    let spill = writes.then(|| options.spill.folder_and_limit());
+    // Rows without a header have no checksum to wait for, and their producer may never end.
+    let spill = (writes && !options.no_header).then(|| options.spill.folder_and_limit());
     let (name, reader, source) = Source::open(&options.file, spill)?;
     let input = open(&name, reader, options)?;
     let kind = match (input.header().map(|header| header.kind), args.raw) {
@@ -53,6 +57,7 @@ pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Resul
     if let Some((header, prefix)) = input
         .header()
         .zip(options.prefix.as_ref().map(KeyRange::prefix))
+        && prefix != KeyRange::all()
         && header.bounds.range().intersect(&prefix) != prefix
     {
         warn(format_args!(
@@ -164,6 +169,15 @@ pub(super) struct Importer<'a> {
     pub(super) stop: Stop,
 }
 
+/// The input of the pass that writes.
+struct Prepared {
+    input: Input,
+    /// The checksums of the batches that the first pass has read.
+    checksums: Vec<u32>,
+    /// `None` if keys can be deleted at once.
+    deletions: Option<Deletions>,
+}
+
 pub(super) struct Imported {
     rows: u64,
     written: u64,
@@ -200,12 +214,44 @@ fn counts(written: u64, deleted: u64) -> String {
 
 impl Importer<'_> {
     pub(super) async fn import(&self, input: Input, source: Source) -> Result<Imported, Failure> {
-        let (name, range) = (input.name.clone(), input.range.clone());
-        let (records, is_empty) = (
-            self.read_records(&range).await?,
-            self.is_empty(&range).await?,
-        );
-        let mut guard = self.guard(&range);
+        let range = input.range.clone();
+        let records = self.read_records(&range).await?;
+        let is_empty = self.is_empty(&range).await?;
+        let prepared = match source {
+            Source::Unsaved => Prepared {
+                input,
+                checksums: Vec::new(),
+                deletions: Some(Deletions::new(deletions::BYTES_MAX)),
+            },
+            source => self.check_first(input, source, is_empty).await?,
+        };
+        let client = self.client.with_timeout(self.timeout);
+        let may_have_rows =
+            !is_empty || !client.is_empty(range.clone().unwrap_or_default()).await?;
+        let existing = match self.options.overwrite {
+            true => Existing::Replace,
+            false if self.options.only_missing => Existing::Keep,
+            false => Existing::Fail,
+        };
+        let writer = Writer::new(client, existing, self.timeout);
+        let imported = self.write(prepared, may_have_rows, &writer).await?;
+        // With `--only-missing`, the range can still have the values from before another import.
+        if let Some(range) = range.filter(|_| existing != Existing::Keep) {
+            for record in records.iter().filter(|it| it.is_completed_by(&range)) {
+                writer.remove(record).await?;
+            }
+        }
+        Ok(imported)
+    }
+
+    /// Checks the input, or the part of a pipe that can be saved, and opens it again.
+    async fn check_first(
+        &self,
+        input: Input,
+        source: Source,
+        is_empty: bool,
+    ) -> Result<Prepared, Failure> {
+        let (name, guard) = (input.name.clone(), self.guard(&input.range));
         let may_be_refused =
             !is_empty && !self.options.only_missing && !guard.consent().is_unlimited();
         // The rows of an interrupted import are no obstacle, since they equal the file's.
@@ -217,52 +263,51 @@ impl Importer<'_> {
         };
         guard.check(&tally)?;
         if let Some(overflow) = &replay.overflow {
-            let own = range.as_ref().map(|it| Record::Incomplete(Bounds::of(it)));
-            let is_repeated = records.iter().flatten().any(|it| Some(it) == own.as_ref());
-            let only_adds = is_empty || is_repeated || self.options.only_missing;
-            guard = guard.for_unchecked(only_adds).ok_or_else(|| {
-                format!(
-                    "{overflow}, and must be checked first since its range holds data; import a \
-                     file, or change `--spill-dir` or `--spill-max-bytes`"
-                )
-            })?;
+            // An interrupted import has written some of the first rows.
+            let lacks_first_rows = tally.added > 0 && tally.added == first.meter.rows();
+            if may_be_refused && !self.options.overwrite && lacks_first_rows {
+                return Err(NoConsent(format!(
+                    "the cluster holds data in this range, and {overflow} to compare them first; \
+                     `--overwrite` replaces that data, and `--only-missing` keeps it"
+                ))
+                .into());
+            }
             warn(format_args!(
-                "{overflow}, so it is checked while it is written"
+                "{overflow}, so it is checked while it is written; no key is deleted before its end"
             ));
         }
-        let input = open(&name, replay.reader, self.options)?;
-        let client = self.client.with_timeout(self.timeout);
-        let may_have_rows =
-            !is_empty || !client.is_empty(range.clone().unwrap_or_default()).await?;
-        let second = self.pass("importing", may_have_rows, Some(first.into_checksums()));
-        let existing = match guard.consent().overwrite {
-            true => Existing::Replace,
-            false if self.options.only_missing => Existing::Keep,
-            false => Existing::Fail,
-        };
-        // Adding missing keys leaves a range no less complete, and completes no other import.
-        let marked = range.filter(|_| records.is_some() && existing != Existing::Keep);
-        let writer = Writer::new(client, marked, existing, self.timeout);
-        self.write(input, second, writer, guard).await
+        Ok(Prepared {
+            input: open(&name, replay.reader, self.options)?,
+            checksums: first.into_checksums(),
+            deletions: replay
+                .overflow
+                .map(|_| Deletions::new(deletions::BYTES_MAX)),
+        })
     }
 
     async fn write(
         &self,
-        input: Input,
-        pass: Pass<'_>,
-        writer: Writer,
-        guard: Guard,
+        prepared: Prepared,
+        may_have_rows: bool,
+        writer: &Writer,
     ) -> Result<Imported, Failure> {
-        let guard = RefCell::new(guard);
-        let write = async |chunk: Chunk| {
-            guard.borrow_mut().admit(&chunk.differences)?;
-            writer.write(chunk).await
+        let pass = self.pass("importing", may_have_rows, Some(prepared.checksums));
+        let guard = RefCell::new(self.guard(&prepared.input.range));
+        let deletions = RefCell::new(prepared.deletions);
+        let write = async |mut differences: Vec<Difference>| {
+            guard.borrow_mut().admit(&differences)?;
+            if let Some(deletions) = &mut *deletions.borrow_mut() {
+                deletions.take_from(&mut differences)?;
+            }
+            match differences.is_empty() {
+                true => Ok(()),
+                false => writer.write(differences).await,
+            }
         };
-        let mut ended = async {
-            let expired = pass.run(input, write).await?;
-            writer.finish().await.map(|()| expired)
+        let mut ended = pass.run(prepared.input, write).await;
+        if let Some(deletions) = deletions.into_inner().filter(|_| ended.is_ok()) {
+            ended = self.delete(deletions, writer).await.and(ended);
         }
-        .await;
         if !writer.is_exact() && self.stop.peek().is_some() {
             ended = Err(UnfinishedWrites.into());
         }
@@ -279,6 +324,37 @@ impl Importer<'_> {
             deleted,
             expired,
         })
+    }
+
+    /// Deletes the keys that have waited for the end of the input.
+    async fn delete(&self, deletions: Deletions, writer: &Writer) -> Result<(), Failure> {
+        let (left_out, mut keys) = (deletions.left_out(), deletions.into_keys()?.peekable());
+        while keys.peek().is_some() {
+            if self.stop.clone().now_or_never().is_some() {
+                return Err(Interrupted.into());
+            }
+            let chunk = keys.by_ref().take(DIFFERENCES_PER_CHUNK);
+            let chunk = chunk
+                .map(|key| key.map(Difference::Extra))
+                .collect::<Result<_, _>>()?;
+            let given_up = self
+                .stop
+                .clone()
+                .then(|()| tokio::time::sleep(CLEAN_UP_TIME));
+            tokio::select! {
+                biased;
+                written = writer.write(chunk) => written?,
+                () = given_up => return Err(Interrupted.into()),
+            }
+        }
+        match left_out {
+            0 => Ok(()),
+            _ => Err(format!(
+                "{} to delete did not fit into memory; repeat the command, or import a file",
+                counted(left_out, "key")
+            )
+            .into()),
+        }
     }
 
     async fn dry_run(&self, input: Input, out: Output) -> Result<(), Failure> {
@@ -311,12 +387,12 @@ impl Importer<'_> {
     }
 
     /// Warns if a mirror writes the range. Returns the records, if they are available.
-    async fn read_records(&self, range: &Option<KeyRange>) -> tikv::Result<Option<Vec<Record>>> {
+    async fn read_records(&self, range: &Option<KeyRange>) -> tikv::Result<Vec<Record>> {
         let records = self
             .client
             .available_records(&range.clone().unwrap_or_default(), None)
             .await?;
-        if let Some(mirror) = records::mirrors(records.as_deref().unwrap_or_default()).next() {
+        if let Some(mirror) = records::mirrors(&records).next() {
             warn(format_args!(
                 "a mirror writes {}; rows that are imported there make them differ from its source",
                 Escaped::new(&mirror.bounds)

@@ -38,13 +38,6 @@ pub(super) struct Pass<'a> {
     pub(super) stop: &'a Stop,
 }
 
-/// The differences for one write.
-pub(super) struct Chunk {
-    pub(super) differences: Vec<Difference>,
-    /// Whether the input has no other differences.
-    pub(super) is_only: bool,
-}
-
 impl Pass<'_> {
     pub(super) fn into_checksums(self) -> Vec<u32> {
         self.checksums.into_inner()
@@ -57,10 +50,10 @@ impl Pass<'_> {
         counts: fn(&Difference) -> bool,
     ) -> (Tally, Result<(), Failure>) {
         let tally = RefCell::new(Tally::default());
-        let add = async |chunk: Chunk| {
+        let add = async |differences: Vec<Difference>| {
             tally
                 .borrow_mut()
-                .add(chunk.differences.iter().filter(|it| counts(it)));
+                .add(differences.iter().filter(|it| counts(it)));
             Ok(())
         };
         let ended = self.run(input, add).await.map(drop);
@@ -72,9 +65,9 @@ impl Pass<'_> {
     pub(super) async fn run(
         &self,
         input: Input,
-        handle: impl AsyncFn(Chunk) -> Result<(), Failure>,
+        handle: impl AsyncFn(Vec<Difference>) -> Result<(), Failure>,
     ) -> Result<u64, Failure> {
-        let (expired, range) = (Cell::new(0), input.range.clone());
+        let expired = Cell::new(0);
         let compare = async |batch: Batch| {
             let (rows, bytes, now) = (batch.rows.len(), batch.size(), unix_time());
             let gone = batch.rows.iter().filter(|row| row.is_expired(now)).count();
@@ -83,19 +76,13 @@ impl Pass<'_> {
                 Some(client) => client.current_rows(&batch).await?,
                 None => stream::empty().boxed_local(),
             };
-            let mut is_only = range.is_some() && batch.span == range;
             let mut comparison = Comparison::new(batch.rows, found);
             while let Some(mut differences) = comparison.next_chunk().await? {
                 differences.retain(|it| !(self.only_missing && it.destroys()));
-                is_only &= comparison.is_finished();
                 if self.stop.peek().is_some() {
                     return Err(Interrupted.into());
                 } else if !differences.is_empty() {
-                    handle(Chunk {
-                        differences,
-                        is_only,
-                    })
-                    .await?;
+                    handle(differences).await?;
                     self.meter.add(0, 0);
                 }
             }
@@ -118,10 +105,13 @@ impl Pass<'_> {
         let concurrency = input.range.as_ref().map_or(1, |_| CONCURRENT_BATCHES);
         // Without a range, the keys of a batch are read at once.
         let page_size = self.page_size.filter(|_| input.range.is_none());
+        let has_checksums = input.header().is_some();
         let batches = input.batches(self.limits, self.meter.batch_bytes(BATCH_BYTES), page_size);
         let batches = batches.enumerate().then(async |(index, batch)| {
             let (batch, checksum) = batch?;
-            self.check_unchanged(index, checksum)?;
+            if has_checksums {
+                self.check_unchanged(index, checksum)?;
+            }
             if self.uses_cluster {
                 self.meter.pace(batch.size()).await;
             }

@@ -1,22 +1,18 @@
-//! The writes of an import, and the record that marks its range as incomplete meanwhile.
+//! The writes of an import, and their retries.
 
 use std::cell::Cell;
 use std::time::Duration;
 
+use tikv::Error;
 use tikv::error::Escaped;
-use tikv::{Error, KeyRange};
-use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
-use super::pass::Chunk;
 use crate::background::warn;
 use crate::copy::RETRY_DELAY;
-use crate::copy::batch::Row;
 use crate::copy::client::Client;
 use crate::copy::comparison::{Comparison, Difference};
 use crate::copy::records::Record;
 use crate::copy::tally::NoConsent;
-use crate::copy::text::Bounds;
 use crate::failure::{Failure, cause, is_temporary, is_undetermined};
 use crate::key::word;
 
@@ -30,31 +26,20 @@ pub(super) enum Existing {
 
 pub(super) struct Writer {
     client: Client,
-    /// The range to mark as incomplete, if any.
-    range: Option<KeyRange>,
     existing: Existing,
     /// The time for which a write is repeated.
     timeout: Duration,
-    /// Whether the record was written. The other batches wait for the first one's attempt.
-    is_marked: OnceCell<bool>,
     written: Cell<u64>,
     deleted: Cell<u64>,
     unconfirmed: Cell<u64>,
 }
 
 impl Writer {
-    pub(super) fn new(
-        client: Client,
-        range: Option<KeyRange>,
-        existing: Existing,
-        timeout: Duration,
-    ) -> Self {
+    pub(super) fn new(client: Client, existing: Existing, timeout: Duration) -> Self {
         Writer {
             client,
-            range,
             existing,
             timeout,
-            is_marked: OnceCell::new(),
             written: Cell::new(0),
             deleted: Cell::new(0),
             unconfirmed: Cell::new(0),
@@ -72,13 +57,9 @@ impl Writer {
         self.unconfirmed.get() == 0
     }
 
-    pub(super) async fn write(&self, chunk: Chunk) -> Result<(), Failure> {
+    pub(super) async fn write(&self, mut differences: Vec<Difference>) -> Result<(), Failure> {
         self.unconfirmed.update(|count| count + 1);
-        let (mut differences, is_raw) =
-            (chunk.differences, matches!(self.client, Client::Raw { .. }));
-        if is_raw || !chunk.is_only {
-            self.mark().await?;
-        }
+        let is_raw = matches!(self.client, Client::Raw { .. });
         // Raw data has no batch that fails if a key exists.
         let mut may_exist = is_raw && self.existing != Existing::Replace;
         let deadline = Instant::now().checked_add(self.timeout);
@@ -103,44 +84,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the records of this and of earlier imports that the range is incomplete.
-    pub(super) async fn finish(&self) -> Result<(), Failure> {
-        let Some(range) = &self.range else {
-            return Ok(());
-        };
-        for record in self.client.records(range).await? {
-            if record.is_completed_by(range) {
-                self.repeat(&[Difference::Extra(record.key())]).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn mark(&self) -> Result<(), Failure> {
-        let Some(range) = self
-            .range
-            .as_ref()
-            .filter(|_| self.is_marked.get() != Some(&true))
-        else {
-            return Ok(());
-        };
-        let record = Record::Incomplete(Bounds::of(range));
-        let row = Row {
-            key: record.key(),
-            value: record.encode()?.into(),
-            expires_at: None,
-        };
-        let mut failure = None;
-        let write = async {
-            failure = self.repeat(&[Difference::Changed(row)]).await.err();
-            failure.is_none()
-        };
-        match self.is_marked.get_or_init(|| write).await {
-            true => Ok(()),
-            false => {
-                Err(failure.unwrap_or_else(|| "the range could not be marked as incomplete".into()))
-            }
-        }
+    /// Deletes a record, which does not count as a key of the import.
+    pub(super) async fn remove(&self, record: &Record) -> Result<(), Failure> {
+        self.repeat(&[Difference::Extra(record.key())])
+            .await
+            .map(drop)
     }
 
     /// Writes until that succeeds or the time is over. Writing the same rows twice does no harm.

@@ -1,18 +1,18 @@
 //! Decides whether a mirror may start, and from which state. Writes nothing.
 
-use humantime::format_rfc3339_seconds;
-use tikv::{Error, KeyRange, Snapshot, Timestamp};
+use tikv::Timestamp;
 
+use super::ended;
 use super::link::Link;
 use super::ownership::{self, Claim};
 use super::survey::survey;
 use crate::args::MirrorArgs;
 use crate::copy::client::Client;
-use crate::copy::records::{self, Ended, Location, MirrorState, Record};
+use crate::copy::records::{self, Location, MirrorState, Record};
 use crate::copy::tally::{Consent, NoConsent, Tally};
 use crate::copy::text::Digits;
 use crate::copy::warnings;
-use crate::failure::{Failure, cause, of_target};
+use crate::failure::{Failure, of_target};
 
 const OCCUPIED: &str = "the target holds data in this range; `--overwrite` replaces it, and deletes the keys that the source lacks";
 
@@ -21,9 +21,6 @@ pub(super) enum Admission {
     Start(Box<Claim>, Tally),
     /// The first copy would make these writes without consent.
     Refuse(Failure, Tally),
-    /// These records say that the mirror has ended, and the target equals the source. A job that is
-    /// repeated after a move must not follow the old cluster again.
-    StayEnded(Vec<Record>),
 }
 
 /// `owner` identifies the process.
@@ -49,17 +46,12 @@ pub(super) async fn admit(
     let mut stored = stored.cloned();
     if let Some(stored) = &mut stored {
         link.check_history(stored).await?;
-    } else if options.overwrite
-        && let Some(unchanged) = check_ended(link, options, &records).await?
-        && is_known_equal(
-            link,
-            link.range.clone(),
-            &link.source.snapshot_at(now),
-            &unchanged,
-        )
-        .await?
-    {
-        return Ok(Admission::StayEnded(records));
+    } else {
+        for record in &records {
+            if let Record::Ended(ended) = record {
+                ended::check(link, options, ended).await?;
+            }
+        }
     }
     let (tally, verdict) = count(link, options, stored.as_ref()).await?;
     if let Err(refusal) = verdict {
@@ -78,6 +70,14 @@ pub(super) async fn admit(
     };
     state.owner = Digits(owner.as_u64());
     state.without_overwrite &= !options.overwrite;
+    state.consent =
+        Some(consent(options, Some(&state))).filter(|it| it.overwrite && state.copy_from.is_some());
+    if options.guard.max_deletes.is_some() && state.consent.is_none() {
+        link.meter.warn(
+            "`--max-deletes` has no effect: it limits only a first copy with `--overwrite`, and \
+             later deletions of the source are all followed",
+        );
+    }
     Ok(Admission::Start(Box::new(Claim { state, records }), tally))
 }
 
@@ -92,7 +92,7 @@ async fn count(
         stored.map_or(Some(link.range.clone()), MirrorState::uncopied),
         options.guard.dry_run,
     );
-    let Some(rest) = rest.filter(|_| is_dry_run || !consent(options).is_unlimited()) else {
+    let Some(rest) = rest.filter(|_| is_dry_run || !consent(options, stored).is_unlimited()) else {
         return Ok((Tally::default(), Ok(())));
     };
     let target = Client::Transactional(link.target.clone());
@@ -110,7 +110,7 @@ async fn count(
     // Even equal rows may be those of an application, which later changes would replace.
     let judge = |tally: &Tally| match !is_empty && stored.is_none() && !options.overwrite {
         true => Err(NoConsent(format!("{OCCUPIED}: it would {}", tally.losses())).into()),
-        false => check_consent(options, tally),
+        false => check_consent(options, stored, tally),
     };
     let (tally, _) = survey(rest, link.meter, snapshots, |it| {
         !is_dry_run && judge(it).is_err()
@@ -121,89 +121,24 @@ async fn count(
 }
 
 /// Fails if the first copy may not make these writes.
-pub(super) fn check_consent(options: &MirrorArgs, tally: &Tally) -> Result<(), Failure> {
-    consent(options).check(tally, |_| OCCUPIED.into())
-}
-
-fn consent(options: &MirrorArgs) -> Consent {
-    Consent {
-        overwrite: options.overwrite,
-        max_deletes: options.guard.max_deletes,
-    }
-}
-
-/// Refuses `--overwrite` where it may be the restart of an ended mirror. If there is such a mirror,
-/// returns a snapshot of the target that has not changed since its end.
-async fn check_ended(
-    link: &Link<'_>,
+pub(super) fn check_consent(
     options: &MirrorArgs,
-    records: &[Record],
-) -> Result<Option<Snapshot>, Failure> {
-    let (present, mut unchanged) = (link.target.snapshot().await.map_err(of_target)?, None);
-    for record in records {
-        let Record::Ended(ended) = record else {
-            continue;
-        };
-        let (at, keys) = (
-            Timestamp::from(ended.at.0),
-            link.range.intersect(&record.range()),
-        );
-        let reason = match obstacle(ended, Location::of(link.source), options.once) {
-            Some(reason) => reason,
-            None if is_cleared(link, &keys).await? => "the source has no rows there",
-            None if is_known_equal(link, keys, &link.target.snapshot_at(at), &present)
-                .await
-                .map_err(of_target)? =>
-            {
-                unchanged = Some(present.clone());
-                continue;
-            }
-            None => "the target may have been written since",
-        };
-        let (time, removal) = (
-            format_rfc3339_seconds(at.to_time()),
-            record.removal(&options.target.as_options()),
-        );
-        return Err(NoConsent(format!(
-            "a mirror of this range was ended at {time} (`--forget`), and {reason}; to replace the \
-             target's data in any case, run {removal}, and repeat the command"
-        ))
-        .into());
-    }
-    Ok(unchanged)
+    stored: Option<&MirrorState>,
+    tally: &Tally,
+) -> Result<(), Failure> {
+    consent(options, stored).check(tally, |_| OCCUPIED.into())
 }
 
-/// Whether only the target has rows, as after the source was rebuilt or cleared.
-async fn is_cleared(link: &Link<'_>, keys: &KeyRange) -> Result<bool, Failure> {
-    let [source, target] = [link.source, link.target].map(|it| Client::Transactional(it.clone()));
-    Ok(source.is_empty(keys.clone()).await?
-        && !target.is_empty(keys.clone()).await.map_err(of_target)?)
-}
-
-/// The reason why a command may not copy again, even if the target is unchanged.
-fn obstacle(ended: &Ended, source: Location, is_once: bool) -> Option<&'static str> {
-    if ended.mirror.source != source {
-        Some("it had another source")
-    } else if !ended.may_copy_again {
-        Some("its command was still running or repeated, or its source was lost or had lost data")
-    } else if !is_once {
-        // A service is restarted within seconds, before the application has written anything.
-        Some("only a command with `--once` copies again")
-    } else {
-        None
-    }
-}
-
-/// Whether two snapshots have the same rows; `false` if GC has passed one.
-async fn is_known_equal(
-    link: &Link<'_>,
-    range: KeyRange,
-    a: &Snapshot,
-    b: &Snapshot,
-) -> Result<bool, Failure> {
-    let snapshots = async || Ok((a.clone(), b.clone()));
-    match survey(range, link.meter, snapshots, |tally| !tally.is_empty()).await {
-        Err(failure) if matches!(cause(&failure), Some(Error::SnapshotTooOld { .. })) => Ok(false),
-        compared => Ok(compared?.0.is_empty()),
+/// A first copy that is resumed without `--overwrite` keeps the consent of its earlier process.
+fn consent(options: &MirrorArgs, stored: Option<&MirrorState>) -> Consent {
+    let earlier = stored
+        .and_then(|it| it.consent)
+        .filter(|_| !options.overwrite);
+    Consent {
+        overwrite: options.overwrite || earlier.is_some(),
+        max_deletes: options
+            .guard
+            .max_deletes
+            .or(earlier.and_then(|it| it.max_deletes)),
     }
 }

@@ -1,18 +1,18 @@
-//! The forms of `mirror` that copy nothing: `--status`, `--verify` and `--forget`.
+//! The forms of `mirror` that copy nothing: `--status`, `--verify`, `--end` and `--forget`.
 
 use std::time::Duration;
 
 use humantime::{format_duration, format_rfc3339_seconds};
 use serde_json::json;
 use tikv::error::Escaped;
-use tikv::{Error, KeyRange, TransactionClient};
+use tikv::{KeyRange, TransactionClient};
 use tokio::time::timeout;
 
 use super::link::{Link, check_readable, check_samples, has_barrier};
 use super::ownership;
 use crate::args::{Args, MirrorArgs};
 use crate::background::{note, warn};
-use crate::copy::records::{self, Ended, Location, MirrorState, Record};
+use crate::copy::records::{self, Ended, Location, MirrorState, Record, Refuses};
 use crate::copy::warnings;
 use crate::failure::{Failure, ignore_closed_pipe, is_temporary, of_target};
 use crate::gc::{age, barrier_suffix, remove_barrier};
@@ -23,6 +23,8 @@ use crate::output::{Output, with_strings};
 /// lost.
 const SOURCE_TIME: Duration = Duration::from_secs(5);
 const WRONG_SOURCE: &str = "`--pd` and `--keyspace` do not name the source of this mirror";
+const MAY_OVERWRITE: &str = "a mirror with `--overwrite` can now replace the target's data; after a move, remove any job \
+                             that would start one (`--end` in place of `--forget` refuses such jobs)";
 
 /// The state of the mirror of exactly this range, and whether it has ended.
 async fn find(
@@ -41,7 +43,7 @@ async fn find(
             return Ok((mirror.clone(), false));
         }
         (Some(Record::Unreadable(key)), _) => return Err(records::unreadable(key)),
-        (None, Some(Record::Ended(Ended { mirror, .. }))) => return Ok((mirror.clone(), true)),
+        (_, Some(Record::Ended(Ended { mirror, .. }))) => return Ok((mirror.clone(), true)),
         _ => {}
     }
     let others = records::mirrors(&records).take(5);
@@ -53,10 +55,10 @@ async fn find(
 
 fn check_following(state: &MirrorState, has_ended: bool) -> Result<(), &'static str> {
     match state.copy_from {
-        _ if has_ended => Err("the mirror has ended (`--forget`)"),
+        _ if has_ended => Err("the mirror has ended (`--forget` or `--end`)"),
         Some(_) => Err("the first copy is not complete"),
         None if state.source_incomplete => {
-            Err("an import or mirror has not finished writing the source's range")
+            Err("another mirror has not finished writing the source's range")
         }
         None => Ok(()),
     }
@@ -149,16 +151,18 @@ pub(super) async fn verify(link: &Link<'_>, out: Output) -> Result<(), Failure> 
     )
 }
 
-/// Ends the mirror, and then removes its barrier. It also works if the source is lost.
-pub(super) async fn forget(
+/// Ends the mirror, and removes its barrier. `--forget` then removes the record of the end.
+///
+/// In this order, a failover needs no source, and a repeated command still finds the barrier.
+pub(super) async fn end(
     args: &Args,
     out: Output,
     target: &TransactionClient,
     options: &MirrorArgs,
 ) -> Result<(), Failure> {
-    let (mut state, has_ended) = find(target, &options.range.nonempty_range()?).await?;
-    let source: Result<_, Failure> = match options.source_lost {
-        true => Err("the source is lost".into()),
+    let (state, _) = find(target, &options.range.nonempty_range()?).await?;
+    let source = match options.source_lost {
+        true => None,
         false => match args.client().await {
             Ok(source) if Location::of(&source) != state.source => {
                 return Err(format!(
@@ -167,31 +171,52 @@ pub(super) async fn forget(
                 .into());
             }
             Err(error) if !error.is_temporary() => return Err(error.into()),
-            source => source.map_err(Into::into),
+            source => Some(source),
         },
     };
-    if !has_ended {
-        let may_copy_again = match &source {
-            Ok(source) => is_intact(source, &state).await,
-            Err(_) => false,
-        };
-        state = ownership::forget(target, &state, may_copy_again)
-            .await
-            .map_err(of_target)?;
-    }
-    note(format!(
-        "the checkpoint is from {}",
-        format_rfc3339_seconds(state.timestamp().to_time())
-    ));
-    let name = state.barrier_name();
-    // The mirror has ended, so the command does not fail from here on.
-    if let Err(error) = async { remove_barrier(source?, &name).await }.await {
-        let suffix = barrier_suffix(state.source.keyspace_id);
+    let (label, flag, refuses) = match options.end {
+        true => ("ended", "--end", Refuses::All),
+        false => ("forgotten", "--forget", Refuses::Nothing),
+    };
+    let ended = ownership::end(target, &state, refuses)
+        .await
+        .map_err(of_target)?;
+    // An output that fails must not keep the barrier.
+    let printed = print_end(out, label, &ended.mirror);
+    let (name, suffix) = (
+        state.barrier_name(),
+        barrier_suffix(state.source.keyspace_id),
+    );
+    let removal = format!("`tikv gc --remove-barrier '{name}{suffix}'`");
+    if let Some(source) = source {
+        let removed = async { remove_barrier(source?, &name).await };
+        removed.await.inspect_err(|_| {
+            note(format!(
+                "the mirror has ended, but its barrier may still hold back the source's GC \
+                 ({removal}); repeat `{flag}` to remove it, or add `--source-lost` if the source is gone"
+            ));
+        })?;
+    } else {
         warn(format_args!(
-            "the barrier was not removed ({error}); if the source still exists, run `tikv gc --remove-barrier '{name}{suffix}'` there"
+            "the barrier was not removed; if the source still exists, run {removal} there"
         ));
     }
+    if options.forget {
+        let may_be_repeated = ended.refuses > refuses || !state.without_overwrite;
+        ownership::forget(target, ended).await.map_err(of_target)?;
+        if may_be_repeated {
+            note(MAY_OVERWRITE.into());
+        }
+    }
+    Ok(printed?)
+}
+
+fn print_end(out: Output, label: &str, state: &MirrorState) -> std::io::Result<()> {
     let (at, is_complete) = (state.timestamp(), state.is_complete());
+    note(format!(
+        "the checkpoint is from {}",
+        format_rfc3339_seconds(at.to_time())
+    ));
     let json = json!({ "checkpoint": at.as_u64(), "complete": is_complete });
     let text = match is_complete {
         true => format!("the target has the source's data up to checkpoint {at}"),
@@ -200,13 +225,5 @@ pub(super) async fn forget(
         ),
         false => "the target has an incomplete first copy".into(),
     };
-    Ok(out.line("forgotten", text, &with_strings(json, &["checkpoint"]))?)
-}
-
-/// Whether the source shows no sign of having lost data. GC removes only old versions.
-async fn is_intact(source: &TransactionClient, state: &MirrorState) -> bool {
-    match check_samples(source, state).await {
-        Ok(status) => has_barrier(source, &status, state),
-        Err(failure) => matches!(failure.downcast_ref(), Some(Error::SnapshotTooOld { .. })),
-    }
+    out.line(label, text, &with_strings(json, &["checkpoint"]))
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use tikv::error::Escaped;
 use tikv::gc::GcStatus;
-use tikv::{Error, KeyRange, TransactionClient};
+use tikv::{Error, KeyRange, Snapshot, TransactionClient};
 
 use super::ownership::{self, OwnershipLost};
 use super::survey::survey;
+use crate::background::warn;
 use crate::copy::batch::Mutation;
 use crate::copy::client::Client;
 use crate::copy::meter::Meter;
@@ -101,10 +102,7 @@ impl Link<'_> {
         let source = Client::Transactional(self.source.clone());
         let records = match needs_records(state) {
             true => source.records(&self.range).await?,
-            false => source
-                .available_records(&self.range, None)
-                .await?
-                .unwrap_or_default(),
+            false => source.available_records(&self.range, None).await?,
         };
         self.origins_without_loop(&records)?;
         Ok(records)
@@ -149,19 +147,45 @@ impl Link<'_> {
         state: &MirrorState,
         are_enough: impl Fn(&Tally) -> bool,
     ) -> Result<(Tally, u64), Failure> {
-        let snapshots = async || {
-            let target = self.target.snapshot().await.map_err(of_target)?;
-            match ownership::read(&target, &self.range)
-                .await
-                .map_err(of_target)?
-            {
-                Some(Record::Mirror(stored)) if stored.started == state.started => {
-                    Ok((self.source.snapshot_at(stored.timestamp()), target))
-                }
-                _ => Err(OwnershipLost::Forgotten.into()),
-            }
-        };
+        let snapshots = async || self.at_checkpoint(state).await;
         survey(state.copied(), self.meter, snapshots, are_enough).await
+    }
+
+    /// Counts the keys that a mirror changes if it resumes from `state` and catches up.
+    pub(super) async fn count_pending(&self, state: &MirrorState) -> Result<Tally, Failure> {
+        // The feed brings only the source's changes, whatever the target has by now.
+        let changed = async || {
+            let (earlier, _) = self.at_checkpoint(state).await?;
+            Ok((self.source.snapshot().await?, earlier))
+        };
+        let (mut tally, _) = survey(state.copied(), self.meter, changed, |_| false).await?;
+        if let Some(rest) = state.uncopied() {
+            let both = async || {
+                Ok((
+                    self.source.snapshot().await?,
+                    self.target.snapshot().await.map_err(of_target)?,
+                ))
+            };
+            let (copy, _) = survey(rest, self.meter, both, |_| false).await?;
+            tally.added += copy.added;
+            tally.replaced += copy.replaced;
+            tally.deleted += copy.deleted;
+        }
+        Ok(tally)
+    }
+
+    /// The source at the mirror's present checkpoint, and a new snapshot of the target.
+    async fn at_checkpoint(&self, state: &MirrorState) -> Result<(Snapshot, Snapshot), Failure> {
+        let target = self.target.snapshot().await.map_err(of_target)?;
+        match ownership::read(&target, &self.range)
+            .await
+            .map_err(of_target)?
+        {
+            Some(Record::Mirror(stored)) if stored.started == state.started => {
+                Ok((self.source.snapshot_at(stored.timestamp()), target))
+            }
+            _ => Err(OwnershipLost::Forgotten.into()),
+        }
     }
 }
 
@@ -174,24 +198,36 @@ pub(super) fn needs_records(state: &MirrorState) -> bool {
 
 /// Fails unless the source has a snapshot at the checkpoint, with the changes that were copied
 /// last.
+///
+/// A key that is only missing causes a warning while the barrier is intact: a range deletion
+/// removes all versions, whereas a restore of the cluster also takes the barrier back.
 pub(super) async fn check_samples(
     source: &TransactionClient,
     state: &MirrorState,
 ) -> Result<GcStatus, Failure> {
     let status = check_readable(source, state).await?;
+    let mut missing = None;
     for Sample {
         key: Text(key),
         crc,
     } in &state.samples
     {
         let value = source.snapshot_at(state.timestamp()).get(key).await?;
-        if value.as_deref().map(crc32fast::hash) != *crc {
+        if value.is_none() && crc.is_some() && has_barrier(source, &status, state) {
+            missing = Some(Escaped::new(word(key)));
+        } else if value.as_deref().map(crc32fast::hash) != *crc {
             return Err(HistoryLost(format!(
                 "the source has lost a change of key {}, as after a restore of its disks or a range deletion",
                 Escaped::new(word(key))
             ))
             .into());
         }
+    }
+    if let Some(key) = missing {
+        warn(format_args!(
+            "the source has lost key {key}, as after a range deletion, which is not mirrored; \
+             `--verify` compares the clusters"
+        ));
     }
     Ok(status)
 }

@@ -5,12 +5,13 @@
 //! |---|---|
 //! | `ownership` | the transactions on the checkpoint |
 //! | `survey`, `link` | comparing the two clusters, and checking the source |
-//! | `admission` | the refusals at the start |
+//! | `ended`, `admission` | the refusals at the start |
 //! | `replicator`, `report` | the first copy, the feed and the retries; their output |
-//! | `control` | `--status`, `--verify` and `--forget` |
+//! | `control` | `--status`, `--verify`, `--end` and `--forget` |
 
 mod admission;
 mod control;
+mod ended;
 pub(super) mod link;
 pub(super) mod ownership;
 pub(super) mod replicator;
@@ -29,24 +30,37 @@ use self::link::{HistoryLost, Link};
 use self::replicator::Replicator;
 use self::report::{Status, report};
 use super::meter::Meter;
-use super::tally::Tally;
 use super::{CLEAN_UP_TIME, STOP_GRACE, warnings};
-use crate::args::{Args, MirrorArgs};
+use crate::args::{Args, MirrorArgs, MirrorStep};
 use crate::background::{note, warn};
-use crate::failure::{AT_SOURCE, AT_TARGET, Failure, Interrupted, of_target};
+use crate::failure::{AT_SOURCE, AT_TARGET, Failure, Interrupted, ignore_closed_pipe, of_target};
 use crate::output::Output;
 use crate::signal::stop_signal;
 
 pub(crate) async fn run(args: &Args, out: Output, options: &MirrorArgs) -> Result<(), Failure> {
     let target = args.target_client(&options.target).await;
     let target = target.map_err(of_target)?;
-    let ended = if options.forget {
-        control::forget(args, out, &target, options).await
-    } else if options.status {
-        control::status(args, out, &target, options).await
-    } else {
-        with_source(args, out, &target, options).await
+    let run = async |step| match step {
+        MirrorStep::End => control::end(args, out, &target, options).await,
+        MirrorStep::Status => control::status(args, out, &target, options).await,
+        MirrorStep::Copy | MirrorStep::Verify => {
+            with_source(args, out, &target, options, step).await
+        }
     };
+    let steps = async {
+        let (first, second) = options.steps();
+        // A closed output counts as success, so it must not skip the second step.
+        ignore_closed_pipe(Box::pin(run(first)).await)?;
+        let Some(second) = second else {
+            return Ok(());
+        };
+        // Since the copy has handled Ctrl-C, that does not end the process by itself any more.
+        tokio::select! {
+            ended = Box::pin(run(second)) => ended,
+            () = stop_signal(STOP_GRACE)? => Err(Interrupted.into()),
+        }
+    };
+    let ended = steps.await;
     // A commit that has begun finishes, so that it leaves no locks.
     target.close(CLEAN_UP_TIME).await;
     ended.map_err(explain)
@@ -57,6 +71,7 @@ async fn with_source(
     out: Output,
     target: &TransactionClient,
     options: &MirrorArgs,
+    step: MirrorStep,
 ) -> Result<(), Failure> {
     let (range, source) = (options.range.nonempty_range()?, args.feed_client().await?);
     let meter = Meter::new(
@@ -71,7 +86,7 @@ async fn with_source(
         meter: &meter,
     };
     let work = async {
-        if options.verify {
+        if step == MirrorStep::Verify {
             let [source, target] =
                 &[&source, target].map(|it| it.with_timeout(args.copy_timeout()));
             return control::verify(
@@ -119,17 +134,12 @@ async fn warn_at_start(link: &Link<'_>, options: &MirrorArgs) {
 async fn dry_run(link: &Link<'_>, out: Output, options: &MirrorArgs) -> Result<(), Failure> {
     link.check_possible().await?;
     let (tally, verdict) = match admission::admit(link, options, Timestamp::ZERO).await? {
-        Admission::Start(claim, tally) => {
-            if !claim.is_new() {
-                note(
-                    "the mirror would resume; the changes since its checkpoint are not counted"
-                        .into(),
-                );
-            }
-            (tally, Ok(()))
+        Admission::Start(claim, tally) if claim.is_new() => (tally, Ok(())),
+        Admission::Start(claim, _) => {
+            note("the mirror would resume; counting the changes since its checkpoint".into());
+            (link.count_pending(&claim.state).await?, Ok(()))
         }
         Admission::Refuse(refusal, tally) => (tally, Err(refusal)),
-        Admission::StayEnded(_) => (Tally::default(), Ok(())),
     };
     link.meter.finish();
     tally.print_dry_run(out)?;
@@ -155,9 +165,7 @@ async fn follow(link: Link<'_>, out: Output, options: &MirrorArgs) -> Result<(),
     match (ended, replicator.status()) {
         (Ok(()), _) => {
             let _ = printer.join();
-            Ok(print(
-                report::status(&replicator, meter).unwrap_or_else(report::stays_ended),
-            )?)
+            Ok(report::status(&replicator, meter).map_or(Ok(()), print)?)
         }
         (Err(failure), Some((state, _))) if failure.is::<Interrupted>() => {
             let ttl = format_duration(options.barrier_ttl);

@@ -9,7 +9,7 @@ use tikv::{Key, KeyRange, Snapshot, Transaction, TransactionClient, TransactionO
 use crate::copy::batch::Mutation;
 use crate::copy::client::write_in;
 use crate::copy::records::{
-    self, Ended, MirrorState, Record, checkpoint_key, ended_key, unreadable,
+    self, Ended, MirrorState, Record, Refuses, checkpoint_key, ended_key, unreadable,
 };
 use crate::copy::text::Digits;
 use crate::failure::Failure;
@@ -23,7 +23,7 @@ pub(crate) enum OwnershipLost {
     #[error("another mirror has taken over this range of the target")]
     TakenOver,
     /// No other process uses its barrier.
-    #[error("the checkpoint was removed from the target (`--forget`)")]
+    #[error("the checkpoint was removed from the target (`--forget` or `--end`)")]
     Forgotten,
 }
 
@@ -94,7 +94,7 @@ impl Claim {
                 None if !self.is_new() => return Err(OwnershipLost::Forgotten.into()),
                 _ => return Ok(None),
             };
-            (state.owner, state.barrier) = (own.owner, own.barrier);
+            (state.owner, state.barrier, state.consent) = (own.owner, own.barrier, own.consent);
             state.without_overwrite &= own.without_overwrite;
             store(&txn, &Record::Mirror(state.clone())).await?;
             Ok(Some(state))
@@ -143,76 +143,92 @@ pub(super) async fn advance(
 async fn remove_obsolete(txn: &Transaction, state: &MirrorState) -> tikv::Result<()> {
     let range = state.bounds.range();
     for record in records::overlapping(&range, |keys| txn.snapshot().scan(keys)).await? {
-        // The end of this mirror will be recorded again.
-        let is_replaced = record.key() == ended_key(&range) && !state.without_overwrite;
-        if is_replaced || record.is_completed_by(&range) {
+        if record.key() == ended_key(&range) || record.is_completed_by(&range) {
             txn.delete(record.key()).await?;
         }
     }
     Ok(())
 }
 
-/// Ends the mirror that `found` is a state of. Returns its last state.
-pub(crate) async fn forget(
+/// Replaces the checkpoint of the mirror that `found` is a state of by the record of its end. If it
+/// has ended before, that record never refuses less afterwards.
+pub(crate) async fn end(
     target: &TransactionClient,
     found: &MirrorState,
-    may_copy_again: bool,
-) -> Result<MirrorState, Failure> {
+    refuses: Refuses,
+) -> Result<Ended, Failure> {
     let range = found.bounds.range();
     let ended = target.transact_with(TransactionOptions::pessimistic(), async |txn| {
-        let mirror = match lock(&txn, &range).await? {
-            Some(Record::Mirror(mirror)) if mirror.started == found.started => mirror,
+        let mirror = match (
+            lock(&txn, &range).await?,
+            lock_key(&txn, ended_key(&range)).await?,
+        ) {
+            (Some(Record::Mirror(mirror)), _) if mirror.started == found.started => {
+                txn.delete(checkpoint_key(&range)).await?;
+                mirror
+            }
+            (Some(Record::Mirror(other)), _) if other.bounds == found.bounds => {
+                return Err("the mirror has just started again; repeat the command".into());
+            }
+            (_, Some(Record::Ended(ended))) if ended.mirror.started == found.started => {
+                if ended.refuses >= refuses {
+                    return Ok(ended);
+                }
+                ended.mirror
+            }
             _ => return Err(OwnershipLost::Forgotten.into()),
         };
-        txn.delete(checkpoint_key(&range)).await?;
-        let is_partly_written = match mirror.copy_from {
-            Some(_) => !mirror.copied().is_empty(),
-            None => mirror.source_incomplete && !mirror.samples.is_empty(),
-        };
-        if is_partly_written {
-            store(&txn, &Record::Incomplete(mirror.bounds.clone())).await?;
-        }
-        // Without `--overwrite`, a repeated command is refused while the range has rows. Then no
-        // record stays, since an application that scans all keys would see it.
-        if !mirror.without_overwrite {
-            let at = Digits(target.current_timestamp().await?.as_u64());
-            store(
-                &txn,
-                &Record::Ended(Ended {
-                    mirror: mirror.clone(),
-                    at,
-                    may_copy_again,
-                }),
-            )
-            .await?;
-        }
-        Ok(mirror)
+        store_end(&txn, mirror, refuses).await
     });
     ended.await
 }
 
-/// Records that something still runs the command of an ended mirror, so it must not copy again.
-pub(super) async fn confirm_end(
+/// Removes the record of an end, unless a process of the mirror has changed it meanwhile.
+pub(crate) async fn forget(target: &TransactionClient, ended: Ended) -> Result<(), Failure> {
+    let record = Record::Ended(ended);
+    let removed = target.transact(async |txn| {
+        if lock_key(&txn, record.key()).await?.as_ref() == Some(&record) {
+            txn.delete(record.key()).await?;
+        }
+        Ok(())
+    });
+    removed.await
+}
+
+/// Records the end of a mirror whose process has `--overwrite`, and has lost its checkpoint. A
+/// service manager may restart that process, which would then replace the target's new data.
+pub(super) async fn refuse_restart(
     target: &TransactionClient,
     own: &MirrorState,
 ) -> Result<(), Failure> {
-    let confirmed =
-        target.transact(
-            async |txn| match lock_key(&txn, ended_key(&own.bounds.range())).await? {
-                Some(Record::Ended(ended)) if ended.mirror.started == own.started => {
-                    store(
-                        &txn,
-                        &Record::Ended(Ended {
-                            may_copy_again: false,
-                            ..ended
-                        }),
-                    )
-                    .await
-                }
-                _ => Ok(()),
-            },
-        );
-    confirmed.await
+    let range = own.bounds.range();
+    let recorded = target.transact_with(TransactionOptions::pessimistic(), async |txn| {
+        txn.delete(CLAIM_LOCK).await?;
+        let stored = lock_key(&txn, ended_key(&range)).await?;
+        let is_refused = matches!(stored, Some(Record::Ended(it)) if it.refuses == Refuses::All);
+        // After a new start, a restart only resumes that mirror, or is refused by it.
+        let records = records::current(target, &range).await?;
+        if !is_refused && records::mirrors(&records).next().is_none() {
+            store_end(&txn, own.clone(), Refuses::Overwrite).await?;
+        }
+        Ok(())
+    });
+    recorded.await
+}
+
+async fn store_end(
+    txn: &Transaction,
+    mirror: MirrorState,
+    refuses: Refuses,
+) -> Result<Ended, Failure> {
+    let ended = Ended {
+        mirror,
+        at: Digits(txn.start_timestamp().as_u64()),
+        may_copy_again: false,
+        refuses,
+    };
+    store(txn, &Record::Ended(ended.clone())).await?;
+    Ok(ended)
 }
 
 /// The record of a mirror whose range begins like this one.

@@ -53,6 +53,8 @@ pub(crate) struct Replicator<'a> {
     state: RefCell<Option<MirrorState>>,
     /// The writes of this process in the first copy.
     copied: RefCell<Tally>,
+    /// The deletions of the feed that this process has written.
+    followed_deletions: Cell<u64>,
     /// The time of the last write to the target.
     progressed: Cell<Instant>,
 }
@@ -67,6 +69,7 @@ impl<'a> Replicator<'a> {
             options,
             state: RefCell::new(None),
             copied: RefCell::new(Tally::partial()),
+            followed_deletions: Cell::new(0),
             progressed: Cell::new(Instant::now()),
         })
     }
@@ -80,16 +83,14 @@ impl<'a> Replicator<'a> {
         Some((state, lag.unwrap_or_default()))
     }
 
-    /// The keys that this process has deleted in the first copy.
+    /// The keys that this process has deleted.
     pub(super) fn deleted(&self) -> u64 {
-        self.copied.borrow().deleted
+        self.copied.borrow().deleted + self.followed_deletions.get()
     }
 
     /// Runs until an error that is not temporary, or with `--once` until the target has caught up.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let Some(mut state) = Box::pin(self.start()).await? else {
-            return Ok(());
-        };
+        let mut state = Box::pin(self.start()).await?;
         let lease = Lease::new(
             self.link.source,
             state.barrier_name(),
@@ -99,13 +100,16 @@ impl<'a> Replicator<'a> {
         match ended.as_ref().err().and_then(|it| it.downcast_ref()) {
             Some(OwnershipLost::Forgotten) => {
                 self.state.take();
-                self.confirm_end(&state).await?;
+                self.refuse_restart(&state).await?;
                 // This process may have set it again after its removal.
                 lease.remove().await;
             }
             Some(OwnershipLost::TakenOver) if !self.options.once => {
                 self.state.take();
-                self.wait_for_successor(state).await;
+                self.wait_for_successor(state.clone()).await;
+                if self.stored().await == Ok(None) {
+                    self.refuse_restart(&state).await?;
+                }
             }
             _ => {}
         }
@@ -131,44 +135,40 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    async fn confirm_end(&self, state: &MirrorState) -> Result<(), Failure> {
-        let confirm = async || {
-            ownership::confirm_end(self.link.target, state)
+    /// Without `--overwrite`, a restart is refused anyway while the target has rows.
+    async fn refuse_restart(&self, state: &MirrorState) -> Result<(), Failure> {
+        if !self.options.overwrite {
+            return Ok(());
+        }
+        let target = self.link.target;
+        self.retry(async || {
+            ownership::refuse_restart(target, state)
                 .await
                 .map_err(of_target)
-        };
-        self.retry(confirm).await
+        })
+        .await
     }
 
     async fn stored(&self) -> tikv::Result<Option<Record>> {
         ownership::read(&self.link.target.snapshot().await?, &self.link.range).await
     }
 
-    /// Claims the range. Returns `None` if there is nothing to do.
-    async fn start(&self) -> Result<Option<MirrorState>, Failure> {
+    /// Claims the range.
+    async fn start(&self) -> Result<MirrorState, Failure> {
         let (link, options) = (&self.link, self.options);
         let (claim, state) = loop {
             let admitted = self.retry(async || admit(link, options, self.started.0).await);
             let claim = match admitted.await? {
                 Admission::Start(claim, _) => claim,
                 Admission::Refuse(refusal, _) => return Err(refusal),
-                Admission::StayEnded(records) => {
-                    for record in &records {
-                        if let Record::Ended(ended) = record {
-                            self.confirm_end(&ended.mirror).await?;
-                            let removal = record.removal(&options.target.as_options());
-                            link.meter.warn(format!(
-                                "this mirror has ended; to start it again, first run {removal}"
-                            ));
-                        }
-                    }
-                    return Ok(None);
-                }
             };
-            match self
+            let taken = self
                 .retry(async || claim.take(link.target).await.map_err(of_target))
-                .await?
-            {
+                .await;
+            if taken.as_ref().is_err_and(|it| it.is::<OwnershipLost>()) {
+                self.refuse_restart(&claim.state).await?;
+            }
+            match taken? {
                 Some(state) => break (claim, state),
                 None if self.has_time_left() => sleep(RETRY_DELAY).await,
                 None => return Err("other copies keep starting or ending in this range".into()),
@@ -190,10 +190,10 @@ impl<'a> Replicator<'a> {
             return Err(refusal);
         }
         if options.overwrite && !claim.is_new() {
-            link.meter.warn("resuming from the checkpoint; `--verify` compares the clusters; to copy again, `--forget` it first");
+            link.meter.warn("resuming from the checkpoint, so `--overwrite` does not affect the keys that are copied already; `--verify` compares the clusters; to copy again, `--forget` it first");
         }
         self.state.replace(Some(state.clone()));
-        Ok(Some(state))
+        Ok(state)
     }
 
     async fn replicate(&self, state: &mut MirrorState, lease: &Lease) -> Result<(), Failure> {
@@ -210,7 +210,7 @@ impl<'a> Replicator<'a> {
         match state.is_complete() {
             true => Ok(()),
             false => Err(IncompleteSource(
-                "an import or mirror has not finished writing the range".into(),
+                "another mirror has not finished writing the range".into(),
             )
             .into()),
         }
@@ -244,7 +244,7 @@ impl<'a> Replicator<'a> {
             written?;
             next = read?;
         }
-        if self.options.overwrite {
+        if state.consent.is_some() {
             let copied = self.copied.borrow();
             let (rows, deleted) = (counted(copied.written(), "row"), copied.deleted);
             note(format!(
@@ -276,7 +276,7 @@ impl<'a> Replicator<'a> {
             // The target may have changed since the start.
             let mut copied = self.copied.borrow().clone();
             copied.add(&chunk);
-            check_consent(self.options, &copied)?;
+            check_consent(self.options, Some(state), &copied)?;
             let copy_from = match comparison.is_finished() {
                 true => end.cloned(),
                 false => chunk.last().map(|last| last.key().next()),
@@ -337,6 +337,8 @@ impl<'a> Replicator<'a> {
             link.meter.pace(bytes).await;
             self.advance(state, next, &changes, lease).await?;
             link.meter.add(changes.len(), bytes);
+            let deletions = changes.iter().filter(|(_, value)| value.is_none()).count();
+            self.followed_deletions.update(|it| it + deletions as u64);
             if let Some(error) = error.filter(|error| !error.is_temporary() && !is_done(state)) {
                 return Err(error.into());
             }

@@ -70,18 +70,6 @@ pub(super) fn status(replicator: &Replicator<'_>, meter: &Meter) -> Option<Statu
     ))
 }
 
-/// The last line of a command that has found nothing to copy after the end of its mirror.
-pub(super) fn stays_ended() -> Status {
-    (
-        "ended",
-        "the target equals the source".into(),
-        [
-            json!({ "state": "ended", "rows": 0 }),
-            json!({ "deleted": 0 }),
-        ],
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -114,33 +114,38 @@ async fn a_file_that_changes_after_its_check_deletes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pipe_that_does_not_fit_is_imported_only_into_an_empty_range() {
+async fn a_pipe_that_does_not_fit_is_written_as_it_arrives_and_deletes_at_its_end() {
     let ((_source, source), (_target, target)) = (site(1).await, site(2).await);
     fill(&source, 9, &"v".repeat(1 << 20)).await.unwrap();
     let file = backup(&source).await.unwrap();
+    target.put("k/live", "").await.unwrap();
+    assert_fails(import(&target, &*file, "").await, "the cluster holds data");
+    assert_eq!(all_rows(&target).await.len(), 1);
+    target.delete("k/live").await.unwrap();
     assert_fails(
         import(&target, &file[..file.len() - 1000], "").await,
         "cut short",
     );
-    assert_eq!(rows(&target).await.unwrap().len(), 8);
+    assert_eq!(all_rows(&target).await.len(), 8);
     import(&target, &*file, "").await.unwrap();
     assert!(all_rows(&target).await == all_rows(&source).await);
     target.put("k/00", "live").await.unwrap();
+    target.put("k/00/extra", "").await.unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let pipe = |name, limit| {
-        Source::of_pipe(
-            Box::new(Cursor::new(file.clone())),
-            Some((folder.path().join(name), limit)),
-        )
+    let pipe = |text: &str, name| {
+        let spill = Some((folder.path().join(name), 1 << 30));
+        Source::of_pipe(Box::new(Cursor::new(text.to_owned())), spill)
     };
-    for input in [pipe(".", 0), pipe("missing", 1 << 30)] {
-        assert_fails(
-            import_from(&target, input, "--overwrite").await,
-            "must be checked first",
+    for (name, is_checked_first) in [(".", true), ("missing", false)] {
+        let cut = pipe(&file[..file.len() - 1000], name);
+        assert_fails(import_from(&target, cut, "--overwrite").await, "cut short");
+        assert_eq!(
+            target.get("k/00").await == Ok(Some("live".into())),
+            is_checked_first
         );
-        assert_eq!(target.get("k/00").await, Ok(Some("live".into())));
+        assert_eq!(target.key_exists("k/00/extra").await, Ok(true));
     }
-    import_from(&target, pipe(".", 1 << 30), "--overwrite")
+    import_from(&target, pipe(&file, "missing"), "--overwrite")
         .await
         .unwrap();
     assert!(all_rows(&target).await == all_rows(&source).await);
@@ -214,6 +219,12 @@ async fn a_source_that_loses_its_data_in_an_outage_fails_a_running_copy() {
         let restore = async {
             sleep(secs(20)).await;
             source.gc().unsafe_destroy_range(range()).await.unwrap();
+            if let Some(state) = checkpoint(&target).await.unwrap() {
+                crate::gc::drop_barrier(&source, &state.barrier_name())
+                    .await
+                    .unwrap();
+                sleep(secs(1)).await;
+            }
             cluster.on_request(|_| None);
         };
         assert_fails(tokio::join!(copy, restore).0, "as after a restore");

@@ -4,7 +4,7 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::copy::batch::RESERVED;
-use crate::copy::records::{Location, Record};
+use crate::copy::records::Location;
 use crate::gc::drop_barrier;
 
 /// A checkpoint of version 1, which all later releases must resume.
@@ -92,7 +92,7 @@ async fn two_clusters_do_not_mirror_each_other() {
         .await
         .unwrap_err();
     assert!(error.to_string().contains("replication loop"), "{error}");
-    forget(&target, false).await.unwrap();
+    forget(&target).await.unwrap();
     mirror(&target, &source, "--once --overwrite")
         .await
         .unwrap();
@@ -149,8 +149,12 @@ async fn an_incomplete_copy_stays_so_along_a_chain() {
     }
     assert!(timeout(secs(3), mirror(b, c, "")).await.is_err());
     assert_fails(backup(b).await, "still copying");
-    forget(b, true).await.unwrap();
-    assert_fails(backup(b).await, "only a part");
+    let folder = tempfile::tempdir().unwrap();
+    export(b, &folder.path().join("f"), "--at now")
+        .await
+        .unwrap();
+    forget(b).await.unwrap();
+    assert_eq!(all_rows(b).await, rows(b).await.unwrap());
     mirror(a, b, "--once --overwrite").await.unwrap();
     assert_fails(backup(c).await, "still copying");
     mirror(b, c, "--once").await.unwrap();
@@ -162,6 +166,7 @@ async fn an_incomplete_copy_stays_so_along_a_chain() {
 async fn a_source_that_has_lost_history_is_refused() {
     for (lost, has_barrier, expected) in [
         ("k/19", true, Some("has lost a change of key k/19")),
+        ("k/18", false, Some("has lost a change of key k/18")),
         ("k/00", false, Some("differ at key k/00")),
         ("none", false, None),
     ] {
@@ -172,6 +177,10 @@ async fn a_source_that_has_lost_history_is_refused() {
             .and(fill(restored, 20, "1").await)
             .unwrap();
         restored.delete(lost).await.unwrap();
+        // With the barrier, only an older value tells a restore from a range deletion.
+        if has_barrier {
+            restored.put(lost, "0").await.unwrap();
+        }
         sleep(secs(60)).await;
         mirror(source, target, "--once").await.unwrap();
         // Both sources lack the keys of the last changes.
@@ -208,38 +217,26 @@ async fn a_source_that_has_lost_history_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mirror_copies_again_after_its_end_only_if_that_is_safe() {
-    for (may_copy_again, is_written, flags, refusal) in [
-        (true, false, "--once", None),
-        (true, false, "", Some("only a command with `--once`")),
-        (false, false, "--once", Some("source was lost")),
-        (true, true, "--once", Some("written since")),
-    ] {
-        let (_source, source, cluster, target) = clusters().await;
-        mirror(&source, &target, "--once --overwrite")
-            .await
-            .unwrap();
-        target.put("k/rehearsal", "").await.unwrap();
-        forget(&target, may_copy_again).await.unwrap();
-        if is_written {
-            target.delete("k/1").await.unwrap();
-        }
-        let (before, flags) = (all_rows(&target).await, format!("--overwrite {flags}"));
-        let run = async || {
-            timeout(secs(9), mirror(&source, &target, &flags))
+async fn a_range_deletion_ends_no_mirror() {
+    for seconds in [3, 30] {
+        let (cluster, source, to, target) = clusters().await;
+        fill(&source, 20, "1").await.unwrap();
+        // It stops during its first copy, or after it.
+        assert!(
+            timeout(secs(seconds), mirror(&source, &target, "--rate 10"))
                 .await
-                .unwrap_or(Ok(()))
-        };
-        if let Some(part) = refusal {
-            assert_fails(run().await, part);
-            assert_eq!(all_rows(&target).await, before);
-            target.delete(records::ended_key(&range())).await.unwrap();
-        }
-        run().await.unwrap();
-        assert_eq!(
-            (cluster.get("k/1"), cluster.get("k/rehearsal")),
-            (Some("1".into()), None)
+                .is_err()
         );
+        source.gc().delete_range(range()).await.unwrap();
+        let silence = async {
+            cluster.change_data().withhold_resolved_ts(true);
+            sleep(secs(20)).await;
+            cluster.put("k/order", "1");
+            cluster.change_data().withhold_resolved_ts(false);
+        };
+        let (ended, ()) = tokio::join!(timeout(secs(60), mirror(&source, &target, "")), silence);
+        assert!(ended.is_err(), "{ended:?}");
+        assert_eq!(to.get("k/order"), Some("1".into()));
     }
 }
 
@@ -278,66 +275,83 @@ async fn a_mirror_that_advances_keeps_its_barrier_and_one_that_waits_loses_it() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_of_a_mirror_outlasts_other_commands() {
-    let ((_source, source, cluster, target), (_rebuilt, rebuilt)) =
-        (clusters().await, site(3).await);
-    mirror(&source, &target, "--once --overwrite")
-        .await
-        .unwrap();
-    forget(&target, true).await.unwrap();
-    source.delete("k/1").await.unwrap();
+async fn an_end_refuses_every_start_in_its_range_until_it_is_forgotten() {
+    let ((_source, source, _target, target), (_other, other)) = (clusters().await, site(3).await);
+    let operator = async {
+        sleep(secs(5)).await;
+        end(&target).await.unwrap();
+    };
     assert_fails(
-        mirror(&source, &target, "--once --overwrite").await,
-        "has no rows",
+        tokio::join!(mirror(&source, &target, "--overwrite"), operator).0,
+        "was removed",
     );
-    source.put("k/1", "1").await.unwrap();
-    mirror(&source, &target, "--once --overwrite")
-        .await
-        .unwrap();
-    assert_eq!(checkpoint(&target).await, Ok(None));
-    assert_fails(
-        mirror(&rebuilt, &target, "--once --overwrite").await,
-        "another source",
-    );
-    mirror(&source, &target, "--once --from k/ --to k/0")
-        .await
-        .unwrap();
-    forget(&target, true).await.unwrap();
-    source.put("k/stray", "").await.unwrap();
-    assert_fails(
-        mirror(&source, &target, "--once --overwrite").await,
-        "repeated",
-    );
-    assert_eq!(cluster.get("k/stray"), None);
+    target.delete("k/1").await.unwrap();
+    for flags in ["--once", "--once --overwrite", "--once --from k/5 --to m"] {
+        assert_fails(mirror(&source, &target, flags).await, "was ended");
+        assert_fails(mirror(&other, &target, flags).await, "was ended");
+    }
+    forget(&target).await.unwrap();
+    assert_eq!(all_rows(&target).await, []);
+    mirror(&source, &target, "--once").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_interrupted_first_copy_leaves_no_consent_and_completes_nothing() {
-    let (_source, source, cluster, target) = clusters().await;
-    fill(&source, 20, "1").await.unwrap();
-    assert!(
-        timeout(
-            secs(3),
-            import(&target, backup(&source).await.unwrap(), "--rate 10")
-        )
-        .await
-        .is_err()
-    );
-    assert!(
-        timeout(secs(1), mirror(&source, &target, "--overwrite --rate 1"))
-            .await
-            .is_err()
-    );
-    cluster.put("k/order", "");
-    assert_fails(
-        mirror(&source, &target, "--once").await,
-        "would delete 1 key",
-    );
-    forget(&target, true).await.unwrap();
-    import(&target, backup(&source).await.unwrap(), "--only-missing")
-        .await
-        .unwrap();
-    assert_fails(backup(&target).await, "only a part");
+async fn a_forgotten_process_records_its_end_only_if_its_restart_could_erase_data() {
+    for (flags, is_replaced, is_recorded) in [
+        ("", false, false),
+        ("--overwrite", false, true),
+        ("--overwrite", true, false),
+    ] {
+        let (cluster, source, to, target) = clusters().await;
+        let operator = async {
+            sleep(secs(5)).await;
+            cluster.change_data().withhold_resolved_ts(true);
+            sleep(secs(1)).await;
+            forget(&target).await.unwrap();
+            if is_replaced {
+                mirror(&source, &target, "--once --overwrite")
+                    .await
+                    .unwrap();
+            }
+            cluster.change_data().withhold_resolved_ts(false);
+        };
+        assert_fails(
+            tokio::join!(mirror(&source, &target, flags), operator).0,
+            "was removed",
+        );
+        assert_eq!(
+            to.get(records::ended_key(&range())).is_some(),
+            is_recorded,
+            "{flags}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_first_copy_keeps_its_consent_and_its_limit() {
+    for (flags, refusal) in [
+        ("--rate 10", Some("the target holds data")),
+        (
+            "--rate 10 --overwrite --max-deletes 0",
+            Some("exceeds `--max-deletes 0`"),
+        ),
+        ("--rate 10 --overwrite", None),
+    ] {
+        let (_source, source, cluster, target) = clusters().await;
+        fill(&source, 20, "1").await.unwrap();
+        assert!(
+            timeout(secs(3), mirror(&source, &target, flags))
+                .await
+                .is_err()
+        );
+        cluster.put("k/other", "");
+        let resumed = mirror(&source, &target, "--once").await;
+        assert_eq!(cluster.get("k/other").is_some(), refusal.is_some());
+        match refusal {
+            Some(part) => assert_fails(resumed, part),
+            None => resumed.unwrap(),
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -26,7 +26,7 @@ use super::meter::Meter;
 use super::mirror::link::Link;
 use super::mirror::ownership;
 use super::mirror::replicator::Replicator;
-use super::records::{self, MirrorState};
+use super::records::{self, MirrorState, Record, Refuses};
 use crate::args::{Args, Command};
 use crate::failure::Failure;
 
@@ -207,12 +207,24 @@ async fn checkpoint(target: &TransactionClient) -> tikv::Result<Option<MirrorSta
         .cloned())
 }
 
-/// Ends the mirror of `k/`, if there is one.
-async fn forget(target: &TransactionClient, may_copy_again: bool) -> Result<(), Failure> {
-    match checkpoint(target).await? {
-        Some(state) => ownership::forget(target, &state, may_copy_again)
-            .await
-            .map(drop),
-        None => Ok(()),
+/// The writes of `--end` in the target, if it has a mirror of `k/`.
+async fn end(target: &TransactionClient) -> Result<(), Failure> {
+    if let Some(state) = checkpoint(target).await? {
+        ownership::end(target, &state, Refuses::All).await?;
     }
+    Ok(())
+}
+
+/// The writes of `--forget` in the target, if it has a mirror of `k/` or the record of its end.
+async fn forget(target: &TransactionClient) -> Result<(), Failure> {
+    let state = match records::current(target, &range()).await?.into_iter().next() {
+        Some(Record::Mirror(state)) => state,
+        Some(Record::Ended(ended)) => ended.mirror,
+        _ => return Ok(()),
+    };
+    ownership::forget(
+        target,
+        ownership::end(target, &state, Refuses::Nothing).await?,
+    )
+    .await
 }

@@ -93,6 +93,8 @@ async fn a_checkpoint_is_resumed() {
             source.delete("k/0").await.unwrap();
             mirror(&source, &target, "--once").await.unwrap();
             assert_eq!(rows(&target).await.unwrap(), all_rows(&source).await);
+            forget(&target).await.unwrap();
+            assert_eq!(all_rows(&target).await, all_rows(&source).await);
         }
     }
 }
@@ -105,6 +107,7 @@ async fn the_end_of_a_mirror_protects_its_target_but_allows_a_refresh() {
         ("ended.json", "--once", 3, "source", false),
         ("ended.json", "--once", 1, "target", false),
         ("ended.json", "--once", 1, "cleared", false),
+        ("ended.json", "--once", 1, "none", false),
         ("ended-source-lost.json", "--once", 1, "source", false),
     ] {
         let ((_source, source), (_target, target)) = (
@@ -136,6 +139,10 @@ async fn the_end_of_a_mirror_protects_its_target_but_allows_a_refresh() {
         } else {
             assert_fails(ended, "was ended at 2026-12-31T10:20:");
             assert_eq!(all_rows(&target).await, before);
+            forget(&target).await.unwrap();
+            mirror(&source, &target, "--once --overwrite")
+                .await
+                .unwrap();
         }
     }
 }
@@ -145,6 +152,9 @@ async fn an_interrupted_import_is_completed_and_its_record_removed() {
     let ((_source, source), (cluster, target)) = (after(AT_3F0A4B35, 1).await, site(2).await);
     cluster.put("k/0", VALUE);
     cluster.put(INCOMPLETE_KEY, sample("3f0a4b35", "incomplete.json"));
+    assert_eq!(backup(&target).await.unwrap().lines().count(), 3);
+    let (_next, next) = site(3).await;
+    mirror(&target, &next, "--once --overwrite").await.unwrap();
     import(&target, sample("3f0a4b35", "whole.jsonl.gz"), "")
         .await
         .unwrap();

@@ -10,9 +10,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::*;
 use crate::copy::mirror::link::ReplicationLoop;
 use crate::copy::mirror::ownership::OwnershipLost;
-use crate::copy::records::{IncompleteSource, Record};
 use crate::copy::tally::NoConsent;
-use crate::failure::{cause, is_temporary};
+use crate::failure::{cause, is_temporary, is_undetermined};
 
 /// Runs a workload with a faulty source, and then with a faulty target.
 fn simulate(
@@ -268,7 +267,7 @@ fn no_ring_of_mirrors_writes_a_change_back() {
                 }
             }
             // Without its last mirror, the ring is a chain.
-            forget(source, false).await?;
+            forget(source).await?;
             for pair in ring.windows(2) {
                 mirror(pair[0], pair[1], "--once").await?;
                 assert_eq!(rows(pair[1]).await?, rows(source).await?);
@@ -293,7 +292,7 @@ fn a_mirror_that_is_restarted_after_a_move_erases_nothing() {
             let has_ended = |it: &Failure| it.is::<NoConsent>() || it.is::<OwnershipLost>();
             let step = async |role| match role {
                 0 if world.draw(3) > 0 => {}
-                0 if !has_moved.get() => has_moved.set(forget(target, true).await.is_ok()),
+                0 if !has_moved.get() => has_moved.set(end(target).await.is_ok()),
                 0 => {
                     let key = format!("k/{:02}", world.draw(24));
                     if target.put(&key, "new").await.is_ok() {
@@ -358,72 +357,118 @@ fn every_finished_export_is_a_snapshot() {
     );
 }
 
-/// Imports of a whole input and of damaged ones run beside exports of their range.
+/// A job copies and forgets, and the target is written between its runs.
 #[test]
-fn a_backup_of_a_range_that_is_restored_has_the_old_or_the_new_rows() {
+fn a_target_can_always_be_copied_again() {
     simulate(
-        "a_backup_of_a_range_that_is_restored_has_the_old_or_the_new_rows",
+        "a_target_can_always_be_copied_again",
+        4,
+        &[],
+        async |world| {
+            let World { source, target, .. } = world;
+            let step = async |role| match (role, world.draw(4)) {
+                (1, _) => world.write().await,
+                (_, 0) => _ = target.put(format!("k/{:02}", world.draw(24)), "test").await,
+                _ => {
+                    // A killed `--forget` can still commit, and end the next command's mirror.
+                    let has_ended = |it: &Failure| it.is::<OwnershipLost>();
+                    let is_unconfirmed = |it: &Failure| has_ended(it) || is_undetermined(it);
+                    if world.run(5, forget(target), is_unconfirmed).await.is_some() {
+                        world
+                            .run(
+                                5,
+                                mirror(source, target, "--once --overwrite --rate 300"),
+                                has_ended,
+                            )
+                            .await;
+                    }
+                }
+            };
+            world.play(2, 12, step).await;
+            forget(target).await?;
+            mirror(source, target, "--once --overwrite").await?;
+            forget(target).await?;
+            assert_eq!(all_rows(target).await, rows(source).await?);
+            Ok(())
+        },
+    );
+}
+
+/// Imports of a whole input and of damaged ones, checked first or not, run beside exports.
+#[test]
+fn imports_lose_no_key_of_their_file_and_stop_no_backup() {
+    simulate(
+        "imports_lose_no_key_of_their_file_and_stop_no_backup",
         4,
         &[],
         async |world| {
             let World { source, target, .. } = world;
             fill(source, 12, "new").await?;
             fill(target, world.draw(2) as usize * 20, "old").await?;
-            let (states, file) = (
-                [rows(target).await?, rows(source).await?],
+            let (old, new, file) = (
+                rows(target).await?,
+                rows(source).await?,
                 backup(source).await?,
             );
-            let flags = match states[0].is_empty() {
+            let flags = match old.is_empty() {
                 true => "--rate 40",
                 false => world.choose(&[
                     "--rate 40 --overwrite",
                     "--rate 60 --overwrite --max-deletes 8 --prefix k",
                 ]),
             };
+            let import = async |text: String, flags| {
+                let spill = (world.draw(2) == 0).then(|| (std::env::temp_dir(), 0));
+                import_from(
+                    target,
+                    Source::of_pipe(Box::new(Cursor::new(text)), spill),
+                    flags,
+                )
+                .await
+            };
             let backups = RefCell::new(Vec::new());
             let step = async |role| match role {
                 0 => {
                     _ = world
-                        .run(6, import(target, &*file, flags), is_temporary)
+                        .run(6, import(file.clone(), flags), is_temporary)
                         .await
                 }
                 1 => {
                     let mut lines: Vec<_> = file.split_inclusive('\n').collect();
                     lines.remove(1 + world.draw(13) as usize);
+                    let flags =
+                        world.choose(&["--overwrite --rate 900", "--only-missing --rate 900"]);
                     let is_rejected = |it: &Failure| it.to_string().starts_with("f, line ");
                     assert_eq!(
                         world
-                            .run(
-                                9,
-                                import(
-                                    target,
-                                    lines.concat(),
-                                    world.choose(&[
-                                        "--overwrite --rate 900",
-                                        "--only-missing --rate 900"
-                                    ])
-                                ),
-                                is_rejected
-                            )
+                            .run(9, import(lines.concat(), flags), is_rejected)
                             .await,
                         None
                     );
                 }
                 _ => {
-                    let made = world
-                        .run(9, backup(target), |it| it.is::<IncompleteSource>())
-                        .await;
+                    let made = world.run(9, backup(target), |_| false).await;
                     backups.borrow_mut().extend(made);
                 }
             };
             world.play(3, 6, step).await;
-            import(target, &*file, flags).await?;
+            assert_eq!(records::current(target, &range()).await?, []);
+            import(file.clone(), flags).await?;
             target.delete("k/03").await?;
-            import(target, file, "--only-missing").await?;
-            assert_eq!(all_rows(target).await, states[1]);
+            import(file, "--only-missing").await?;
+            assert_eq!(all_rows(target).await, new);
+            let mut earlier = old.clone();
             for file in backups.into_inner() {
                 let rows = restored(file).await?;
-                assert!(states.contains(&rows), "{rows:?}");
+                assert!(
+                    rows.iter().all(|it| old.contains(it) || new.contains(it)),
+                    "{rows:?}"
+                );
+                for key in new.iter().map(KvPair::key) {
+                    let has = |rows: &[KvPair]| rows.iter().any(|it| it.key() == key);
+                    assert!(has(&rows) || !has(&earlier), "{key} was deleted");
+                }
+                earlier = rows;
             }
             Ok(())
         },

@@ -1,0 +1,129 @@
+//! Finds the options that have no effect, or probably not the intended one. No I/O.
+//!
+//! They cause warnings and not errors, since released scripts pass them.
+
+#[cfg(test)]
+mod tests;
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+
+const CONNECTION: &str = "pd ca cert client-key address-map keyspace";
+const SPILL: &str = "spill-dir spill-max-bytes";
+const FEED: &str = "barrier-ttl max-bytes no-split";
+const LIMITS: &str = "rate page-size";
+const FIRST_COPY: &str = "overwrite max-deletes";
+
+/// Commands, conditions, and the options that have no effect if all conditions hold. A condition is
+/// an option that is given, `!option` for one that is not, or `option=value`.
+const UNUSED: &[(&str, &str, &[&str])] = &[
+    (
+        "get delete scan export stores regions",
+        "",
+        &["max-value-bytes"],
+    ),
+    ("stores", "", &["raw"]),
+    ("watch import mirror", "spill-max-bytes=0", &["spill-dir"]),
+    ("export", "output=-", &["overwrite"]),
+    ("export", "raw output=-", &["barrier-ttl"]),
+    ("import", "check", &[CONNECTION, "timeout", LIMITS, SPILL]),
+    ("import", "verify", &[SPILL]),
+    ("import", "dry-run", &[SPILL]),
+    ("import", "no-header", &[SPILL]),
+    // A raw row that has expired deletes its key.
+    ("import", "no-header !raw", &["max-deletes"]),
+    ("import", "!overwrite", &["max-deletes"]),
+    ("mirror", "dry-run", &[FEED]),
+    ("mirror", "verify !once", &[FIRST_COPY, FEED, SPILL]),
+    ("mirror", "status !once", &[FIRST_COPY, FEED, SPILL, LIMITS]),
+    (
+        "mirror",
+        "forget",
+        &["once", FIRST_COPY, FEED, SPILL, LIMITS],
+    ),
+    (
+        "mirror",
+        "source-lost",
+        &["once", FIRST_COPY, FEED, SPILL, LIMITS, CONNECTION],
+    ),
+    ("mirror", "end !once", &[FIRST_COPY, FEED, SPILL, LIMITS]),
+];
+
+/// Commands, conditions, and the effect of an empty value, as from a shell variable that is not set.
+/// Only the first row that applies is printed.
+const EMPTY: &[(&str, &str, &str)] = &[
+    (
+        "import",
+        "prefix= overwrite",
+        "`--prefix` is empty, so it selects all keys of the file, and `--overwrite` applies to its whole range",
+    ),
+    (
+        "import export mirror watch",
+        "prefix=",
+        "`--prefix` is empty, so it selects all keys",
+    ),
+    (
+        "locks",
+        "prefix= resolve",
+        "`--prefix` is empty, so it selects all keys",
+    ),
+    (
+        "mirror",
+        "from= overwrite",
+        "`--from` is empty, so `--overwrite` applies from the first key on",
+    ),
+];
+
+pub(super) fn of(matches: &ArgMatches) -> Vec<String> {
+    let Some((command, matches)) = matches.subcommand() else {
+        return Vec::new();
+    };
+    let applies = |commands: &str, conditions: &str| {
+        commands.split(' ').any(|it| it == command)
+            && conditions.split_whitespace().all(|it| holds(matches, it))
+    };
+    let (mut warnings, mut named) = (Vec::new(), Vec::new());
+    for (_, conditions, options) in UNUSED.iter().filter(|it| applies(it.0, it.1)) {
+        for option in options.iter().flat_map(|it| it.split(' ')) {
+            if holds(matches, option) && !named.contains(&option) {
+                named.push(option);
+                let conditions: String = conditions.split_whitespace().map(describe).collect();
+                warnings.push(format!(
+                    "`--{option}` has no effect in `{command}`{conditions}"
+                ));
+            }
+        }
+    }
+    warnings.extend(
+        EMPTY
+            .iter()
+            .find(|it| applies(it.0, it.1))
+            .map(|it| it.2.into()),
+    );
+    if applies("import", "overwrite")
+        && value(matches, "rename").is_some_and(|it| it.starts_with('='))
+    {
+        warnings.push("OLD of `--rename` is empty, so it selects all keys of the file".into());
+    }
+    warnings
+}
+
+fn holds(matches: &ArgMatches, condition: &str) -> bool {
+    match (condition.strip_prefix('!'), condition.split_once('=')) {
+        (Some(option), _) => !holds(matches, option),
+        (_, Some((option, wanted))) => value(matches, option) == Some(wanted),
+        _ => matches.value_source(&condition.replace('-', "_")) == Some(ValueSource::CommandLine),
+    }
+}
+
+/// The text of an option, or its default.
+fn value<'a>(matches: &'a ArgMatches, option: &str) -> Option<&'a str> {
+    matches.get_raw(&option.replace('-', "_"))?.next()?.to_str()
+}
+
+fn describe(condition: &str) -> String {
+    match condition.strip_prefix('!') {
+        Some(option) => format!(" without `--{option}`"),
+        None => format!(" with `--{condition}`"),
+    }
+}

@@ -1,0 +1,74 @@
+//! Decides whether the record of an ended mirror refuses a new one. Writes nothing.
+
+use humantime::format_rfc3339_seconds;
+use tikv::error::Escaped;
+use tikv::{Error, KeyRange, Snapshot, Timestamp};
+
+use super::link::Link;
+use super::survey::survey;
+use crate::args::MirrorArgs;
+use crate::copy::client::Client;
+use crate::copy::records::{Ended, Location, Refuses};
+use crate::copy::tally::NoConsent;
+use crate::failure::{Failure, cause, of_target};
+
+pub(super) async fn check(
+    link: &Link<'_>,
+    options: &MirrorArgs,
+    ended: &Ended,
+) -> Result<(), Failure> {
+    let is_allowed = match ended.refuses {
+        Refuses::Nothing => true,
+        Refuses::Overwrite if !options.overwrite => true,
+        Refuses::Overwrite => {
+            ended.may_copy_again && options.once && is_refresh(link, ended).await?
+        }
+        Refuses::All => false,
+    };
+    if is_allowed {
+        return Ok(());
+    }
+    Err(NoConsent(format!(
+        "a mirror of {} was ended at {}, and the target may have newer data; to allow a new \
+         mirror, first pass `--forget` with that range and its source",
+        Escaped::new(&ended.mirror.bounds),
+        format_rfc3339_seconds(Timestamp::from(ended.at.0).to_time()),
+    ))
+    .into())
+}
+
+/// Whether only the source has changed since the end, and still has rows.
+///
+/// The `--forget` of the release `3f0a4b35` leaves a record that allows such a copy. So a job that
+/// copies and forgets every night meets that record once after its upgrade.
+async fn is_refresh(link: &Link<'_>, ended: &Ended) -> Result<bool, Failure> {
+    let keys = link.range.intersect(&ended.mirror.bounds.range());
+    let source = Client::Transactional(link.source.clone());
+    if ended.mirror.source != Location::of(link.source) || source.is_empty(keys.clone()).await? {
+        return Ok(false);
+    }
+    let present = link.target.snapshot().await.map_err(of_target)?;
+    let at_end = link.target.snapshot_at(ended.at.0.into());
+    Ok(is_known_equal(link, &keys, &at_end, &present)
+        .await
+        .map_err(of_target)?
+        && !is_known_equal(link, &link.range, &link.source.snapshot().await?, &present).await?)
+}
+
+/// Whether two snapshots have the same rows; `false` if GC has passed one.
+async fn is_known_equal(
+    link: &Link<'_>,
+    range: &KeyRange,
+    a: &Snapshot,
+    b: &Snapshot,
+) -> Result<bool, Failure> {
+    let snapshots = async || Ok((a.clone(), b.clone()));
+    match survey(range.clone(), link.meter, snapshots, |tally| {
+        !tally.is_empty()
+    })
+    .await
+    {
+        Err(failure) if matches!(cause(&failure), Some(Error::SnapshotTooOld { .. })) => Ok(false),
+        compared => Ok(compared?.0.is_empty()),
+    }
+}
