@@ -44,6 +44,8 @@ pub(crate) struct Input {
     state: Option<FileState>,
     selection: Selection,
     has_selected_row: bool,
+    /// The next row, if it has been read already.
+    peeked: Option<Row>,
     /// The cluster's keys that the selected rows describe completely; `None` without a header.
     pub(crate) range: Option<KeyRange>,
 }
@@ -64,6 +66,7 @@ impl Input {
             selection: Selection::default(),
             range: None,
             has_selected_row: false,
+            peeked: None,
         };
         if has_header {
             let state = match input.next_line(0) {
@@ -95,6 +98,15 @@ impl Input {
 
     pub(crate) fn header(&self) -> Option<&Header> {
         self.state.as_ref().map(|state| &state.header)
+    }
+
+    /// Returns the next row, and leaves it for the batches.
+    pub(crate) async fn peek(mut self, limits: Limits) -> Result<(Option<Row>, Self), Failure> {
+        let reading = blocking::run(move || {
+            self.peeked = self.next_row(limits).map_err(|cause| self.error(cause))?;
+            Ok((self.peeked.clone(), self))
+        });
+        reading.await
     }
 
     /// The batches, each with the checksum of the file up to its end. One is read ahead. The last
@@ -140,6 +152,9 @@ impl Input {
     }
 
     fn next_row(&mut self, limits: Limits) -> Result<Option<Row>, String> {
+        if self.peeked.is_some() {
+            return Ok(self.peeked.take());
+        }
         // The cluster need not accept the rows that are left out.
         let left_out_bytes = if self.selection.is_all() {
             0

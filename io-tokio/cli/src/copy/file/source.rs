@@ -61,15 +61,13 @@ impl Source {
             return (pipe, Source::Unsaved);
         };
         let (replay, receiver) = channel();
-        // Other programs need the disk, too.
-        let free = fs4::available_space(&folder).map_or(limit, |free| free / 10 * 9);
         let recorder = Recorder {
             files: Some((
                 pipe,
                 tempfile::spooled_tempfile_in(MEMORY_BYTES as usize, &folder),
             )),
             saved: 0,
-            limit: limit.min(free).max(MEMORY_BYTES),
+            limit: limit.max(MEMORY_BYTES),
             folder,
             replay,
         };
@@ -120,15 +118,23 @@ impl Read for Recorder {
             return Ok(0);
         };
         let len = pipe.read(buffer)?;
-        let written = match self.saved + len as u64 <= self.limit {
-            true => copy.write_all(&buffer[..len]),
-            false => Err(io::Error::other(format!(
+        let end = self.saved + len as u64;
+        let growth = if copy.is_rolled() { len as u64 } else { end };
+        // Other programs write too, so the free space is read each time. A tenth of it stays.
+        let fills_disk =
+            || fs4::available_space(&self.folder).is_ok_and(|free| free < growth + end / 9);
+        let written = if end > self.limit {
+            Err(io::Error::other(format!(
                 "there is room for {} bytes",
                 self.limit
-            ))),
+            )))
+        } else if len > 0 && end > MEMORY_BYTES && fills_disk() {
+            Err(io::Error::other("the disk is almost full"))
+        } else {
+            copy.write_all(&buffer[..len])
         };
         if written.is_ok() && len > 0 {
-            self.saved += len as u64;
+            self.saved = end;
         } else if let Some((pipe, mut copy)) = self.files.take() {
             copy.rewind()?;
             let (saved, folder) = (copy.take(self.saved), Escaped::new(self.folder.display()));

@@ -262,27 +262,44 @@ impl Importer<'_> {
             (checked, replay) => checked.and(replay)?,
         };
         guard.check(&tally)?;
+        let mut input = open(&name, replay.reader, self.options)?;
         if let Some(overflow) = &replay.overflow {
-            // An interrupted import has written some of the first rows.
-            let lacks_first_rows = tally.added > 0 && tally.added == first.meter.rows();
-            if may_be_refused && !self.options.overwrite && lacks_first_rows {
-                return Err(NoConsent(format!(
-                    "the cluster holds data in this range, and {overflow} to compare them first; \
-                     `--overwrite` replaces that data, and `--only-missing` keeps it"
-                ))
-                .into());
+            let has_equal_rows = tally.added < first.meter.rows();
+            if may_be_refused && !self.options.overwrite && !has_equal_rows {
+                input = self.check_is_repeated(input, overflow).await?;
             }
             warn(format_args!(
                 "{overflow}, so it is checked while it is written; no key is deleted before its end"
             ));
         }
         Ok(Prepared {
-            input: open(&name, replay.reader, self.options)?,
+            input,
             checksums: first.into_checksums(),
             deletions: replay
                 .overflow
                 .map(|_| Deletions::new(deletions::BYTES_MAX)),
         })
+    }
+
+    /// Refuses an unchecked pipe unless the cluster has its first row, as after an interrupted
+    /// import. With `--prefix`, that row can come after the part that was compared.
+    async fn check_is_repeated(&self, input: Input, overflow: &str) -> Result<Input, Failure> {
+        let (first, input) = tokio::select! {
+            biased;
+            () = self.stop.clone() => return Err(Interrupted.into()),
+            peeked = input.peek(self.limits) => peeked?,
+        };
+        if let Some(Row { key, value, .. }) = first
+            && let Some(found) = self.client.get(vec![key]).try_next().await?
+            && found.value == value
+        {
+            return Ok(input);
+        }
+        Err(NoConsent(format!(
+            "the cluster holds data in this range, and {overflow} to compare them first; \
+             `--overwrite` replaces that data, and `--only-missing` keeps it"
+        ))
+        .into())
     }
 
     async fn write(

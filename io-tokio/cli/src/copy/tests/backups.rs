@@ -152,6 +152,26 @@ async fn a_pipe_that_does_not_fit_is_written_as_it_arrives_and_deletes_at_its_en
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_prefix_beyond_the_saved_part_of_a_pipe_is_not_mixed_with_other_data() {
+    let ((from, source), (to, target)) = (site(1).await, site(2).await);
+    fill(&source, 9, &"v".repeat(1 << 20)).await.unwrap();
+    ["k/z1", "k/z2"]
+        .into_iter()
+        .for_each(|key| from.put(key, "1"));
+    let (file, flags) = (backup(&source).await.unwrap(), "--prefix k/z --rate 100");
+    to.put("k/z3", "live");
+    assert_fails(
+        import(&target, &*file, flags).await,
+        "the cluster holds data",
+    );
+    target.delete("k/z3").await.unwrap();
+    assert_eq!(all_rows(&target).await, []);
+    to.put("k/z1", "1");
+    import(&target, file, flags).await.unwrap();
+    assert_eq!(all_rows(&target).await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_key_that_is_written_during_a_copy_needs_overwrite() {
     for flags in [None, Some("--rate 10"), Some("--rate 10 --no-header")] {
         let ((_source, source), (cluster, target)) = (site(1).await, site(2).await);
