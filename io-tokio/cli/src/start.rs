@@ -81,7 +81,7 @@ fn unquoted(text: &str) -> &str {
 }
 
 /// Parses a time of RFC 3339, also without its seconds or its time of day, and as TiKV, PostgreSQL,
-/// Go and `date` print it. The zone is required, since a wrong guess would skip changes.
+/// Go and `date -I` print it. The zone is required, since a wrong guess would skip changes.
 fn time(text: &str) -> Option<SystemTime> {
     let text = text.to_uppercase().replace('/', "-").replace(',', ".");
     // Go prints the name of the zone after its offset.

@@ -86,7 +86,7 @@ pub(crate) struct MirrorArgs {
     pub(crate) range: RangeArgs,
     /// Let the first copy replace the data that the target has in the range, and DELETE the keys that the source lacks.
     ///
-    /// This option and --max-deletes are only about the first copy, which keeps them when it is resumed. Later deletions of the source are always followed.
+    /// This option and --max-deletes are only about the first copy, which keeps them when it is resumed without them. Later deletions of the source are always followed.
     #[arg(long)]
     pub(crate) overwrite: bool,
     /// End when the target has everything that was committed before this command began.
@@ -168,8 +168,6 @@ pub(crate) struct GuardArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Fail before the first write if --overwrite would delete more keys.
-    ///
-    /// The import of a pipe that does not fit into --spill-dir fails before the first deletion.
     #[arg(long, value_name = "N")]
     pub(crate) max_deletes: Option<u64>,
 }

@@ -98,6 +98,10 @@ pub(crate) fn of_source_records(records: &[Record], now: Timestamp) {
                 Escaped::new(bounds),
                 quoted(&record.key()),
             )),
+            Record::Ended(ended) if !ended.mirror.is_complete() => warn(format_args!(
+                "{} may be incomplete, since a mirror was ended during its first copy",
+                Escaped::new(&ended.mirror.bounds),
+            )),
             Record::Unreadable(key) => warn(records::unreadable(key)),
             _ => {}
         }

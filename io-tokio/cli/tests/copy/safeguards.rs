@@ -217,3 +217,18 @@ fn a_mirror_that_resumes_counts_the_deletions_of_its_source() {
         assert_eq!(target.rows("k/").len(), left);
     }
 }
+
+#[test]
+fn only_a_failover_ends_an_incomplete_copy_and_exports_warn_of_it() {
+    let (source, target) = (Site::new(), Site::new());
+    source.fill(400);
+    let mirror = source.start(&line(&target, "--rate 4KB"));
+    drop(mirror.until(|_| !target.rows("k/").is_empty()));
+    source.fails(&line(&target, "--end"), "the first copy is not complete");
+    assert!(
+        source
+            .run(&line(&target, "--end --source-lost"))
+            .contains("incomplete first copy")
+    );
+    target.start("export").ends(0, "may be incomplete");
+}

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::link::{Link, check_readable, check_samples, has_barrier};
 use super::ownership;
 use crate::args::{Args, MirrorArgs};
-use crate::background::{note, warn};
+use crate::background::{self, note, warn};
 use crate::copy::records::{self, Ended, Location, MirrorState, Record, Refuses};
 use crate::copy::warnings;
 use crate::failure::{Failure, ignore_closed_pipe, is_temporary, of_target};
@@ -24,7 +24,7 @@ use crate::output::{Output, with_strings};
 const SOURCE_TIME: Duration = Duration::from_secs(5);
 const WRONG_SOURCE: &str = "`--pd` and `--keyspace` do not name the source of this mirror";
 const MAY_OVERWRITE: &str = "a mirror with `--overwrite` can now replace the target's data; after a move, remove any job \
-                             that would start one (`--end` in place of `--forget` refuses such jobs)";
+                             that would start one";
 
 /// The state of the mirror of exactly this range, and whether it has ended.
 async fn find(
@@ -161,6 +161,10 @@ pub(super) async fn end(
     options: &MirrorArgs,
 ) -> Result<(), Failure> {
     let (state, _) = find(target, &options.range.nonempty_range()?).await?;
+    if options.end && !options.source_lost {
+        check_following(&state, false)
+            .map_err(|cause| format!("{cause}; finish it, or give it up with `--forget`"))?;
+    }
     let source = match options.source_lost {
         true => None,
         false => match args.client().await {
@@ -193,7 +197,7 @@ pub(super) async fn end(
         removed.await.inspect_err(|_| {
             note(format!(
                 "the mirror has ended, but its barrier may still hold back the source's GC \
-                 ({removal}); repeat `{flag}` to remove it, or add `--source-lost` if the source is gone"
+                 ({removal}); repeat `{flag}` to remove it, or pass `--end --source-lost` if the source is gone"
             ));
         })?;
     } else {
@@ -217,6 +221,7 @@ fn print_end(out: Output, label: &str, state: &MirrorState) -> std::io::Result<(
         "the checkpoint is from {}",
         format_rfc3339_seconds(at.to_time())
     ));
+    background::flush();
     let json = json!({ "checkpoint": at.as_u64(), "complete": is_complete });
     let text = match is_complete {
         true => format!("the target has the source's data up to checkpoint {at}"),

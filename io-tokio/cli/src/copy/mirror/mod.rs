@@ -169,7 +169,7 @@ async fn follow(link: Link<'_>, out: Output, options: &MirrorArgs) -> Result<(),
         }
         (Err(failure), Some((state, _))) if failure.is::<Interrupted>() => {
             let ttl = format_duration(options.barrier_ttl);
-            let hint = "GC is held back until then, unless you `--forget` the mirror";
+            let hint = "GC is held back until then, unless you `--end` or `--forget` the mirror";
             note(format!(
                 "to resume, repeat the command within {ttl} of its last progress; {hint}"
             ));

@@ -19,7 +19,7 @@ use crate::background::note;
 use crate::copy::batch::{Batch, Batcher, Mutation, RESERVED, ROW_OVERHEAD};
 use crate::copy::client::{Client, rows_of};
 use crate::copy::comparison::{Comparison, Difference};
-use crate::copy::records::{self, IncompleteSource, MirrorState, Record};
+use crate::copy::records::{self, Ended, IncompleteSource, MirrorState, Record};
 use crate::copy::tally::Tally;
 use crate::copy::text::Digits;
 use crate::copy::{RETRY_DELAY, SILENCE_MAX, WRITE_BACKOFF_WEIGHT};
@@ -36,6 +36,8 @@ const CHANGES_BYTES: usize = 16 << 20;
 const BACKLOG_WAIT: Duration = Duration::from_millis(10);
 /// An idle mirror reads the source's records this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A mirror that does not write reads its checkpoint this often.
+const OWNERSHIP_INTERVAL: Duration = Duration::from_secs(2);
 /// A source transaction of any size must fit into this time. The retries of each request have their
 /// own limit.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -189,6 +191,16 @@ impl<'a> Replicator<'a> {
             }
             return Err(refusal);
         }
+        // The first copy removes the record by which `--forget` would find an earlier barrier.
+        for record in &claim.records {
+            if let Record::Ended(Ended { mirror, .. }) = record
+                && mirror.source == state.source
+            {
+                Lease::new(link.source, mirror.barrier_name(), options.barrier_ttl)
+                    .remove()
+                    .await;
+            }
+        }
         if options.overwrite && !claim.is_new() {
             link.meter.warn("resuming from the checkpoint, so `--overwrite` does not affect the keys that are copied already; `--verify` compares the clusters; to copy again, `--forget` it first");
         }
@@ -197,12 +209,20 @@ impl<'a> Replicator<'a> {
     }
 
     async fn replicate(&self, state: &mut MirrorState, lease: &Lease) -> Result<(), Failure> {
-        // The barrier protects the snapshot of the first copy, too.
-        self.retry(async || Ok(lease.resume(state.timestamp()).await?))
-            .await?;
+        let lost = self.wait_for_loss(state.clone());
         let work = async {
+            // The barrier protects the snapshot of the first copy, too.
+            self.retry(async || Ok(lease.resume(state.timestamp()).await?))
+                .await?;
             self.retry(async || self.copy(state, lease).await).await?;
             self.follow(state, lease).await
+        };
+        let work = async {
+            tokio::select! {
+                biased;
+                ended = Box::pin(work) => ended,
+                lost = Box::pin(lost) => Err(lost.into()),
+            }
         };
         lease.during(work).await?;
         // The next run expects the barrier where this one leaves it.
@@ -213,6 +233,20 @@ impl<'a> Replicator<'a> {
                 "another mirror has not finished writing the range".into(),
             )
             .into()),
+        }
+    }
+
+    /// Waits until this process may no longer write. Each write checks that too, but a mirror whose
+    /// source is lost makes none, and must still notice its end.
+    async fn wait_for_loss(&self, own: MirrorState) -> OwnershipLost {
+        loop {
+            sleep(OWNERSHIP_INTERVAL).await;
+            if self.progressed.get().elapsed() >= OWNERSHIP_INTERVAL
+                && let Ok(stored) = self.stored().await
+                && let Err(lost) = ownership::owned(stored, &own)
+            {
+                return lost;
+            }
         }
     }
 
@@ -404,26 +438,14 @@ impl<'a> Replicator<'a> {
         loop {
             match Box::pin(step()).await {
                 Err(failure) if is_temporary(&failure) && self.has_time_left() => {
-                    Box::pin(self.back_off(failure)).await?
+                    self.link
+                        .meter
+                        .warn(format!("retrying after an error: {failure}"));
+                    sleep(RETRY_DELAY).await;
                 }
                 ended => return ended,
             }
         }
-    }
-
-    async fn back_off(&self, failure: Failure) -> Result<(), OwnershipLost> {
-        self.link
-            .meter
-            .warn(format!("retrying after an error: {failure}"));
-        sleep(RETRY_DELAY).await;
-        // A mirror whose source is lost writes nothing, but must notice its end.
-        let own = self.state.borrow().clone();
-        if let Some(own) = own
-            && let Ok(stored) = self.stored().await
-        {
-            ownership::owned(stored, &own)?;
-        }
-        Ok(())
     }
 
     fn has_time_left(&self) -> bool {

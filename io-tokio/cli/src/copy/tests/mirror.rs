@@ -328,6 +328,38 @@ async fn a_forgotten_process_records_its_end_only_if_its_restart_could_erase_dat
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_process_notices_its_end_while_its_source_is_silent() {
+    let (cluster, source, _target, target) = clusters().await;
+    let failover = async {
+        sleep(secs(5)).await;
+        cluster.change_data().withhold_resolved_ts(true);
+        sleep(secs(2)).await;
+        forget(&target).await.unwrap();
+    };
+    let service = timeout(secs(12), mirror(&source, &target, "--overwrite"));
+    assert_fails(tokio::join!(service, failover).0.unwrap(), "was removed");
+    assert_fails(
+        mirror(&source, &target, "--once --overwrite").await,
+        "was ended",
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_mirror_removes_the_barrier_that_forgetting_missed() {
+    let (_source, source, _target, target) = clusters().await;
+    mirror(&source, &target, "--once").await.unwrap();
+    let state = checkpoint(&target).await.unwrap().unwrap();
+    ownership::end(&target, &state, Refuses::Nothing)
+        .await
+        .unwrap();
+    sleep(secs(600)).await;
+    mirror(&source, &target, "--once --overwrite")
+        .await
+        .unwrap();
+    assert!(gc_held(&source).await.unwrap().unwrap() < secs(60));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_first_copy_keeps_its_consent_and_its_limit() {
     for (flags, refusal) in [
         ("--rate 10", Some("the target holds data")),
