@@ -167,7 +167,7 @@ pub(crate) struct GuardArgs {
     /// Write nothing. Print how many keys would be added, deleted and replaced, and fail if the command would be refused.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Fail before the first write if --overwrite would delete more keys.
+    /// Fail if --overwrite would delete more keys: before the first write, or for a pipe that is not checked first, before the first deletion.
     #[arg(long, value_name = "N")]
     pub(crate) max_deletes: Option<u64>,
 }

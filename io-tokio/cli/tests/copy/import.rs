@@ -302,3 +302,20 @@ fn rows_without_a_header_are_written_while_their_producer_runs() {
         .input("damaged")
         .ends(1, "the import is incomplete: 2 rows written");
 }
+
+#[test]
+fn an_expired_row_of_an_unchecked_pipe_neither_counts_as_imported_nor_deletes_early() {
+    let site = Site::with_keyspaces();
+    // Blank lines make the pipe too large for the memory, and each row is a batch of its own.
+    let cut = RAW_SAMPLE.rsplit_once("{\"rows").unwrap().0.to_owned()
+        + &format!("{:9999}\n", "").repeat(900);
+    let line = "import - --keyspace a --spill-max-bytes 0 --rate 1000";
+    site.run("put z live --raw --keyspace a");
+    site.start(line)
+        .input(&cut)
+        .ends(1, "the cluster holds data");
+    site.run("put session/1 live --raw --keyspace a");
+    site.start(&format!("{line} --overwrite"))
+        .input(&cut)
+        .ends(1, "2 rows written, 0 deleted");
+}

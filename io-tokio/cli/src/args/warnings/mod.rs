@@ -124,6 +124,7 @@ fn value<'a>(matches: &'a ArgMatches, option: &str) -> Option<&'a str> {
 fn describe(condition: &str) -> String {
     match condition.strip_prefix('!') {
         Some(option) => format!(" without `--{option}`"),
+        None if condition == "output=-" => " to standard output".into(),
         None => format!(" with `--{condition}`"),
     }
 }

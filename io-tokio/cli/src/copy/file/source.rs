@@ -121,8 +121,11 @@ impl Read for Recorder {
         let end = self.saved + len as u64;
         let growth = if copy.is_rolled() { len as u64 } else { end };
         // Other programs write too, so the free space is read each time. A tenth of it stays.
-        let fills_disk =
-            || fs4::available_space(&self.folder).is_ok_and(|free| free < growth + end / 9);
+        let fills_disk = || {
+            fs4::statvfs(&self.folder).is_ok_and(|disk| {
+                disk.total_space() > 0 && disk.available_space() < growth + end / 9
+            })
+        };
         let written = if end > self.limit {
             Err(io::Error::other(format!(
                 "there is room for {} bytes",

@@ -1,4 +1,4 @@
-//! The keys that an unchecked pipe lacks. They are deleted only when it has proved complete. No I/O.
+//! The keys that an unchecked pipe lacks. They are deleted only when it has proved complete.
 
 use std::io::{self, BufReader, BufWriter, Cursor, Read, Write};
 
@@ -7,6 +7,7 @@ use flate2::bufread::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use tikv::Key;
 
+use crate::copy::batch::unix_time;
 use crate::copy::comparison::Difference;
 
 /// The memory for the keys. A pipe is unchecked because there is no room on the disk.
@@ -31,9 +32,12 @@ impl Deletions {
         }
     }
 
-    /// Takes the extra keys out of `differences`.
+    /// Takes the extra keys out of `differences`, and the keys of raw rows that have expired.
     pub(super) fn take_from(&mut self, differences: &mut Vec<Difference>) -> io::Result<()> {
-        for extra in differences.extract_if(.., |it| it.wanted().is_none()) {
+        let now = unix_time();
+        for extra in differences.extract_if(.., |it| {
+            it.destroys() && it.wanted().is_none_or(|row| row.is_expired(now))
+        }) {
             if self.keys.get_ref().get_ref().len() >= self.limit {
                 self.left_out += 1;
                 continue;

@@ -9,7 +9,7 @@ mod guard;
 mod pass;
 mod writer;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -221,7 +221,7 @@ impl Importer<'_> {
             Source::Unsaved => Prepared {
                 input,
                 checksums: Vec::new(),
-                deletions: Some(Deletions::new(deletions::BYTES_MAX)),
+                deletions: range.as_ref().map(|_| Deletions::new(deletions::BYTES_MAX)),
             },
             source => self.check_first(input, source, is_empty).await?,
         };
@@ -264,7 +264,7 @@ impl Importer<'_> {
         guard.check(&tally)?;
         let mut input = open(&name, replay.reader, self.options)?;
         if let Some(overflow) = &replay.overflow {
-            let has_equal_rows = tally.added < first.meter.rows();
+            let has_equal_rows = tally.added + first.expired.get() < first.meter.rows();
             if may_be_refused && !self.options.overwrite && !has_equal_rows {
                 input = self.check_is_repeated(input, overflow).await?;
             }
@@ -296,8 +296,8 @@ impl Importer<'_> {
             return Ok(input);
         }
         Err(NoConsent(format!(
-            "the cluster holds data in this range, and {overflow} to compare them first; \
-             `--overwrite` replaces that data, and `--only-missing` keeps it"
+            "the cluster holds data in this range, which is not compared first because {overflow}; \
+             import a file or change `--spill-dir`, or pass `--only-missing` or `--overwrite`"
         ))
         .into())
     }
@@ -323,7 +323,7 @@ impl Importer<'_> {
         };
         let mut ended = pass.run(prepared.input, write).await;
         if let Some(deletions) = deletions.into_inner().filter(|_| ended.is_ok()) {
-            ended = self.delete(deletions, writer).await.and(ended);
+            ended = self.delete(deletions, writer).await;
         }
         if !writer.is_exact() && self.stop.peek().is_some() {
             ended = Err(UnfinishedWrites.into());
@@ -334,12 +334,12 @@ impl Importer<'_> {
             counts(written, deleted),
         );
         let advice = format!("the import is incomplete: {bound}{counts}; it can be repeated");
-        let expired = ended.inspect_err(|_| note(advice))?;
+        ended.inspect_err(|_| note(advice))?;
         Ok(Imported {
             rows: pass.meter.rows(),
             written,
             deleted,
-            expired,
+            expired: pass.expired.get(),
         })
     }
 
@@ -437,6 +437,7 @@ impl Importer<'_> {
             client: may_have_rows.then(|| self.client.with_timeout(self.timeout)),
             uses_cluster: may_have_rows || checksums.is_some(),
             checksums: RefCell::new(checksums.unwrap_or_default()),
+            expired: Cell::new(0),
             only_missing: self.options.only_missing,
             limits: self.limits,
             page_size: self.options.limit.page_size,

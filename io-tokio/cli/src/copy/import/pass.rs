@@ -30,6 +30,8 @@ pub(super) struct Pass<'a> {
     pub(super) uses_cluster: bool,
     /// The checksums of the batches that this or an earlier pass has read.
     pub(super) checksums: RefCell<Vec<u32>>,
+    /// The raw rows so far whose TTL has ended.
+    pub(super) expired: Cell<u64>,
     /// Whether the keys that the cluster has are no differences.
     pub(super) only_missing: bool,
     pub(super) limits: Limits,
@@ -56,22 +58,21 @@ impl Pass<'_> {
                 .add(differences.iter().filter(|it| counts(it)));
             Ok(())
         };
-        let ended = self.run(input, add).await.map(drop);
+        let ended = self.run(input, add).await;
         tally.borrow_mut().is_partial = ended.is_err();
         (tally.into_inner(), ended)
     }
 
-    /// Passes the differences of all batches to `handle`, and returns the number of expired rows.
+    /// Passes the differences of all batches to `handle`.
     pub(super) async fn run(
         &self,
         input: Input,
         handle: impl AsyncFn(Vec<Difference>) -> Result<(), Failure>,
-    ) -> Result<u64, Failure> {
-        let expired = Cell::new(0);
+    ) -> Result<(), Failure> {
         let compare = async |batch: Batch| {
             let (rows, bytes, now) = (batch.rows.len(), batch.size(), unix_time());
             let gone = batch.rows.iter().filter(|row| row.is_expired(now)).count();
-            expired.set(expired.get() + gone as u64);
+            self.expired.update(|it| it + gone as u64);
             let found = match &self.client {
                 Some(client) => client.current_rows(&batch).await?,
                 None => stream::empty().boxed_local(),
@@ -91,7 +92,7 @@ impl Pass<'_> {
         };
         let ended = self.for_each_batch(input, compare).await;
         self.meter.finish();
-        ended.map(|()| expired.get())
+        ended
     }
 
     /// After a failure or Ctrl-C, the batches that have begun may finish, so that their results are

@@ -28,9 +28,12 @@ pub(super) async fn check(
     if is_allowed {
         return Ok(());
     }
+    let advice = match options.end {
+        true => "to repeat `--end`, leave out `--once`",
+        false => "to allow a new mirror, first pass `--forget` with that range and its source",
+    };
     Err(NoConsent(format!(
-        "a mirror of {} was ended at {}, and the target may have newer data; to allow a new \
-         mirror, first pass `--forget` with that range and its source",
+        "a mirror of {} was ended at {}, and the target may have newer data; {advice}",
         Escaped::new(&ended.mirror.bounds),
         format_rfc3339_seconds(Timestamp::from(ended.at.0).to_time()),
     ))
