@@ -170,7 +170,8 @@ impl WatchRange {
     /// The folder is not created, and should be on a disk: `/tmp` is often in memory. The file has
     /// no name, only its owner can read it, and it is not encrypted. It vanishes when the feed has
     /// caught up, and when the process ends in any way. A change takes its key, its values and
-    /// about 25 bytes there. Buffers and an index take up to 64 MiB of memory.
+    /// about 25 bytes there. Buffers and an index take up to 64 MiB of memory. With the tokio
+    /// driver, the file also counts as full when it has taken nine tenths of the free disk space.
     ///
     /// If the file can't be created, or is full, fails or hangs, nothing is lost. The feed
     /// logs a warning, and reads the remaining changes from the stores again.
