@@ -69,8 +69,16 @@ fn ended(flags: &str) -> (Option<i32>, String, String) {
 }
 
 fn get(address: SocketAddr, path: &str) -> Value {
+    send(address, "GET", path, "")
+}
+
+fn send(address: SocketAddr, method: &str, path: &str, body: &str) -> Value {
     let mut stream = TcpStream::connect(address).unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nhost: mock\r\nconnection: close\r\n\r\n");
+    let headers = format!(
+        "host: mock\r\nconnection: close\r\ncontent-length: {}",
+        body.len()
+    );
+    let request = format!("{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
@@ -127,6 +135,24 @@ fn flags_shape_the_cluster() {
     let names = json!(["DEFAULT", "shop", "bank"]);
     assert_eq!(column(keyspaces, "name"), names);
     assert_eq!(column(keyspaces, "id"), json!([0, 1, 2]));
+}
+
+#[test]
+fn the_admin_commands_of_the_book_succeed() {
+    let (_mock, admin, _) = Mock::with_admin("--stores 3 --regions 8", 3);
+    let split = send(
+        admin,
+        "POST",
+        "/split",
+        r#"{"keys": ["g", {"hex": "70ff"}]}"#,
+    );
+    assert_eq!(split["regions"].as_array().unwrap().len(), 2);
+    for (path, body) in [
+        ("/transfer_leader", r#"{"region": 4, "store": 2}"#),
+        ("/set_latency", r#"{"store": 3, "delay_ms": 200}"#),
+    ] {
+        assert_eq!(send(admin, "POST", path, body), "done", "{path}");
+    }
 }
 
 /// Whether a store accepts a raw value with a time to live, from a client of this API version.
