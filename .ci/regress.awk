@@ -8,25 +8,37 @@ function is_loss(kind, old, new) {
     # A test that fails on both sides has compared nothing, so it does not pass either.
     if (kind == "recipe" || kind == "test") return new != "ok"
     if (old == "-") return 0
-    if (kind == "commits") return new < old && new * 10 <= old * 9
+    if (kind == "commits" || kind == "reads") return new < old && new * 10 <= old * 9
     if (kind == "instructions") return new * 100 >= old * 103
     return new > old
+}
+
+function is_valid(kind, value) {
+    if (kind == "recipe" || kind == "test") return value == "ok" || value == "FAILED"
+    return value ~ /^[0-9]+(\.[0-9]+)?$/ && (kind == "commits" || kind == "reads" || value > 0)
+}
+
+function reject(message) {
+    printf "%s, line %d: %s\n", FILENAME, FNR, message
+    failures++
 }
 
 BEGIN { FS = "\t" }
 
 FILENAME == ARGV[1] {
     if (/^(#|[ \t\r]*$)/) next
-    if (split($0, field, / +\| +/) != 4 || field[4] !~ /[a-z]/) {
-        printf "%s, line %d: write RELEASE | KIND | NAME | REASON\n", FILENAME, FNR
-        failures++
+    if (split($0, field, / +\| +/) != 5 || field[1] == "" || field[5] !~ /[a-z]/ ||
+        !is_valid(field[2], field[4])) {
+        reject("write RELEASE | KIND | NAME | VALUE | REASON")
     } else if (index(commit, field[1]) == 1) {
-        reason[field[2], field[3]] = field[4]
+        listed[field[2], field[3]] = field[4]
+        reason[field[2], field[3]] = field[5]
     }
     next
 }
 
 {
+    if (!is_valid($1, $3) || seen[FILENAME, $1, $2]++) reject("the value is invalid, or the row is repeated")
     if (!(($1, $2) in before)) {
         order[++rows] = $1 SUBSEP $2
         before[$1, $2] = after[$1, $2] = "-"
@@ -44,7 +56,7 @@ END {
         verdict = remark = ""
         if (!is_loss(part[1], before[key], after[key])) {
             if (key in reason) remark = " (listed as a loss, but it is none)"
-        } else if (key in reason) {
+        } else if (key in reason && (after[key] == listed[key] || !is_loss(part[1], listed[key], after[key]))) {
             verdict = "accepted"
             remark = ": " reason[key]
             accepted++

@@ -39,8 +39,13 @@ pub(crate) fn report(cells: &[Cell], args: &Args) -> Result<(), String> {
             };
             if !args.is_tsv {
                 print_row(&name, index, &sum, &runs);
-            } else if group.kind.writes() {
-                println!("commits\t{name}\t{:.2}", mean_rate(&runs, index));
+            } else {
+                let kind = if group.kind.writes() {
+                    "commits"
+                } else {
+                    "reads"
+                };
+                println!("{kind}\t{name}\t{:.2}", mean_rate(&runs, index));
             }
         }
     }
