@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join;
 use tikv_core::wire::Command;
-use tikv_core::{Error, KeyRange, Result, TransactionClient, TransactionOptions};
+use tikv_core::{Error, KeyRange, Result, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
+use tikv_proto::kvrpcpb;
 
 use crate::commits::safe_point::collect_garbage;
-use crate::{add_rule, calm, client_with, fail};
+use crate::{Requests, add_rule, calm, client_with, fail, leader_of};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -170,4 +172,106 @@ fn a_pessimistic_deletion_counts_the_rows_that_its_locks_find() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_deletion_under_a_common_lock_finds_the_rows_of_its_last_holder() {
+    for has_async_commit in [true, false] {
+        calm(&["k/"]).run(async |sim| {
+            let client = load(&sim, 3).await?;
+            let replace = async |item: &str| {
+                let options = TransactionOptions::pessimistic().async_commit(has_async_commit);
+                let txn = client.begin_with(options).await?;
+                txn.lock_keys(["k"]).await?;
+                let deleted = txn.delete_range(rows()).await?;
+                // Its snapshot still has the rows that the other transaction has deleted.
+                assert_eq!(txn.scan(rows()).count().await?, 0);
+                txn.put(item, "v").await?;
+                txn.commit().await.map(|_| deleted)
+            };
+            let (one, other) = try_join(replace("k/lamp"), replace("k/desk")).await?;
+            assert_eq!((one + other, count(&client).await?), (4, 3));
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_deletion_after_a_scan_for_update_scans_an_unchanged_range_once() {
+    calm(&[]).run(async |sim| {
+        let txn = load(&sim, 3).await?.begin_pessimistic().await?;
+        txn.scan_for_update("a".."b").into_vec().await?;
+        let requests = Requests::record(&sim);
+        assert_eq!(txn.delete_range(rows()).await?, 3);
+        assert_eq!(requests.count("Scan"), 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_changed_range_is_no_reason_to_retry_a_pessimistic_closure() {
+    calm(&[]).run(async |sim| {
+        let (client, runs) = (load(&sim, 3).await?, std::cell::Cell::new(0));
+        let body = async |txn: Transaction| {
+            assert_eq!(runs.replace(1), 0);
+            client.batch_put([("k", "v"), ("k/new", "v")]).await?;
+            txn.lock_keys(["k"]).await?;
+            assert_eq!(txn.delete_range(rows()).await?, 4);
+            Err::<(), _>(Error::invalid_argument("of the closure"))
+        };
+        let ended = client
+            .transact_with(TransactionOptions::pessimistic(), body)
+            .await;
+        assert_eq!(ended, Err(Error::invalid_argument("of the closure")));
+        Ok(())
+    });
+}
+
+/// Commits keys of one region at a timestamp that PD reaches only after several requests.
+fn commit_ahead_of_pd(sim: &Sim, keys: [&'static str; 2]) {
+    sim.with_cluster(|cluster, now_ms| {
+        cluster.pd_mut().jump_tso(now_ms + 60_000);
+        let start_version = cluster.pd_mut().next_tso(now_ms);
+        let (store, context) = leader_of(cluster, keys[0]);
+        let put = |key: &'static str| kvrpcpb::Mutation {
+            key: key.into(),
+            value: "ahead".into(),
+            ..Default::default()
+        };
+        let request = kvrpcpb::PrewriteRequest {
+            context: Some(Box::new(context)),
+            mutations: keys.map(put).into(),
+            primary_lock: keys[0].into(),
+            start_version,
+            min_commit_ts: start_version + 4,
+            try_one_pc: true,
+            ..Default::default()
+        };
+        let response = cluster.kv_prewrite(now_ms, store, request);
+        assert_eq!(response.one_pc_commit_ts, start_version + 4);
+    });
+}
+
+#[test]
+fn calls_under_a_common_lock_see_a_commit_that_is_ahead_of_pd() {
+    let found = ["delete_range", "scan_for_update", "get_for_update"].map(|call| {
+        let found = std::cell::Cell::new(None);
+        calm(&[]).run(async |sim| {
+            let txn = sim.client().await?.begin_pessimistic().await?;
+            commit_ahead_of_pd(&sim, ["k", "k/new"]);
+            txn.lock_keys(["k"]).await?;
+            found.set(Some(match call {
+                "delete_range" => txn.delete_range(rows()).await.map(|rows| rows == 1),
+                "scan_for_update" => txn
+                    .scan_for_update(rows())
+                    .try_next()
+                    .await
+                    .map(|it| it.is_some()),
+                _ => txn.get_for_update("k").await.map(|it| it.is_some()),
+            }));
+            Ok(())
+        });
+        found.take().unwrap()
+    });
+    assert_eq!(found, [Ok(true), Ok(true), Ok(true)]);
 }

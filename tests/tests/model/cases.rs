@@ -100,6 +100,23 @@ pub(crate) fn cases() -> impl Strategy<Value = Case> {
     Union::new(all.map(case))
 }
 
+/// Cases in which pessimistic transactions lock keys and delete ranges, while others write.
+pub(crate) fn range_deletions() -> impl Strategy<Value = Case> {
+    let key = || select(&KEYS[..4]);
+    let calls = prop_oneof![
+        4 => key().prop_map(|key| Call::OtherPut(key, Val { byte: b'o', len: 1 })),
+        3 => key().prop_map(Call::GetForUpdate),
+        2 => key().prop_map(|key| Call::DeleteRange(vec![ScanOpt::From(key)])),
+        1 => Just(Call::Commit { keeps_clone: false }),
+        3 => call(Focus::LockingScans, false),
+    ];
+    let step = (step(Focus::Timestamps), calls).prop_map(|(step, call)| Step {
+        action: Action::Call(call),
+        ..step
+    });
+    (vec(step, 0..30), case(Focus::Locks)).prop_map(|(steps, case)| Case { steps, ..case })
+}
+
 fn case(focus: Focus) -> BoxedStrategy<Case> {
     let rows = subsequence(&KEYS[..6], 0..=6);
     let begins = [begin(focus), begin(focus), begin(focus)];

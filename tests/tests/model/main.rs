@@ -129,6 +129,18 @@ fn the_client_agrees_with_the_reference() {
     }
 }
 
+/// Few of the other cases delete a range after a lock has met a newer version.
+#[test]
+fn range_deletions_under_locks_agree_with_the_reference() {
+    let cases = cases::range_deletions();
+    for seed in 0..variable("TIKV_MODEL_CASES").unwrap_or(CASES) / 10 {
+        let tree = draw(&cases, seed);
+        if let Err(failure) = run::run(&tree.current()) {
+            panic!("the case of seed {seed} fails.\n{}", shrink(tree, failure));
+        }
+    }
+}
+
 #[test]
 fn a_seed_gives_one_run() {
     let cases = cases::cases();

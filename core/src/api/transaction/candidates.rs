@@ -108,14 +108,20 @@ impl Candidates {
     }
 }
 
-async fn open(call: &TxnCall<'_>, reads: Arc<SnapshotReader>, range: KeyRange) -> Result<Scan> {
+/// Scans the rows that a call locks next: the newest, or in an optimistic transaction those of
+/// `reads`.
+pub(super) async fn open(
+    call: &TxnCall<'_>,
+    reads: Arc<SnapshotReader>,
+    range: KeyRange,
+) -> Result<Scan> {
     let (txn, mut options) = (call.txn, call.options.clone());
     Arc::make_mut(&mut options).is_step = true;
     let Some(locks) = txn.inner.written.locks() else {
         return Ok(txn.scan_of(reads, options, range, LockedRows::Wait));
     };
     // The versions that the scan reads must not count as conflicts.
-    let newest = locks.raise_to_now(&mut call.step(budget::TSO_MS)).await?;
+    let newest = locks.newest_version(&mut call.step(budget::TSO_MS)).await?;
     let reads = Arc::new(txn.inner.shared.reads(newest));
     // Lock requests do the waiting: `lock_timeout` and the deadlock detector apply to them.
     Ok(txn.scan_of(reads, options, range, LockedRows::ReturnKeys))

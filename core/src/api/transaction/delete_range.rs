@@ -3,9 +3,13 @@
 use std::sync::Arc;
 
 use super::call::{TxnCall, txn_call};
+use super::candidates::open;
 use super::writes::store;
 use super::{Mode, Transaction};
+use crate::api::read::scan::Scan;
 use crate::base::{Error, Key, KeyRange, Result, boxed};
+use crate::call::CallOptions;
+use crate::replica::Isolation;
 use crate::txn::buffer::KeyWrite;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::snapshot::LockedRows;
@@ -22,11 +26,15 @@ impl Transaction {
     /// |---|---|---|
     /// | optimistic | stays | the commit conflicts |
     /// | serializable | the commit conflicts | the commit conflicts |
-    /// | pessimistic | stays, unless this one has locked it | is locked and deleted |
+    /// | pessimistic | may stay, unless a lock orders the two | is locked and deleted |
     ///
     /// "Meanwhile" begins at the [read timestamp](Self::read_timestamp). A serializable transaction
-    /// that finds no row and writes nothing else takes effect at its start, without a conflict. A
-    /// pessimistic one does not count the rows that another has deleted meanwhile.
+    /// that finds no row and writes nothing else takes effect at its start, without a conflict.
+    ///
+    /// A pessimistic transaction also deletes the rows that earlier holders of its locks have
+    /// inserted. So no row stays if all writers of the range **first lock one common key**. If the
+    /// range has changed meanwhile, that takes a timestamp and two more scans. Rows that another
+    /// transaction has deleted are not counted, and later reads of this one do not return them.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -71,26 +79,64 @@ impl TxnCall<'_> {
                  delete the keys that a scan of `snapshot()` returns",
             ));
         }
-        let mut deletions = self.scan_deletions(range.clone()).await?;
-        let rows = match txn.inner.written.locks() {
-            Some(locks) => {
-                deletions.extend(locks.locked_rows(range).into_iter().map(|key| (key, None)));
-                deletions.sort_by(|one, other| one.0.cmp(&other.0));
-                deletions.dedup();
-                self.lock_and_count(&deletions).await?
-            }
-            None => deletions.len(),
+        let deletions = match txn.for_update_timestamp() > txn.read_timestamp() {
+            true => boxed(self.newest_deletions(range)).await?,
+            false => self.scan_deletions(self.visible_rows(range)).await?,
+        };
+        let rows = match txn.is_pessimistic() {
+            true => self.lock_and_count(&deletions).await?,
+            false => deletions.len(),
         };
         store(&mut txn.buffer(), &deletions, None)?;
         txn.check_memory().map(|()| rows as u64)
     }
 
-    /// A deletion for each row at the read timestamp. Stops as soon as they alone are too large.
-    async fn scan_deletions(&self, range: KeyRange) -> Result<Vec<KeyWrite>> {
-        let (txn, mut options) = (self.txn, self.options.clone());
-        Arc::make_mut(&mut options).is_step = true;
-        let scan = txn.scan_of(txn.reader(), options, range, LockedRows::Wait);
-        let mut scan = scan.recorded().keys_only();
+    /// The deletions of a transaction whose locks are newer than its snapshot. They cover the
+    /// newest rows, and those of the snapshot, which its later reads would otherwise return.
+    async fn newest_deletions(&self, range: KeyRange) -> Result<Vec<KeyWrite>> {
+        match self
+            .scan_deletions(self.unchanged_rows(range.clone()))
+            .await
+        {
+            Err(Error::WriteConflict(_)) => {}
+            listed => return listed,
+        }
+        let mut deletions = self
+            .scan_deletions(self.visible_rows(range.clone()))
+            .await?;
+        let newest = open(self, self.txn.reader(), range).await?;
+        deletions.extend(self.scan_deletions(newest).await?);
+        deletions.sort_by(|one, other| one.0.cmp(&other.0));
+        deletions.dedup();
+        Ok(deletions)
+    }
+
+    /// The rows at the read timestamp.
+    fn visible_rows(&self, range: KeyRange) -> Scan {
+        let (txn, options) = (self.txn, Arc::new(self.options_of_steps()));
+        txn.scan_of(txn.reader(), options, range, LockedRows::Wait)
+            .recorded()
+    }
+
+    /// The same rows, or a write conflict if the range has a newer version or is being written.
+    fn unchanged_rows(&self, range: KeyRange) -> Scan {
+        let (txn, mut options) = (self.txn, self.options_of_steps());
+        options.set_reads(|reads| reads.isolation = Isolation::ReadCommittedCheck);
+        // The transaction's reader would bypass the locks of later commits that it has met.
+        let reads = Arc::new(txn.inner.shared.reads(txn.read_timestamp()));
+        let scan = txn.scan_of(reads, Arc::new(options), range, LockedRows::Wait);
+        scan.with_handled_errors().in_one_call()
+    }
+
+    fn options_of_steps(&self) -> CallOptions {
+        let mut options = CallOptions::clone(&self.options);
+        options.is_step = true;
+        options
+    }
+
+    /// A deletion for each row of a scan. Stops as soon as they alone are too large.
+    async fn scan_deletions(&self, scan: Scan) -> Result<Vec<KeyWrite>> {
+        let (txn, mut scan) = (self.txn, scan.keys_only());
         let (deadline, limit) = (
             self.options.deadline(self.io.began()),
             txn.lock().total_limit(),

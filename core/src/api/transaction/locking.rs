@@ -138,9 +138,18 @@ impl TxnCall<'_> {
             return Ok(());
         }
         let keys = sorted_keys(keys);
-        let reads = self.txn.inner.shared.reads(self.txn.for_update_timestamp());
-        let mut call = self.step(budget::READ_MS);
-        let found = boxed(reads.batch_get(&mut call, &keys, ValueRequest::Value)).await;
+        let (inner, mut call) = (&self.txn.inner, self.step(budget::READ_MS));
+        let read = async {
+            let mut version = self.txn.for_update_timestamp();
+            if let Some(locks) = inner.written.locks()
+                && !inner.shared.cluster.oracle.has_reached(version)
+            {
+                version = locks.newest_version(&mut call).await?;
+            }
+            let reads = inner.shared.reads(version);
+            reads.batch_get(&mut call, &keys, ValueRequest::Value).await
+        };
+        let found = boxed(read).await;
         // The end of the transaction takes precedence over an error of the read.
         self.txn.check_open()?;
         for (key, found) in keys.iter().zip(found?) {

@@ -9,12 +9,10 @@ use std::sync::Arc;
 use super::locks::TxnLocks;
 use super::statement::Ending;
 use crate::backoff::budget;
-use crate::base::{Key, KeyRange, Result};
+use crate::base::{Key, Result};
 use crate::call::{Call, CallOptions};
 use crate::driver::io::spawn;
 use crate::driver::{Driver, Io};
-use crate::txn::buffer::KeyFlags;
-use crate::txn::buffer::merge::Overlay;
 
 impl TxnLocks {
     /// Begins a statement, unless another one is running.
@@ -29,24 +27,6 @@ impl TxnLocks {
     /// Whether the current attempt of the statement holds a lock of `key`.
     pub(crate) fn is_locked_by_attempt(&self, key: &Key) -> bool {
         self.table().of_attempt(key, false).is_some()
-    }
-
-    /// The keys of a range that are locked, also by the current attempt, and have a stored row but
-    /// no write of the transaction. Such a row may be newer than the read timestamp.
-    pub(crate) fn locked_rows(&self, range: KeyRange) -> Vec<Key> {
-        self.with(|table, buffer| {
-            let of_attempt = table.statement_keys().filter(|key| range.contains(key));
-            let of_attempt = of_attempt
-                .filter_map(|key| Some((key.clone(), table.of_attempt(key, false)?.flags())));
-            let kept = buffer
-                .iter_with_flags(range.clone())
-                .map(|it| (it.to_key(), it.flags()));
-            let rows = kept.chain(of_attempt).filter(|(key, flags)| {
-                flags.contains(KeyFlags::LOCKED_VALUE_EXISTS)
-                    && buffer.lookup(key) == Ok(Overlay::Unknown)
-            });
-            rows.map(|(key, _)| key).collect()
-        })
     }
 
     /// Ends the attempt. If it `is_retried`, the next one reads at a new timestamp. Otherwise the

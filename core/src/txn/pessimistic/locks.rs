@@ -302,6 +302,16 @@ impl TxnLocks {
         Ok(now)
     }
 
+    /// As [`raise_to_now`](Self::raise_to_now), for a read that must see every commit that the
+    /// locks have met. It waits for PD if a store has calculated a commit timestamp ahead of it.
+    pub(crate) async fn newest_version(&self, call: &mut Call<'_>) -> Result<Timestamp> {
+        let wanted = self.for_update_ts();
+        match self.raise_to_now(call).await? {
+            now if now >= wanted => Ok(now),
+            _ => boxed(self.renew_for_update_ts(call)).await,
+        }
+    }
+
     /// As [`raise_to_now`](Self::raise_to_now), and waits until that is above every commit that the
     /// locks have met, and every rollback that may still arrive.
     pub(super) async fn renew_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {

@@ -21,18 +21,10 @@ impl Model<'_> {
         };
         let scan = Cursor::new(view, &[range, &[ScanOpt::KeysOnly]].concat());
         let mut keys = self.list_keys(cx, &scan);
-        // A row that a lock has found may be newer than the read timestamp.
-        for &key in scan
-            .rest
-            .iter()
-            .filter(|key| txn.own(**key, usize::MAX).is_none())
-        {
-            if let Some(lock) = txn.held(key).filter(|_| !keys.contains(&key))
-                && self.stored(key, u64::MAX, lock.since).is_some()
-                && cx.between(!(lock.is_pending && self.is_busy), true)
-            {
-                keys.push(key);
-            }
+        if txn.mode == Mode::Pessimistic && cx.between(self.has_locked_newer_version(t), true) {
+            keys.extend(self.newest_keys(cx, t, &scan.rest));
+            keys.sort_unstable();
+            keys.dedup();
         }
         let size: usize = keys.iter().copied().map(key_len).sum();
         cx.may(size > self.setup.max_bytes, TransactionTooLarge);
@@ -48,6 +40,36 @@ impl Model<'_> {
         listed?;
         self.write(cx, t, &Write::BatchDelete(keys))?;
         Ok(Reply::Count(rows))
+    }
+
+    /// Whether a transaction certainly has a lock on a key that was written after its snapshot.
+    fn has_locked_newer_version(&self, t: usize) -> bool {
+        let txn = &self.txns[t];
+        self.history
+            .iter()
+            .enumerate()
+            .any(|(index, (key, commit_ts, write))| {
+                let lock = txn.held(*key).filter(|it| !(it.is_pending && self.is_busy));
+                write.is_some()
+                    && *commit_ts > txn.read_ts
+                    && lock.is_some_and(|it| index < it.since)
+            })
+    }
+
+    /// The keys that have a stored row now. Those that are being committed may count too.
+    fn newest_keys(&self, cx: &Choices<'_>, t: usize, keys: &[Key]) -> Vec<Key> {
+        let view = self.view_for_update(t);
+        if view.opts.has(Opt::FailOnLocks(true)) {
+            keys.iter()
+                .for_each(|key| self.check_read(cx, &view, *key, false));
+        }
+        let is_listed = |key: &Key| {
+            let is_written = self
+                .holders(*key, Some(t))
+                .any(|it| it.1.kind == LockKind::Written);
+            self.own(&view, *key).is_none() && cx.between(self.newest(*key).is_some(), is_written)
+        };
+        keys.iter().copied().filter(is_listed).collect()
     }
 
     /// The keys of the rows in a range. Notes why they can't be read.

@@ -148,6 +148,16 @@ impl Scan {
         self
     }
 
+    /// Hides the errors of a new scan from `transact`, which would retry after a conflict.
+    pub(crate) fn with_handled_errors(mut self) -> Self {
+        if let ScanSource::Transaction(txn) = &mut self.fetcher.source
+            && let Some(txn) = Arc::get_mut(txn)
+        {
+            txn.errors = Arc::default();
+        }
+        self
+    }
+
     /// Makes the first requests small, if so many rows will probably be enough.
     pub(crate) fn expecting(mut self, rows: usize) -> Self {
         self.plan.expected = rows;
@@ -296,7 +306,8 @@ impl Scan {
     /// The page has the rows of one response, except those that [`try_next`](Self::try_next) has
     /// already returned. It may have fewer rows than [`page_size`](Self::page_size) although more
     /// follow, or more if the transaction has written keys in its range. A timeout applies to each
-    /// page.
+    /// page, together with the empty regions before it. After a timeout, the next call continues
+    /// behind the regions that were read.
     ///
     /// # Errors
     ///
@@ -369,7 +380,7 @@ impl Scan {
         Ok(rows)
     }
 
-    fn in_one_call(mut self) -> Self {
+    pub(crate) fn in_one_call(mut self) -> Self {
         self.begin_call();
         if !self.plan.keeps_parts() {
             self.fetcher.parts.clear();
