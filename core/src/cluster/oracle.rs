@@ -37,7 +37,8 @@ impl TimestampSource {
         }
     }
 
-    fn newest(&self) -> Timestamp {
+    /// The newest timestamp that PD has granted to this client.
+    pub(crate) fn newest(&self) -> Timestamp {
         self.newest.load(Ordering::Acquire).into()
     }
 

@@ -15,8 +15,8 @@
 //! | any other, if this client rolls it back | [`complete_rollback`] for the keys that it knows |
 //! | all remaining cases | feeds free themselves |
 //!
-//! The exception to the first row follows a read at such a commit timestamp: a commit that is in
-//! flight can then be one higher still.
+//! The exception to the first row follows a read or a lock request at such a commit timestamp, as
+//! after a lock conflict: a commit that already has its timestamp can then be one higher still.
 
 use std::sync::Arc;
 

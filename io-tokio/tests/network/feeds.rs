@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tikv::driver::TokioDriver;
 use tikv::feed::ChangeFeed;
-use tikv::{Error, TransactionClient};
+use tikv::{Error, TransactionClient, TransactionOptions};
 use tikv_mock::ChangeDataControl;
 use tikv_mock::network::Link;
 
@@ -194,6 +194,27 @@ async fn no_transaction_starts_at_the_timestamp_of_a_commit() {
             commit_ts.next()
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_transaction_starts_at_the_commit_after_a_lock_conflict() -> tikv::Result<()> {
+    let setup = Setup::new().await;
+    setup.tick_like_pd();
+    let client = setup.config().connect(&setup.pd).await?;
+    let mut consecutive = 0;
+    for _ in 0..10 {
+        let options = TransactionOptions::pessimistic().causal_consistency(true);
+        let txn = client.begin_with(options).await?;
+        client.put("a", "1").await?;
+        txn.put("a", "2").await?;
+        let start_ts = client.begin().await?.start_timestamp();
+        consecutive += u32::from(txn.for_update_timestamp().next() == start_ts);
+        let commit_ts = txn.commit().await?.commit_ts.unwrap();
+        assert_ne!(commit_ts, start_ts);
+        assert!(commit_ts < client.current_timestamp().await?);
+    }
+    assert!(consecutive > 0);
+    Ok(())
 }
 
 #[tokio::test(start_paused = true)]

@@ -49,6 +49,19 @@ impl Setup {
         }
     }
 
+    /// Makes PD's clock advance every 50 ms, like a real one. With the mock's step of 1 ms,
+    /// timestamps are rarely consecutive, which hides equal ones.
+    fn tick_like_pd(&self) {
+        const TICK_MS: u64 = 50;
+        let cluster = self.cluster.cluster();
+        tokio::spawn(async move {
+            loop {
+                cluster.with(|state, now_ms| state.pd_mut().jump_tso(now_ms + TICK_MS));
+                sleep(Duration::from_millis(TICK_MS)).await;
+            }
+        });
+    }
+
     fn config(&self) -> Config {
         config_on(&self.network)
     }

@@ -344,7 +344,12 @@ impl Committer {
         if !self.input.needs_timestamp() {
             self.input.safe_point_check().run(call).await?;
             check_age(oracle.age_of(self.start_ts, call.now()), &call.config().txn)?;
-            return Ok(self.start_ts.next());
+            // `for_update_ts` may be a calculated commit timestamp. One above that is the next
+            // spaced timestamp, at which a transaction may have begun: see `rollback_records`.
+            return Ok(match for_update_ts > self.start_ts {
+                true => oracle.newest().next(),
+                false => self.start_ts.next(),
+            });
         }
         let timer = call.timer();
         let now = self.commit_ts(call, self.start_ts.max(for_update_ts)).await;
