@@ -228,16 +228,28 @@ async fn the_last_seat_is_booked_once() -> Result<()> {
 }
 
 // ANCHOR: settle
+use std::sync::atomic::{AtomicBool, Ordering};
+
 /// Books a seat, and retries an undetermined commit only if it has not taken effect.
 async fn book_and_settle(client: &TransactionClient, name: &str) -> Result<bool> {
+    let last_result = AtomicBool::new(false);
+    let booking = async |txn: Transaction| {
+        let has_room = txn.scan(KeyRange::prefix("flight/7/")).count().await? < 180;
+        if has_room {
+            txn.put(format!("flight/7/{name}"), "booked").await?;
+        }
+        last_result.store(has_room, Ordering::Relaxed);
+        Ok(has_room)
+    };
     loop {
-        let result = book(client, name).await;
+        let options = tikv::TransactionOptions::serializable();
+        let result = client.transact_with(options, booking).await;
         if let Err(tikv::Error::Undetermined(commit)) = &result
             && let Some(token) = commit.token()
         {
             match client.settle(token).await {
-                // Only a transaction that writes can be undetermined, so there was room.
-                Ok(tikv::Outcome::Committed(_)) => return Ok(true),
+                // The last run of the closure has committed, whatever it has decided.
+                Ok(tikv::Outcome::Committed(_)) => return Ok(last_result.load(Ordering::Relaxed)),
                 Ok(tikv::Outcome::NotCommitted) => continue,
                 // It stays undetermined. After an error, `settle` can be called again.
                 Ok(tikv::Outcome::TooOld) | Err(_) => {}
@@ -255,6 +267,8 @@ async fn a_write_whose_response_is_lost_has_committed() -> Result<()> {
     cluster.on_request(|request| (request.command == "Commit").then_some(Failure::LoseReply));
     assert!(book(&client, "a").await.unwrap_err().is_undetermined());
     assert!(book_and_settle(&client, "b").await?);
+    (0..178).for_each(|seat| cluster.put(format!("flight/7/{seat}"), "booked"));
+    assert!(!book_and_settle(&client, "c").await?);
     Ok(())
 }
 

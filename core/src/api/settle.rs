@@ -14,6 +14,10 @@ impl TransactionClient {
     /// round trips, and does not wait for locks to expire. Once GC has reached the start of the
     /// transaction, it may return [`TooOld`](Outcome::TooOld).
     ///
+    /// `Committed` does not imply a write: a transaction that only locks keys can be undetermined
+    /// too. If a closure of `transact` or `update` decides what to write, keep its last decision in
+    /// a variable.
+    ///
     /// If a pessimistic transaction has written keys through [`buffer`](crate::Transaction::buffer)
     /// without locking them, the call may wait up to its `txn.safe_window` (2 s). If client-go
     /// or TiDB can meet its locks, turn off async commit for such a transaction: they may roll back
