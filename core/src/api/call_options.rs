@@ -209,8 +209,12 @@ macro_rules! client_methods {
             /// Returns a clone with a policy for its writes while TiKV's disks are almost full. A
             /// transaction may set its own. Raw requests carry it too, but TiKV 8.5 allows raw
             /// writes with either policy (client-go: `SetDiskFullOpt`).
+            ///
+            /// Without a policy, the only transactional writes that such disks accept are the
+            /// client's own `delete` and `delete_range_in_batches`.
             pub fn with_disk_full(&self, policy: crate::api::DiskFullPolicy) -> Self {
                 self.with(|call_options| {
+                    call_options.has_disk_policy = true;
                     call_options.set_context(|it| it.set_disk_full_opt(policy.to_wire()));
                 })
             }

@@ -3,6 +3,7 @@
 use super::read::scan::Scan;
 use super::transaction_client::TransactionClient;
 use crate::base::{Error, KeyRange, Result, boxed};
+use crate::dispatch::Page;
 use crate::txn::buffer::KeyWrite;
 
 /// The most rows of a batch.
@@ -23,7 +24,11 @@ impl TransactionClient {
     ///
     /// After each batch, `on_progress` gets the number of rows that are deleted so far, and the
     /// range that is left. That number includes rows that others have deleted since the call began.
-    /// The client's timeout applies to each read and each batch.
+    /// It is also called before an error, if the call has passed keys without rows since then.
+    ///
+    /// The client's timeout applies to each batch and each read, so any number of regions may be
+    /// empty. The call works while TiKV's disks are almost full, unless
+    /// [`with_disk_full`](Self::with_disk_full) forbids that.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -48,55 +53,78 @@ impl TransactionClient {
         range: impl Into<KeyRange>,
         mut on_progress: impl FnMut(u64, &KeyRange),
     ) -> Result<u64> {
+        let mut reported = range.into();
         let mut deletion = BatchedDeletion {
-            client: self,
-            rest: range.into(),
+            client: self.for_deletions(),
+            rest: reported.clone(),
             scan: None,
+            page: Vec::new(),
             rows: 0,
         };
-        let max_bytes = BATCH_BYTES.min(self.handle.call_options.config.txn.max_bytes);
-        while let Some(page) = boxed(deletion.next_page()).await? {
-            let mut left = &page[..];
-            while !left.is_empty() {
-                let batch;
-                (batch, left) = left.split_at(batch_len(left, max_bytes));
-                deletion.commit(batch).await?;
-                on_progress(deletion.rows, &deletion.rest);
+        loop {
+            let deleted = boxed(deletion.next_batch()).await;
+            if matches!(deleted, Ok(false)) {
+                return Ok(deletion.rows);
             }
+            if deletion.rest != reported {
+                reported = deletion.rest.clone();
+                on_progress(deletion.rows, &reported);
+            }
+            deleted?;
         }
-        Ok(deletion.rows)
     }
 }
 
 /// The progress of one call.
-struct BatchedDeletion<'a> {
-    client: &'a TransactionClient,
+struct BatchedDeletion {
+    client: TransactionClient,
     rest: KeyRange,
     /// One snapshot lists all keys, so that the call ends however fast others insert rows.
     scan: Option<Box<Scan>>,
+    /// The deletions that are listed, but not committed.
+    page: Vec<KeyWrite>,
     rows: u64,
 }
 
-impl BatchedDeletion<'_> {
-    async fn next_page(&mut self) -> Result<Option<Vec<KeyWrite>>> {
-        let continued = match &mut self.scan {
-            Some(scan) => Some(scan.next_page().await),
-            None => None,
+impl BatchedDeletion {
+    /// Deletes a batch. Returns `false` if no row is left.
+    async fn next_batch(&mut self) -> Result<bool> {
+        if self.page.is_empty() {
+            let rows = self.next_page().await?.into_iter().flatten();
+            self.page = rows.map(|row| (row.into_parts().0, None)).collect();
+        }
+        let Some((first, _)) = self.page.first() else {
+            return Ok(false);
         };
-        let page = match continued {
-            // A long deletion neither holds GC back nor fails because of it.
-            None | Some(Err(Error::SnapshotTooOld { .. })) => {
-                let scan = self.client.snapshot().await?.scan(self.rest.clone());
-                let scan = Box::new(scan.keys_only().page_size(BATCH_ROWS));
-                self.scan.insert(scan).next_page().await?
+        self.rest = KeyRange::new(first, self.rest.end().cloned());
+        let max_bytes = BATCH_BYTES.min(self.client.handle.call_options.config.txn.max_bytes);
+        let batch = Vec::from_iter(self.page.drain(..batch_len(&self.page, max_bytes)));
+        self.commit(&batch).await.map(|()| true)
+    }
+
+    async fn next_page(&mut self) -> Result<Option<Page>> {
+        loop {
+            let is_continued = self.scan.is_some();
+            let scan = match &mut self.scan {
+                Some(scan) => scan,
+                None => {
+                    let scan = self.client.snapshot().await?.scan(self.rest.clone());
+                    let scan = scan.keys_only().page_size(BATCH_ROWS).timed_by_request();
+                    self.scan.insert(Box::new(scan))
+                }
+            };
+            let error = match scan.next_page().await {
+                Ok(page) => return Ok(page),
+                Err(error) => error,
+            };
+            let before = std::mem::replace(&mut self.rest, scan.remaining());
+            let has_advanced = is_continued || self.rest != before;
+            match error {
+                // A long deletion neither holds GC back nor fails because of it.
+                Error::SnapshotTooOld { .. } if has_advanced => self.scan = None,
+                error => return Err(error),
             }
-            Some(page) => page?,
-        };
-        Ok(page.map(|page| {
-            page.into_iter()
-                .map(|row| (row.into_parts().0, None))
-                .collect()
-        }))
+        }
     }
 
     async fn commit(&mut self, batch: &[KeyWrite]) -> Result<()> {

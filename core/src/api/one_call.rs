@@ -124,7 +124,8 @@ impl TransactionClient {
             .await
     }
 
-    /// Deletes a key, whether or not it exists. It commits like [`put`](Self::put).
+    /// Deletes a key, whether or not it exists. It commits like [`put`](Self::put), but also while
+    /// TiKV's disks are almost full, unless [`with_disk_full`](Self::with_disk_full) forbids that.
     ///
     /// # Errors
     ///
@@ -134,7 +135,8 @@ impl TransactionClient {
     ///
     /// As [`put`](Self::put).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<Committed> {
-        self.write_blindly("delete", &[(key.into(), None)], false)
+        self.for_deletions()
+            .write_blindly("delete", &[(key.into(), None)], false)
             .await
     }
 

@@ -115,6 +115,14 @@ impl TransactionClient {
         client
     }
 
+    /// A clone for calls that only delete, which are needed to free space.
+    pub(super) fn for_deletions(&self) -> Self {
+        match self.handle.call_options.has_disk_policy {
+            true => self.clone(),
+            false => self.with_disk_full(super::DiskFullPolicy::AllowedOnAlmostFull),
+        }
+    }
+
     /// Returns the driver's timers, tasks and clock, for code that also runs under simulation.
     pub fn runtime(&self) -> Runtime {
         Runtime::new(self.handle.driver.clone())

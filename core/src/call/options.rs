@@ -32,6 +32,8 @@ pub(crate) struct CallOptions {
     pub(crate) retry_timeout: Option<Duration>,
     /// Whether `backoff_weight` was set for this handle.
     pub(crate) has_own_weight: bool,
+    /// Whether a policy for almost full disks was set for this handle.
+    pub(crate) has_disk_policy: bool,
     /// Whether calls fail at the lock of another transaction, instead of resolving it.
     pub(crate) fails_on_locks: bool,
     /// The limit of a writer's backoffs for the locks of live transactions.
@@ -99,6 +101,7 @@ impl CallOptions {
             retries: true,
             retry_timeout: None,
             has_own_weight: false,
+            has_disk_policy: false,
             fails_on_locks: false,
             commit_lock_timeout: None,
             heartbeats: true,

@@ -58,6 +58,22 @@ fn almost_fill_disks(sim: &Sim) {
     });
 }
 
+#[test]
+fn the_deletions_of_a_client_work_on_almost_full_disks_unless_it_forbids_that() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?.with_timeout(Duration::from_secs(5));
+        client.batch_put([("a", "1"), ("b", "1")]).await?;
+        almost_fill_disks(&sim);
+        let strict = client.with_disk_full(DiskFullPolicy::NotAllowedOnFull);
+        assert!(strict.delete("a").await.is_err());
+        assert!(strict.delete_range_in_batches(.., |_, _| ()).await.is_err());
+        client.delete("a").await?;
+        assert_eq!(client.delete_range_in_batches(.., |_, _| ()).await?, 1);
+        assert!(client.put("c", "1").await.is_err());
+        Ok(())
+    });
+}
+
 /// TiKV allows raw writes on an almost full disk with either policy.
 #[test]
 fn the_requests_of_a_raw_client_carry_its_write_options() {

@@ -275,3 +275,59 @@ fn calls_under_a_common_lock_see_a_commit_that_is_ahead_of_pd() {
     });
     assert_eq!(found, [Ok(true), Ok(true), Ok(true)]);
 }
+
+/// A client with a timeout of one second. Empty regions that take longer precede its only row.
+async fn behind_empty_regions(sim: &Sim) -> Result<TransactionClient> {
+    (0..100).for_each(|region| sim.cluster().split_at(format!("k/{region:03}")));
+    sim.cluster().put("k/999", "v");
+    Ok(sim.client().await?.with_timeout(SECOND))
+}
+
+#[test]
+fn the_timeout_of_batches_applies_to_each_empty_region() {
+    calm(&[]).run(async |sim| {
+        let client = behind_empty_regions(&sim).await?;
+        fail(&sim, "Scan", Failure::Delay(SECOND * 3 / 5));
+        assert_eq!(client.delete_range_in_batches(rows(), |_, _| ()).await?, 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn batches_report_the_empty_regions_before_a_failure() {
+    for command in ["Scan", "Prewrite"] {
+        calm(&[]).run(async |sim| {
+            let (client, mut rest) = (behind_empty_regions(&sim).await?, rows());
+            add_rule(&sim, move |request| match (&request.message, command) {
+                (Command::Scan(scan), "Scan") if scan.start_key == "k/099" => {
+                    Some(Failure::LoseReply)
+                }
+                (Command::Prewrite(_), _) => Some(Failure::DiskFull),
+                _ => None,
+            });
+            let deletion = client.delete_range_in_batches(rows(), |_, left| rest = left.clone());
+            deletion.await.unwrap_err();
+            assert!(
+                rest.contains(b"k/999") && !rest.contains(b"k/098"),
+                "{command}: {rest:?}"
+            );
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn batches_continue_when_gc_passes_their_snapshot_in_empty_regions() {
+    calm(&[]).run(async |sim| {
+        let client = behind_empty_regions(&sim).await?.with_timeout(SECOND * 600);
+        fail(&sim, "Scan", Failure::Delay(SECOND * 5));
+        let collect = async {
+            sim.sleep(SECOND * 20).await;
+            collect_garbage(&sim, client.current_timestamp().await?);
+            Ok(())
+        };
+        let deletion = client.delete_range_in_batches(rows(), |_, _| ());
+        assert_eq!(try_join(deletion, collect).await?.0, 1);
+        Ok(())
+    });
+}

@@ -170,6 +170,12 @@ impl Scan {
         self
     }
 
+    /// Applies the timeout to each request, instead of all requests up to the next row.
+    pub(crate) fn timed_by_request(mut self) -> Self {
+        self.timer.is_by_request = true;
+        self
+    }
+
     /// Returns at most `rows` rows.
     pub fn limit(mut self, rows: usize) -> Self {
         self.rows.left = rows;

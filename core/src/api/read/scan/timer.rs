@@ -21,6 +21,8 @@ pub(super) struct ScanTimer {
     requested_until: Option<Instant>,
     /// Whether the stream has restarted the timeout of the next row.
     pub(super) is_resumed: bool,
+    /// Whether each request has a whole timeout.
+    pub(super) is_by_request: bool,
 }
 
 impl ScanTimer {
@@ -63,7 +65,7 @@ impl ScanTimer {
 
     /// Returns the deadline of a new request.
     pub(super) fn on_request(&mut self, options: &CallOptions, now: Instant) -> Option<Instant> {
-        let began = self.began.unwrap_or(now);
+        let began = self.began.filter(|_| !self.is_by_request).unwrap_or(now);
         self.requested_until = self.until.or_else(|| options.deadline(began));
         self.requested_until
     }
