@@ -13,6 +13,7 @@ use crate::args::{Args, PutArgs, ScanArgs};
 use crate::failure::{Failure, ignore_closed_pipe, note, of_raw_write};
 use crate::key::word;
 use crate::output::Output;
+use crate::scans::next_rows;
 use crate::value_limit::ValueLimit;
 
 pub(crate) async fn get(
@@ -110,11 +111,13 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
         rows = rows.keys_only();
     }
     let mut count = 0;
-    while let Some(row) = rows.try_next().await? {
-        count += 1;
-        match wanted.keys_only {
-            true => out.name(word(row.key()), &json!({ "key": row.key().to_string() }))?,
-            false => print_row(out, row.key(), &row.value().clone().into())?,
+    while let Some(page) = next_rows(&mut rows).await? {
+        count += page.len();
+        for row in page {
+            match wanted.keys_only {
+                true => out.name(word(row.key()), &json!({ "key": row.key().to_string() }))?,
+                false => print_row(out, row.key(), &row.value().clone().into())?,
+            }
         }
     }
     if !wanted.all && count == wanted.limit {

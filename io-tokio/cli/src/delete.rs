@@ -6,7 +6,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 use tikv::error::Escaped;
 use tikv::stats::Stats;
-use tikv::{Key, KeyRange, RawClient};
+use tikv::{DiskFullPolicy, Key, KeyRange, RawClient, TransactionOptions};
 
 use crate::args::{Args, DeleteArgs};
 use crate::background;
@@ -14,6 +14,7 @@ use crate::failure::{Failure, Interrupted, of_raw_write};
 use crate::key::word;
 use crate::output::{Output, counted};
 use crate::question::{can_ask, is_confirmed};
+use crate::scans::next_rows;
 use crate::signal::stop_signal;
 
 /// The time for the batch that is being committed at Ctrl-C, and for the removal of its locks.
@@ -53,8 +54,9 @@ async fn delete_keys(args: &Args, keys: &[Key]) -> Result<(), Failure> {
         return raw_write(args, async |raw| raw.batch_delete(keys).await).await;
     }
     let delete = async |txn: tikv::Transaction| txn.batch_delete(keys).await;
+    let options = TransactionOptions::optimistic().disk_full(DiskFullPolicy::AllowedOnAlmostFull);
     Ok(args
-        .with_client(async |client| client.transact(delete).await)
+        .with_client(async |client| client.transact_with(options, delete).await)
         .await?)
 }
 
@@ -70,7 +72,8 @@ async fn raw_write(
 /// Shows the cluster and the first key, which reveal a wrong `PD_ADDRS` or prefix, and asks.
 async fn confirm(args: &Args, prefix: &Key) -> Result<(), Failure> {
     let scan = args.scan(KeyRange::prefix(prefix)).await?;
-    let first = match scan.keys_only().limit(1).try_next().await? {
+    let rows = next_rows(&mut scan.keys_only().limit(1)).await?;
+    let first = match rows.unwrap_or_default().first() {
         Some(row) => format!("The first one is {}", word(row.key())),
         None => "There is none now".to_owned(),
     };

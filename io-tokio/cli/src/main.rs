@@ -38,6 +38,7 @@ mod key;
 mod lease;
 mod output;
 mod question;
+mod scans;
 mod signal;
 mod start;
 mod units;

@@ -139,24 +139,15 @@ impl Client {
     }
 
     pub(super) async fn delete_all(&self, prefix: &str) -> Result<(), Failure> {
-        let mut left = KeyRange::prefix(prefix);
+        let keys = KeyRange::prefix(prefix);
         match self {
             Client::Raw(client) => {
-                write_raw(client, |it| async move { it.delete_range(left).await }).await
+                write_raw(client, |it| async move { it.delete_range(keys).await }).await
             }
-            Client::Transactions(client) => loop {
-                let rows = client.snapshot().await?.scan(left.clone());
-                let rows = rows.keys_only().limit(1000).into_vec().await?;
-                let Some(last) = rows.last() else {
-                    return Ok(());
-                };
-                let delete = async |txn: Transaction| {
-                    txn.batch_delete(rows.iter().map(|row| row.key())).await
-                };
-                client.transact(delete).await?;
-                // A scan from the start would step over all tombstones again.
-                left = KeyRange::new(last.key().next(), left.end().cloned());
-            },
+            Client::Transactions(client) => {
+                client.delete_range_in_batches(keys, |_, _| ()).await?;
+                Ok(())
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 use tikv::request::Response;
 use tikv::request::proto::kvrpcpb;
 use tikv_mock::Cluster;
+use tikv_mock::cluster::store::DiskUsage;
 
 use super::*;
 use crate::ycsb::{Distribution, Operation};
@@ -32,6 +33,20 @@ fn half_reads(keys: u32) -> Arc<Load> {
         workload: None,
         distribution: None,
     }))
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_keys_are_deleted_after_they_have_almost_filled_the_disks() {
+    let cluster = Cluster::start();
+    cluster.put("bench/1", "v");
+    cluster.with(|state, _| {
+        for id in state.store_ids().collect::<Vec<_>>() {
+            state.store_mut(id).unwrap().disk = DiskUsage::AlmostFull;
+        }
+    });
+    let client = Client::Transactions(cluster.client().await.unwrap().with_timeout(TIMEOUT));
+    client.delete_all("bench/").await.unwrap();
+    assert_eq!(cluster.get("bench/1"), None);
 }
 
 #[tokio::test]

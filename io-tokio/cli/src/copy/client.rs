@@ -15,6 +15,7 @@ use super::{CLEAN_UP_TIME, WRITE_BACKOFF_WEIGHT, paging};
 use crate::args::Args;
 use crate::background::warn;
 use crate::failure::{Failure, of_raw_write};
+use crate::scans::next_rows;
 
 /// TiKV has no call that reads the TTLs of several keys.
 const TTL_READS: usize = 256;
@@ -146,11 +147,13 @@ impl Client {
             Client::Transactional(client) => client.snapshot().await?.scan(range),
             Client::Raw { client, .. } => client.scan(range),
         };
-        scan.keys_only()
-            .page_size(2)
-            .prefetch(1)
-            .try_all(async |pair| row(pair).is_none())
-            .await
+        let mut scan = scan.keys_only().page_size(2).prefetch(1);
+        while let Some(pairs) = next_rows(&mut scan).await? {
+            if pairs.into_iter().any(|pair| row(pair).is_some()) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// The present rows of the batch's span, or of its keys if it has none.

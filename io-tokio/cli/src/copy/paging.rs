@@ -6,6 +6,8 @@
 use futures_util::{Stream, stream};
 use tikv::{Error, Key, KeyRange, KvPair, Scan};
 
+use crate::scans::next_rows;
+
 /// The rows of a request after the first response that was too large.
 const SMALL_PAGE_ROWS: u32 = 16;
 /// Small pages double up to so many rows, while they have fewer than so many bytes.
@@ -25,8 +27,8 @@ pub(crate) fn scan(
         let open = open.clone();
         async move {
             loop {
-                let (before, read) = (limit.rows, scan.next_page().await);
-                let page = match read.map(|page| page.map(|it| it.into_vec())) {
+                let (before, read) = (limit.rows, next_rows(&mut scan).await);
+                let page = match read {
                     Ok(None) => return Ok(None),
                     Ok(Some(page)) => {
                         limit.on_page(

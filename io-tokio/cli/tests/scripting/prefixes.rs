@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::json;
 use tikv_mock::Failure;
+use tikv_mock::cluster::store::DiskUsage;
 
 use crate::program::{start, tikv};
 
@@ -59,4 +60,26 @@ async fn a_failed_deletion_reports_its_rows_and_can_be_repeated() {
         json!({ "prefix": "a/", "deleted": 3 })
     );
     cluster.assert_no_locks();
+}
+
+#[tokio::test]
+async fn keys_and_prefixes_are_deleted_on_almost_full_disks() {
+    for raw in ["", " --raw"] {
+        let served = start().await;
+        let run = async |line: &str| {
+            tikv(&served, &format!("{line} --timeout 10s{raw}"))
+                .await
+                .ok()
+        };
+        run("put a v").await;
+        run("put b/1 v").await;
+        served.with(|state, _| {
+            for id in state.store_ids().collect::<Vec<_>>() {
+                state.store_mut(id).unwrap().disk = DiskUsage::AlmostFull;
+            }
+        });
+        run("delete a").await;
+        run("delete --prefix b/ --yes").await;
+        assert_eq!(run("scan").await, "");
+    }
 }

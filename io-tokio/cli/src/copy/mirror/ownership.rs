@@ -4,7 +4,9 @@
 //! a late commit of an earlier attempt, or one of a replaced mirror, conflicts on it.
 
 use tikv::error::Escaped;
-use tikv::{Key, KeyRange, Snapshot, Transaction, TransactionClient, TransactionOptions};
+use tikv::{
+    DiskFullPolicy, Key, KeyRange, Snapshot, Transaction, TransactionClient, TransactionOptions,
+};
 
 use crate::copy::batch::Mutation;
 use crate::copy::client::write_in;
@@ -105,6 +107,7 @@ impl Claim {
     /// Removes the checkpoint of a new mirror, which has written no data.
     pub(super) async fn undo(&self, target: &TransactionClient) -> Result<(), Failure> {
         let range = self.state.bounds.range();
+        let target = &for_ending(target);
         let undone = target.transact(async |txn| {
             if owned(lock(&txn, &range).await?, &self.state).is_ok() {
                 txn.delete(checkpoint_key(&range)).await?;
@@ -158,6 +161,7 @@ pub(crate) async fn end(
     refuses: Refuses,
 ) -> Result<Ended, Failure> {
     let range = found.bounds.range();
+    let target = &for_ending(target);
     let ended = target.transact_with(TransactionOptions::pessimistic(), async |txn| {
         let mirror = match (
             lock(&txn, &range).await?,
@@ -186,6 +190,7 @@ pub(crate) async fn end(
 /// Removes the record of an end, unless a process of the mirror has changed it meanwhile.
 pub(crate) async fn forget(target: &TransactionClient, ended: Ended) -> Result<(), Failure> {
     let record = Record::Ended(ended);
+    let target = &for_ending(target);
     let removed = target.transact(async |txn| {
         if lock_key(&txn, record.key()).await?.as_ref() == Some(&record) {
             txn.delete(record.key()).await?;
@@ -202,6 +207,7 @@ pub(super) async fn refuse_restart(
     own: &MirrorState,
 ) -> Result<(), Failure> {
     let range = own.bounds.range();
+    let target = &for_ending(target);
     let recorded = target.transact_with(TransactionOptions::pessimistic(), async |txn| {
         txn.delete(CLAIM_LOCK).await?;
         let stored = lock_key(&txn, ended_key(&range)).await?;
@@ -214,6 +220,12 @@ pub(super) async fn refuse_restart(
         Ok(())
     });
     recorded.await
+}
+
+/// A mirror that has almost filled the target's disks must be able to end: until then, its barrier
+/// holds back GC in the source. The end writes at most one small record.
+fn for_ending(target: &TransactionClient) -> TransactionClient {
+    target.with_disk_full(DiskFullPolicy::AllowedOnAlmostFull)
 }
 
 async fn store_end(

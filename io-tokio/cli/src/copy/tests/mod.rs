@@ -1,6 +1,7 @@
 //! Tests that need no process. Those of the commands are in `tests/copy`.
 
 mod backups;
+mod deleted_data;
 mod files;
 mod mirror;
 mod released;
