@@ -54,15 +54,17 @@ impl Lease {
         }
     }
 
-    /// Runs a transaction that begins within the lease, and commits before the next election or not
-    /// at all, however long the process is paused. Returns `None` if the lease has ended.
+    /// Runs a transaction that begins within the lease, and is ordered before the next election if
+    /// it commits, however long the process is paused. Returns `None` if the lease has ended.
+    ///
+    /// The call may return after that election, so `Some` does not prove that the lease is held.
     pub(crate) async fn transact<T, F: Future<Output = Result<T>>>(
         &self,
         work: impl Fn(Transaction) -> F,
     ) -> Result<Option<T>> {
         let work = &work;
         let checked = move |txn: Transaction| async move {
-            // The commit validates this read, so it can't follow another election.
+            // The commit validates this read, so its timestamp is below that of the next election.
             let term = number(txn.get(TERM).await?.as_deref())?;
             // It does not validate this one, so the work may take longer than many renewals.
             let expiry = number(txn.snapshot().get(EXPIRY).await?.as_deref())?;

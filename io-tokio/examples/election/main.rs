@@ -1,5 +1,9 @@
-//! Leader election with a transactional lease. A leader that was paused, and has been replaced,
-//! can't commit.
+//! Leader election with a transactional lease. Each commit of a leader is ordered before the next
+//! election, even if the leader was paused.
+//!
+//! Such a commit can still finish after that election. Transactions and snapshots wait for it or
+//! roll it back, but `client.get` and `client.key_exists` may miss it. So a leader must not read
+//! with those two.
 //!
 //! ```text
 //! cargo run --example election                     # on an embedded cluster
