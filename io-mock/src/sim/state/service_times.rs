@@ -85,8 +85,8 @@ impl ServiceTimes {
         }
     }
 
-    /// The time from which a request can be executed; the far future during a stall.
-    fn ready_at(&self, node: Node, command: &Command) -> Instant {
+    /// The time from which a request can be executed or refused; the far future during a stall.
+    fn ready_at(&self, node: Node, command: &Command, arrived: Instant) -> Instant {
         let Node::Store(store) = node else {
             return Instant::ZERO;
         };
@@ -99,7 +99,12 @@ impl ServiceTimes {
         }
         let end_of = |key| self.latches.get(&(store, key)).copied();
         let ends = keys(command).into_iter().filter_map(end_of);
-        ends.max().unwrap_or(Instant::ZERO)
+        let free_at = ends.max().unwrap_or(Instant::ZERO);
+        // TiKV has a timer for each request that waits for a latch.
+        match request::context(command).map_or(0, |it| it.max_execution_duration_ms) {
+            0 => free_at,
+            limit_ms => free_at.min(arrived + Duration::from_millis(limit_ms.saturating_add(1))),
+        }
     }
 
     fn draw_millis(&mut self, range: RangeInclusive<u64>) -> Duration {
@@ -123,7 +128,7 @@ impl SimState {
         whole: Command,
         address: &Arc<str>,
     ) -> ServeResult {
-        let ready_at = self.service.ready_at(node, asked.command);
+        let ready_at = self.service.ready_at(node, &whole, self.now);
         if ready_at > self.now {
             let stage = Stage::Queued {
                 client,
@@ -223,8 +228,11 @@ impl SimState {
         let Some(mut request) = self.service.requests.remove(&ticket) else {
             return;
         };
-        if let Stage::Queued { command, .. } = &request.stage {
-            let ready_at = self.service.ready_at(request.node, command);
+        if let Stage::Queued {
+            command, arrived, ..
+        } = &request.stage
+        {
+            let ready_at = self.service.ready_at(request.node, command, *arrived);
             if ready_at > self.now {
                 return self.continue_at(ready_at, ticket, request);
             }
