@@ -26,6 +26,9 @@ pub(crate) enum Operation {
         count: u64,
         /// If so, the count omits the rows that others have deleted since the snapshot.
         is_pessimistic: bool,
+        /// The keys that it has deleted, if its locks were newer than its snapshot. They may then
+        /// include newer rows.
+        deleted: Vec<Key>,
     },
     Savepoint,
     /// A rollback to the last savepoint.
@@ -105,8 +108,10 @@ impl Effect {
                     range,
                     count,
                     is_pessimistic,
+                    deleted,
                 } => {
                     visible.retain(|key, _| range.contains(key));
+                    visible.extend(deleted.iter().map(|key| (key.clone(), Value::default())));
                     let rows = visible.len() as u64;
                     if *count > rows || (*count < rows && !is_pessimistic) {
                         return Err(format!("{operation:?} should delete {visible:?}"));

@@ -109,11 +109,27 @@ impl<'a> Steps<'a> {
             }
             (mode, 3) => {
                 let range = some_range(&mut self.rng, self.keys);
+                let deletions = || {
+                    let buffer = txn.buffer();
+                    Vec::from_iter(
+                        buffer
+                            .iter(range.clone())
+                            .filter(|it| it.is_delete())
+                            .map(|it| it.to_key()),
+                    )
+                };
+                let (before, has_newer_locks) = (
+                    deletions(),
+                    txn.for_update_timestamp() > txn.read_timestamp(),
+                );
                 let count = call!(self.caller, txn.delete_range(range.clone())).await?;
+                let mut deleted = deletions();
+                deleted.retain(|key| has_newer_locks && !before.contains(key));
                 self.operations.push(Operation::DeleteRange {
                     range,
                     count,
                     is_pessimistic: mode == Mode::Pessimistic,
+                    deleted,
                 });
                 Ok(())
             }
