@@ -80,8 +80,8 @@ impl RemainingLocks {
         }
         let mut policy = FanOutPolicy::of_writes(config);
         policy.continue_on_error = true;
-        let all = (0..self.keys.len()).collect();
-        let removed = match self.outcome {
+        let all = || (0..self.keys.len()).collect();
+        match self.outcome {
             TxnOutcome::Committed(commit_ts) => {
                 policy.metrics = FanOutMetrics::WaitOnly;
                 let work = KeyWork {
@@ -97,7 +97,7 @@ impl RemainingLocks {
                         check_outcome_applied(io, self.start_ts, self.outcome, reply.error)
                     },
                 };
-                fan_out(cluster, &mut call, &work, all, policy).await
+                fan_out(cluster, &mut call, &work, all(), policy).await?;
             }
             TxnOutcome::RolledBack => {
                 // The transaction can no longer commit, so the order is only a second safeguard,
@@ -115,14 +115,16 @@ impl RemainingLocks {
                     },
                     on_response: |_, reply: BatchRollbackResponse| check_key_error(reply.error),
                 };
-                fan_out(cluster, &mut call, &work, all, policy).await
+                fan_out(cluster, &mut call, &work, all(), policy).await?;
+                // The failure of one batch does not wait for the others, which this may overtake.
+                if self.may_share_start_ts && self.keys != std::slice::from_ref(&self.primary) {
+                    let completed =
+                        complete_rollback(cluster, call.split(), self.start_ts, self.keys.clone());
+                    if boxed(completed).await {
+                        fan_out(cluster, &mut call, &work, all(), policy).await?;
+                    }
+                }
             }
-        };
-        removed?;
-        if self.outcome == TxnOutcome::RolledBack && self.may_share_start_ts {
-            let secondaries = self.keys.iter().filter(|key| **key != self.primary);
-            let secondaries = Vec::from_iter(secondaries.cloned());
-            boxed(complete_rollback(cluster, call, self.start_ts, secondaries)).await;
         }
         Ok(())
     }

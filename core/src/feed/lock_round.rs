@@ -148,7 +148,9 @@ impl FeedLookups {
     ) -> Result<()> {
         let records = suspects.into_iter().map(|(start_ts, keys)| async move {
             let keys = Vec::from_iter(keys);
-            record_rollback(&self.handle.cluster, &mut call.split(), start_ts, &keys).await
+            record_rollback(&self.handle.cluster, &mut call.split(), start_ts, &keys)
+                .await
+                .map(drop)
         });
         let mut records = unordered(records, CONCURRENCY);
         while records.next().await.transpose()?.is_some() {}

@@ -19,6 +19,7 @@
 //! after a lock conflict: a commit that already has its timestamp can then be one higher still.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tikv_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
 
@@ -42,26 +43,26 @@ pub(crate) fn may_be_commit_ts(start_ts: Timestamp) -> bool {
     start_ts.logical() > 1
 }
 
-/// Follows the rollback of sorted keys. Their locks are gone, so a failure is no error.
+/// Follows the rollback of sorted keys. Their locks are gone, so a failure is no error. Returns
+/// whether one is locked after all: without a record, a late prewrite is not refused.
 pub(crate) async fn complete_rollback(
     cluster: &Arc<Cluster>,
     mut call: Call<'_>,
     start_ts: Timestamp,
     keys: Vec<Key>,
-) {
-    if keys.len() <= KEYS_MAX {
-        let _ = record_rollback(cluster, &mut call, start_ts, &keys).await;
-    }
+) -> bool {
+    keys.len() <= KEYS_MAX && record_rollback(cluster, &mut call, start_ts, &keys).await == Ok(true)
 }
 
 /// Writes a rollback record on each of the sorted keys that has neither a prewrite nor a record of
-/// the transaction. For the other keys, the store only reads.
+/// the transaction. For the other keys, the store only reads. Returns whether one has a prewrite.
 pub(crate) async fn record_rollback(
     cluster: &Arc<Cluster>,
     call: &mut Call<'_>,
     start_ts: Timestamp,
     keys: &[Key],
-) -> Result<()> {
+) -> Result<bool> {
+    let is_locked = AtomicBool::new(false);
     let work = KeyWork {
         items: keys,
         key: key_of,
@@ -72,10 +73,14 @@ pub(crate) async fn record_rollback(
             start_version: start_ts.as_u64(),
             ..Default::default()
         },
-        on_response: |_, reply: CheckSecondaryLocksResponse| check_key_error(reply.error),
+        on_response: |_, reply: CheckSecondaryLocksResponse| {
+            is_locked.fetch_or(!reply.locks.is_empty(), Ordering::Relaxed);
+            check_key_error(reply.error)
+        },
     };
     // One key in each request, since the store stops at the first one without a lock.
     let mut policy = FanOutPolicy::new(1, CONCURRENCY);
     policy.metrics = FanOutMetrics::Off;
-    Ok(fan_out(cluster, call, &work, (0..keys.len()).collect(), policy).await?)
+    fan_out(cluster, call, &work, (0..keys.len()).collect(), policy).await?;
+    Ok(is_locked.into_inner())
 }

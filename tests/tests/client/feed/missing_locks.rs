@@ -78,6 +78,28 @@ fn a_failed_transaction_of_this_client_does_not_delay_a_feed() {
 }
 
 #[test]
+fn a_prewrite_that_its_rollback_has_overtaken_leaves_no_lock() {
+    for ways in 1..10 {
+        calm(&["b"]).run(async |sim| {
+            let client = sim.client().await?;
+            let commit_ts = write(&client, &[("a", "1"), ("b", "1")]).await?;
+            sim.sleep(SECOND).await;
+            let txn = client
+                .begin_with(TransactionOptions::optimistic().start_ts(commit_ts))
+                .await?;
+            txn.put("a", "2").await?;
+            txn.insert("b", "2").await?;
+            sim.cluster()
+                .fail_next("a", tikv_mock::Failure::Delay(crate::WAY * ways));
+            assert!(matches!(txn.commit().await, Err(Error::KeyExists { .. })));
+            sim.sleep(SECOND).await;
+            assert_eq!(lock_on(&sim, "a"), None, "{ways}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_lock_that_this_client_resolves_does_not_delay_a_feed() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
