@@ -285,6 +285,8 @@ planted_bugs! {
     SettleTrustsRollbackRecord = "settle-trusts-rollback-record",
     /// Settles a pessimistic async commit while the prewrite of an unlocked key can complete it.
     SettleTrustsUnlockedKeys = "settle-trusts-unlocked-keys",
+    /// Keeps the locks of a blocked commit although another transaction waits for them.
+    IgnoreWaiters = "ignore-waiters",
 }
 
 /// Whether this bug is enabled on the current thread.

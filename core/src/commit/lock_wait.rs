@@ -9,7 +9,14 @@
 //! | its caller has stopped waiting | half of the progress timeout | `Fail` |
 //! | async with locks; pessimistic, extended by a heartbeat or with a long TTL | 2 s | `GiveUp` |
 //! | not async, or no locks yet; pessimistic or above 32 MiB | any time | `KeepAlive` |
+//! | another transaction is waiting for its locks | any time | `GiveUp` |
+//! | it has locks, and waits for a [busy key](of_busy_key) | any time | `GiveUp` |
 //! | any other | any time | `LetExpire` |
+//!
+//! Optimistic commits wait only for older transactions. So in a cycle of waits, a pessimistic
+//! transaction waits for one of them. That commit finds the waiter in its store's list, and gives
+//! up. The holder of a busy key may also wait in a read, which no list shows. But it nearly always
+//! commits, so the wait for it would end in a conflict anyway.
 //!
 //! The numbers are details that may change. With `LetExpire`, the locks of an optimistic commit
 //! expire after their TTL: 3 s, or up to `txn.lock_ttl` if it is large (`txn::lock::ttl`).
@@ -27,6 +34,11 @@ const LARGE_BYTES: usize = 32 * 1024 * 1024;
 const HOLD: Duration = Duration::from_millis(1_500);
 /// The longest wait of a commit whose locks block readers.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
+/// The wait for a pessimistic lock after which a commit looks for its own waiters, and the least
+/// time between two such checks.
+const WAITERS_INTERVAL: Duration = Duration::from_millis(5);
+/// The same for the lock of another commit, which normally ends within a few round trips.
+const WAITERS_INTERVAL_BEHIND_COMMIT: Duration = Duration::from_millis(100);
 
 /// The properties of a commit that decide its [`Rule`].
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +61,7 @@ enum Rule {
     Fail,
     /// Sends no heartbeats. Others can roll it back within seconds; if none does, it continues.
     LetExpire,
-    /// Rolls back, since its locks would block readers for much longer. Fails with a write conflict
+    /// Rolls back, since its locks would block others for much longer. Fails with a write conflict
     /// once the awaited lock is gone.
     GiveUp,
     /// Keeps its locks alive. Readers can bypass them.
@@ -76,6 +88,8 @@ impl WaitingCommit {
             Rule::GiveUp
         } else if !blocks_readers && (self.is_pessimistic || self.bytes > LARGE_BYTES) {
             Rule::KeepAlive
+        } else if waits.has_locks && waits.may_be_in_cycle {
+            Rule::GiveUp
         } else {
             Rule::LetExpire
         }
@@ -107,6 +121,10 @@ pub(super) struct LockWaits {
     is_extended: bool,
     /// Whether a prewrite has locked its keys.
     pub(super) has_locks: bool,
+    /// Whether a transaction is waiting for its locks, or it has met the lock of a busy key.
+    pub(super) may_be_in_cycle: bool,
+    /// The time at which it last looked for waiters.
+    checked_at: Instant,
     /// The lock for which the commit has followed [`Rule::GiveUp`].
     pub(super) given_up_for: Option<TxnLock>,
 }
@@ -117,6 +135,30 @@ impl LockWaits {
         let is_allowed = now >= self.held_until;
         self.is_extended |= is_allowed;
         is_allowed
+    }
+
+    /// Whether a batch that `lock` blocks looks for the commit's waiters now. If so, the other
+    /// batches do not.
+    pub(super) fn begin_check_for_waiters(
+        &mut self,
+        commit: WaitingCommit,
+        lock: LockKind,
+        since: Instant,
+        now: Instant,
+    ) -> bool {
+        let waited = now.since(since);
+        let interval = match lock {
+            LockKind::Pessimistic => WAITERS_INTERVAL,
+            LockKind::Prewrite => WAITERS_INTERVAL_BEHIND_COMMIT,
+        };
+        let interval = interval.max(waited.min(HOLD) / 4);
+        let is_due = self.has_locks
+            && commit.rule(self, waited) == Rule::LetExpire
+            && now >= since.max(self.checked_at) + interval;
+        if is_due {
+            self.checked_at = now;
+        }
+        is_due
     }
 
     /// Applies the [`Rule`] to a batch that `lock` blocks. Its wait began at `since`.
@@ -173,6 +215,32 @@ mod tests {
     }
 
     #[test]
+    fn a_commit_with_locks_looks_for_waiters_at_growing_intervals() {
+        let commit = WaitingCommit {
+            start_ts: 1.into(),
+            is_pessimistic: false,
+            blocks_readers: true,
+            bytes: 1,
+            progress_timeout: None,
+        };
+        for (has_locks, lock, expected) in [
+            (true, LockKind::Pessimistic, &[5, 10, 100, 200][..]),
+            (true, LockKind::Prewrite, &[100, 200]),
+            (false, LockKind::Pessimistic, &[]),
+        ] {
+            let mut waits = LockWaits {
+                has_locks,
+                ..LockWaits::default()
+            };
+            let checks = [0, 5, 6, 10, 100, 120, 200].into_iter().filter(|now| {
+                let now = Instant::from_millis(*now);
+                waits.begin_check_for_waiters(commit, lock, Instant::ZERO, now)
+            });
+            assert_eq!(Vec::from_iter(checks), expected, "{lock:?}");
+        }
+    }
+
+    #[test]
     fn the_rule_for_each_kind_of_commit() {
         use Rule::{Fail, GiveUp, KeepAlive, LetExpire};
         for (kind, bytes, waited, rule) in [
@@ -186,6 +254,9 @@ mod tests {
             ("has locks, extended", LARGE_BYTES, 60, LetExpire),
             ("has locks", LARGE_BYTES + 1, 60, KeepAlive),
             ("has locks, pessimistic", 1, 60, KeepAlive),
+            ("has locks, in cycle", 1, 0, GiveUp),
+            ("in cycle", 1, 0, LetExpire),
+            ("has locks, in cycle", LARGE_BYTES + 1, 0, KeepAlive),
             ("pessimistic, abandoned", 1, 9, KeepAlive),
             ("pessimistic, abandoned", 1, 10, Fail),
         ] {
@@ -199,6 +270,7 @@ mod tests {
             let waits = LockWaits {
                 is_extended: kind.contains("extended"),
                 has_locks: kind.contains("has locks"),
+                may_be_in_cycle: kind.contains("in cycle"),
                 ..LockWaits::default()
             };
             let found = waiter.rule(&waits, Duration::from_secs(waited));

@@ -7,6 +7,7 @@
 mod planted;
 mod prewriting;
 mod validating;
+mod waiting;
 
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};

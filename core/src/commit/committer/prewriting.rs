@@ -7,7 +7,7 @@ use super::Committer;
 use crate::backoff::budget;
 use crate::base::{BackoffKind, CommitMode, Error, Instant, Mutex, Result, Why, boxed};
 use crate::call::{Call, TxnStage};
-use crate::commit::lock_wait::{WaitingCommit, of_busy_key};
+use crate::commit::lock_wait::of_busy_key;
 use crate::commit::mode::{AllowedModes, PrewriteOutcome, PrewriteProgress};
 use crate::commit::mutation::Mutations;
 use crate::commit::phase::CommitEvent;
@@ -16,9 +16,9 @@ use crate::commit::{point, prewrite};
 use crate::dispatch::{
     Batch, BatchOutcome, BatchWork, CommitGuard, FanOutPolicy, RequestKind, SendOptions, fan_out,
 };
+use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::{LockCaller, TxnOutcome};
 use crate::txn::lock::{TxnLock, locked};
-use crate::txn::unattended;
 
 impl Committer {
     /// Prewrites all batches concurrently. The first error stops the others, unless it is a failed
@@ -83,26 +83,6 @@ impl Committer {
                 (event, CommitMode::TwoPhase)
             }
         }
-    }
-
-    pub(super) fn waiter(&self, call: &Call<'_>, modes: AllowedModes) -> WaitingCommit {
-        let timeout = unattended::progress_timeout(call.config());
-        WaitingCommit {
-            start_ts: self.start_ts,
-            progress_timeout: self.abandoned.is_set().then_some(timeout),
-            is_pessimistic: self.input.is_pessimistic(),
-            blocks_readers: modes.async_commit || self.validation.is_some(),
-            bytes: self.input.mutations.size(),
-        }
-    }
-
-    /// Waits until the holder of a lock has ended. An earlier retry would only give up again.
-    pub(super) async fn wait_until_gone(&self, call: &Call<'_>, lock: TxnLock) -> Result<()> {
-        let (mut call, start_ts) = (call.step(budget::PREWRITE_MS), self.start_ts);
-        let (resolver, caller) = (&self.input.resolver, LockCaller::Writer { start_ts });
-        resolver
-            .wait_until_cleared(&mut call, caller, &[lock])
-            .await
     }
 
     /// Determines the outcome of failed prewrites whose lost attempts may have committed. The store
@@ -247,17 +227,28 @@ impl BatchWork for Prewrite<'_> {
         let (resolver, start_ts) = (&self.committer.input.resolver, self.params.start_ts);
         let caller = LockCaller::Writer { start_ts };
         boxed(async move {
-            if self.committer.input.yields_to_locks {
-                let last = std::mem::replace(&mut blocked.last, locks.first().cloned());
-                if let Some(lock) = of_busy_key(&locks, last.as_ref(), call.config().txn.lock_ttl) {
+            let last = std::mem::replace(&mut blocked.last, locks.first().cloned());
+            let busy = of_busy_key(&locks, last.as_ref(), call.config().txn.lock_ttl);
+            // The lock of a crashed client is resolved instead.
+            let age = |lock: &TxnLock| {
+                self.committer
+                    .input
+                    .cluster
+                    .oracle
+                    .age_of(lock.txn, call.now())
+            };
+            let busy = busy.filter(|lock| millis(age(lock)) < lock.ttl_ms);
+            if let Some(lock) = busy {
+                if self.committer.input.yields_to_locks {
                     return Err(prewrite::lock_conflict(lock, start_ts));
                 }
+                self.committer.lock_waits.lock().may_be_in_cycle = true;
             }
-            if let Some(lock) = locks.first() {
-                let (commit, now) = (self.committer.waiter(call, self.modes), call.now());
-                let since = *blocked.since.get_or_insert(now);
-                let mut waits = self.committer.lock_waits.lock();
-                waits.on_blocked(commit, lock, since, now)?;
+            if let Some(lock) = busy.or(locks.first()) {
+                let since = *blocked.since.get_or_insert(call.now());
+                self.committer
+                    .on_blocked(call, self.modes, lock, since)
+                    .await?;
             }
             let round_trip = blocked.resent_at.map(|at| call.now().since(at));
             let (cleared, cause) = (&mut blocked.cleared, locked(&locks));

@@ -135,28 +135,30 @@ impl ValidationWaits for Committer {
         }
     }
 
-    fn before_wait(&self, call: &Call<'_>, lock: &TxnLock, since: Instant) -> Result<()> {
-        if !waits_for(self.start_ts, lock.txn) {
-            return Err(read_changed(&self.input, lock.key.clone(), lock.txn));
-        }
-        let waited = call.backed_off(BackoffKind::TxnLockFast);
-        if call
-            .options()
-            .commit_lock_timeout
-            .is_some_and(|limit| waited >= limit)
-        {
-            return Err(locked(std::slice::from_ref(lock)).after_waiting(waited));
-        }
-        let commit = self.waiter(call, AllowedModes::NONE);
-        match self
-            .lock_waits
-            .lock()
-            .on_blocked(commit, lock, since, call.now())
-        {
-            Err(error) if error.is_conflict() => {
-                Err(read_changed(&self.input, lock.key.clone(), lock.txn))
+    fn before_wait<'a>(
+        &'a self,
+        call: &'a Call<'_>,
+        lock: &'a TxnLock,
+        since: Instant,
+    ) -> BoxFuture<'a, Result<()>> {
+        boxed(async move {
+            if !waits_for(self.start_ts, lock.txn) {
+                return Err(read_changed(&self.input, lock.key.clone(), lock.txn));
             }
-            result => result,
-        }
+            let waited = call.backed_off(BackoffKind::TxnLockFast);
+            if call
+                .options()
+                .commit_lock_timeout
+                .is_some_and(|limit| waited >= limit)
+            {
+                return Err(locked(std::slice::from_ref(lock)).after_waiting(waited));
+            }
+            match self.on_blocked(call, AllowedModes::NONE, lock, since).await {
+                Err(error) if error.is_conflict() => {
+                    Err(read_changed(&self.input, lock.key.clone(), lock.txn))
+                }
+                result => result,
+            }
+        })
     }
 }

@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::{EncounteredLocks, SnapshotReader};
 use crate::base::{BackoffKind, Instant, Result, Timestamp};
 use crate::call::Call;
@@ -19,7 +21,12 @@ pub(crate) trait ValidationWaits: Send + Sync {
     fn before_resolution(&self, lock: &TxnLock) -> Result<()>;
 
     /// Fails if the commit must not wait for a lock that it can't bypass, or has waited too long.
-    fn before_wait(&self, call: &Call<'_>, lock: &TxnLock, since: Instant) -> Result<()>;
+    fn before_wait<'a>(
+        &'a self,
+        call: &'a Call<'_>,
+        lock: &'a TxnLock,
+        since: Instant,
+    ) -> BoxFuture<'a, Result<()>>;
 }
 
 impl SnapshotReader {
@@ -65,7 +72,8 @@ impl SnapshotReader {
             let resolver = &self.shared.resolver;
             let resolved = resolver.resolve(call, caller, group.to_vec()).await?;
             for lock in group.iter().filter(|it| resolved.live.contains(&it.txn)) {
-                validator.before_wait(call, lock, *met.blocked_since.get_or_insert(call.now()))?;
+                let since = *met.blocked_since.get_or_insert(call.now());
+                validator.before_wait(call, lock, since).await?;
             }
             wait_ms = resolved.wait_ms;
             can_bypass_more |= self.record(met, resolved);

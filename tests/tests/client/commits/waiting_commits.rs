@@ -116,7 +116,7 @@ fn a_pessimistic_one_does_not_block_readers_while_it_waits_for_an_async_commit()
 }
 
 #[test]
-fn a_cycle_with_a_pessimistic_transaction_ends_within_seconds() {
+fn a_cycle_with_a_pessimistic_transaction_ends_before_a_lock_expires() {
     for options in [TransactionOptions::optimistic, two_phase] {
         calm(&["m"]).run(async move |sim| {
             let client = client_with(&sim, |_| {}).await?;
@@ -126,11 +126,54 @@ fn a_cycle_with_a_pessimistic_transaction_ends_within_seconds() {
             let began = sim.now();
             holder.put("a", "2").await?;
             holder.commit().await?;
-            assert!(sim.now() - began < 5 * SECOND);
+            assert!(sim.now() - began < SECOND);
             assert!(commit.await.is_err_and(|error| error.is_retryable()));
             Ok(())
         });
     }
+}
+
+/// The pessimistic transaction waits for a commit that waits for another one: in its prewrite, or
+/// in its validation.
+#[test]
+fn a_cycle_through_two_commits_ends_before_a_lock_expires() {
+    for only_reads in [false, true] {
+        calm(&["g", "m"]).run(async move |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            let (holder, older) =
+                holder_and_waiter(&client, TransactionOptions::optimistic()).await?;
+            let younger = client
+                .begin_with(TransactionOptions::serializable())
+                .await?;
+            younger.get("a").await?;
+            younger.batch_delete((!only_reads).then_some("a")).await?;
+            younger.put("h", "1").await?;
+            let older = sim.spawn(older.commit());
+            sim.sleep(SECOND / 5).await;
+            let younger = sim.spawn(younger.commit());
+            sim.sleep(SECOND / 5).await;
+            assert_eq!(sim.within(SECOND, holder.put("h", "2")).await, Some(Ok(())));
+            holder.rollback().await?;
+            older.await?;
+            assert!(younger.await.is_err_and(|error| error.is_retryable()));
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn one_that_has_given_up_notices_the_rollback_of_the_holder() {
+    calm(&["m"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let (holder, waiter) = holder_and_waiter(&client, TransactionOptions::optimistic()).await?;
+        let commit = sim.spawn(waiter.commit());
+        sim.sleep(SECOND / 5).await;
+        holder.put("a", "2").await?;
+        holder.rollback().await?;
+        let ended = sim.within(SECOND, commit).await.unwrap();
+        assert!(ended.is_err_and(|error| error.is_conflict()));
+        Ok(())
+    });
 }
 
 #[test]
