@@ -69,8 +69,8 @@ impl TransactionClient {
     /// the [configuration](crate::config::TxnConfig) turns both off. The commit is ordered after
     /// every commit that was acknowledged before the call began. After a conflict the call starts
     /// again with a new timestamp, until its [timeout](Self::with_timeout), or without one in up to
-    /// 100 attempts. Up to 16 such writes of a client to one key run together, and they
-    /// [take turns](Self#busy-keys) with other calls.
+    /// 100 attempts. Up to 16 such writes of a client to one key run together. On a
+    /// [busy key](Self#busy-keys), a write that keeps meeting locks takes one itself.
     ///
     /// If another transaction has locked the key, as a worker does with its job, the call waits
     /// until that transaction ends.

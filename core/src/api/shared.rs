@@ -6,7 +6,7 @@ use crate::base::Timestamp;
 use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
 use crate::feed::ClientFeeds;
-use crate::txn::contention::{CommitTimes, KeyTurns, OverloadedKeys};
+use crate::txn::contention::KeyTurns;
 use crate::txn::gc::barriers::Barriers;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
 
@@ -15,13 +15,6 @@ pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
     pub(super) read_services: Arc<ReadServices>,
     pub(super) key_turns: KeyTurns,
-    /// The turns of pessimistic calls to request the lock of an overloaded key.
-    pub(super) lock_turns: KeyTurns,
-    /// The commits of contended keys, with their duration.
-    pub(super) commit_times: CommitTimes,
-    /// The commits that had waited for a lock, with the time for which they then held it.
-    pub(super) lock_times: CommitTimes,
-    pub(super) overloaded_keys: OverloadedKeys,
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Arc<Barriers>,
@@ -33,11 +26,7 @@ impl Shared {
         let latches = cluster.call_options.config.txn.local_latches;
         Shared {
             read_services: Arc::new(ReadServices::new(cluster.clone())),
-            key_turns: KeyTurns::default(),
-            lock_turns: KeyTurns::default(),
-            commit_times: CommitTimes::default(),
-            lock_times: CommitTimes::default(),
-            overloaded_keys: OverloadedKeys::default(),
+            key_turns: KeyTurns::new(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),
             feeds: Arc::default(),

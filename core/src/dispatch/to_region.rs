@@ -211,6 +211,9 @@ where
     }
 }
 
+/// The most time that is left for the refusal of a late prewrite to arrive.
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(1);
+
 /// The attempts of one request.
 struct Attempts<'a> {
     cluster: &'a Arc<Cluster>,
@@ -445,7 +448,8 @@ impl<'a> Attempts<'a> {
         }
         self.sends += 1;
         let sent = {
-            let mut context = self.context(call, target, deadline.since(now));
+            let time = self.execution_time(call, now, deadline);
+            let mut context = self.context(call, target, time);
             let mut rpc = Rpc::new(&target.endpoint, command, deadline);
             if let (Some(units), Some(of)) = (&mut units, &call.options().resource_group) {
                 let (of, used) = units.send(target.store.id(), of);
@@ -518,6 +522,23 @@ impl<'a> Attempts<'a> {
             RequestKind::Get => call.attempt_timeout().unwrap_or(config.timeout),
             RequestKind::Scan => call.attempt_timeout().unwrap_or(config.range_timeout),
             RequestKind::Write | RequestKind::WriteOnce => config.timeout,
+        }
+    }
+
+    /// The time in which a store may begin to execute an attempt.
+    ///
+    /// For a prewrite that may commit a call of `transact`, it ends a tenth of the timeout early.
+    /// The store's refusal then arrives in time, and the call is not undetermined.
+    fn execution_time(&self, call: &Call<'_>, now: Instant, deadline: Instant) -> Duration {
+        let time = deadline.since(now);
+        let is_cut_off = self.options.commits.is_some()
+            && call.options().transact.is_some()
+            && call.deadline() == Some(deadline);
+        match call.options().timeout {
+            Some(timeout) if is_cut_off => {
+                time - (timeout / 10).min(time / 2).min(REFUSAL_TIME_MAX)
+            }
+            _ => time,
         }
     }
 

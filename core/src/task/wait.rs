@@ -105,6 +105,19 @@ pub(crate) async fn sleep(io: &Io<'_>, time: Duration, why: Why) -> Result<()> {
     }
 }
 
+/// Lets the other futures of the task run once.
+pub(crate) async fn yield_now() {
+    let mut has_yielded = false;
+    let once = std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return std::task::Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        std::task::Poll::Pending
+    });
+    once.await
+}
+
 /// Aborts work when its owner is dropped.
 pub(crate) struct AbortOnDrop(pub(crate) AbortHandle);
 

@@ -23,7 +23,7 @@ const TIMER: Duration = Duration::from_millis(1);
 pub(crate) struct Load {
     /// The time in which each of them can make one call, one after the other.
     pub(crate) round: Duration,
-    /// Whether they are optimistic calls of one client, which can order them by itself.
+    /// Whether they take turns in one queue of one client.
     pub(crate) is_local: bool,
 }
 

@@ -1,10 +1,11 @@
 //! `transact`: the loop that retries a transaction after conflicts. `attempts` has the steps around
-//! the closure, and `conflicts` reports the retries. `closure` adapts closures that have state.
-//! `update` runs the loop for one key.
+//! the closure, `contender` its turns, and `conflicts` reports the retries. `closure` adapts
+//! closures that have state. `update` runs the loop for one key.
 
 mod attempts;
 mod closure;
 mod conflicts;
+mod contender;
 mod update;
 
 use std::borrow::Cow;
@@ -47,6 +48,7 @@ impl TransactionClient {
     /// A conflict is detected even if `body` converts it to another error type. Since `body` may
     /// run several times, its side effects must be safe to repeat. An
     /// [undetermined](Error::is_undetermined) commit is never retried: [settle](Self::settle) it.
+    /// That error drops the output of `body`, so keep the output in a variable if you need it then.
     /// The commit starts when `body` returns: it does not include later writes of tasks that `body`
     /// has spawned.
     ///
@@ -79,21 +81,19 @@ impl TransactionClient {
     ///
     /// # Busy keys
     ///
-    /// The optimistic calls of a client that write the same key take turns, oldest first, and those
-    /// too close to their timeout go last. A call that loses in its turn has lost to another
-    /// client, and locks its keys in TiKV before `body` runs again.
+    /// The calls of one client take turns on a key, oldest first, and try without locks. A call
+    /// locks its keys in TiKV before `body` runs again once it is a second old or has used a
+    /// quarter of its timeout, or after one loss if its keys span regions. While calls queue for a
+    /// lock, optimistic transactions from [`begin`](Self::begin) cannot write that key.
     ///
     /// - `body` can run again without a conflict, because another call had the turn.
-    /// - A turn and its locks block others for at most twice the call's longest attempt plus half a
-    ///   second, and never for more than a minute. Then all waiting calls go ahead. Up to 16
-    ///   calls of `put` share a turn, and further ones wait five seconds longer for those.
-    /// - A call that has waited for a key sends no commit that is unlikely to end before the
-    ///   timeout. So overload gives [`Error::DeadlineExceeded`], and rarely an undetermined commit.
-    /// - Clients that keep a key locked between them request no lock in the first 150 ms of each
-    ///   second, unless a timeout is near. If their queue in TiKV drains in that gap, optimistic
-    ///   transactions from [`begin`](Self::begin) can commit.
+    /// - Each attempt blocks others for at most twice the call's longest attempt plus half a
+    ///   second, and never for more than a minute. Then all waiting calls go ahead.
+    /// - A call that has waited goes last near its timeout, and sends no commit in the last tenth
+    ///   of it, or in the last second if that is less. So overload gives
+    ///   [`Error::DeadlineExceeded`], and rarely an undetermined commit.
     /// - If `body` calls [`start_timestamp`](Transaction::start_timestamp), it loses to every
-    ///   commit after that timestamp, and so may have to wait for several such gaps. Use
+    ///   commit after that timestamp, also while it waits for a lock. Use
     ///   [`read_timestamp`](Transaction::read_timestamp) for its snapshot, which need not be
     ///   unique, and [`current_timestamp`](Self::current_timestamp) for an id. Or choose a
     ///   [pessimistic](Self::transact_with) transaction.
@@ -172,10 +172,9 @@ impl TransactionClient {
     /// [statement](crate::FairLocking) has released are not checked: finish the statement before
     /// you return an error that depends on them.
     ///
-    /// After two calls have timed out waiting for the same first lock, the client's calls with a
-    /// timeout take turns to request it. Each waits in TiKV only while its work still fits, and
-    /// then takes the key only if it finds it free. So under overload, the lock goes to calls that
-    /// can still commit. This ends once no call has timed out for 20 times the timeout.
+    /// The client's pessimistic calls with a timeout take turns to request their first lock. In
+    /// the last three tenths of its time, at most three seconds, a call takes the key only if it
+    /// finds it free. So under overload, the lock goes to calls that can still commit.
     ///
     /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every
     /// value that the decisions of `body` depend on, such as whether an earlier call has done the

@@ -62,9 +62,8 @@ impl TransactionClient {
     ///
     /// After a conflict `change` runs again, until the call commits or its
     /// [timeout](Self::with_timeout) expires. Only its last run counts, so it should have no side
-    /// effects. Concurrent updates of one key take effect in any order. They take turns, also with
-    /// the writes of other clients, as [in `transact`](Self#busy-keys). So a key gets about one
-    /// write in three round trips.
+    /// effects. Concurrent updates of one key take effect in any order. They take turns as
+    /// [in `transact`](Self#busy-keys). So a key gets about one write in three round trips.
     ///
     /// The commit is ordered after every commit that was acknowledged before the call began. To
     /// decide by other keys too, use [`transact`](Self::transact).

@@ -53,11 +53,12 @@ impl Transaction {
     /// # }
     /// ```
     ///
-    /// A commit that waits for another transaction's lock can fail with a retryable error after a
-    /// few seconds, so that its own locks do not block others for long. An optimistic one lets its
-    /// locks expire meanwhile, unless it is very large, and a transaction that needs those keys
-    /// then rolls it back. An async commit with long-lived locks removes them itself, and fails
-    /// with [`Error::WriteConflict`] when the wait ends.
+    /// A commit that waits for another transaction's lock can fail with a retryable error, so that
+    /// its own locks do not block others for long. An optimistic one lets its locks expire
+    /// meanwhile, unless it is very large, and a transaction that needs those keys then rolls it
+    /// back. It removes them itself if a pessimistic transaction waits for them, or if the awaited
+    /// key is busy, since either may be a deadlock. So does an async commit with long-lived locks.
+    /// Both fail with [`Error::WriteConflict`] when the wait ends.
     ///
     /// # Errors
     ///

@@ -1,113 +1,152 @@
-//! The wait of a pessimistic `transact` with a timeout for its first lock. `OverloadedKeys` has the
-//! rule.
+//! The wait of a pessimistic `transact` with a timeout for its first lock.
+//!
+//! TiKV gives a lock to the oldest waiter, which under overload has no time left to commit. So the
+//! calls of a client take turns to request it, and wait in TiKV only as long as their [`Schedule`]
+//! allows. After that they take the key if they find it free.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+use futures_util::future::{Either, select};
 
 use super::call::TxnCall;
 use super::locking::LockResults;
 use crate::base::{BackoffKind, Error, Instant, Key, Result, Why};
-use crate::task::sleep;
-use crate::txn::contention::{KeyTurn, OverloadedKeys};
+use crate::driver::Io;
+use crate::task::{sleep, yield_now};
+use crate::txn::contention::{Claim, HOLD_MIN, KeyTurn, Lane, Position, Schedule};
 use crate::txn::pessimistic::{LockOptions, LockWait, TxnLocks};
+use crate::txn::unattended::Abandoned;
+
+/// The least time between two requests of a late call.
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
+
+/// The state that the lock calls of a transaction share until it has a lock.
+#[derive(Default)]
+pub(super) struct FirstLock {
+    is_requested: AtomicBool,
+    /// Set by a second lock call. The first must then wait in TiKV: the transaction may get another
+    /// lock, and the deadlock detector does not see a local queue.
+    has_company: Abandoned,
+    pub(super) taken_at: OnceLock<Instant>,
+}
 
 impl TxnCall<'_> {
-    /// The deadline of `transact`, if this is its first lock call and may wait until then.
-    pub(super) fn deadline_of_first_lock(
-        &self,
-        locks: &TxnLocks,
-        options: &LockOptions,
-    ) -> Option<Instant> {
+    /// The deadline of `transact`, if the transaction has no lock yet.
+    pub(super) fn deadline_of_first_lock(&self, locks: &TxnLocks) -> Option<Instant> {
         self.options.transact.as_ref()?;
         let deadline = self.options.deadline(self.io.began())?;
-        let is_first = options.is_permanent && self.options.retries && locks.primary().is_none();
-        (is_first && options.timeout >= deadline.since(self.io.now())).then_some(deadline)
+        locks.primary().is_none().then_some(deadline)
     }
 
-    /// Takes the first locks of `transact`, of which `first` is the lowest key. If that is
-    /// overloaded, a call with little time left lets the others go ahead.
+    /// Takes the first locks of `transact`.
     pub(super) async fn lock_first(
         &self,
         locks: &Arc<TxnLocks>,
         keys: &[Key],
-        first: &Key,
+        options: LockOptions,
+        deadline: Instant,
+    ) -> Result<LockResults> {
+        let (io, state) = (self.io, &self.txn.inner.first_lock);
+        if state.is_requested.swap(true, Ordering::AcqRel) {
+            state.has_company.set();
+            // The first call goes ahead, which keeps the order in which the closure locks its keys.
+            yield_now().await;
+        }
+        let may_queue = options.is_permanent
+            && self.options.retries
+            && options.timeout >= deadline.since(io.now())
+            && !state.has_company.is_set();
+        let locked = match may_queue {
+            true => self.lock_in_turn(locks, keys, options, deadline).await?,
+            false => locks.lock(io, &self.options, keys, options).await?,
+        };
+        _ = state.taken_at.set(io.now());
+        Ok(locked)
+    }
+
+    async fn lock_in_turn(
+        &self,
+        locks: &Arc<TxnLocks>,
+        keys: &[Key],
         options: LockOptions,
         deadline: Instant,
     ) -> Result<LockResults> {
         let (io, called) = (self.io, self.io.now());
-        let overloaded = &self.txn.inner.shared.overloaded_keys;
-        let lock =
-            |timeout| locks.lock(io, &self.options, keys, LockOptions { timeout, ..options });
-        let wait = LockWait::new(called, options.timeout, Some(deadline));
-        let held = self.txn.inner.shared.lock_times.typical(first, called);
-        let turn = match overloaded.contains(first, called) {
-            true => Some(self.wait_for_lock_turn(first, wait, deadline, held).await?),
-            false => None,
+        let has_company = &self.txn.inner.first_lock.has_company;
+        let schedule = Schedule::before_first_lock(called, deadline);
+        let last = called + LockWait::new(called, options.timeout, Some(deadline)).length();
+        // A call with several keys may be waiting for one that the calls behind it do not need.
+        let claim = Claim {
+            keys: keys.iter().filter(|_| keys.len() == 1).cloned().collect(),
+            rank: schedule.rank(called),
+            hold: HOLD_MIN,
         };
-        let (began, mut goes_last) = (io.now(), false);
-        let last = called + wait.length();
-        let leaves = OverloadedKeys::end_of_wait(began, deadline, held).min(last);
-        let request = pin!(lock(leaves.since(began)));
-        let mut locked = match &turn {
-            Some(turn) if keys.len() == 1 => turn.keep_until(request).await,
-            _ => request.await,
-        };
-        if let Some(mut turn) = turn {
-            turn.has_succeeded = locked.is_ok();
-        }
-        // TiKV orders its queue by start timestamp, so a new request gets the same position.
-        for end in [1, 2, 3, 4].map(|quarters| leaves + last.since(leaves) * quarters / 4) {
-            if !matches!(locked, Err(Error::Locked(_))) || io.now() >= end {
-                continue;
+        let turns = &self.txn.inner.shared.key_turns;
+        let (mut turn, mut has_turn) = turns.enter(io, Lane::LockRequest, claim);
+        let mut late_since = None;
+        loop {
+            if !has_turn
+                && let Either::Left((position, _)) = select(
+                    pin!(wait_for_turn(&mut turn, io, schedule, last)),
+                    pin!(has_company.wait()),
+                )
+                .await
+            {
+                position?;
             }
-            goes_last = overloaded.contains(first, io.now());
-            if goes_last {
+            // The last response to another call has named the lock.
+            if io.now() >= last
+                && let Some(held @ Error::Locked(_)) = turn.share_cause(None)
+            {
+                return Err(held.after_waiting(io.now().since(called)));
+            }
+            let end = schedule
+                .end_of_lock_wait()
+                .filter(|_| !has_company.is_set());
+            let timeout = end.unwrap_or(last).since(io.now());
+            let request = locks.lock(io, &self.options, keys, LockOptions { timeout, ..options });
+            let locked = match keys {
+                [key] => KeyTurn::keep_until(io, &[Some(&turn)], key, request).await,
+                _ => request.await,
+            };
+            let Err(held @ Error::Locked(_)) = locked else {
+                turn.has_succeeded = locked.is_ok();
+                return locked;
+            };
+            turn.share_cause(Some(held.clone()));
+            if let Some(since) = late_since {
+                // In its turn, so that the late calls of a client do not all send requests.
+                let backoff = io.now().since(since).clamp(INTERVAL_MIN, HOLD_MIN / 4);
                 sleep(
                     io,
-                    end.since(io.now()),
+                    backoff.min(last.since(io.now())),
                     Why::Backoff(BackoffKind::LockTaken),
                 )
                 .await?;
             }
-            match lock(end.since(io.now())).await {
-                // The last response has named the lock.
-                Err(Error::DeadlineExceeded(_)) if end == last => {}
-                ended => locked = ended,
+            if io.now() >= last {
+                return Err(held.after_waiting(io.now().since(called)));
             }
+            late_since.get_or_insert(io.now());
+            has_turn = keys.len() != 1;
+            turn.requeue(schedule.rank(io.now()));
         }
-        if let Err(held @ Error::Locked(_)) = locked {
-            let waited = io.now().since(called);
-            if !goes_last {
-                overloaded.insert(first, io.now(), waited);
-            }
-            return Err(held.after_waiting(waited));
-        }
-        if locked.is_ok() {
-            _ = self.txn.inner.first_locked_at.set(io.now());
-        }
-        locked
     }
+}
 
-    /// Waits for the call's turn to request the lock of an overloaded key.
-    async fn wait_for_lock_turn(
-        &self,
-        key: &Key,
-        wait: LockWait,
-        deadline: Instant,
-        held: Duration,
-    ) -> Result<KeyTurn<'_>> {
-        let (io, shared, began) = (self.io, &self.txn.inner.shared, self.io.now());
-        let claim = OverloadedKeys::claim(began, deadline, held);
-        let (turn, _) = shared.lock_turns.enter(io, key.clone(), claim);
-        if turn.wait(Some(began + wait.length()), None).await.is_err() {
-            shared.overloaded_keys.insert(key, io.now(), wait.length());
-            // Without a commit, one transaction may have held the lock all the time. A last request
-            // then lets the error name it.
-            if shared.commit_times.count(key, io.now(), wait.length()) > 0 {
-                turn.wait(Some(deadline), None).await?;
-            }
-        }
-        Ok(turn)
+/// Waits for the turn until `last`, and goes last once the call is late.
+async fn wait_for_turn(
+    turn: &mut KeyTurn<'_>,
+    io: &Io<'_>,
+    schedule: Schedule,
+    last: Instant,
+) -> Result<()> {
+    if turn.wait(schedule.late_from(), None).await? == Position::Waiting {
+        turn.requeue(schedule.rank(io.now()));
+        turn.wait(Some(last), None).await?;
     }
+    Ok(())
 }

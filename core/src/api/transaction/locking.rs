@@ -82,12 +82,9 @@ impl TxnCall<'_> {
         if fails_early && txn.locks_expired() {
             return Err(lost_locks());
         }
-        let locked = if let Some(deadline) = self.deadline_of_first_lock(locks, &options)
-            && let Some(first) = keys.iter().min()
-        {
-            boxed(self.lock_first(locks, keys, first, options, deadline)).await
-        } else {
-            locks.lock(self.io, &self.options, keys, options).await
+        let locked = match self.deadline_of_first_lock(locks) {
+            Some(deadline) => boxed(self.lock_first(locks, keys, options, deadline)).await,
+            None => locks.lock(self.io, &self.options, keys, options).await,
         };
         // If the transaction has ended meanwhile, the call fails with that error. The exception is
         // a call that succeeded before a commit: the commit has waited for it, and has its locks.

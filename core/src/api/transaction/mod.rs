@@ -56,6 +56,7 @@ use std::time::Duration;
 
 pub(super) use self::commit::Contention;
 pub use self::fair_locking::FairLocking;
+use self::first_lock::FirstLock;
 pub use self::options::{AssertionLevel, DiskFullPolicy, Mode, TransactionOptions};
 use self::read_options::ReadState;
 pub(super) use self::reservation::Reservation;
@@ -63,7 +64,9 @@ pub use self::savepoints::Savepoint;
 use self::written::WrittenState;
 use super::call_errors::CallErrors;
 use super::shared::Shared;
-use crate::base::{CommitToken, Error, Instant, Key, Mutex, MutexGuard, Result, Timestamp};
+use crate::base::{
+    CommitToken, Error, Instant, Key, KeyRange, Mutex, MutexGuard, Result, Timestamp,
+};
 use crate::call::CallOptions;
 use crate::commit::CommitAfter;
 use crate::dispatch::ClientHandle;
@@ -188,8 +191,7 @@ struct TransactionInner {
     /// The result of `commit_token`.
     token: OnceLock<Option<Box<CommitToken>>>,
     began: Instant,
-    /// The time at which a pessimistic `transact` with a timeout got its first lock.
-    first_locked_at: OnceLock<Instant>,
+    first_lock: FirstLock,
     call_options: Mutex<Arc<CallOptions>>,
     /// Locked before `call_options`, if both are.
     options: Mutex<TransactionOptions>,
@@ -235,7 +237,7 @@ impl Transaction {
             token: OnceLock::new(),
             written,
             began,
-            first_locked_at: OnceLock::new(),
+            first_lock: FirstLock::default(),
             driver,
             shared,
             start_ts,
@@ -298,13 +300,23 @@ impl Transaction {
         touched.map(|entry| entry.to_key()).collect()
     }
 
+    /// The ranges that a serializable transaction has scanned, and that it changes itself.
+    pub(super) fn written_ranges(&self) -> Vec<KeyRange> {
+        let Some(reads) = &self.inner.read_set else {
+            return Vec::new();
+        };
+        let buffer = self.lock();
+        let writes = buffer.iter(..).map(|it| (it.to_key(), it.is_delete()));
+        reads.lock().ranges_changed_by(writes)
+    }
+
     /// Whether its pessimistic locks have found a commit after its start.
     pub(super) fn has_newer_commit(&self) -> bool {
         self.for_update_timestamp() > self.inner.start_ts
     }
 
     pub(super) fn first_locked_at(&self) -> Option<Instant> {
-        self.inner.first_locked_at.get().copied()
+        self.inner.first_lock.taken_at.get().copied()
     }
 
     /// The first key that a pessimistic transaction has locked.

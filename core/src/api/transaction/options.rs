@@ -155,9 +155,9 @@ impl TransactionOptions {
     ///
     /// **A wide scan of a busy range can starve**: every attempt may find a change. The same holds
     /// for a busy key that is only read, unless you read it with
-    /// [`get_for_update`](crate::Transaction::get_for_update). Set a timeout. If many calls write
-    /// to the range that they scan, let each begin with a `get_for_update` of one common key: they
-    /// then take turns.
+    /// [`get_for_update`](crate::Transaction::get_for_update). Set a timeout. Calls of
+    /// [`transact_with`](crate::TransactionClient::transact_with) that change the range that they
+    /// scan take turns by themselves, if their ranges have the same start.
     ///
     /// # Limits
     ///

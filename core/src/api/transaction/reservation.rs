@@ -5,6 +5,9 @@
 //! the newest version of these keys. Its writes are committed by the holder, which first locks any
 //! other keys at the same timestamp. The conflicts are those of an optimistic transaction that
 //! began at that snapshot.
+//!
+//! The holder of a [range's key](crate::txn::contention::key_of_range) commits nothing. The
+//! closure then gets a new transaction.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,9 +17,11 @@ use futures_util::future::{AbortHandle, Abortable};
 
 use super::locking::LockResults;
 use super::{Mode, Transaction, TransactionOptions};
+use crate::api::shared::Shared;
 use crate::backoff::budget;
 use crate::base::{
     BackoffKind, ConflictReason, Error, Instant, Key, Result, Timestamp, Why, WriteConflict,
+    earliest,
 };
 use crate::call::{Call, CallOptions};
 use crate::commit::CommitInput;
@@ -31,6 +36,10 @@ use crate::txn::pessimistic::{LockOptions, TxnLocks};
 const LOCK_TTL: Duration = Duration::from_secs(3);
 /// The most keys whose values the lock requests return, so that the closure need not read them.
 const VALUES_MAX: usize = 16;
+/// The time after which a holder that waits for a further key first looks at that key's lock.
+const FIRST_WAIT: Duration = Duration::from_millis(50);
+/// The time by which a commit may seem to be ahead of PD, whose clock advances in steps of 50 ms.
+const PD_TICKS: Duration = Duration::from_millis(100);
 
 /// The locks of one attempt. Dropping it removes them, unless a commit has taken them over.
 pub(crate) struct Reservation {
@@ -40,23 +49,27 @@ pub(crate) struct Reservation {
     expiry: Option<(Instant, AbortOnDrop)>,
     /// Whether the next lock call waits for other transactions.
     may_wait: bool,
+    /// The time at which a call with a timeout stops waiting for them.
+    end_of_wait: Option<Instant>,
     /// The values of keys at the snapshot, as far as the lock requests have returned them.
     values: LockResults,
 }
 
 impl Reservation {
-    /// Takes over the start timestamp of `unused`, a transaction with these options. The lock
+    /// Creates a holder with an unused `start_ts`, whose snapshot is at `now` or later. The lock
     /// requests get the call options of the `last` attempt.
-    pub(crate) fn new(
+    pub(in crate::api) fn new(
         client: &ClientHandle,
-        unused: Transaction,
+        shared: Arc<Shared>,
+        start_ts: Timestamp,
+        now: Timestamp,
         options: &TransactionOptions,
         last: Option<&CallOptions>,
     ) -> Self {
         let mut options = options.clone();
         options.mode = Mode::Pessimistic;
-        let (shared, start_ts) = (unused.inner.shared.clone(), unused.inner.start_ts);
         let holder = Transaction::new(client, shared, start_ts, options);
+        holder.inner.written.locks().inspect(|it| it.raise_to(now));
         if let Some(mut last) = last.cloned() {
             // A timeout that the closure has set is for one call, and not for all attempts.
             if last.timeout != client.call_options.timeout {
@@ -74,12 +87,13 @@ impl Reservation {
             holder,
             expiry: None,
             may_wait: true,
+            end_of_wait: None,
             values: LockResults::new(),
         }
     }
 
     /// Locks the keys of each step. All locks [expire](Self::has_expired) `hold` after the first is
-    /// taken.
+    /// taken. A lock of another transaction at `end_of_wait` is a conflict.
     ///
     /// # Errors
     ///
@@ -89,7 +103,9 @@ impl Reservation {
         io: &Io<'_>,
         plan: &LockPlan,
         hold: Duration,
+        end_of_wait: Option<Instant>,
     ) -> Result<()> {
+        self.end_of_wait = end_of_wait;
         let Some((first, others)) = plan.steps.split_first() else {
             return Ok(());
         };
@@ -104,18 +120,25 @@ impl Reservation {
         };
         self.expiry = Some((io.now() + hold, self.spawn_expiry(io, hold)));
         self.may_wait = plan.waits_for_all;
-        let version = self.reach_snapshot(io).await?;
+        let version = self.holder.for_update_timestamp();
+        // A closure that reads only the locked value needs no timestamp from PD. Its other reads
+        // make the check themselves.
+        let is_plausible = !self.snapshot_age(io.now() + PD_TICKS).is_zero();
+        if !others.is_empty() || !is_plausible {
+            self.reach_snapshot(io).await?;
+        }
         for keys in others {
             values.extend(self.request(io, keys, options).await?);
         }
         // If the snapshot has moved, a lock may have been lost and its key written in between.
-        if self.reach_snapshot(io).await? == version && options.return_values {
+        if self.holder.for_update_timestamp() == version && options.return_values {
             self.values = values;
         }
         Ok(())
     }
 
-    /// Removes the locks once they have been held for a whole interval of length `hold`.
+    /// Removes the locks once they have been held for a whole interval of length `hold`, and
+    /// releases the calls that wait for them.
     fn spawn_expiry(&self, io: &Io<'_>, hold: Duration) -> AbortOnDrop {
         let (holder, (abort, registration)) = (self.holder.clone(), AbortHandle::new_pair());
         io.spawn("pessimistic_rollback", move |io| async move {
@@ -123,6 +146,10 @@ impl Reservation {
                 loop {
                     let has_locks = holder.key_count() > 0;
                     if sleep(&io, hold, Why::Application).await.is_err() || has_locks {
+                        // A commit that has taken the locks over is slow, but not stuck.
+                        if let Some(key) = holder.primary_lock().filter(|_| !holder.has_ended()) {
+                            holder.inner.shared.key_turns.release(&key, io.now());
+                        }
                         return holder.abandon();
                     }
                 }
@@ -132,16 +159,14 @@ impl Reservation {
         AbortOnDrop(abort)
     }
 
-    /// Returns the holder's `for_update_ts` once PD has reached it. A store may have calculated it,
-    /// and until then other transactions can still commit below it.
-    async fn reach_snapshot(&self, io: &Io<'_>) -> Result<Timestamp> {
-        let (call_options, cluster) = (self.holder.options(), &self.holder.inner.shared.cluster);
-        let (oracle, version) = (&cluster.oracle, self.holder.for_update_timestamp());
+    /// Checks that PD has reached the holder's `for_update_ts`, which a store may have calculated.
+    async fn reach_snapshot(&self, io: &Io<'_>) -> Result<()> {
+        let (call_options, shared) = (self.holder.options(), &self.holder.inner.shared);
         let mut call = Call::new(io, &call_options, budget::TSO_MS);
-        match oracle.has_reached(version) || oracle.timestamp(&mut call).await? >= version {
-            true => Ok(version),
-            false => Err(restart("a key has a commit that is ahead of PD's time")),
-        }
+        shared
+            .read_services
+            .reach_calculated(&mut call, self.holder.for_update_timestamp())
+            .await
     }
 
     /// Whether a key was committed after the holder's start. The closure's snapshot is then not at
@@ -150,7 +175,7 @@ impl Reservation {
         self.holder.has_newer_commit()
     }
 
-    /// The time since the newest commit of the keys, or since the holder's start if that is later.
+    /// The time since the newest commit of the keys, or since their request if that is later.
     pub(crate) fn snapshot_age(&self, now: Instant) -> Duration {
         let oracle = &self.holder.inner.shared.cluster.oracle;
         oracle.age_of(self.holder.for_update_timestamp(), now)
@@ -170,6 +195,7 @@ impl Reservation {
         let shared = self.holder.inner.shared.clone();
         let version = self.holder.for_update_timestamp();
         let txn = Transaction::new(client, shared, version, options.clone());
+        txn.reader().set_calculated();
         for (key, locked) in std::mem::take(&mut self.values) {
             txn.reader().cache_value(&key, locked.value);
         }
@@ -193,8 +219,11 @@ impl Reservation {
             .iter()
             .map(|item| Key::from(item.key.clone()));
         let keys = Vec::from_iter(keys.filter(|key| self.holder.lock().flags(key).is_none()));
-        self.request(io, &keys, unchanged_since(input.start_ts))
-            .await?;
+        if !keys.is_empty() {
+            self.reach_snapshot(io).await?;
+            self.request(io, &keys, unchanged_since(input.start_ts))
+                .await?;
+        }
         let (holder, locks) = (&self.holder.inner, self.locks()?);
         input.mutations = input.mutations.under_locks(&self.holder.lock())?;
         input
@@ -215,9 +244,6 @@ impl Reservation {
         keys: &[Key],
         options: LockOptions,
     ) -> Result<LockResults> {
-        if keys.is_empty() {
-            return Ok(LockResults::new());
-        }
         let expiry = self.expiry.as_ref().map(|(at, _)| *at);
         let locked = until(
             io,
@@ -231,8 +257,8 @@ impl Reservation {
         }
     }
 
-    /// Locks keys, and waits for other transactions as long as an optimistic commit would. If it
-    /// may not wait, their lock is a conflict.
+    /// Locks keys. Another transaction's lock is a conflict if the holder may not wait for it, and
+    /// [`Error::Locked`] after as long a wait as an optimistic commit would allow.
     async fn wait_for_locks(
         &self,
         io: &Io<'_>,
@@ -241,39 +267,54 @@ impl Reservation {
     ) -> Result<LockResults> {
         let call_options = self.holder.options();
         options.is_unpushable = self.holder.is_serializable();
-        if !self.may_wait {
-            options.timeout = Duration::ZERO;
-            return match self.locks()?.lock(io, &call_options, keys, options).await {
-                Err(Error::Locked(lock)) => Err(Error::WriteConflict(Box::new(WriteConflict {
-                    reason: ConflictReason::Optimistic,
-                    ..WriteConflict::new(lock.key, self.holder.inner.start_ts, lock.held_by)
-                }))),
-                ended => ended,
+        let (began, start_ts) = (io.now(), self.holder.inner.start_ts);
+        let gives_way = if self.may_wait {
+            self.end_of_wait
+        } else {
+            Some(began)
+        };
+        let fails = self.wait_limit(io).map(|limit| began + limit);
+        let end = earliest(gives_way, fails).unwrap_or(Instant::FAR_FUTURE);
+        let has_locks = self.expiry.is_some();
+        loop {
+            options.timeout = end.since(io.now());
+            if has_locks {
+                options.timeout = options.timeout.min(io.now().since(began).max(FIRST_WAIT));
+            }
+            let is_last = io.now() + options.timeout >= end;
+            let lock = match self.locks()?.lock(io, &call_options, keys, options).await {
+                Err(Error::Locked(lock)) => lock,
+                ended => return ended,
             };
+            // A younger optimistic commit may be waiting for the holder. That of another library
+            // does not give up, and TiKV does not detect the deadlock.
+            let may_be_cycle = has_locks && lock.for_update_ts.is_none() && lock.held_by > start_ts;
+            if is_last && Some(end) != gives_way {
+                return Err(Error::Locked(lock).after_waiting(io.now().since(began)));
+            } else if is_last || may_be_cycle {
+                return Err(Error::WriteConflict(Box::new(WriteConflict {
+                    reason: ConflictReason::Optimistic,
+                    ..WriteConflict::new(lock.key, start_ts, lock.held_by)
+                })));
+            }
         }
-        let mut call = Call::new(io, &call_options, budget::UNLIMITED);
+    }
+
+    /// The time for which an optimistic commit waits for a lock; `None` if until its deadline.
+    fn wait_limit(&self, io: &Io<'_>) -> Option<Duration> {
+        let call_options = self.holder.options();
+        let call = Call::new(io, &call_options, budget::UNLIMITED);
         let own = self
             .holder
             .inner
             .options
             .lock()
             .lock_wait_limit(&call_options);
-        let deadline = call
-            .deadline()
-            .filter(|_| !call.uses_default_limits(BackoffKind::TxnLock));
-        let is_until_deadline = own.is_none() && deadline.is_some();
         let default =
             Duration::from_millis(budget::PREWRITE_MS.into()) * call.config().backoff_weight.get();
-        options.timeout = own.unwrap_or(deadline.map_or(default, |at| at.since(io.now())));
-        loop {
-            match self.locks()?.lock(io, &call_options, keys, options).await {
-                // A lock call ends shortly before the deadline, so that it can name the lock.
-                Err(locked @ Error::Locked(_)) if is_until_deadline => {
-                    call.back_off(BackoffKind::TxnLock, locked).await?;
-                }
-                ended => return ended,
-            }
-        }
+        let has_default =
+            call.deadline().is_none() || call.uses_default_limits(BackoffKind::TxnLock);
+        own.or(has_default.then_some(default))
     }
 
     fn locks(&self) -> Result<&Arc<TxnLocks>> {
@@ -297,10 +338,7 @@ fn unchanged_since(snapshot: Timestamp) -> LockOptions {
 }
 
 fn expired() -> Error {
-    restart("the attempt took much longer than earlier ones, and has released its keys")
-}
-
-fn restart(message: &'static str) -> Error {
-    let message = message.into();
-    Error::Restart { message }
+    Error::Restart {
+        message: "the attempt took much longer than earlier ones, and has released its keys".into(),
+    }
 }

@@ -1,16 +1,16 @@
 //! Decides the order in which an attempt locks several keys. No I/O, no clock.
 //!
 //! Calls that hold some keys while they wait for others form long chains, and deadlocks that TiKV
-//! finds late. So a call waits only for its busy key, while it holds none. If another of its keys
-//! is locked, it releases all, and begins again with that key.
+//! finds late. So a call first waits only for its busy key, while it holds none, and tries the
+//! others. If one of those is locked, it releases all.
 //!
-//! That could go on for ever among several busy keys. After a few failures, the call therefore
-//! waits for each key, in ascending order, which causes no deadlock with other such calls.
+//! That could go on for ever among several busy keys. So after a failure, the call waits for each
+//! key, in ascending order, which causes no deadlock with other such calls.
 
-use crate::base::Key;
+use crate::base::{Key, KeyRange};
 
-/// The number of failures after which a call waits for each key.
-const FAILURES_MAX: u32 = 4;
+/// The end of a [`key_of_range`]. Clients take turns with each other only if they agree on it.
+const RANGE_SUFFIX: &[u8] = b"\0tikv-range-lock";
 /// The most keys that are locked one after the other.
 const SINGLE_LOCKS_MAX: usize = 64;
 
@@ -24,10 +24,10 @@ pub(crate) struct LockPlan {
 }
 
 impl LockPlan {
-    /// `keys` are sorted. `failures` counts the earlier attempts with locks.
-    pub(super) fn new(keys: &[Key], busy: Option<&Key>, failures: u32) -> Self {
-        let waits_for_all = failures >= FAILURES_MAX;
-        let busy = busy.filter(|key| !waits_for_all && keys.binary_search(key).is_ok());
+    /// `keys` are sorted. Without a `busy` one among them, the call waits for each.
+    pub(crate) fn new(keys: &[Key], busy: Option<&Key>) -> Self {
+        let busy = busy.filter(|key| keys.binary_search(key).is_ok());
+        let waits_for_all = busy.is_none();
         let first = busy.or(keys.first());
         let others = keys.iter().filter(|key| Some(*key) != first);
         let mut keys = first.into_iter().chain(others).cloned();
@@ -40,6 +40,18 @@ impl LockPlan {
             waits_for_all,
         }
     }
+
+    pub(crate) fn first_key(&self) -> Option<&Key> {
+        self.steps.first()?.first()
+    }
+}
+
+/// The key by whose lock the serializable calls that scan and write `range` take turns.
+///
+/// It is not the start itself, which may be a row: its writers would have to wait, and
+/// `skip_locked` would skip it. The lock is never committed, so it leaves no record.
+pub(crate) fn key_of_range(range: &KeyRange) -> Key {
+    [&range.start()[..], RANGE_SUFFIX].concat().into()
 }
 
 #[cfg(test)]
@@ -47,20 +59,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_busy_key_comes_first_until_that_has_failed_often() {
+    fn the_busy_key_comes_first_if_there_is_one() {
         let keys = ["a", "b", "c"].map(Key::from);
-        for (failures, busy, steps, waits_for_all) in [
-            (0, "b", "b ac", false),
-            (0, "z", "a bc", false),
-            (3, "c", "c ab", false),
-            (4, "b", "a b c", true),
+        for (busy, steps, waits_for_all) in [
+            (Some("b"), "b ac", false),
+            (Some("c"), "c ab", false),
+            (Some("z"), "a b c", true),
+            (None, "a b c", true),
         ] {
             let step = |step: &str| Vec::from_iter(step.bytes().map(|it| Key::from(vec![it])));
             let expected = LockPlan {
                 steps: steps.split(' ').map(step).collect(),
                 waits_for_all,
             };
-            assert_eq!(LockPlan::new(&keys, Some(&busy.into()), failures), expected);
+            assert_eq!(LockPlan::new(&keys, busy.map(Key::from).as_ref()), expected);
         }
     }
 }

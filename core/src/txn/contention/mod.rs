@@ -1,32 +1,27 @@
 //! The order of the calls of `transact`, `update` and `put` that write the same key.
 //!
-//! Such calls take turns, oldest first, and those too close to their deadline go last. A call that
-//! has a write conflict in its turn locks its keys before its next attempt.
+//! The calls of one client take turns on a key, and try without locks. A call takes fair locks
+//! once it is a second old or has used a quarter of its timeout, or after one loss if its keys span
+//! regions. Locks are the last resort, because they starve the writers that take none.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `queue` | the queue of one key: which calls have the turn, and which get it next |
-//! | `turns` | the queues of a client, and the wait for a turn |
-//! | `retry` | the next attempt after a conflict, and the time for which it may block others |
-//! | `gap` | the time in which a busy key is left to writers that do not lock |
+//! | `retry` | the rule: whether the next attempt locks, and the backoff before it |
+//! | `schedule` | the times at which a call is old, late, and too late |
+//! | `queue` | the queues of keys: which calls have the turn, and which get it next |
+//! | `turns` | the three lanes of a client, and the wait for a turn |
 //! | `lock_plan` | the order in which an attempt locks several keys |
-//! | `commit_times` | whether a commit can end before the deadline |
-//! | `overloaded` | the wait of a pessimistic call in TiKV's queue of an overloaded key |
 //!
 //! `api::transact` runs the attempts, and `api::transaction::reservation` holds their locks.
 
-mod commit_times;
-mod gap;
 mod lock_plan;
-mod overloaded;
 mod queue;
 mod retry;
+mod schedule;
 mod turns;
 
-pub(crate) use commit_times::CommitTimes;
-pub(crate) use gap::{GAP_PERIOD, GapStep};
-pub(crate) use lock_plan::LockPlan;
-pub(crate) use overloaded::OverloadedKeys;
-pub(crate) use queue::{Claim, Position};
-pub(crate) use retry::{Approach, LossReason, Retries};
-pub(crate) use turns::{KeyTurn, KeyTurns};
+pub(crate) use lock_plan::{LockPlan, key_of_range};
+pub(crate) use queue::{Claim, HOLD_MIN, Position, TURN_KEYS_MAX, TurnKeys};
+pub(crate) use retry::{Approach, CallKind, LossReason, Retries};
+pub(crate) use schedule::Schedule;
+pub(crate) use turns::{KeyTurn, KeyTurns, Lane};

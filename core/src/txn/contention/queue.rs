@@ -1,57 +1,45 @@
-//! The queue of one key: decides which calls have the turn. No I/O, no clock.
+//! The queues of one lane: decides which calls have the turn of their keys. No I/O, no clock.
 //!
-//! Writes that read nothing rarely conflict with each other, so they share a turn. They are short,
-//! and so also go ahead of older calls, for at most half of the key's time or of its turns.
-//!
-//! A call that waits for the key's lock is its client's only request in TiKV's queue. If that queue
-//! is slow, the next calls follow it there. Otherwise each would wait for a whole round of it.
+//! A call gets the turn of all its keys at once, so calls never wait for each other in a cycle. It
+//! may overtake a blocked call, unless that one is the first in the queues of all its keys.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::task::Waker;
 use std::time::Duration;
 
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
 use smallvec::SmallVec;
 
-use crate::base::{Error, Instant};
+use crate::base::{Error, Instant, Key};
 
 /// The time for which any call may block others, in addition to twice its longest attempt.
-pub(super) const HOLD_MIN: Duration = Duration::from_millis(500);
+pub(crate) const HOLD_MIN: Duration = Duration::from_millis(500);
+/// The most keys of a turn. A larger transaction takes the turn of its busy key only.
+pub(crate) const TURN_KEYS_MAX: usize = 16;
+/// The most blocked calls that are overtaken. Without a limit, a long queue would be quadratic.
+const OVERTAKEN_MAX: usize = 32;
 
-/// The most calls that run together in one turn. TiKV executes the writes of a key in
-/// sequence, and one that times out in its queue there is undetermined.
-const SHARED_MAX: usize = 16;
+/// The distinct keys of a turn.
+pub(crate) type TurnKeys = SmallVec<[Key; 1]>;
 
-/// The time after its limit for which a [lone write](Claim::is_lone_write) keeps its share.
-const LONE_WRITE_GRACE: Duration = Duration::from_secs(5);
-
-/// Younger calls do not follow. Followers lengthen TiKV's queue for the calls of all other clients.
-const FOLLOWER_AGE_MIN: Duration = Duration::from_secs(1);
-
-/// A call's request for a turn.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Claim {
-    /// The start of the call, which is its position in the queue.
-    pub(crate) since: Instant,
-    pub(crate) deadline: Option<Instant>,
-    /// The longest time for which its turn makes others wait.
-    pub(crate) hold: Duration,
-    /// Whether it can share its turn with other such calls.
-    pub(crate) is_shared: bool,
-    /// Whether it only writes this key. If it is slow, the key's queue in TiKV is probably long,
-    /// and further writes must not be released into it.
-    pub(crate) is_lone_write: bool,
-    /// Whether it can follow another call into TiKV's queue, and commit after that call.
-    pub(crate) can_follow: bool,
+/// The order of waiting calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    /// With the start of the call: the oldest is first.
+    InTime(Instant),
+    /// With its deadline: the one with the most time is first.
+    Late(Reverse<Instant>),
 }
 
-impl Claim {
-    /// The time by which its turn should be over. A tenth of the timeout is left for a turn that
-    /// is slower than the last one, and three tenths for a shared one, which also waits in TiKV.
-    fn due(&self) -> Instant {
-        let tenths = if self.is_shared { 7 } else { 9 };
-        let due = |deadline: Instant| self.since + deadline.since(self.since) / 10 * tenths;
-        self.deadline.map_or(Instant::FAR_FUTURE, due)
-    }
+/// A call's request for a turn.
+#[derive(Clone, Debug)]
+pub(crate) struct Claim {
+    pub(crate) keys: TurnKeys,
+    pub(crate) rank: Rank,
+    /// The longest time for which its turn makes others wait.
+    pub(crate) hold: Duration,
 }
 
 /// The state of a call that has entered a queue.
@@ -59,442 +47,400 @@ impl Claim {
 pub(crate) enum Position {
     Waiting,
     InTurn,
-    /// It has joined the turn of a call that is waiting for the key's lock.
-    Following,
     /// A turn has exceeded its limit: the call's own, or one that it was waiting for.
     Released,
 }
 
-/// The calls that write one key. Methods add the calls whose wait they end to `woken`.
+/// The calls of one lane. A key has a queue only while a call has its turn or waits for it.
+pub(super) struct TurnQueues {
+    /// The most calls that share the turn of a key.
+    width: usize,
+    last_id: u64,
+    queues: HashMap<Key, KeyQueue, FixedState>,
+    waiters: BTreeMap<u64, (Claim, Option<Waker>)>,
+    /// The calls whose wait has ended. The owner wakes them.
+    pub(super) woken: Vec<Waker>,
+}
+
 #[derive(Default)]
-pub(super) struct TurnQueue {
-    /// The calls that have the turn. Without any, none is waiting.
+struct KeyQueue {
     holders: SmallVec<[Holder; 1]>,
-    /// Whether the current turn is shared.
-    is_shared: bool,
-    /// The start of the current turn.
-    pub(super) began: Instant,
-    /// The time from which a shared turn goes ahead of older calls.
-    shared_from: Instant,
-    /// The number of calls by which a shared turn stays below `SHARED_MAX`.
+    waiting: BTreeSet<(Rank, u64)>,
+    /// The number of calls by which a shared turn stays below the width.
     unused_shares: usize,
-    exclusive: Waiters,
-    shared: Waiters,
-    /// The duration of the last turn that committed, or of a longer one since.
-    last_turn: Duration,
-    /// The duration of the shortest turn that committed.
+    /// The duration of the shortest shared turn that committed.
     shortest_turn: Option<Duration>,
-    /// Whether the last lock of the key has found the commit of another client.
-    pub(super) has_other_writers: bool,
-    /// The cause of the last timeout, unless a call has committed since.
-    pub(super) cause: Option<Error>,
+    /// The cause of the last timeout, unless a call has succeeded since.
+    cause: Option<Box<Error>>,
 }
 
 struct Holder {
     id: u64,
     began: Instant,
     limit: Instant,
-    /// The time after `limit` for which shared calls still wait for it.
-    grace: Duration,
-    position: Position,
 }
 
-impl TurnQueue {
-    pub(super) fn is_empty(&self) -> bool {
-        self.holders.is_empty()
-    }
-
-    /// Whether one call has the turn, and none is waiting.
-    pub(super) fn has_one_call(&self) -> bool {
-        let is_empty = |it: &Waiters| it.by_age.is_empty() && it.late.is_empty();
-        self.holders.len() == 1 && is_empty(&self.exclusive) && is_empty(&self.shared)
-    }
-
-    /// The time at which the current turn exceeds its limit.
-    pub(super) fn limit(&self) -> Option<Instant> {
-        self.holders.iter().map(|holder| holder.limit).max()
-    }
-
-    pub(super) fn enter(&mut self, id: u64, claim: Claim, now: Instant, woken: &mut Vec<Waker>) {
-        self.expire(now, woken);
-        if self.is_empty() {
-            return self.grant(id, &claim, now, woken);
+impl TurnQueues {
+    pub(super) fn new(width: usize) -> Self {
+        TurnQueues {
+            width,
+            last_id: 0,
+            queues: HashMap::default(),
+            waiters: BTreeMap::new(),
+            woken: Vec::new(),
         }
-        let waiter = Waiter {
-            id,
-            claim,
-            waker: None,
-        };
-        let waiters = self.waiters(claim.is_shared);
-        waiters.by_age.insert((claim.since, id), waiter);
-        self.advance(now, woken);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    pub(super) fn has_queue(&self, key: &Key) -> bool {
+        self.queues.contains_key(key)
+    }
+
+    /// Adds a call. Returns its id, and whether it has the turn.
+    pub(super) fn enter(&mut self, claim: &Claim, now: Instant) -> (u64, bool) {
+        if !claim.keys.iter().any(|key| self.has_queue(key)) {
+            return (self.join(claim, now), true);
+        }
+        self.expire(&claim.keys, now);
+        self.last_id += 1;
+        let id = self.last_id;
+        self.requeue(id, claim, now);
+        (id, !self.waiters.contains_key(&id))
+    }
+
+    /// Gives a new call the turn, beside any calls that have it. Returns its id.
+    pub(super) fn join(&mut self, claim: &Claim, now: Instant) -> u64 {
+        self.last_id += 1;
+        self.add_holder(self.last_id, claim, now);
+        self.last_id
+    }
+
+    /// Makes a call wait with the rank of `claim`, even if it has the turn.
+    pub(super) fn requeue(&mut self, id: u64, claim: &Claim, now: Instant) {
+        self.remove_waiter(id);
+        for key in &claim.keys {
+            let queue = self.queues.entry(key.clone()).or_default();
+            queue.holders.retain(|holder| holder.id != id);
+            queue.waiting.insert((claim.rank, id));
+        }
+        self.waiters.insert(id, (claim.clone(), None));
+        claim.keys.iter().for_each(|key| self.advance(key, now));
     }
 
     /// Returns the position of a call. If it is waiting, a change wakes `waker`.
-    pub(super) fn position(&mut self, id: u64, claim: &Claim, waker: &Waker) -> Position {
-        if let Some(waiter) = self.waiters(claim.is_shared).find(id, claim) {
-            waiter.waker = Some(waker.clone());
+    pub(super) fn position(&mut self, id: u64, keys: &[Key], waker: &Waker) -> Position {
+        if let Some((_, stored)) = self.waiters.get_mut(&id) {
+            *stored = Some(waker.clone());
             return Position::Waiting;
         }
-        let holder = self.holders.iter().find(|holder| holder.id == id);
-        holder.map_or(Position::Released, |holder| holder.position)
-    }
-
-    /// Doubles the calls in the turn of call `id`, which is still waiting for the key's lock.
-    ///
-    /// TiKV ignores deadlines, so a call follows only if it has time for a whole turn of each call
-    /// before it. Under overload, none has.
-    pub(super) fn add_followers(&mut self, id: u64, now: Instant, woken: &mut Vec<Waker>) {
-        let leads = |holder: &Holder| holder.id == id && holder.position == Position::InTurn;
-        if !self.holders.iter().any(leads) {
-            return;
-        }
-        let (calls, turn) = (
-            self.holders.len(),
-            self.last_turn.max(now.since(self.began)),
-        );
-        for before in calls..(calls * 2).min(SHARED_MAX) {
-            let end = now + turn * (before as u32 + 1);
-            match self.exclusive.first(now + self.last_turn) {
-                Some((id, claim))
-                    if claim.can_follow
-                        && now >= claim.since + FOLLOWER_AGE_MIN
-                        && claim.due() >= end =>
-                {
-                    self.grant(id, &claim, now, woken);
-                }
-                _ => return,
-            }
+        match self.holders(keys).any(|holder| holder.id == id) {
+            true => Position::InTurn,
+            false => Position::Released,
         }
     }
 
-    /// Moves the limit of a call's turn. Returns `false` if it does not have the turn.
-    pub(super) fn renew(&mut self, id: u64, limit: Instant) -> bool {
-        let holder = self.holders.iter_mut().find(|holder| holder.id == id);
+    /// The start of the latest turn of these keys, and the time at which the next one exceeds its
+    /// limit.
+    pub(super) fn current_turn(&self, keys: &[Key]) -> Option<(Instant, Instant)> {
+        let began = self.holders(keys).map(|holder| holder.began).max();
+        began.zip(self.holders(keys).map(|holder| holder.limit).min())
+    }
+
+    /// Moves the limit of a call's turn of one key. Returns `false` if it does not have that turn.
+    pub(super) fn renew(&mut self, id: u64, key: &Key, limit: Instant) -> bool {
+        let holders = self.queues.get_mut(key).map(|it| &mut it.holders);
+        let holder = holders.and_then(|all| all.iter_mut().find(|it| it.id == id));
         holder.map(|holder| holder.limit = limit).is_some()
     }
 
+    /// Stores the cause of a call's timeout if it has one, and returns the latest.
+    pub(super) fn share_cause(&mut self, key: &Key, own: Option<Error>) -> Option<Error> {
+        let Some(queue) = self.queues.get_mut(key) else {
+            return own;
+        };
+        queue.cause = own.map(Box::new).or(queue.cause.take());
+        queue.cause.as_deref().cloned()
+    }
+
+    /// Removes a call with this `timeout`.
     pub(super) fn leave(
         &mut self,
         id: u64,
-        claim: &Claim,
+        keys: &[Key],
         has_succeeded: bool,
+        timeout: Duration,
         now: Instant,
-        woken: &mut Vec<Waker>,
     ) {
-        if let Some(index) = self.holders.iter().position(|holder| holder.id == id) {
-            let took = now.since(self.holders.remove(index).began);
-            // A turn without a commit may have been cut short.
-            if has_succeeded || took > self.last_turn {
-                self.last_turn = took;
+        self.remove_waiter(id);
+        for key in keys {
+            if let Some(queue) = self.queues.get_mut(key)
+                && let Some(index) = queue.holders.iter().position(|holder| holder.id == id)
+            {
+                let took = now.since(queue.holders.remove(index).began);
+                if has_succeeded {
+                    queue.cause = None;
+                    queue.shortest_turn = Some(queue.shortest_turn.unwrap_or(took).min(took));
+                }
+                queue.adjust_shares(self.width, took, timeout);
             }
-            if has_succeeded {
-                self.cause = None;
-                self.shortest_turn = Some(self.shortest_turn.unwrap_or(took).min(took));
-                // The later calls of the turn were waiting behind this one in TiKV.
-                for later in &mut self.holders[index..] {
-                    later.limit = later.limit.max(now + claim.hold + took);
+        }
+        keys.iter().for_each(|key| self.advance(key, now));
+    }
+
+    /// Ends the turns of these keys that have exceeded their limit.
+    pub(super) fn expire(&mut self, keys: &[Key], now: Instant) {
+        for key in keys {
+            if let Some(queue) = self.queues.get_mut(key)
+                && queue.holders.iter().any(|holder| now >= holder.limit)
+            {
+                queue.holders.retain(|holder| now < holder.limit);
+                match queue.holders.is_empty() {
+                    true => self.release(key, now),
+                    false => self.advance(key, now),
                 }
             }
-            if self.is_shared {
-                self.adjust_shares(claim, took);
-                self.shared_from = now + now.since(self.began).max(HOLD_MIN);
-            }
-        } else {
-            self.waiters(claim.is_shared).remove(id, claim);
         }
-        self.advance(now, woken);
+    }
+
+    /// Ends the turn of a key, and all waits for it: the next calls may be stuck for the same
+    /// reason, and their limits must not add up.
+    pub(super) fn release(&mut self, key: &Key, now: Instant) {
+        let waiting = self.queues.remove(key).unwrap_or_default().waiting;
+        let claims = Vec::from_iter(waiting.iter().filter_map(|(_, id)| self.wake(*id)));
+        for key in claims.iter().flat_map(|claim| &claim.keys) {
+            self.advance(key, now);
+        }
+    }
+
+    /// Gives the turn of `key` to the next calls that can run.
+    fn advance(&mut self, key: &Key, now: Instant) {
+        while let Some(queue) = self.queues.get(key).filter(|it| self.has_room(it)) {
+            if queue.holders.is_empty() && queue.waiting.is_empty() {
+                self.queues.remove(key);
+                return;
+            }
+            // A late write would time out behind the others in TiKV.
+            let may_join =
+                |rank: &Rank| matches!(rank, Rank::InTime(_)) || queue.holders.is_empty();
+            let mut next = queue.waiting.iter().take(OVERTAKEN_MAX + 1);
+            let Some(&(_, id)) = next.find(|(rank, id)| may_join(rank) && self.can_run(*id)) else {
+                return;
+            };
+            if let Some(claim) = self.wake(id) {
+                self.add_holder(id, &claim, now);
+            }
+        }
+    }
+
+    fn has_room(&self, queue: &KeyQueue) -> bool {
+        queue.holders.len() + queue.unused_shares < self.width
+    }
+
+    fn can_run(&self, id: u64) -> bool {
+        let may_overtake = |first| self.queues_of(first).any(|it| it.first() != Some(first));
+        self.queues_of(id).all(|queue| self.has_room(queue))
+            && self.queues_of(id).all(|queue| {
+                queue
+                    .first()
+                    .is_none_or(|first| first == id || may_overtake(first))
+            })
+    }
+
+    /// The queues in which a call waits.
+    fn queues_of(&self, id: u64) -> impl Iterator<Item = &KeyQueue> {
+        let keys = self
+            .waiters
+            .get(&id)
+            .into_iter()
+            .flat_map(|(claim, _)| &claim.keys);
+        keys.filter_map(|key| self.queues.get(key))
+    }
+
+    fn holders(&self, keys: &[Key]) -> impl Iterator<Item = &Holder> {
+        let queues = keys.iter().filter_map(|key| self.queues.get(key));
+        queues.flat_map(|queue| &queue.holders)
+    }
+
+    fn add_holder(&mut self, id: u64, claim: &Claim, now: Instant) {
+        for key in &claim.keys {
+            let (began, limit) = (now, now + claim.hold);
+            let queue = self.queues.entry(key.clone()).or_default();
+            queue.holders.push(Holder { id, began, limit });
+        }
+    }
+
+    fn wake(&mut self, id: u64) -> Option<Claim> {
+        let (claim, waker) = self.remove_waiter(id)?;
+        self.woken.extend(waker);
+        Some(claim)
+    }
+
+    fn remove_waiter(&mut self, id: u64) -> Option<(Claim, Option<Waker>)> {
+        let (claim, waker) = self.waiters.remove(&id)?;
+        for key in &claim.keys {
+            if let Some(queue) = self.queues.get_mut(key) {
+                queue.waiting.remove(&(claim.rank, id));
+            }
+        }
+        Some((claim, waker))
+    }
+}
+
+impl KeyQueue {
+    fn first(&self) -> Option<u64> {
+        self.waiting.first().map(|(_, id)| *id)
     }
 
     /// Keeps the wait of writes in TiKV near an eighth of their timeout, however many clients send
     /// them. A slower write is not replaced, and a quicker one makes room for one more.
-    fn adjust_shares(&mut self, claim: &Claim, took: Duration) {
+    fn adjust_shares(&mut self, width: usize, took: Duration, timeout: Duration) {
         let queued = took.saturating_sub(self.shortest_turn.unwrap_or_default());
-        self.unused_shares = match claim.deadline {
-            Some(deadline) if queued > deadline.since(claim.since) / 8 => {
-                SHARED_MAX - self.holders.len().max(1)
-            }
-            _ => self.unused_shares.saturating_sub(1),
+        self.unused_shares = match queued > timeout / 8 {
+            true => width.saturating_sub(self.holders.len().max(1)),
+            false => self.unused_shares.saturating_sub(1),
         };
-    }
-
-    /// Ends the turns that have exceeded their limit. If none is left, all waits end: the next
-    /// calls may be stuck for the same reason, and their limits must not add up.
-    pub(super) fn expire(&mut self, now: Instant, woken: &mut Vec<Waker>) {
-        self.holders
-            .retain(|holder| now < holder.limit + holder.grace);
-        if self.limit() <= Some(now) {
-            std::mem::take(&mut self.exclusive).release(woken);
-        }
-        match self.is_empty() {
-            true => std::mem::take(self).shared.release(woken),
-            false => self.advance(now, woken),
-        }
-    }
-
-    fn advance(&mut self, now: Instant, woken: &mut Vec<Waker>) {
-        while let Some((id, claim)) = self.next(now) {
-            self.grant(id, &claim, now, woken);
-        }
-    }
-
-    /// The call that gets the turn now, or joins it.
-    fn next(&mut self, now: Instant) -> Option<(u64, Claim)> {
-        let end = now + self.last_turn;
-        let exclusive = self.exclusive.first(end);
-        if self.is_empty() {
-            return exclusive
-                .into_iter()
-                .chain(self.shared.first(end))
-                .min_by_key(|(_, claim)| {
-                    let is_last_chance = !self.is_shared && claim.due() < end + self.last_turn * 2;
-                    let goes_ahead = claim.is_shared && (now >= self.shared_from || is_last_chance);
-                    (claim.due() < end, !goes_ahead, claim.since)
-                });
-        }
-        if !self.is_shared || self.holders.len() + self.unused_shares >= SHARED_MAX {
-            return None;
-        }
-        // In TiKV, it may have to wait for each of the others.
-        let end = end + self.shortest_turn.unwrap_or_default() * self.holders.len() as u32;
-        let shared = self
-            .shared
-            .first(end)
-            .filter(|(_, claim)| claim.due() >= end);
-        // Newer calls would make a shared turn endless.
-        shared.filter(|(_, claim)| exclusive.is_none() || claim.since <= self.began)
-    }
-
-    fn grant(&mut self, id: u64, claim: &Claim, now: Instant, woken: &mut Vec<Waker>) {
-        if let Some(waiter) = self.waiters(claim.is_shared).remove(id, claim) {
-            woken.extend(waiter.waker);
-        }
-        let position = match self.is_empty() || claim.is_shared {
-            true => Position::InTurn,
-            false => Position::Following,
-        };
-        if self.is_empty() {
-            (self.is_shared, self.began) = (claim.is_shared, now);
-        }
-        self.holders.push(Holder {
-            id,
-            began: now,
-            limit: now + claim.hold,
-            grace: LONE_WRITE_GRACE * u32::from(claim.is_lone_write && claim.is_shared),
-            position,
-        });
-    }
-
-    fn waiters(&mut self, is_shared: bool) -> &mut Waiters {
-        match is_shared {
-            true => &mut self.shared,
-            false => &mut self.exclusive,
-        }
-    }
-}
-
-/// The calls that wait for one kind of turn.
-#[derive(Default)]
-struct Waiters {
-    by_age: BTreeMap<(Instant, u64), Waiter>,
-    /// Those that were too close to their deadline when they were next, by their due time.
-    late: BTreeMap<(Instant, u64), Waiter>,
-}
-
-struct Waiter {
-    id: u64,
-    claim: Claim,
-    waker: Option<Waker>,
-}
-
-impl Waiters {
-    /// The oldest call that has time for a turn until `end`, or else the one with the most time.
-    ///
-    /// Under overload, strict order would give each turn to a call that is about to time out.
-    fn first(&mut self, end: Instant) -> Option<(u64, Claim)> {
-        while let Some(oldest) = self.by_age.first_entry()
-            && oldest.get().claim.due() < end
-        {
-            let waiter = oldest.remove();
-            self.late.insert((waiter.claim.due(), waiter.id), waiter);
-        }
-        // Turns may have become shorter since a call was found late.
-        let in_time = self.late.range((end, 0)..).chain(&self.by_age).next();
-        let (_, first) = in_time.or(self.late.last_key_value())?;
-        Some((first.id, first.claim))
-    }
-
-    fn release(self, woken: &mut Vec<Waker>) {
-        let all = self.by_age.into_values().chain(self.late.into_values());
-        woken.extend(all.filter_map(|waiter| waiter.waker));
-    }
-
-    fn find(&mut self, id: u64, claim: &Claim) -> Option<&mut Waiter> {
-        let by_age = self.by_age.get_mut(&(claim.since, id));
-        by_age.or_else(|| self.late.get_mut(&(claim.due(), id)))
-    }
-
-    fn remove(&mut self, id: u64, claim: &Claim) -> Option<Waiter> {
-        let by_age = self.by_age.remove(&(claim.since, id));
-        by_age.or_else(|| self.late.remove(&(claim.due(), id)))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
-    const NEVER: u64 = 1_000_000;
+    const fn at(millis: u64) -> Instant {
+        Instant::from_millis(millis)
+    }
 
-    /// A call: its start and its deadline in milliseconds, and whether it shares its turn.
-    type Caller = (u64, u64, bool);
-
-    fn claim((since, deadline, is_shared): Caller) -> Claim {
+    /// The claim of a call with one key for each letter.
+    fn claim(keys: &str, rank: Rank) -> Claim {
+        let keys = keys.bytes().map(|it| Key::from(vec![it])).collect();
         Claim {
-            since: Instant::from_millis(since),
-            deadline: Some(Instant::from_millis(deadline)),
+            keys,
+            rank,
             hold: Duration::from_secs(1),
-            is_shared,
-            is_lone_write: false,
-            can_follow: true,
         }
     }
 
-    /// The calls enter at 100 ms, with their index as the id.
-    fn queue_of(calls: &[Caller]) -> TurnQueue {
-        let mut queue = TurnQueue::default();
-        for (call, id) in calls.iter().zip(0..) {
-            queue.enter(id, claim(*call), Instant::from_millis(100), &mut Vec::new());
-        }
-        queue
-    }
+    /// Calls that have entered at time zero. The first has the id 1.
+    struct Calls(TurnQueues, Vec<Claim>);
 
-    /// The calls that run together, in order. Each takes 10 ms.
-    fn order(calls: &[Caller]) -> Vec<Vec<u64>> {
-        let (mut queue, mut turns) = (queue_of(calls), Vec::new());
-        while !queue.is_empty() {
-            let ids = Vec::from_iter(queue.holders.iter().map(|holder| holder.id));
-            let now = Instant::from_millis(110 + 10 * turns.len() as u64);
-            for id in &ids {
-                queue.leave(*id, &claim(calls[*id as usize]), true, now, &mut Vec::new());
+    impl Calls {
+        fn new(width: usize, claims: Vec<Claim>) -> Self {
+            let mut queues = TurnQueues::new(width);
+            claims.iter().for_each(|it| _ = queues.enter(it, at(0)));
+            Calls(queues, claims)
+        }
+
+        fn of_keys(width: usize, keys: &str) -> Self {
+            Calls::new(
+                width,
+                keys.split_whitespace()
+                    .map(|it| claim(it, Rank::InTime(at(0))))
+                    .collect(),
+            )
+        }
+
+        fn at(&mut self, position: Position) -> Vec<u64> {
+            let all = (1..).zip(&self.1);
+            let found =
+                all.filter(|(id, it)| self.0.position(*id, &it.keys, Waker::noop()) == position);
+            found.map(|(id, _)| id).collect()
+        }
+
+        fn leave(&mut self, id: u64, now: u64) {
+            let (keys, timeout) = (&self.1[id as usize - 1].keys, Duration::from_millis(1_600));
+            self.0.leave(id, keys, true, timeout, at(now));
+        }
+
+        /// The calls that run together, in order.
+        fn order(mut self) -> Vec<Vec<u64>> {
+            let mut turns = Vec::new();
+            while !self.0.is_empty() {
+                let ids = self.at(Position::InTurn);
+                assert!(!ids.is_empty(), "all calls are waiting");
+                ids.iter().for_each(|id| self.leave(*id, 0));
+                turns.push(ids);
             }
-            turns.push(ids);
+            turns
         }
-        turns
     }
 
     #[test]
-    fn the_oldest_call_with_enough_time_is_next() {
-        for (waiting, expected) in [
-            ([(3, NEVER), (1, NEVER), (2, NEVER)], [0, 2, 3, 1]),
-            ([(0, 134), (1, NEVER), (2, NEVER)], [0, 1, 2, 3]),
-            ([(0, 133), (1, NEVER), (2, NEVER)], [0, 2, 3, 1]),
-            ([(0, 121), (0, 123), (0, 122)], [0, 2, 3, 1]),
+    fn the_oldest_call_is_next_and_late_ones_go_last() {
+        let (since, late) = (|it| Rank::InTime(at(it)), |it| Rank::Late(Reverse(at(it))));
+        let ranks = [since(9), late(1), late(2), since(4), since(3)];
+        let calls = Calls::new(1, ranks.map(|rank| claim("k", rank)).into());
+        assert_eq!(calls.order().concat(), [1, 5, 4, 3, 2]);
+    }
+
+    #[test]
+    fn a_blocked_call_is_overtaken_unless_it_is_first_for_all_its_keys() {
+        for (keys, expected) in [
+            ("a ab b", &[&[1][..], &[2], &[3]][..]),
+            ("a a ab b", &[&[1, 4], &[2], &[3]]),
+            ("ab cd bc", &[&[1, 2], &[3]]),
         ] {
-            let calls = [(0, NEVER)].into_iter().chain(waiting);
-            let calls = Vec::from_iter(calls.map(|(since, deadline)| (since, deadline, false)));
-            assert_eq!(order(&calls).concat(), expected, "{waiting:?}");
-        }
-    }
-
-    #[test]
-    fn shared_turns_go_ahead_but_not_each_time() {
-        let (reader, blind, newer) = ((0, NEVER, false), (0, NEVER, true), (101, NEVER, true));
-        let turns = order(&[reader, reader, blind, blind]);
-        assert_eq!(turns, [&[0][..], &[2, 3], &[1]]);
-        let turns = order(&[blind, newer, reader, newer, reader]);
-        assert_eq!(turns, [&[0, 1][..], &[2], &[4], &[3]]);
-        let sizes = Vec::from_iter(order(&[blind; 40]).iter().map(Vec::len));
-        assert_eq!(sizes, [16, 16, 8]);
-    }
-
-    #[test]
-    fn followers_double_while_they_have_time() {
-        for (deadline, leader, expected) in [
-            (NEVER, 0, [1, 2, 4, 8, 16, 16]),
-            (4_500, 0, [1, 2, 3, 3, 3, 3]),
-            (3_000, 0, [1; 6]),
-            (NEVER, 1, [1; 6]),
-        ] {
-            let mut queue = queue_of(&[(0, deadline, false); 40]);
-            let sizes = [950, 1_000, 1_050, 1_100, 1_150, 1_200].map(|now| {
-                queue.add_followers(leader, Instant::from_millis(now), &mut Vec::new());
-                queue.holders.len()
-            });
-            assert_eq!(sizes, expected, "{deadline}");
-        }
-    }
-
-    #[test]
-    fn a_commit_extends_the_limits_of_the_calls_behind_it() {
-        let call = (0, NEVER, true);
-        let mut queue = queue_of(&[call; 3]);
-        queue.leave(
-            1,
-            &claim(call),
-            true,
-            Instant::from_millis(600),
-            &mut Vec::new(),
-        );
-        let limits = queue.holders.iter().map(|it| it.limit.as_millis());
-        assert_eq!(Vec::from_iter(limits), [1_100, 2_100]);
-    }
-
-    #[test]
-    fn slow_lone_writes_release_other_writes_later() {
-        let lone = Claim {
-            is_lone_write: true,
-            ..claim((0, NEVER, true))
-        };
-        let (mut queue, reader) = (TurnQueue::default(), claim((0, NEVER, false)));
-        for (id, claim) in (0..17).map(|id| (id, lone)).chain([(17, reader)]) {
-            queue.enter(id, claim, Instant::ZERO, &mut Vec::new());
-        }
-        for (now, expected) in [
-            (999, [Position::Waiting; 2]),
-            (1_000, [Position::Waiting, Position::Released]),
-            (6_000, [Position::Released; 2]),
-        ] {
-            queue.expire(Instant::from_millis(now), &mut Vec::new());
-            let position = |(id, claim)| queue.position(id, claim, Waker::noop());
-            assert_eq!([(16, &lone), (17, &reader)].map(position), expected);
+            assert_eq!(Calls::of_keys(1, keys).order(), expected, "{keys}");
         }
     }
 
     #[test]
     fn a_write_that_has_queued_for_long_is_not_replaced() {
-        let call = (0, 1_600, true);
-        let mut queue = queue_of(&[call; 40]);
-        for (id, now, calls) in [
-            (0, 110, 16),
-            (1, 310, 16),
-            (2, 311, 15),
-            (3, 312, 14),
-            (17, 320, 15),
+        let mut calls = Calls::of_keys(16, &"k ".repeat(40));
+        for (id, now, sharing) in [
+            (1, 10, 16),
+            (2, 210, 16),
+            (3, 211, 15),
+            (4, 212, 14),
+            (18, 220, 15),
         ] {
-            queue.leave(
-                id,
-                &claim(call),
-                true,
-                Instant::from_millis(now),
-                &mut Vec::new(),
-            );
-            assert_eq!(queue.holders.len(), calls, "{now} ms");
+            calls.leave(id, now);
+            assert_eq!(calls.at(Position::InTurn).len(), sharing, "{now} ms");
         }
     }
 
     #[test]
-    fn a_turn_over_its_limit_ends_all_waits() {
-        let calls = [(0, NEVER, false), (1, NEVER, false), (2, NEVER, true)];
-        let (mut queue, mut woken) = (queue_of(&calls), Vec::new());
-        assert!(queue.renew(0, Instant::from_millis(2_000)));
-        assert!(!queue.renew(1, Instant::from_millis(9_000)));
-        let waiting = [Position::InTurn, Position::Waiting, Position::Waiting];
-        for (now, expected) in [(1_999, waiting), (2_000, [Position::Released; 3])] {
-            queue.expire(Instant::from_millis(now), &mut woken);
-            let position = |id| queue.position(id, &claim(calls[id as usize]), Waker::noop());
-            assert_eq!([0, 1, 2].map(position), expected);
+    fn a_late_write_does_not_join_others() {
+        let ranks = [
+            Rank::InTime(at(0)),
+            Rank::Late(Reverse(at(9))),
+            Rank::InTime(at(0)),
+        ];
+        let calls = Calls::new(16, ranks.map(|rank| claim("k", rank)).into());
+        assert_eq!(calls.order(), [&[1, 3][..], &[2]]);
+    }
+
+    #[test]
+    fn a_turn_over_its_limit_ends_all_waits_for_its_key() {
+        let (mut calls, key) = (Calls::of_keys(1, "k kl k l"), [Key::from("k")]);
+        assert!(calls.0.renew(1, &key[0], at(2_000)));
+        assert!(!calls.0.renew(2, &key[0], at(9_000)));
+        calls.0.expire(&key, at(1_999));
+        assert_eq!(calls.at(Position::Waiting), [2, 3, 4]);
+        calls.0.expire(&key, at(2_000));
+        assert_eq!(calls.0.woken.len(), 3);
+        assert_eq!(calls.at(Position::Released), [1, 2, 3]);
+    }
+
+    proptest! {
+        #[test]
+        fn each_call_gets_its_keys_alone_whichever_others_leave(
+            all in prop::collection::vec(("ab?c?|bc?d?|cd?|d", 0..9_u64, any::<bool>()), 1..60),
+        ) {
+            let claims = all.iter().map(|(keys, since, _)| claim(keys, Rank::InTime(at(*since))));
+            let mut calls = Calls::new(1, claims.collect());
+            let (left, kept): (Vec<_>, Vec<_>) = (1..).zip(&all).partition(|it| it.1.2);
+            left.iter().for_each(|(id, _)| calls.leave(*id, 0));
+            let turns = calls.order();
+            prop_assert_eq!(turns.concat().len(), kept.len());
+            for ids in turns {
+                let keys = String::from_iter(ids.iter().map(|id| &*all[*id as usize - 1].0));
+                prop_assert_eq!(BTreeSet::from_iter(keys.bytes()).len(), keys.len());
+            }
         }
-        assert!(queue.is_empty() && woken.len() == 2);
     }
 }

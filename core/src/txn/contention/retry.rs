@@ -2,40 +2,52 @@
 
 use std::time::Duration;
 
-use super::lock_plan::LockPlan;
-use super::queue::{HOLD_MIN, Position};
-use crate::base::Key;
+use super::queue::HOLD_MIN;
+use super::schedule::Schedule;
+use super::turns::Lane;
+use crate::base::{Instant, Random};
 
 /// Shorter than the time for which a write without a timeout waits for a lock.
 const HOLD_MAX: Duration = Duration::from_secs(60);
+/// The additional hold of a shared turn. If it is slow, the key's queue in TiKV is probably long,
+/// and further writes must not be released into it.
+const SHARED_GRACE: Duration = Duration::from_secs(5);
 
-/// After this many conflicts, every optimistic call locks its keys. A write that reads nothing does
-/// so no sooner: it conflicts only if a later one overtakes it, so a retry nearly always succeeds.
-const CONFLICTS_MAX: u32 = 3;
-/// The limit of such a write if it has no timeout. `transact` has none.
+/// The losses in a row from which a blind write may be [starving](Retries::is_starving).
+const BLIND_LOSSES_MAX: u32 = 4;
+/// The time in lost attempts after which it is.
+const BLIND_PATIENCE: Duration = Duration::from_secs(2);
+/// The limit of a blind write without a timeout. `transact` has none.
 const BLIND_ATTEMPTS_MAX: u32 = 100;
 
-/// A call that loses to a lock after an attempt of this length does not try again without locks.
-const SLOW_ATTEMPT: Duration = Duration::from_millis(100);
+/// The bounds of the time by which a backoff is scaled. A slower commit has probably waited for
+/// something that the next one will not meet, such as a crashed client's lock.
+const BASE_MIN: Duration = Duration::from_millis(1);
+const BASE_MAX: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The losses of a racing call before its backoff grows. Short backoffs keep a key in use among few
+/// clients, and long ones save the store's CPU time among many.
+const CONSTANT_BACKOFFS: u32 = 3;
 
-/// The longest attempt that lengthens a backoff.
-const BACKOFF_BASE_MAX: Duration = Duration::from_millis(20);
-/// The number of backoffs before the window grows.
-const CONSTANT_BACKOFFS: u32 = 8;
-/// The window doubles every second backoff, this many times.
-const DOUBLINGS_MAX: u32 = 6;
-/// The longest backoff window after a failed validation.
-const GROWING_WINDOW_MAX: Duration = Duration::from_secs(10);
+/// The transactions of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallKind {
+    /// Optimistic ones that write without reading.
+    Blind,
+    Optimistic,
+    /// Pessimistic or pipelined ones, which take their own locks.
+    SelfLocking,
+}
 
 /// The way in which an attempt competes for its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Approach {
-    /// It has not waited, and commits only if it gets the turn at once.
+    /// It does not wait, and commits only if it gets the turn at once.
     First,
-    /// It begins in its turn.
-    InTurn,
-    /// It begins in its turn, and first locks the keys of the last attempt.
-    Locking,
+    /// It begins in its turn, without locks.
+    Racing(Lane),
+    /// It locks its keys in its turn.
+    Locking(Lane),
     /// It ignores the queues, since a turn has exceeded its limit.
     Unordered,
 }
@@ -51,311 +63,326 @@ pub(crate) enum LossReason {
     Locked,
     /// It has held its locks for too long, or so has the transaction that it waited for.
     Stalled,
-    /// A read of a serializable attempt has changed. Neither a turn nor locks protect it.
+    /// A read of a serializable attempt has changed.
     ReadChanged,
     /// Any other retryable error, such as a deadlock.
     Other,
 }
 
-/// The next attempt of a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NextAttempt {
-    pub(crate) approach: Approach,
-    /// The window of a random backoff, after which the call starts at the end of the queue.
-    pub(crate) backoff: Option<Duration>,
-}
-
 /// The attempts that a call has made.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Retries {
-    /// Whether the call writes without reading.
-    pub(crate) is_blind: bool,
-    /// Whether its transactions are optimistic. The others take their own locks.
-    is_optimistic: bool,
-    conflicts: u32,
-    backoffs: u32,
+    pub(crate) kind: CallKind,
+    pub(crate) schedule: Schedule,
+    /// Whether its keys are in several regions. A lost attempt then leaves locks on some of them,
+    /// which make others lose.
+    pub(crate) spans_regions: bool,
+    /// Whether it locks however young it is: for a range, or so that its own limit applies to the
+    /// wait for a lock.
+    pub(crate) must_lock: bool,
+    /// Whether it has lost a key or a turn to another call.
+    is_contended: bool,
+    /// Whether a blind write has given up its shared turn.
+    has_stopped_sharing: bool,
+    losses: u32,
+    /// The number of the latest losses that were to a lock.
+    locks_met: u32,
+    /// The total time of its lost attempts.
+    time_lost: Duration,
     longest: Duration,
-    /// The shortest time from the start of an attempt to that of its commit.
-    shortest_run: Option<Duration>,
-    /// Whether it is a write with a timeout, and its client's only one of the key. Such a write
-    /// locks as soon as it meets a lock. If many did, they would no longer run together.
-    pub(crate) is_urgent: bool,
-    /// The attempts that have failed although they locked keys.
-    failed_lockings: u32,
+    has_run: bool,
 }
 
 impl Retries {
-    pub(crate) fn new(is_blind: bool, is_optimistic: bool) -> Self {
+    pub(crate) fn new(kind: CallKind, since: Instant, deadline: Option<Instant>) -> Self {
         Retries {
-            is_blind,
-            is_optimistic,
-            ..Retries::default()
+            kind,
+            schedule: Schedule {
+                since,
+                deadline,
+                run: Duration::ZERO,
+            },
+            spans_regions: false,
+            must_lock: false,
+            is_contended: false,
+            has_stopped_sharing: false,
+            losses: 0,
+            locks_met: 0,
+            time_lost: Duration::ZERO,
+            longest: Duration::ZERO,
+            has_run: false,
         }
     }
 
-    /// Notes that an attempt has lasted at least this long.
-    pub(crate) fn note_duration(&mut self, took: Duration) {
+    /// The approach of an attempt that would begin `now`. This is the rule for busy keys.
+    pub(crate) fn approach(&self, now: Instant) -> Approach {
+        // Locks that would expire, or outlast the deadline, block others in vain.
+        let can_lock = self.kind != CallKind::SelfLocking
+            && self.schedule.run < HOLD_MAX
+            && !self.schedule.is_late(now);
+        match self.lane() {
+            _ if !self.is_contended && !self.must_lock => Approach::First,
+            lane if !can_lock => Approach::Racing(lane),
+            _ if self.must_lock || self.has_stopped_sharing => Approach::Locking(Lane::LockRequest),
+            Lane::Shared => Approach::Racing(Lane::Shared),
+            _ if now >= self.schedule.old_from() => Approach::Locking(Lane::LockRequest),
+            lane if self.spans_regions => Approach::Locking(lane),
+            lane => Approach::Racing(lane),
+        }
+    }
+
+    /// The next time at which the call's approach or rank may change, or else its deadline.
+    pub(crate) fn next_change(&self, now: Instant) -> Option<Instant> {
+        let times = [Some(self.schedule.old_from()), self.schedule.late_from()];
+        times
+            .into_iter()
+            .flatten()
+            .filter(|at| now < *at)
+            .min()
+            .or(self.schedule.deadline)
+    }
+
+    /// The lane of its attempts without locks.
+    pub(crate) fn lane(&self) -> Lane {
+        match self.kind == CallKind::Blind && !self.spans_regions {
+            true => Lane::Shared,
+            false => Lane::Exclusive,
+        }
+    }
+
+    /// Notes that an attempt was ready to commit after this time. The shortest one counts, since the
+    /// others may have waited for locks.
+    pub(crate) fn note_run(&mut self, took: Duration) {
+        if !std::mem::replace(&mut self.has_run, true) || took < self.schedule.run {
+            self.schedule.run = took;
+        }
         self.longest = self.longest.max(took);
     }
 
-    /// Notes that an attempt was ready to commit after this time.
-    pub(crate) fn note_run(&mut self, took: Duration) {
-        self.note_duration(took);
-        self.shortest_run = Some(self.shortest_run.unwrap_or(took).min(took));
+    /// Counts an attempt that has lasted `took`, and did not commit.
+    pub(crate) fn note_loss(&mut self, loss: LossReason, took: Duration, now: Instant) {
+        self.longest = self.longest.max(took);
+        self.time_lost += took;
+        self.is_contended |= !matches!(loss, LossReason::ReadChanged | LossReason::Other);
+        self.losses = self
+            .losses
+            .saturating_add((loss != LossReason::Yielded).into());
+        self.locks_met = match loss {
+            LossReason::Locked => self.locks_met.saturating_add(1),
+            _ => 0,
+        };
+        self.has_stopped_sharing |= self.lane() == Lane::Shared && self.is_starving(now);
     }
 
-    /// Whether an attempt can end in the time that is `left`, and before its locks expire.
-    /// Otherwise they would block others in vain.
-    pub(crate) fn can_use_locks(&self, left: Duration) -> bool {
-        self.shortest_run < Some(left.min(HOLD_MAX))
+    /// Whether a blind write needs a lock. Age alone does not show that: these writes pass through
+    /// TiKV fastest without locks, and after a conflict a retry soon succeeds. But they never get a
+    /// key for which others wait in TiKV.
+    fn is_starving(&self, now: Instant) -> bool {
+        let has_used = |share| now >= self.schedule.since + self.schedule.timeout() / share;
+        self.locks_met >= BLIND_LOSSES_MAX
+            || self.locks_met > 0 && has_used(10)
+            || self.losses >= BLIND_LOSSES_MAX && has_used(2)
+            || self.time_lost >= BLIND_PATIENCE
+            || self.losses >= BLIND_ATTEMPTS_MAX / 10 * 9
     }
 
     /// The longest time for which the call's turn or its locks make others wait. An attempt that
     /// takes longer is probably waiting for something that the others do not need.
-    pub(crate) fn hold(&self) -> Duration {
-        (self.longest.min(HOLD_MAX) * 2 + HOLD_MIN).min(HOLD_MAX)
-    }
-
-    pub(crate) fn shares_turn(&self) -> bool {
-        self.is_blind && self.conflicts < CONFLICTS_MAX
+    pub(crate) fn hold(&self, lane: Lane) -> Duration {
+        let hold = (self.longest.min(HOLD_MAX) * 2 + HOLD_MIN).min(HOLD_MAX);
+        match lane {
+            Lane::Exclusive => hold,
+            Lane::Shared => hold + SHARED_GRACE,
+            Lane::LockRequest => HOLD_MIN,
+        }
     }
 
     /// Whether a call without a timeout fails with its last conflict.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.is_blind && self.conflicts >= BLIND_ATTEMPTS_MAX
+        self.kind == CallKind::Blind
+            && self.schedule.deadline.is_none()
+            && self.losses >= BLIND_ATTEMPTS_MAX
     }
 
-    /// The approach of a call whose wait for a turn has ended at `position`.
-    ///
-    /// It locks its keys at once if the call before it has found other writers. Writes that read
-    /// nothing do not: without locks, those of many clients run together.
-    pub(crate) fn after_wait(
+    /// The backoff after the `last` attempt. It is scaled by the time that its commit `took`, or
+    /// the whole attempt if it had none.
+    pub(crate) fn backoff(
         &self,
-        planned: Approach,
-        position: Position,
-        has_other_writers: bool,
-    ) -> Approach {
-        match position {
-            Position::Following => Approach::Locking,
-            Position::Released if self.has_lost_often() => Approach::Locking,
-            Position::Released => Approach::Unordered,
-            _ if has_other_writers && self.is_optimistic && !self.is_blind => Approach::Locking,
-            _ => planned,
-        }
-    }
-
-    fn has_lost_often(&self) -> bool {
-        self.is_optimistic && self.conflicts >= CONFLICTS_MAX
-    }
-
-    /// Whether the commit of so many keys fails at the lock of a busy key, instead of polling it.
-    ///
-    /// A polling commit never gets a key for which other transactions wait in TiKV. It also keeps
-    /// its other keys locked, and TiKV does not detect a deadlock with it.
-    pub(crate) fn yields_to_locks(&self, approach: Approach, keys: u64) -> bool {
-        let is_first_put = self.is_blind && !self.is_urgent && self.conflicts == 0 && keys == 1;
-        self.is_optimistic && approach != Approach::Unordered && !is_first_put
-    }
-
-    /// The way in which the call locks these sorted keys.
-    pub(crate) fn lock_plan(&self, keys: &[Key], busy: Option<&Key>) -> LockPlan {
-        LockPlan::new(keys, busy, self.failed_lockings)
-    }
-
-    /// Counts an attempt that did not commit. `left` is the time until the call's deadline.
-    pub(crate) fn after(
-        &mut self,
-        approach: Approach,
+        last: Approach,
         loss: LossReason,
-        left: Duration,
-    ) -> NextAttempt {
-        self.failed_lockings = self
-            .failed_lockings
-            .saturating_add((approach == Approach::Locking).into());
-        self.conflicts = self
-            .conflicts
-            .saturating_add((loss != LossReason::Yielded).into());
-        if (self.is_urgent || self.longest >= SLOW_ATTEMPT) && loss == LossReason::Locked {
-            self.conflicts = self.conflicts.max(CONFLICTS_MAX);
-        }
-        let is_last_chance = self.shortest_run.is_some_and(|run| run > left / 3);
-        let (approach, backs_off) = match (loss, approach) {
-            (LossReason::Yielded, _) => (Approach::InTurn, false),
-            (LossReason::Stalled, _) => (Approach::Unordered, false),
-            (LossReason::Locked, Approach::Locking) => (Approach::Locking, false),
-            (_, Approach::Locking) => (Approach::Locking, true),
-            (LossReason::ReadChanged | LossReason::Other, _) => (Approach::InTurn, true),
-            _ if !self.is_optimistic => (Approach::InTurn, true),
-            _ if self.has_lost_often() => (Approach::Locking, false),
-            _ if self.is_blind => (Approach::InTurn, false),
-            _ if is_last_chance => (Approach::Locking, false),
-            (_, Approach::InTurn) | (LossReason::Locked, Approach::First) => {
-                (Approach::Locking, false)
-            }
-            (LossReason::Conflict | LossReason::Locked, _) => (Approach::InTurn, false),
+        took: Duration,
+        now: Instant,
+        random: &Random,
+    ) -> Duration {
+        let Some(window) = self.window(last, loss, took, now) else {
+            return Duration::ZERO;
         };
-        let backoff = backs_off.then(|| match loss {
-            LossReason::ReadChanged => growing_window(self.longest, self.backoffs, left),
-            _ => window(self.longest, self.backoffs),
-        });
-        self.backoffs = self.backoffs.saturating_add(backs_off.into());
-        NextAttempt { approach, backoff }
+        let jitter = random.below(window.as_micros() as u64 * 9 / 10);
+        let backoff = window / 10 + Duration::from_micros(jitter);
+        match self.schedule.old_from() {
+            old if now < old && matches!(self.approach(now), Approach::Racing(_)) => {
+                backoff.min(old.since(now))
+            }
+            _ => backoff,
+        }
     }
-}
 
-/// The backoff window after attempts that lasted `took`, and `earlier` backoffs.
-///
-/// A constant window makes the requests of many clients on one key quadratic. A growing one starves
-/// the call that has failed most often. So it grows only after more conflicts than a few clients
-/// cause.
-fn window(took: Duration, earlier: u32) -> Duration {
-    let doublings = earlier
-        .checked_sub(CONSTANT_BACKOFFS)
-        .map_or(0, |later| later / 2 + 1);
-    took.min(BACKOFF_BASE_MAX) * (1 << doublings.min(DOUBLINGS_MAX))
-}
-
-/// The backoff window after a failed validation. No queue limits the number of such attempts, and
-/// their locks block each other, so it grows from the first failure. It leaves half of the time.
-fn growing_window(took: Duration, earlier: u32, left: Duration) -> Duration {
-    let window = took.saturating_mul(3_u32.saturating_pow(earlier.saturating_add(1)));
-    window.min(GROWING_WINDOW_MAX).min((left / 2).max(took))
+    /// The longest backoff; `None` if the next attempt waits in a queue instead.
+    fn window(
+        &self,
+        last: Approach,
+        loss: LossReason,
+        took: Duration,
+        now: Instant,
+    ) -> Option<Duration> {
+        use Approach::{Locking, Racing};
+        let base = took.clamp(BASE_MIN, BASE_MAX);
+        let growing = |constant| {
+            base.saturating_mul(3_u32.saturating_pow(self.losses.saturating_sub(constant)))
+        };
+        // A growing window starves the call that has failed most often, unless locks end its
+        // losses. So this one grows only after more losses than a few clients cause.
+        let gentle = base.min(BASE_MAX / 5) * (1 << (self.losses.saturating_sub(7) / 2).min(6));
+        let window = match (loss, last, self.approach(now)) {
+            (LossReason::Yielded | LossReason::Stalled, ..) => return None,
+            (LossReason::Other, ..) | (LossReason::Conflict, Locking(_), _) => gentle,
+            (LossReason::ReadChanged, Locking(_), _) => growing(CONSTANT_BACKOFFS),
+            (_, _, Locking(_)) => return None,
+            // No queue limits the number of these attempts, and their locks block each other.
+            (LossReason::ReadChanged, ..) => growing(0),
+            _ if self.kind == CallKind::SelfLocking => gentle,
+            (_, _, Racing(Lane::Shared)) if !self.has_stopped_sharing => base,
+            _ => growing(CONSTANT_BACKOFFS),
+        };
+        let left = self
+            .schedule
+            .deadline
+            .map_or(Duration::MAX, |at| at.since(now));
+        // A run that does not fit has probably waited for a lock, and the next one will be shorter.
+        let spare = left.checked_sub(self.schedule.run).unwrap_or(left);
+        Some(window.min(BACKOFF_MAX).min(spare / 2).max(BASE_MIN))
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Approach::{First, InTurn, Locking, Unordered};
+    use super::Approach::{First, Locking, Racing};
+    use super::Lane::{Exclusive, LockRequest, Shared};
+    use super::LossReason::{Conflict, Locked, Other, ReadChanged, Yielded};
     use super::*;
 
-    #[test]
-    fn a_call_locks_after_it_has_lost_in_its_turn() {
-        for (is_optimistic, approach, loss, expected) in [
-            (true, First, LossReason::Yielded, (InTurn, false)),
-            (true, First, LossReason::Conflict, (InTurn, false)),
-            (true, First, LossReason::Locked, (Locking, false)),
-            (true, Unordered, LossReason::Locked, (InTurn, false)),
-            (true, Unordered, LossReason::Conflict, (InTurn, false)),
-            (true, InTurn, LossReason::Conflict, (Locking, false)),
-            (true, InTurn, LossReason::Other, (InTurn, true)),
-            (true, Locking, LossReason::Conflict, (Locking, true)),
-            (true, Locking, LossReason::Locked, (Locking, false)),
-            (true, Locking, LossReason::Other, (Locking, true)),
-            (true, Locking, LossReason::Stalled, (Unordered, false)),
-            (false, InTurn, LossReason::Conflict, (InTurn, true)),
-        ] {
-            let next = Retries::new(false, is_optimistic).after(approach, loss, Duration::MAX);
-            let found = (next.approach, next.backoff.is_some());
-            assert_eq!(found, expected, "{approach:?}, {loss:?}");
+    /// A call that began at time zero. If it is `limited`, its timeout is 400 ms.
+    fn after(call: &str, losses: &[LossReason], now: Instant) -> Retries {
+        let kind = match call {
+            _ if call.contains("put") => CallKind::Blind,
+            _ if call.contains("pessimistic") => CallKind::SelfLocking,
+            _ => CallKind::Optimistic,
+        };
+        let deadline = call.contains("limited").then(|| Instant::from_millis(400));
+        let mut retries = Retries::new(kind, Instant::ZERO, deadline);
+        (retries.spans_regions, retries.must_lock) =
+            (call.contains("wide"), call.contains("range"));
+        retries.note_run(HOLD_MAX * u32::from(call.contains("endless")));
+        let took = Duration::from_secs(call.contains("slow").into());
+        for loss in losses {
+            retries.note_loss(*loss, took, now);
         }
+        retries
     }
 
     #[test]
-    fn the_end_of_the_wait_can_change_the_approach() {
-        for (is_blind, conflicts, position, has_other_writers, expected) in [
-            (false, 0, Position::InTurn, false, InTurn),
-            (false, 0, Position::InTurn, true, Locking),
-            (true, 0, Position::InTurn, true, InTurn),
-            (false, 0, Position::Following, false, Locking),
-            (false, 2, Position::Released, true, Unordered),
-            (true, 3, Position::Released, false, Locking),
+    fn a_call_locks_only_as_a_last_resort() {
+        for (call, losses, now_ms, expected) in [
+            ("transact", &[][..], 5_000, First),
+            ("transact", &[ReadChanged, Other], 5_000, First),
+            ("transact", &[Locked; 20], 999, Racing(Exclusive)),
+            ("transact", &[Yielded], 1_000, Locking(LockRequest)),
+            ("limited transact", &[Conflict], 99, Racing(Exclusive)),
+            ("limited transact", &[Conflict], 100, Locking(LockRequest)),
+            ("limited transact", &[Conflict], 300, Racing(Exclusive)),
+            ("wide transact", &[Conflict], 1, Locking(Exclusive)),
+            ("wide transact", &[Conflict], 1_000, Locking(LockRequest)),
+            (
+                "transact on a range",
+                &[ReadChanged],
+                1,
+                Locking(LockRequest),
+            ),
+            ("endless transact", &[Conflict], 60_000, Racing(Exclusive)),
+            ("pessimistic", &[Conflict], 5_000, Racing(Exclusive)),
+            ("put", &[Conflict; 89], 5_000, Racing(Shared)),
+            ("put", &[Conflict; 90], 1, Locking(LockRequest)),
+            (
+                "put",
+                &[Locked, Locked, Locked, Conflict, Locked],
+                1,
+                Racing(Shared),
+            ),
+            ("put", &[Locked; 4], 1, Locking(LockRequest)),
+            ("slow put", &[Conflict], 1_000, Racing(Shared)),
+            ("slow put", &[Conflict; 2], 2_000, Locking(LockRequest)),
+            ("limited put", &[Locked], 39, Racing(Shared)),
+            ("limited put", &[Locked], 40, Locking(LockRequest)),
+            ("limited put", &[Conflict; 4], 199, Racing(Shared)),
+            ("limited put", &[Conflict; 4], 200, Locking(LockRequest)),
+            ("wide put", &[Conflict], 1, Locking(Exclusive)),
         ] {
-            let retries = Retries {
-                conflicts,
-                ..Retries::new(is_blind, true)
-            };
-            let found = retries.after_wait(InTurn, position, has_other_writers);
-            assert_eq!(found, expected, "{conflicts}, {position:?}");
-        }
-    }
-
-    #[test]
-    fn a_blind_write_shares_its_first_turns_and_has_a_limit() {
-        let mut retries = Retries::new(true, true);
-        retries.after(First, LossReason::Yielded, Duration::MAX);
-        assert!(!retries.yields_to_locks(InTurn, 1) && retries.yields_to_locks(InTurn, 2));
-        for expected in [(InTurn, true), (InTurn, true), (Locking, false)] {
-            let next = retries.after(InTurn, LossReason::Conflict, Duration::MAX);
-            assert_eq!((next.approach, retries.shares_turn()), expected);
-        }
-        assert!(retries.yields_to_locks(InTurn, 1) && !retries.yields_to_locks(Unordered, 2));
-        for conflicts in 4..=100 {
-            retries.after(Locking, LossReason::Conflict, Duration::MAX);
-            assert_eq!(retries.is_exhausted(), conflicts == 100);
-        }
-    }
-
-    #[test]
-    fn a_long_closure_locks_for_its_last_chance_but_not_in_vain() {
-        for (run, left, approach, locks) in [
-            (2, 6, InTurn, true),
-            (2, 5, Locking, true),
-            (2, 2, Locking, false),
-            (60, 600, InTurn, false),
-        ] {
-            let (mut retries, left) = (Retries::new(false, true), Duration::from_secs(left));
-            retries.note_run(Duration::from_secs(run));
-            let next = retries.after(First, LossReason::Conflict, left);
+            let now = Instant::from_millis(now_ms);
             assert_eq!(
-                (next.approach, retries.can_use_locks(left)),
-                (approach, locks)
+                after(call, losses, now).approach(now),
+                expected,
+                "{call}, {losses:?}, {now_ms} ms"
             );
         }
     }
 
     #[test]
-    fn an_urgent_or_slow_write_locks_once_it_has_met_a_lock() {
-        for (is_urgent, took_ms, loss, expected) in [
-            (false, 99, LossReason::Locked, InTurn),
-            (false, 100, LossReason::Locked, Locking),
-            (true, 1, LossReason::Locked, Locking),
-            (true, 100, LossReason::Conflict, InTurn),
+    fn the_backoff_grows_within_the_time_left() {
+        for (call, loss, count, took_ms, expected_ms) in [
+            ("transact", Yielded, 1, 4, None),
+            ("transact", Conflict, 3, 4, Some(4)),
+            ("transact", Conflict, 5, 4, Some(36)),
+            ("transact", Locked, 1, 0, Some(1)),
+            ("wide transact", Conflict, 1, 4, None),
+            ("put", Conflict, 50, 4, Some(4)),
+            ("transact", ReadChanged, 1, 3_000, Some(300)),
+            ("transact", ReadChanged, 99, 4, Some(10_000)),
+            ("limited transact", ReadChanged, 99, 3_000, Some(200)),
+            ("pessimistic", Other, 8, 3, Some(3)),
+            ("pessimistic", Other, 9, 3, Some(6)),
+            ("pessimistic", Other, 99, 900, Some(1_280)),
         ] {
-            let mut retries = Retries {
-                is_urgent,
-                ..Retries::new(true, true)
-            };
-            retries.note_duration(Duration::from_millis(took_ms));
-            assert_eq!(retries.after(First, loss, Duration::MAX).approach, expected);
+            let (now, ms) = (Instant::ZERO, Duration::from_millis);
+            let window = after(call, &vec![loss; count], now).window(First, loss, ms(took_ms), now);
+            assert_eq!(
+                window,
+                expected_ms.map(ms),
+                "{call}, {count} times {loss:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_blind_write_without_a_timeout_has_a_limit() {
+        for (call, count, expected) in [
+            ("put", 99, false),
+            ("put", 100, true),
+            ("limited put", 100, false),
+            ("transact", 100, false),
+        ] {
+            assert_eq!(
+                after(call, &vec![Conflict; count], Instant::ZERO).is_exhausted(),
+                expected
+            );
         }
     }
 
     #[test]
     fn the_hold_follows_the_longest_attempt() {
-        let mut retries = Retries::default();
+        let mut retries = after("transact", &[], Instant::ZERO);
         for (took_ms, hold_ms) in [(0, 500), (1_500, 3_500), (10, 3_500), (u64::MAX, 60_000)] {
-            retries.note_duration(Duration::from_millis(took_ms));
-            assert_eq!(retries.hold().as_millis(), hold_ms);
-        }
-    }
-
-    #[test]
-    fn the_window_grows_late_and_is_bounded() {
-        for (took_ms, earlier, window_ms) in [
-            (3, 0, 3),
-            (3, 7, 3),
-            (3, 8, 6),
-            (3, 9, 6),
-            (3, 10, 12),
-            (3, 18, 192),
-            (900, 0, 20),
-            (900, u32::MAX, 1_280),
-        ] {
-            let window = window(Duration::from_millis(took_ms), earlier);
-            assert_eq!(window.as_millis(), window_ms, "{took_ms} ms, {earlier}");
-        }
-    }
-
-    #[test]
-    fn the_window_after_failed_validations_grows_within_the_time_left() {
-        let ms = Duration::from_millis;
-        for (earlier, left, expected) in [
-            (0, 60_000, 30),
-            (2, 60_000, 270),
-            (u32::MAX, 60_000, 10_000),
-            (9, 1_000, 500),
-            (9, 1, 10),
-        ] {
-            assert_eq!(growing_window(ms(10), earlier, ms(left)), ms(expected));
+            retries.note_run(Duration::from_millis(took_ms));
+            assert_eq!(retries.hold(Exclusive).as_millis(), hold_ms);
         }
     }
 }

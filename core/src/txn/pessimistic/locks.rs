@@ -295,6 +295,11 @@ impl TxnLocks {
         }
     }
 
+    /// Raises the `for_update_ts` to a timestamp that PD has granted.
+    pub(crate) fn raise_to(&self, granted: Timestamp) {
+        self.table().raise(granted);
+    }
+
     /// Raises the `for_update_ts` to a new timestamp of PD, and returns that.
     pub(crate) async fn raise_to_now(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         let now = self.cluster().oracle.timestamp(call).await?;

@@ -23,7 +23,7 @@ pub(crate) use self::plan::{ExpectedRange, ExpectedRow, ValidationPlan};
 use self::ranges::ScannedRanges;
 use super::snapshot::{ReadValue, ValueRequest};
 use super::unattended::copy_key;
-use crate::base::{Error, KeyRange, Result, Timestamp};
+use crate::base::{Error, Key, KeyRange, Result, Timestamp};
 use crate::plant;
 
 /// The bytes that a row or a range counts beside its keys and its value.
@@ -158,6 +158,24 @@ impl ReadRecorder {
             Err(Error::TransactionEnded) => Err(Error::TransactionEnded),
             Err(_) => Ok(()),
         }
+    }
+
+    /// The scanned ranges whose result these sorted writes change. Each is a key, and whether it
+    /// is deleted.
+    pub(crate) fn ranges_changed_by(
+        &self,
+        writes: impl Iterator<Item = (Key, bool)>,
+    ) -> Vec<KeyRange> {
+        let mut found = Vec::<KeyRange>::new();
+        if let Some(set) = self.set.as_ref().ok().filter(|it| it.ranges.len() > 0) {
+            for (key, is_deleted) in writes {
+                let is_seen = || is_deleted || set.rows.get(&key[..]) != Some(&Observed::Present);
+                if found.last().is_none_or(|last| !last.contains(&key)) && is_seen() {
+                    found.extend(set.ranges.around(&key));
+                }
+            }
+        }
+        found
     }
 
     /// Takes the set for the commit, and refuses later reads. Fails if it was too large.

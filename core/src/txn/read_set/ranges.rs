@@ -43,6 +43,14 @@ impl ScannedRanges {
         self.key_bytes
     }
 
+    /// The range that contains `key`.
+    pub(super) fn around(&self, key: &Key) -> Option<KeyRange> {
+        let (start, end) = self.ends.range::<Key, _>(..=key).next_back()?;
+        end.as_ref()
+            .is_none_or(|end| key < end)
+            .then(|| KeyRange::new(start, end.clone()))
+    }
+
     /// The ranges in ascending order.
     pub(super) fn into_ranges(self) -> impl Iterator<Item = KeyRange> {
         self.ends

@@ -67,6 +67,8 @@ pub(crate) struct SnapshotReader {
     checked_until: AtomicU64,
     /// Whether PD's time is known to have reached this version.
     is_reached: AtomicBool,
+    /// Whether a store has calculated this version, and not the application.
+    is_calculated: AtomicBool,
     /// The commit whose reads it validates, if any.
     validator: Option<Arc<dyn ValidationWaits>>,
 }
@@ -100,6 +102,7 @@ impl SnapshotReader {
             cache: Mutex::default(),
             checked_until: AtomicU64::new(0),
             is_reached: AtomicBool::new(version == Timestamp::MAX),
+            is_calculated: AtomicBool::new(false),
             validator: None,
         }
     }
@@ -107,6 +110,11 @@ impl SnapshotReader {
     /// Makes reads ignore the locks of the pipelined transaction that they belong to.
     pub(crate) fn ignore_locks_of(&self, txn: Timestamp, is_committing: &Arc<AtomicBool>) {
         self.known.lock().set_own(txn, is_committing.clone());
+    }
+
+    /// Makes a version that is ahead of PD's time a reason to restart, and not an invalid argument.
+    pub(crate) fn set_calculated(&self) {
+        self.is_calculated.store(true, Ordering::Relaxed);
     }
 
     /// Frees the cached values.
@@ -174,7 +182,10 @@ impl SnapshotReader {
         if self.is_reached.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.shared.check_reached(call, self.version).await?;
+        match self.is_calculated.load(Ordering::Relaxed) {
+            true => boxed(self.shared.reach_calculated(call, self.version)).await?,
+            false => self.shared.check_reached(call, self.version).await?,
+        }
         self.is_reached.store(true, Ordering::Relaxed);
         Ok(())
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::{BackoffKind, Instant, Result, Timestamp, boxed};
+use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::Io;
@@ -39,6 +39,18 @@ impl ReadServices {
     pub(crate) fn awaits(&self, io: &Io<'_>, min_commit_ts: Timestamp) -> bool {
         let (now, oracle) = (io.now(), &self.cluster.oracle);
         now.since(io.began()).max(oracle.age_of(min_commit_ts, now)) < FRESH_COMMIT
+    }
+
+    /// Checks that PD has reached a commit timestamp that a store has calculated. Until then other
+    /// transactions can still commit below it.
+    pub(crate) async fn reach_calculated(&self, call: &mut Call<'_>, ts: Timestamp) -> Result<()> {
+        let oracle = &self.cluster.oracle;
+        match oracle.has_reached(ts) || oracle.timestamp(call).await? >= ts {
+            true => Ok(()),
+            false => Err(Error::Restart {
+                message: "a key has a commit that is ahead of PD's time".into(),
+            }),
+        }
     }
 
     /// Checks, before a request is sent, that `ts` is not in the future.

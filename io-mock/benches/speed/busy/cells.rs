@@ -54,6 +54,7 @@ pub(super) const CELLS: &[&str] = &[
     "transact 3x4 + ownslow 1x4: one",
     "transact 10x1 w20 + own 1x1 w20: one",
     "transact 3x4 + own 1x4: pairs",
+    "pessimistic 3x4 + own 1x4: pairs",
     "transact 4x2 p100 + own 1x2 p100: one",
     // Different kinds of calls on one key.
     "put 1x16 + update =1x1: one",

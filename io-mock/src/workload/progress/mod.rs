@@ -10,13 +10,17 @@
 //! | `situation` | the callers and the trouble that a seed draws |
 //! | `contention` | callers that make one call after the other |
 //! | `overlap` | transactions on several keys that partly overlap |
+//! | `transfers` | transactions of different modes on the same keys, across regions |
+//! | `bookings` | serializable transactions that write to the range that they scan |
 //! | `overload` | calls that arrive faster than their key can be written |
 
+mod bookings;
 mod contention;
 mod operation;
 mod overlap;
 mod overload;
 mod situation;
+mod transfers;
 
 use std::time::Duration;
 
@@ -56,6 +60,8 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
         0 => {
             overload::run(&sim, &clients, rng).await?;
             overlap::run(&sim, &clients, rng).await?;
+            transfers::run(&sim, &clients, rng).await?;
+            bookings::run(&sim, &clients, rng).await?;
         }
         _ => contention::run(&sim, &clients, rng).await?,
     }

@@ -135,9 +135,12 @@ impl Situation {
         let all = || self.groups.iter().filter(|it| it.operation.competes());
         let active = all().filter(|it| is_active(it));
         let locks = |group: &Group| matches!(group.operation, Operation::Pessimistic { .. });
+        // Puts take turns only with each other.
+        let is_put = |group: &Group| group.operation == Operation::Put;
         Load {
             round: active.map(|it| time(it) * it.callers).sum(),
-            is_local: all().all(|it| it.client == of.client && !locks(it)),
+            is_local: all()
+                .all(|it| it.client == of.client && !locks(it) && is_put(it) == is_put(of)),
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn transactions_that_take_no_locks_commit_in_the_gaps() {
+fn transactions_that_take_no_locks_get_their_share() {
     data_centre().run(async |sim| {
         let all = clients(&sim, 4).await?;
         slow_writes(&sim, ms(10));
@@ -82,5 +82,54 @@ fn a_closure_with_time_for_two_runs_commits_beside_another_client() {
         let limited = all[1].with_timeout(ms(2_000));
         let call = Write::Transact(ms(930)).run(&limited);
         Ok(among(&sim, &all[..1], Write::Update, call).await.0?)
+    });
+}
+
+#[test]
+fn an_own_retry_loop_commits_beside_slow_closures_of_many_clients() {
+    data_centre().run(async |sim| {
+        let (all, is_done) = (clients(&sim, 11).await?, Cell::new(false));
+        slow_writes(&sim, ms(5));
+        let writers = join_all(all[1..].iter().map(async |client| {
+            while !is_done.get() {
+                Write::Transact(ms(20)).run(client).await.unwrap();
+            }
+        }));
+        let own = async {
+            sim.sleep(ms(2_000)).await;
+            let mut commits = 0;
+            for _ in 0..200 {
+                let txn = all[0].begin().await.unwrap();
+                sim.sleep(ms(20)).await;
+                txn.put("k", "0").await.unwrap();
+                commits += u32::from(txn.commit().await.is_ok());
+            }
+            is_done.set(true);
+            commits
+        };
+        let commits = join(writers, own).await.1;
+        assert!(commits >= 10, "{commits}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_call_that_waits_for_a_lock_does_not_keep_its_other_keys() {
+    data_centre().run(async |sim| {
+        let (client, holder) = (client_with(&sim, |_| {}).await?, brief_holder(&sim).await?);
+        holder.lock_keys(["k"]).await?;
+        let blocked = try_join_all((0..3).map(|_| Write::TwoKeys.run(&client)));
+        let own = async {
+            for _ in 0..10 {
+                sim.sleep(ms(300)).await;
+                let update = client.update("z", |old| Update::put(plus_one(old)));
+                sim.within(ms(600), update).await.unwrap()?;
+            }
+            holder.rollback().await
+        };
+        let (blocked, own) = join(blocked, own).await;
+        blocked.and(own)?;
+        assert_eq!(number(client.get("z").await?), 13);
+        Ok(())
     });
 }

@@ -30,7 +30,8 @@ fn commits_within(limit: Duration, own: Write, others: Write) {
 #[test]
 fn each_kind_of_write_commits_among_each_other_kind() {
     for (own, others) in QUICK.into_iter().flat_map(|own| QUICK.map(|it| (own, it))) {
-        commits_within(ms(1_000), own, others);
+        // A call locks once it is a second old.
+        commits_within(ms(1_500), own, others);
     }
 }
 
@@ -125,6 +126,40 @@ fn transactions_that_overlap_do_not_block_each_other_in_chains() {
         try_join_all(callers).await?;
         // One after the other, they would take 1.3 s.
         assert!(sim.now() - began < ms(500), "{:?}", sim.now() - began);
+        Ok(())
+    });
+}
+
+#[test]
+fn closures_that_read_their_start_timestamp_commit_in_a_long_queue() {
+    for count in [1, 3] {
+        data_centre().run(async |sim| {
+            let all = clients(&sim, count).await?;
+            slow_writes(&sim, ms(20));
+            let calls = (0..150).map(|index| {
+                all[index % count]
+                    .transact(async |txn| txn.put("k", txn.start_timestamp().to_string()).await)
+            });
+            // One after the other, they take 3.2 s.
+            let ended = sim.within(ms(6_000), try_join_all(calls)).await;
+            assert!(matches!(ended, Some(Ok(_))), "{count} clients");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn concurrent_first_locks_do_not_wait_where_the_deadlock_detector_is_blind() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?.with_timeout(ms(5_000));
+        slow_writes(&sim, ms(5));
+        let calls = (0..20).map(|_| {
+            client.transact_with(TransactionOptions::pessimistic(), async |txn| {
+                try_join_all(["k", "z"].map(|key| txn.put(key, "1"))).await
+            })
+        });
+        let ended = sim.within(ms(300), try_join_all(calls)).await;
+        assert!(matches!(ended, Some(Ok(_))), "{ended:?}");
         Ok(())
     });
 }

@@ -7,11 +7,11 @@ use crate::lock_on;
 
 /// Runs `body` as the attempts that lock `k`, after a wait for the commit of the value 7.
 async fn under_lock<T>(sim: &Sim, body: impl AsyncFn(Transaction) -> Result<T>) -> Result<T> {
-    let (client, runs) = (client_with(sim, |_| {}).await?, Cell::new(0));
+    let (client, is_committed) = (client_with(sim, |_| {}).await?, Cell::new(false));
     let holder = brief_holder(sim).await?;
     holder.put("k", "7").await?;
     let call = client.transact(async |txn| {
-        if runs.replace(runs.get() + 1) == 0 {
+        if !is_committed.get() {
             return txn.put("k", "lost").await.map(|()| None);
         }
         assert!(lock_on(sim, "k").is_some() && txn.mode() == Mode::Optimistic);
@@ -19,7 +19,9 @@ async fn under_lock<T>(sim: &Sim, body: impl AsyncFn(Transaction) -> Result<T>) 
         body(txn).await.map(Some)
     });
     let commit = async {
-        sim.sleep(ms(100)).await;
+        // The call locks once it is a second old.
+        sim.sleep(ms(1_100)).await;
+        is_committed.set(true);
         holder.commit().await.unwrap();
     };
     let (ended, ()) = join(call, commit).await;

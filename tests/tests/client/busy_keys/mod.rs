@@ -2,6 +2,7 @@
 //! and slower writes.
 
 mod bystanders;
+mod crowds;
 mod fairness;
 mod locked_attempts;
 mod overload;

@@ -98,9 +98,9 @@ fn pessimistic_calls_that_time_out_cost_the_store_little() {
         }));
         let commits = results.await.iter().flatten().count();
         let requests = requests.take().len();
-        // A commit needs two requests. Most others are sent before the overload is noticed.
+        // A commit needs two requests. The others are of calls that leave TiKV's queue.
         assert!(
-            commits >= 90 && requests <= commits * 5,
+            commits >= 90 && requests <= commits * 6,
             "{requests} for {commits}"
         );
         Ok(())

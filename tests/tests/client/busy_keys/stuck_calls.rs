@@ -47,20 +47,38 @@ fn a_lock_that_is_granted_to_a_call_that_is_not_polled_is_released() {
 #[test]
 fn a_call_that_is_not_polled_releases_its_turn_and_its_locks() {
     data_centre().run(async |sim| {
-        let (client, runs) = (client_with(&sim, |_| {}).await?, Cell::new(0));
+        let (client, began) = (client_with(&sim, |_| {}).await?, sim.now());
         let mut call = Box::pin(client.transact(async |txn| {
             let old = txn.get("k").await?;
-            match runs.replace(runs.get() + 1) {
-                0 | 1 => sim.cluster().put("k", "1"),
-                _ => sim.sleep(ms(200)).await,
+            match sim.now() - began < ms(1_000) {
+                true => sim.cluster().put("k", "1"),
+                false => sim.sleep(ms(200)).await,
             }
             txn.put("k", plus_one(old)).await
         }));
-        assert_eq!(sim.within(ms(100), &mut call).await, None);
+        assert_eq!(sim.within(ms(1_100), &mut call).await, None);
         assert!(crate::lock_on(&sim, "k").is_some_and(|lock| lock.ttl < 4_000));
         Write::Update.run(&client.with_timeout(ms(600))).await?;
         call.await?;
         assert_eq!(number(client.get("k").await?), 3);
         Ok(())
+    });
+}
+
+#[test]
+fn the_expired_lock_of_a_busy_key_costs_no_attempt() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let brief = client_with(&sim, |config| config.txn.lock_ttl = ms(3_000)).await?;
+        let holder = brief
+            .begin_with(TransactionOptions::pessimistic().heartbeats(false))
+            .await?;
+        holder.lock_keys(["k"]).await?;
+        sim.sleep(ms(4_000)).await;
+        // It has no time for a second run.
+        Write::Transact(ms(600))
+            .run(&client.with_timeout(ms(1_000)))
+            .await?;
+        Ok(holder.rollback().await?)
     });
 }

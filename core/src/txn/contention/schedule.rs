@@ -1,0 +1,124 @@
+//! The times at which a call on a busy key changes its behaviour. No I/O, no clock.
+//!
+//! Under overload, strict order would give each turn to a call that is about to time out, and a
+//! commit that is in flight at the deadline is undetermined. So a call steps back before that:
+//!
+//! | time left | the call |
+//! |---|---|
+//! | one run and a quarter | is late: it goes last, and reserves no keys |
+//! | one run and a sixth | leaves TiKV's queue, which ignores deadlines |
+//! | a tenth | sends no commit |
+//!
+//! These are shares of the time that the call can spend waiting: its timeout less two runs of its
+//! closure. They depend on no other call.
+
+use std::time::Duration;
+
+use super::queue::Rank;
+use crate::base::Instant;
+
+/// The age at which every call is old.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Longer timeouts get the margins of this one, since a commit takes no longer for them.
+const SPARE_MAX: Duration = Duration::from_secs(10);
+
+/// The times of one call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Schedule {
+    pub(crate) since: Instant,
+    pub(crate) deadline: Option<Instant>,
+    /// The time from the start of an attempt to that of its commit.
+    pub(crate) run: Duration,
+}
+
+impl Schedule {
+    /// The schedule of a pessimistic call, whose closure has not run yet. It gets a fifth of the
+    /// time.
+    pub(crate) fn before_first_lock(now: Instant, deadline: Instant) -> Self {
+        Schedule {
+            since: now,
+            deadline: Some(deadline),
+            run: deadline.since(now).min(SPARE_MAX) / 5,
+        }
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.deadline
+            .map_or(Duration::MAX, |at| at.since(self.since))
+    }
+
+    /// The time from which the call takes locks.
+    pub(crate) fn old_from(&self) -> Instant {
+        self.since + PATIENCE.min(self.timeout() / 4)
+    }
+
+    /// Whether the call's position in TiKV's queue is that of its arrival. Otherwise each call of
+    /// a long local queue would wait for a whole round of TiKV's. It first locks without that
+    /// for a while: calls often grow old together, and would shut out one with a short timeout.
+    pub(crate) fn keeps_its_age(&self, now: Instant) -> bool {
+        now >= self.since + PATIENCE + PATIENCE / 4
+    }
+
+    pub(crate) fn late_from(&self) -> Option<Instant> {
+        self.before_deadline(self.run, 4)
+    }
+
+    pub(crate) fn is_late(&self, now: Instant) -> bool {
+        self.late_from().is_some_and(|at| now >= at)
+    }
+
+    pub(crate) fn rank(&self, now: Instant) -> Rank {
+        match self.deadline {
+            Some(deadline) if self.is_late(now) => Rank::Late(std::cmp::Reverse(deadline)),
+            _ => Rank::InTime(self.since),
+        }
+    }
+
+    pub(crate) fn end_of_lock_wait(&self) -> Option<Instant> {
+        self.before_deadline(self.run, 6)
+    }
+
+    pub(crate) fn may_commit(&self, now: Instant) -> bool {
+        self.before_deadline(Duration::ZERO, 10)
+            .is_none_or(|at| now < at)
+    }
+
+    /// The time at which `run` and one of so many `shares` are left.
+    fn before_deadline(&self, run: Duration, shares: u32) -> Option<Instant> {
+        let timeout = self.deadline?.since(self.since);
+        let spare = timeout.saturating_sub(self.run * 2).min(SPARE_MAX);
+        Some(self.since + timeout.saturating_sub(run + spare / shares))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_margins_are_shares_of_the_time_that_a_call_can_wait() {
+        // The times at which it is old, is late, leaves TiKV's queue, and sends no commit.
+        for (timeout, run, expected) in [
+            (600, 0, [150, 450, 500, 540]),
+            (1_000, 200, [250, 650, 700, 940]),
+            (1_000, 600, [250, 400, 400, 1_000]),
+            (60_000, 0, [1_000, 57_500, 58_333, 59_000]),
+        ] {
+            let schedule = Schedule {
+                since: Instant::ZERO,
+                deadline: Some(Instant::from_millis(timeout)),
+                run: Duration::from_millis(run),
+            };
+            let no_commit = (0..)
+                .map(Instant::from_millis)
+                .find(|at| !schedule.may_commit(*at));
+            let times = [
+                Some(schedule.old_from()),
+                schedule.late_from(),
+                schedule.end_of_lock_wait(),
+                no_commit,
+            ];
+            assert_eq!(times.map(|it| it.unwrap().as_millis()), expected);
+        }
+    }
+}
