@@ -34,6 +34,8 @@ const LARGE_BYTES: usize = 32 * 1024 * 1024;
 const HOLD: Duration = Duration::from_millis(1_500);
 /// The longest wait of a commit whose locks block readers.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
+/// The default TTL of pessimistic locks, in this library and in others.
+const DEFAULT_TTL: Duration = Duration::from_secs(20);
 /// The wait for a pessimistic lock after which a commit looks for its own waiters, and the least
 /// time between two such checks.
 const WAITERS_INTERVAL: Duration = Duration::from_millis(5);
@@ -108,7 +110,8 @@ pub(super) fn of_busy_key<'a>(
         .iter()
         .filter(|lock| lock.kind == LockKind::Pessimistic);
     pessimistic.find(|lock| {
-        gone.is_some_and(|gone| gone.key == lock.key) || lock.ttl_ms < millis(usual_ttl)
+        gone.is_some_and(|gone| gone.key == lock.key)
+            || lock.ttl_ms < millis(usual_ttl.min(DEFAULT_TTL))
     })
 }
 
@@ -209,7 +212,7 @@ mod tests {
         ] {
             let locks = [lock("k", 2, op, ttl_ms)];
             let last = last.map(|(key, txn)| lock(key, txn, op, ttl_ms));
-            let found = of_busy_key(&locks, last.as_ref(), Duration::from_secs(20));
+            let found = of_busy_key(&locks, last.as_ref(), Duration::from_secs(30));
             assert_eq!(found.is_some(), is_busy, "{op:?}, {ttl_ms}, {last:?}");
         }
     }

@@ -25,6 +25,9 @@ use crate::txn::contention::{
 
 /// An older timestamp of a call's arrival is not used, since GC might pass it.
 const ARRIVAL_AGE_MAX: Duration = Duration::from_secs(60);
+/// The most times that a call leaves the queue of a range to run beside the others. Without a
+/// limit, the runs of a crowd could be quadratic.
+const EARLY_RUNS_MAX: u32 = 3;
 
 /// The state of one call across its attempts.
 pub(super) struct TxnAttempts<'a> {
@@ -47,6 +50,10 @@ pub(super) struct TxnAttempts<'a> {
     uses_start_ts: bool,
     /// Whether it has done without its locks because their previous holder seemed stuck.
     has_met_stall: bool,
+    /// Whether it has waited in a queue, here or in TiKV.
+    has_queued: bool,
+    /// See [`EARLY_RUNS_MAX`].
+    early_runs: u32,
     reservation: Option<Box<Reservation>>,
     contender: Contender<'a>,
 }
@@ -106,6 +113,8 @@ impl<'a> TxnAttempts<'a> {
             call_options: None,
             uses_start_ts: false,
             has_met_stall: false,
+            has_queued: false,
+            early_runs: 0,
             reservation: None,
             contender: Contender::new(&client.shared, io, retries),
         }
@@ -140,7 +149,7 @@ impl<'a> TxnAttempts<'a> {
             let locked = pin!(reservation.lock(io, &plan, hold, schedule.end_of_lock_wait()));
             contender.lock(&plan, locked).await
         };
-        let is_released = match locked {
+        let position = match locked {
             // The transaction itself does not need that lock, so the wait must not fail it.
             Err(Error::Locked(_)) if contender.is_for_range => {
                 return Ok(Err(Lost(LossReason::Stalled, None)));
@@ -148,12 +157,19 @@ impl<'a> TxnAttempts<'a> {
             locked => locked?,
         };
         self.began = io.now();
+        if let Some(turn) = contender.lock_turn.as_ref().filter(|_| start_ts == now) {
+            turn.note_lock_wait(self.began.since(requested));
+        }
+        if contender.is_for_range {
+            contender.end_lock_request();
+            return client.begin_with(self.options.clone()).await.map(Ok);
+        }
         // The previous holder has kept the keys for long without a commit. This call may get stuck
         // in the same way, and so may every other client that waits for them.
         let idle = reservation
             .snapshot_age(self.began)
             .min(self.began.since(requested));
-        let is_stall = is_released || idle >= hold / 5 * 4 && !contender.is_for_range;
+        let is_stall = position == Position::Released || idle >= hold / 5 * 4;
         if is_stall && contender.retries.kind != CallKind::Blind && !self.has_met_stall {
             self.has_met_stall = true;
             contender.release(&plan);
@@ -164,10 +180,7 @@ impl<'a> TxnAttempts<'a> {
             return Ok(Err(Lost(LossReason::Conflict, self.conflicts.last())));
         }
         contender.end_lock_request();
-        match contender.is_for_range {
-            true => client.begin_with(self.options.clone()).await.map(Ok),
-            false => Ok(Ok(reservation.begin(&client.handle, self.options))),
-        }
+        Ok(Ok(reservation.begin(&client.handle, self.options)))
     }
 
     /// The timestamp of the call's arrival, if its locks are to have that age.
@@ -175,8 +188,9 @@ impl<'a> TxnAttempts<'a> {
         let (now, schedule) = (self.io.now(), self.schedule());
         let age_max = ARRIVAL_AGE_MAX.min(self.client.handle.call_options.config.txn.max_age / 2);
         let is_usable = !self.uses_start_ts && now < schedule.since + age_max;
+        let has_priority = self.contender.lock_turn.as_ref()?.has_priority();
         self.arrival
-            .take_if(|_| is_usable && schedule.keeps_its_age(now))
+            .take_if(|_| is_usable && has_priority && schedule.may_use_priority(now))
     }
 
     /// Commits the transaction of a closure that has succeeded, if the call has the turn.
@@ -191,8 +205,8 @@ impl<'a> TxnAttempts<'a> {
             self.arrival = Some(txn.for_update_timestamp());
             return Ok(Err(Lost(LossReason::Yielded, None)));
         }
-        let has_waited = !is_first || txn.has_newer_commit();
-        if has_waited && txn.key_count() > 0 && !self.schedule().may_commit(now) {
+        self.has_queued |= txn.first_locked_at().is_some();
+        if self.is_too_late(now) && txn.key_count() > 0 {
             txn.abandon();
             return Err(boxed(self.time_out()).await);
         }
@@ -210,10 +224,26 @@ impl<'a> TxnAttempts<'a> {
             None => Contention::Wait,
         };
         let ended = txn.end(Purpose::Commit, None, contention).await;
-        if ended.as_ref().is_ok_and(|it| it.commit_ts.is_some()) {
-            self.contender.note_commit();
+        match &ended {
+            Ok(committed) if committed.commit_ts.is_some() => self.contender.note_commit(),
+            Ok(_) => self.end_without_writes(),
+            Err(_) => {}
         }
         retryable(ended.map(Ok))
+    }
+
+    /// Lets the calls that wait for the same range run at once. They probably have nothing to
+    /// write either, as when a flight is sold out.
+    pub(super) fn end_without_writes(&self) {
+        if self.contender.is_for_range && self.approach != Approach::First {
+            self.contender.release(&self.contender.lock_plan());
+        }
+    }
+
+    /// Whether it sends no more commits. A call that has not queued is no sign of overload, and
+    /// tries until its deadline.
+    fn is_too_late(&self, now: Instant) -> bool {
+        self.has_queued && !self.schedule().may_commit(now)
     }
 
     /// Whether the commit fails at the lock of a busy key. It would never get a key for which other
@@ -256,6 +286,7 @@ impl<'a> TxnAttempts<'a> {
         if let Some(range) = changed.and_then(|key| self.ranges.iter().find(|it| it.contains(key)))
         {
             self.contender.set_range_key(txn, key_of_range(range));
+            self.contender.retries.must_lock = self.contender.is_for_range;
         }
         self.contender.retries.must_lock |=
             lost.0 == LossReason::Locked && self.lock_timeout().is_some();
@@ -332,23 +363,34 @@ impl<'a> TxnAttempts<'a> {
                 _ => return Ok(Approach::First),
             };
             let mut position = Position::InTurn;
-            if !self.contender.queue_in(lane) {
-                if lane == Lane::LockRequest && self.arrival.is_none() {
+            let (has_turn, is_for_lock) = (
+                self.contender.queue_in(lane),
+                matches!(lane, Lane::LockRequest(_)),
+            );
+            self.has_queued |= !has_turn || matches!(approach, Approach::Locking(_));
+            if !has_turn {
+                if is_for_lock && self.arrival.is_none() {
                     self.arrival = Some(self.client.current_timestamp().await?);
                 }
                 position = self.contender.wait_in(lane, self.lock_timeout()).await?;
             }
             match position {
-                _ if !self.schedule().may_commit(self.io.now()) => {
+                _ if self.is_too_late(self.io.now()) => {
                     return Err(self.time_out().await);
                 }
                 Position::Waiting => {}
                 Position::InTurn => return Ok(approach),
+                Position::Released if self.contender.is_for_range => {
+                    self.contender.leave();
+                    if self.early_runs < EARLY_RUNS_MAX {
+                        self.early_runs += 1;
+                        return Ok(Approach::First);
+                    }
+                }
                 Position::Released => {
                     self.contender.leave();
                     // Stalls that recur must not keep an old call from its locks.
-                    let locks = lane == Lane::LockRequest
-                        && std::mem::replace(&mut self.has_met_stall, true);
+                    let locks = is_for_lock && std::mem::replace(&mut self.has_met_stall, true);
                     return Ok(if locks { approach } else { Approach::Unordered });
                 }
             }
@@ -356,11 +398,12 @@ impl<'a> TxnAttempts<'a> {
     }
 
     /// Completes the error that ends the call. A timeout without a cause gets that of the last call
-    /// that has failed in the same queue, or else the last conflict.
+    /// that has failed in the same queue, or the loss of its store, or else the last conflict.
     pub(super) fn explain(&self, mut error: Error) -> Error {
         match &mut error {
             Error::DeadlineExceeded(late) => {
-                late.last = self.contender.share_cause(late.last.take())
+                let shared = self.contender.share_cause(late.last.take());
+                late.last = shared.or_else(|| self.contender.store_loss());
             }
             Error::Undetermined(commit) => {
                 self.contender.share_cause(match &commit.cause {

@@ -27,7 +27,7 @@ pub(super) struct Contender<'a> {
     /// Its position in the exclusive or the shared lane.
     turn: Option<KeyTurn<'a>>,
     /// Its position in the lane of lock requests.
-    lock_turn: Option<KeyTurn<'a>>,
+    pub(super) lock_turn: Option<KeyTurn<'a>>,
 }
 
 impl<'a> Contender<'a> {
@@ -61,7 +61,7 @@ impl<'a> Contender<'a> {
     pub(super) fn set_range_key(&mut self, txn: &Transaction, key: Key) {
         if txn.buffer().check_key(&key).is_ok() {
             self.set_keys(vec![key]);
-            (self.is_for_range, self.retries.must_lock) = (true, true);
+            self.is_for_range = true;
         }
     }
 
@@ -111,7 +111,7 @@ impl<'a> Contender<'a> {
         );
         match lane {
             // A turn that it has is of use for the attempt with locks.
-            Lane::LockRequest => {
+            Lane::LockRequest(_) => {
                 _ = self.turn.take_if(|it| {
                     !it.covers(Lane::Exclusive, &keys) || it.position() != Position::InTurn
                 })
@@ -150,15 +150,15 @@ impl<'a> Contender<'a> {
         LockPlan::new(&self.keys, busy.filter(|_| !self.has_several_busy_keys))
     }
 
-    /// Keeps the turns while `locked` carries out the plan. Returns whether the call was released
-    /// meanwhile, because the previous holder of its first key was stuck.
+    /// Keeps the turns while `locked` carries out the plan. Returns [`Position::Released`] if the
+    /// call has lost them meanwhile, because the previous holder of its first key was stuck.
     pub(super) async fn lock(
         &mut self,
         plan: &LockPlan,
         locked: impl Future<Output = Result<()>>,
-    ) -> Result<bool> {
+    ) -> Result<Position> {
         let Some(first) = plan.first_key() else {
-            return Ok(false);
+            return Ok(Position::InTurn);
         };
         self.take_exclusive_turn();
         let turns = [self.turn.as_ref(), self.lock_turn.as_ref()];
@@ -172,7 +172,7 @@ impl<'a> Contender<'a> {
         Ok(self
             .lock_turn
             .as_ref()
-            .is_some_and(|it| it.position() == Position::Released))
+            .map_or(Position::InTurn, KeyTurn::position))
     }
 
     /// Lets the next call request the lock, so that TiKV can pass it on at the commit.
@@ -212,11 +212,20 @@ impl<'a> Contender<'a> {
         turns.fold(own, |cause, turn| turn.share_cause(cause))
     }
 
+    /// The error of an unreachable store that has one of its keys.
+    pub(super) fn store_loss(&self) -> Option<Error> {
+        let regions = &self.shared.cluster.regions;
+        self.keys
+            .iter()
+            .take(TURN_KEYS_MAX)
+            .find_map(|key| regions.cached(key)?.leader_loss())
+    }
+
     fn take_exclusive_turn(&mut self) {
         let hold = self.retries.hold(Lane::Exclusive);
         if !self.turn.as_ref().is_some_and(|turn| turn.renew(hold)) {
             let claim = self.claim(Lane::Exclusive, self.turn_keys(Lane::Exclusive));
-            self.turn = Some(self.shared.key_turns.join(self.io, claim));
+            self.turn = Some(self.shared.key_turns.take_at_once(self.io, claim));
         }
     }
 
@@ -226,7 +235,7 @@ impl<'a> Contender<'a> {
             Lane::Exclusive | Lane::Shared if self.keys.len() <= TURN_KEYS_MAX => {
                 self.keys.iter().cloned().collect()
             }
-            Lane::LockRequest => self.lock_plan().first_key().cloned().into_iter().collect(),
+            Lane::LockRequest(_) => self.lock_plan().first_key().cloned().into_iter().collect(),
             Lane::Exclusive | Lane::Shared => {
                 let busy = self
                     .busy_key
@@ -261,7 +270,7 @@ impl<'a> Contender<'a> {
     fn slot(&mut self, lane: Lane) -> &mut Option<KeyTurn<'a>> {
         match lane {
             Lane::Exclusive | Lane::Shared => &mut self.turn,
-            Lane::LockRequest => &mut self.lock_turn,
+            Lane::LockRequest(_) => &mut self.lock_turn,
         }
     }
 }

@@ -89,7 +89,7 @@ impl TransactionClient {
     /// - `body` can run again without a conflict, because another call had the turn.
     /// - Each attempt blocks others for at most twice the call's longest attempt plus half a
     ///   second, and never for more than a minute. Then all waiting calls go ahead.
-    /// - A call that has waited goes last near its timeout, and sends no commit in the last tenth
+    /// - A call that has queued goes last near its timeout, and sends no commit in the last tenth
     ///   of it, or in the last second if that is less. So overload gives
     ///   [`Error::DeadlineExceeded`], and rarely an undetermined commit.
     /// - If `body` calls [`start_timestamp`](Transaction::start_timestamp), it loses to every
@@ -279,6 +279,7 @@ impl TransactionClient {
                 Err(failed) => match end_failed(txn, io.now()).await? {
                     Some(cause) => Lost::with(cause),
                     None => {
+                        attempts.end_without_writes();
                         io.end_as(txn.errors().result_of_closure());
                         return Ok(Err(failed));
                     }

@@ -31,10 +31,11 @@ impl Transaction {
     /// "Meanwhile" begins at the [read timestamp](Self::read_timestamp). A serializable transaction
     /// that finds no row and writes nothing else takes effect at its start, without a conflict.
     ///
-    /// A pessimistic transaction also deletes the rows that earlier holders of its locks have
-    /// inserted. So no row stays if all writers of the range **first lock one common key**. If the
-    /// range has changed meanwhile, that takes a timestamp and two more scans. Rows that another
-    /// transaction has deleted are not counted, and later reads of this one do not return them.
+    /// If a pessimistic transaction has taken locks before this call, it also deletes the rows that
+    /// their earlier holders have inserted. So no row stays if all writers of the range **first
+    /// lock one common key**. If the range has changed meanwhile, that takes a timestamp and two
+    /// more scans. Rows that another transaction has deleted are not counted, and later reads of
+    /// this one do not return them.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {

@@ -16,7 +16,7 @@ use super::locking::LockResults;
 use crate::base::{BackoffKind, Error, Instant, Key, Result, Why};
 use crate::driver::Io;
 use crate::task::{sleep, yield_now};
-use crate::txn::contention::{Claim, HOLD_MIN, KeyTurn, Lane, Position, Schedule};
+use crate::txn::contention::{CallKind, Claim, HOLD_MIN, KeyTurn, Lane, Position, Schedule};
 use crate::txn::pessimistic::{LockOptions, LockWait, TxnLocks};
 use crate::txn::unattended::Abandoned;
 
@@ -29,7 +29,8 @@ pub(super) struct FirstLock {
     is_requested: AtomicBool,
     /// Set by a second lock call. The first must then wait in TiKV: the transaction may get another
     /// lock, and the deadlock detector does not see a local queue.
-    has_company: Abandoned,
+    second_call: Abandoned,
+    /// The time at which it got its first lock, if it has queued for that.
     pub(super) taken_at: OnceLock<Instant>,
 }
 
@@ -51,20 +52,18 @@ impl TxnCall<'_> {
     ) -> Result<LockResults> {
         let (io, state) = (self.io, &self.txn.inner.first_lock);
         if state.is_requested.swap(true, Ordering::AcqRel) {
-            state.has_company.set();
+            state.second_call.set();
             // The first call goes ahead, which keeps the order in which the closure locks its keys.
             yield_now().await;
         }
         let may_queue = options.is_permanent
             && self.options.retries
             && options.timeout >= deadline.since(io.now())
-            && !state.has_company.is_set();
-        let locked = match may_queue {
-            true => self.lock_in_turn(locks, keys, options, deadline).await?,
-            false => locks.lock(io, &self.options, keys, options).await?,
-        };
-        _ = state.taken_at.set(io.now());
-        Ok(locked)
+            && !state.second_call.is_set();
+        match may_queue {
+            true => self.lock_in_turn(locks, keys, options, deadline).await,
+            false => locks.lock(io, &self.options, keys, options).await,
+        }
     }
 
     async fn lock_in_turn(
@@ -75,7 +74,11 @@ impl TxnCall<'_> {
         deadline: Instant,
     ) -> Result<LockResults> {
         let (io, called) = (self.io, self.io.now());
-        let has_company = &self.txn.inner.first_lock.has_company;
+        let FirstLock {
+            second_call,
+            taken_at,
+            ..
+        } = &self.txn.inner.first_lock;
         let schedule = Schedule::before_first_lock(called, deadline);
         let last = called + LockWait::new(called, options.timeout, Some(deadline)).length();
         // A call with several keys may be waiting for one that the calls behind it do not need.
@@ -85,19 +88,21 @@ impl TxnCall<'_> {
             hold: HOLD_MIN,
         };
         let turns = &self.txn.inner.shared.key_turns;
-        let (mut turn, mut has_turn) = turns.enter(io, Lane::LockRequest, claim);
-        let mut late_since = None;
+        let (mut turn, mut has_turn) =
+            turns.enter(io, Lane::LockRequest(CallKind::SelfLocking), claim);
+        let (mut late_since, has_queued_here, seen) = (None, !has_turn, locks.for_update_ts());
         loop {
             if !has_turn
                 && let Either::Left((position, _)) = select(
                     pin!(wait_for_turn(&mut turn, io, schedule, last)),
-                    pin!(has_company.wait()),
+                    pin!(second_call.wait()),
                 )
                 .await
             {
                 position?;
             }
-            // The last response to another call has named the lock.
+            // It names the last lock that blocked a call. Under overload, a request of each call
+            // that times out would slow the commits.
             if io.now() >= last
                 && let Some(held @ Error::Locked(_)) = turn.share_cause(None)
             {
@@ -105,7 +110,7 @@ impl TxnCall<'_> {
             }
             let end = schedule
                 .end_of_lock_wait()
-                .filter(|_| !has_company.is_set());
+                .filter(|_| !second_call.is_set());
             let timeout = end.unwrap_or(last).since(io.now());
             let request = locks.lock(io, &self.options, keys, LockOptions { timeout, ..options });
             let locked = match keys {
@@ -113,7 +118,10 @@ impl TxnCall<'_> {
                 _ => request.await,
             };
             let Err(held @ Error::Locked(_)) = locked else {
-                turn.has_succeeded = locked.is_ok();
+                let has_queued_in_tikv = late_since.is_none() && locks.for_update_ts() > seen;
+                if has_queued_here || has_queued_in_tikv {
+                    _ = taken_at.set(io.now());
+                }
                 return locked;
             };
             turn.share_cause(Some(held.clone()));

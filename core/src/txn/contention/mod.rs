@@ -9,7 +9,7 @@
 //! | `retry` | the rule: whether the next attempt locks, and the backoff before it |
 //! | `schedule` | the times at which a call is old, late, and too late |
 //! | `queue` | the queues of keys: which calls have the turn, and which get it next |
-//! | `turns` | the three lanes of a client, and the wait for a turn |
+//! | `turns` | the lanes of a client, and the wait for a turn |
 //! | `lock_plan` | the order in which an attempt locks several keys |
 //!
 //! `api::transact` runs the attempts, and `api::transaction::reservation` holds their locks.
@@ -22,6 +22,6 @@ mod turns;
 
 pub(crate) use lock_plan::{LockPlan, key_of_range};
 pub(crate) use queue::{Claim, HOLD_MIN, Position, TURN_KEYS_MAX, TurnKeys};
-pub(crate) use retry::{Approach, CallKind, LossReason, Retries};
+pub(crate) use retry::{Approach, LossReason, Retries};
 pub(crate) use schedule::Schedule;
-pub(crate) use turns::{KeyTurn, KeyTurns, Lane};
+pub(crate) use turns::{CallKind, KeyTurn, KeyTurns, Lane};

@@ -20,6 +20,8 @@ pub(crate) const HOLD_MIN: Duration = Duration::from_millis(500);
 pub(crate) const TURN_KEYS_MAX: usize = 16;
 /// The most blocked calls that are overtaken. Without a limit, a long queue would be quadratic.
 const OVERTAKEN_MAX: usize = 32;
+/// The wait for a lock that gives a client priority in TiKV, and the time for which it does.
+const PRIORITY_TIME: Duration = Duration::from_millis(100);
 
 /// The distinct keys of a turn.
 pub(crate) type TurnKeys = SmallVec<[Key; 1]>;
@@ -70,6 +72,8 @@ struct KeyQueue {
     unused_shares: usize,
     /// The duration of the shortest shared turn that committed.
     shortest_turn: Option<Duration>,
+    /// See [`TurnQueues::note_lock_wait`].
+    priority_until: Instant,
     /// The cause of the last timeout, unless a call has succeeded since.
     cause: Option<Box<Error>>,
 }
@@ -102,7 +106,7 @@ impl TurnQueues {
     /// Adds a call. Returns its id, and whether it has the turn.
     pub(super) fn enter(&mut self, claim: &Claim, now: Instant) -> (u64, bool) {
         if !claim.keys.iter().any(|key| self.has_queue(key)) {
-            return (self.join(claim, now), true);
+            return (self.take_at_once(claim, now), true);
         }
         self.expire(&claim.keys, now);
         self.last_id += 1;
@@ -112,7 +116,7 @@ impl TurnQueues {
     }
 
     /// Gives a new call the turn, beside any calls that have it. Returns its id.
-    pub(super) fn join(&mut self, claim: &Claim, now: Instant) -> u64 {
+    pub(super) fn take_at_once(&mut self, claim: &Claim, now: Instant) -> u64 {
         self.last_id += 1;
         self.add_holder(self.last_id, claim, now);
         self.last_id
@@ -154,6 +158,24 @@ impl TurnQueues {
         let holders = self.queues.get_mut(key).map(|it| &mut it.holders);
         let holder = holders.and_then(|all| all.iter_mut().find(|it| it.id == id));
         holder.map(|holder| holder.limit = limit).is_some()
+    }
+
+    /// Notes that a lock request without priority has `waited` in TiKV.
+    ///
+    /// If TiKV's queue is slow, each call of a long local queue would wait for a whole round of it.
+    /// So the next calls get priority: they lock with the timestamp of their arrival, and TiKV
+    /// serves the oldest first. That ends soon, or one client's backlog would stop all others.
+    pub(super) fn note_lock_wait(&mut self, keys: &[Key], waited: Duration, now: Instant) {
+        if waited >= PRIORITY_TIME
+            && let Some(queue) = keys.first().and_then(|key| self.queues.get_mut(key))
+        {
+            queue.priority_until = now + PRIORITY_TIME;
+        }
+    }
+
+    pub(super) fn has_priority(&self, keys: &[Key], now: Instant) -> bool {
+        let queue = keys.first().and_then(|key| self.queues.get(key));
+        queue.is_some_and(|it| now < it.priority_until)
     }
 
     /// Stores the cause of a call's timeout if it has one, and returns the latest.
@@ -412,6 +434,17 @@ mod tests {
         ];
         let calls = Calls::new(16, ranks.map(|rank| claim("k", rank)).into());
         assert_eq!(calls.order(), [&[1, 3][..], &[2]]);
+    }
+
+    #[test]
+    fn a_long_wait_for_the_lock_gives_a_brief_priority() {
+        for (waited, now, expected) in [(99, 0, false), (100, 99, true), (9_000, 100, false)] {
+            let (mut calls, key) = (Calls::of_keys(1, "k k"), [Key::from("k")]);
+            calls
+                .0
+                .note_lock_wait(&key, Duration::from_millis(waited), at(0));
+            assert_eq!(calls.0.has_priority(&key, at(now)), expected);
+        }
     }
 
     #[test]

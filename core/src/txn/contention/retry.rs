@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::queue::HOLD_MIN;
 use super::schedule::Schedule;
-use super::turns::Lane;
+use super::turns::{CallKind, Lane};
 use crate::base::{Instant, Random};
 
 /// Shorter than the time for which a write without a timeout waits for a lock.
@@ -15,8 +15,8 @@ const SHARED_GRACE: Duration = Duration::from_secs(5);
 
 /// The losses in a row from which a blind write may be [starving](Retries::is_starving).
 const BLIND_LOSSES_MAX: u32 = 4;
-/// The time in lost attempts after which it is.
-const BLIND_PATIENCE: Duration = Duration::from_secs(2);
+/// The time after its first loss from which a blind write is starving.
+const BLIND_TIME_LOST_MAX: Duration = Duration::from_secs(2);
 /// The limit of a blind write without a timeout. `transact` has none.
 const BLIND_ATTEMPTS_MAX: u32 = 100;
 
@@ -28,16 +28,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The losses of a racing call before its backoff grows. Short backoffs keep a key in use among few
 /// clients, and long ones save the store's CPU time among many.
 const CONSTANT_BACKOFFS: u32 = 3;
-
-/// The transactions of a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CallKind {
-    /// Optimistic ones that write without reading.
-    Blind,
-    Optimistic,
-    /// Pessimistic or pipelined ones, which take their own locks.
-    SelfLocking,
-}
 
 /// The way in which an attempt competes for its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,8 +67,8 @@ pub(crate) struct Retries {
     /// Whether its keys are in several regions. A lost attempt then leaves locks on some of them,
     /// which make others lose.
     pub(crate) spans_regions: bool,
-    /// Whether it locks however young it is: for a range, or so that its own limit applies to the
-    /// wait for a lock.
+    /// Whether it locks however young it is: after the change of a range, or so that its own limit
+    /// applies to the wait for a lock.
     pub(crate) must_lock: bool,
     /// Whether it has lost a key or a turn to another call.
     is_contended: bool,
@@ -87,8 +77,8 @@ pub(crate) struct Retries {
     losses: u32,
     /// The number of the latest losses that were to a lock.
     locks_met: u32,
-    /// The total time of its lost attempts.
-    time_lost: Duration,
+    /// The time of its first loss in TiKV.
+    first_loss: Option<Instant>,
     longest: Duration,
     has_run: bool,
 }
@@ -108,7 +98,7 @@ impl Retries {
             has_stopped_sharing: false,
             losses: 0,
             locks_met: 0,
-            time_lost: Duration::ZERO,
+            first_loss: None,
             longest: Duration::ZERO,
             has_run: false,
         }
@@ -123,9 +113,11 @@ impl Retries {
         match self.lane() {
             _ if !self.is_contended && !self.must_lock => Approach::First,
             lane if !can_lock => Approach::Racing(lane),
-            _ if self.must_lock || self.has_stopped_sharing => Approach::Locking(Lane::LockRequest),
+            _ if self.must_lock || self.has_stopped_sharing => {
+                Approach::Locking(Lane::LockRequest(self.kind))
+            }
             Lane::Shared => Approach::Racing(Lane::Shared),
-            _ if now >= self.schedule.old_from() => Approach::Locking(Lane::LockRequest),
+            _ if now >= self.schedule.old_from() => Approach::Locking(Lane::LockRequest(self.kind)),
             lane if self.spans_regions => Approach::Locking(lane),
             lane => Approach::Racing(lane),
         }
@@ -162,7 +154,9 @@ impl Retries {
     /// Counts an attempt that has lasted `took`, and did not commit.
     pub(crate) fn note_loss(&mut self, loss: LossReason, took: Duration, now: Instant) {
         self.longest = self.longest.max(took);
-        self.time_lost += took;
+        if loss != LossReason::Yielded {
+            self.first_loss.get_or_insert(now);
+        }
         self.is_contended |= !matches!(loss, LossReason::ReadChanged | LossReason::Other);
         self.losses = self
             .losses
@@ -182,7 +176,9 @@ impl Retries {
         self.locks_met >= BLIND_LOSSES_MAX
             || self.locks_met > 0 && has_used(10)
             || self.losses >= BLIND_LOSSES_MAX && has_used(2)
-            || self.time_lost >= BLIND_PATIENCE
+            || self
+                .first_loss
+                .is_some_and(|at| now >= at + BLIND_TIME_LOST_MAX)
             || self.losses >= BLIND_ATTEMPTS_MAX / 10 * 9
     }
 
@@ -193,7 +189,7 @@ impl Retries {
         match lane {
             Lane::Exclusive => hold,
             Lane::Shared => hold + SHARED_GRACE,
-            Lane::LockRequest => HOLD_MIN,
+            Lane::LockRequest(_) => HOLD_MIN,
         }
     }
 
@@ -242,16 +238,19 @@ impl Retries {
         };
         // A growing window starves the call that has failed most often, unless locks end its
         // losses. So this one grows only after more losses than a few clients cause.
-        let gentle = base.min(BASE_MAX / 5) * (1 << (self.losses.saturating_sub(7) / 2).min(6));
+        let slowly_growing =
+            base.min(BASE_MAX / 5) * (1 << (self.losses.saturating_sub(7) / 2).min(6));
         let window = match (loss, last, self.approach(now)) {
             (LossReason::Yielded | LossReason::Stalled, ..) => return None,
-            (LossReason::Other, ..) | (LossReason::Conflict, Locking(_), _) => gentle,
+            (LossReason::Other, ..) | (LossReason::Conflict, Locking(_), _) => slowly_growing,
             (LossReason::ReadChanged, Locking(_), _) => growing(CONSTANT_BACKOFFS),
             (_, _, Locking(_)) => return None,
             // No queue limits the number of these attempts, and their locks block each other.
             (LossReason::ReadChanged, ..) => growing(0),
-            _ if self.kind == CallKind::SelfLocking => gentle,
-            (_, _, Racing(Lane::Shared)) if !self.has_stopped_sharing => base,
+            _ if self.kind == CallKind::SelfLocking => slowly_growing,
+            (_, _, Racing(Lane::Shared)) if !self.has_stopped_sharing => {
+                base * self.losses.min(BLIND_LOSSES_MAX)
+            }
             _ => growing(CONSTANT_BACKOFFS),
         };
         let left = self
@@ -283,48 +282,47 @@ mod tests {
         (retries.spans_regions, retries.must_lock) =
             (call.contains("wide"), call.contains("range"));
         retries.note_run(HOLD_MAX * u32::from(call.contains("endless")));
-        let took = Duration::from_secs(call.contains("slow").into());
+        if call.contains("slow") {
+            retries.note_loss(Conflict, Duration::ZERO, Instant::ZERO);
+        }
         for loss in losses {
-            retries.note_loss(*loss, took, now);
+            retries.note_loss(*loss, Duration::ZERO, now);
         }
         retries
     }
 
     #[test]
     fn a_call_locks_only_as_a_last_resort() {
+        let [locks, put_locks] =
+            [CallKind::Optimistic, CallKind::Blind].map(|it| Locking(LockRequest(it)));
         for (call, losses, now_ms, expected) in [
             ("transact", &[][..], 5_000, First),
             ("transact", &[ReadChanged, Other], 5_000, First),
             ("transact", &[Locked; 20], 999, Racing(Exclusive)),
-            ("transact", &[Yielded], 1_000, Locking(LockRequest)),
+            ("transact", &[Yielded], 1_000, locks),
             ("limited transact", &[Conflict], 99, Racing(Exclusive)),
-            ("limited transact", &[Conflict], 100, Locking(LockRequest)),
+            ("limited transact", &[Conflict], 100, locks),
             ("limited transact", &[Conflict], 300, Racing(Exclusive)),
             ("wide transact", &[Conflict], 1, Locking(Exclusive)),
-            ("wide transact", &[Conflict], 1_000, Locking(LockRequest)),
-            (
-                "transact on a range",
-                &[ReadChanged],
-                1,
-                Locking(LockRequest),
-            ),
+            ("wide transact", &[Conflict], 1_000, locks),
+            ("transact on a range", &[ReadChanged], 1, locks),
             ("endless transact", &[Conflict], 60_000, Racing(Exclusive)),
             ("pessimistic", &[Conflict], 5_000, Racing(Exclusive)),
             ("put", &[Conflict; 89], 5_000, Racing(Shared)),
-            ("put", &[Conflict; 90], 1, Locking(LockRequest)),
+            ("put", &[Conflict; 90], 1, put_locks),
             (
                 "put",
                 &[Locked, Locked, Locked, Conflict, Locked],
                 1,
                 Racing(Shared),
             ),
-            ("put", &[Locked; 4], 1, Locking(LockRequest)),
-            ("slow put", &[Conflict], 1_000, Racing(Shared)),
-            ("slow put", &[Conflict; 2], 2_000, Locking(LockRequest)),
+            ("put", &[Locked; 4], 1, put_locks),
+            ("slow put", &[Conflict], 1_999, Racing(Shared)),
+            ("slow put", &[Conflict], 2_000, put_locks),
             ("limited put", &[Locked], 39, Racing(Shared)),
-            ("limited put", &[Locked], 40, Locking(LockRequest)),
+            ("limited put", &[Locked], 40, put_locks),
             ("limited put", &[Conflict; 4], 199, Racing(Shared)),
-            ("limited put", &[Conflict; 4], 200, Locking(LockRequest)),
+            ("limited put", &[Conflict; 4], 200, put_locks),
             ("wide put", &[Conflict], 1, Locking(Exclusive)),
         ] {
             let now = Instant::from_millis(now_ms);
@@ -344,7 +342,8 @@ mod tests {
             ("transact", Conflict, 5, 4, Some(36)),
             ("transact", Locked, 1, 0, Some(1)),
             ("wide transact", Conflict, 1, 4, None),
-            ("put", Conflict, 50, 4, Some(4)),
+            ("put", Conflict, 1, 4, Some(4)),
+            ("put", Conflict, 50, 4, Some(16)),
             ("transact", ReadChanged, 1, 3_000, Some(300)),
             ("transact", ReadChanged, 99, 4, Some(10_000)),
             ("limited transact", ReadChanged, 99, 3_000, Some(200)),

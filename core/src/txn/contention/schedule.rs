@@ -1,16 +1,15 @@
 //! The times at which a call on a busy key changes its behaviour. No I/O, no clock.
 //!
 //! Under overload, strict order would give each turn to a call that is about to time out, and a
-//! commit that is in flight at the deadline is undetermined. So a call steps back before that:
+//! commit that is in flight at the deadline is undetermined. So a call gives way before that:
 //!
 //! | time left | the call |
 //! |---|---|
-//! | one run and a quarter | is late: it goes last, and reserves no keys |
-//! | one run and a sixth | leaves TiKV's queue, which ignores deadlines |
-//! | a tenth | sends no commit |
+//! | a quarter of its spare time, plus one run | is late: it goes last, and reserves no keys |
+//! | a sixth of it, plus one run | leaves TiKV's queue, which ignores deadlines |
+//! | a tenth of it | sends no commit |
 //!
-//! These are shares of the time that the call can spend waiting: its timeout less two runs of its
-//! closure. They depend on no other call.
+//! The spare time is the timeout less two runs of the closure. It depends on no other call.
 
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use super::queue::Rank;
 use crate::base::Instant;
 
 /// The age at which every call is old.
-const PATIENCE: Duration = Duration::from_secs(1);
+const OLD_AGE: Duration = Duration::from_secs(1);
 /// Longer timeouts get the margins of this one, since a commit takes no longer for them.
 const SPARE_MAX: Duration = Duration::from_secs(10);
 
@@ -49,14 +48,12 @@ impl Schedule {
 
     /// The time from which the call takes locks.
     pub(crate) fn old_from(&self) -> Instant {
-        self.since + PATIENCE.min(self.timeout() / 4)
+        self.since + OLD_AGE.min(self.timeout() / 4)
     }
 
-    /// Whether the call's position in TiKV's queue is that of its arrival. Otherwise each call of
-    /// a long local queue would wait for a whole round of TiKV's. It first locks without that
-    /// for a while: calls often grow old together, and would shut out one with a short timeout.
-    pub(crate) fn keeps_its_age(&self, now: Instant) -> bool {
-        now >= self.since + PATIENCE + PATIENCE / 4
+    /// Whether the call has waited long enough to use its client's priority in TiKV's queue.
+    pub(crate) fn may_use_priority(&self, now: Instant) -> bool {
+        now >= self.since + OLD_AGE
     }
 
     pub(crate) fn late_from(&self) -> Option<Instant> {

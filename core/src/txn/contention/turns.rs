@@ -16,6 +16,16 @@ use crate::task::{sleep, until};
 /// times out in its queue there may be undetermined.
 const SHARED_MAX: usize = 16;
 
+/// The transactions of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallKind {
+    /// Optimistic ones that write without reading.
+    Blind,
+    Optimistic,
+    /// Pessimistic or pipelined ones, which take their own locks.
+    SelfLocking,
+}
+
 /// The purpose of a turn. The lanes do not wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
@@ -24,16 +34,26 @@ pub(crate) enum Lane {
     /// Blind writes within a region. They rarely conflict, so several share a turn.
     Shared,
     /// The request for a call's first lock. Only one call of a client then waits in TiKV, while the
-    /// previous one commits.
-    LockRequest,
+    /// previous one commits. Each kind has its own, so that a backlog of one does not stop the others.
+    LockRequest(CallKind),
+}
+
+impl Lane {
+    fn index(self) -> usize {
+        match self {
+            Lane::Exclusive => 0,
+            Lane::Shared => 1,
+            Lane::LockRequest(kind) => 2 + kind as usize,
+        }
+    }
 }
 
 /// The queues of one client, by lane.
-pub(crate) struct KeyTurns(Mutex<[TurnQueues; 3]>);
+pub(crate) struct KeyTurns(Mutex<[TurnQueues; 5]>);
 
 impl KeyTurns {
     pub(crate) fn new() -> Self {
-        KeyTurns(Mutex::new([1, SHARED_MAX, 1].map(TurnQueues::new)))
+        KeyTurns(Mutex::new([1, SHARED_MAX, 1, 1, 1].map(TurnQueues::new)))
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -65,15 +85,16 @@ impl KeyTurns {
 
     /// Takes the exclusive turn without waiting, for a call that locks its keys. Attempts without
     /// locks would only lose to it.
-    pub(crate) fn join<'a>(&'a self, io: &'a Io<'a>, claim: Claim) -> KeyTurn<'a> {
+    pub(crate) fn take_at_once<'a>(&'a self, io: &'a Io<'a>, claim: Claim) -> KeyTurn<'a> {
         let now = io.now();
-        let id = self.with(Lane::Exclusive, |queues| queues.join(&claim, now));
+        let id = self.with(Lane::Exclusive, |queues| queues.take_at_once(&claim, now));
         self.turn(io, Lane::Exclusive, id, claim)
     }
 
-    /// Ends the waits for a key whose lock holder is stuck.
+    /// Ends the waits of optimistic calls for a key, as when its lock holder is stuck.
     pub(crate) fn release(&self, key: &Key, now: Instant) {
-        for lane in [Lane::Exclusive, Lane::LockRequest] {
+        let requests = [CallKind::Blind, CallKind::Optimistic].map(Lane::LockRequest);
+        for lane in [Lane::Exclusive].into_iter().chain(requests) {
             self.with(lane, |queues| queues.release(key, now));
         }
     }
@@ -93,8 +114,8 @@ impl KeyTurns {
     /// Uses the queues of a lane, and then wakes the calls whose wait has ended.
     fn with<T>(&self, lane: Lane, change: impl FnOnce(&mut TurnQueues) -> T) -> T {
         let mut lanes = self.0.lock();
-        let output = change(&mut lanes[lane as usize]);
-        let woken = std::mem::take(&mut lanes[lane as usize].woken);
+        let output = change(&mut lanes[lane.index()]);
+        let woken = std::mem::take(&mut lanes[lane.index()].woken);
         drop(lanes);
         woken.into_iter().for_each(Waker::wake);
         output
@@ -206,6 +227,17 @@ impl KeyTurn<'_> {
             }
         };
         select(pin!(locked), pin!(keep)).await.factor_first().0
+    }
+
+    /// See [`TurnQueues::note_lock_wait`].
+    pub(crate) fn note_lock_wait(&self, waited: Duration) {
+        let now = self.io.now();
+        self.with(|queues| queues.note_lock_wait(&self.claim.keys, waited, now));
+    }
+
+    pub(crate) fn has_priority(&self) -> bool {
+        let now = self.io.now();
+        self.with(|queues| queues.has_priority(&self.claim.keys, now))
     }
 
     /// Leaves the cause of this call's timeout to the others, or returns theirs if it has none.

@@ -63,6 +63,7 @@ pub(super) const CELLS: &[&str] = &[
     "update 4x16 + put 1x1: one",
     "update 4x8 + put =4x8: one",
     "pessimistic 4x8 + update 1x16: one",
+    "transact 1x32 w50 + put 1x1 p100 t1000: one",
     "update 4x16 + get =4x1 + keep =4x1: one",
     "put 4x16 + get =4x1: one",
     "put 64x1 + get 4x1: one",

@@ -133,3 +133,29 @@ fn a_call_that_waits_for_a_lock_does_not_keep_its_other_keys() {
         Ok(())
     });
 }
+
+#[test]
+fn a_backlog_of_one_client_does_not_stop_other_writers() {
+    let pessimistic = Write::Pessimistic(ms(0));
+    for (write, caller) in [
+        (Write::Update, 1),
+        (Write::Put, 0),
+        (pessimistic, 0),
+        (pessimistic, 1),
+    ] {
+        data_centre().run(async |sim| {
+            let all = clients(&sim, 2).await?;
+            let own = async {
+                sim.sleep(ms(3_000)).await;
+                write.run(&all[caller].with_timeout(ms(1_000))).await
+            };
+            let (busy, slow) = (vec![all[0].clone(); 8], Write::Transact(ms(120)));
+            assert_eq!(
+                among(&sim, &busy, slow, own).await.0,
+                Ok(()),
+                "{write:?} by {caller}"
+            );
+            Ok(())
+        });
+    }
+}

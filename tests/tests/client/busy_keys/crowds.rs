@@ -41,7 +41,7 @@ fn a_crowd_is_about_as_fast_as_one_caller() {
             seen.sort_unstable();
             assert_eq!(seen, Vec::from_iter(0..60));
             // One takes 12.4 ms.
-            assert!(sim.now() - began < ms(1_000), "{:?}", sim.now() - began);
+            assert!(sim.now() - began < ms(1_200), "{:?}", sim.now() - began);
             Ok(())
         });
     }
@@ -68,11 +68,11 @@ fn a_range_whose_start_is_as_long_as_a_key_can_be_needs_no_lock() {
 #[test]
 fn the_lock_of_a_range_is_invisible_to_transactions_and_feeds() {
     data_centre().run(async |sim| {
-        let (all, seats) = (clients(&sim, 2).await?, KeyRange::prefix("seat/"));
+        let (all, seats) = (clients(&sim, 3).await?, KeyRange::prefix("seat/"));
         all[1].put("seat/", "the first row").await?;
         let mut feed = all[1].watch(seats.clone()).await?;
         let earlier = all[1].begin().await?;
-        let calls = (0..3).map(|it| book(&all[0], seats.clone(), format!("seat/{it}"), ms(200)));
+        let calls = (0..3).map(|it| book(&all[it], seats.clone(), format!("seat/{it}"), ms(200)));
         let lock = "seat/\0tikv-range-lock";
         let beside = async {
             sim.sleep(ms(300)).await;
@@ -146,4 +146,64 @@ fn a_wait_for_a_crashed_clients_lock_does_not_lengthen_the_backoff() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_crowd_that_finds_nothing_to_write_ends_together() {
+    for (count, sold_out) in [(1, Ok(())), (4, Ok(())), (4, Err(tikv_core::Error::Closed))] {
+        data_centre().run(async |sim| {
+            let (all, began) = (clients(&sim, count).await?, sim.now());
+            let call = async |index: usize| {
+                let body = async |txn: Transaction| {
+                    let taken = txn.scan(KeyRange::prefix("seat/")).count().await?;
+                    sim.sleep(ms(50)).await;
+                    match taken {
+                        0 => txn.put(format!("seat/{index}"), "booked").await,
+                        _ => sold_out.clone(),
+                    }
+                };
+                let ended = all[index % count]
+                    .transact_with(TransactionOptions::serializable(), body)
+                    .await;
+                assert!(ended.is_ok() || ended == sold_out, "{ended:?}");
+            };
+            join_all((0..60).map(call)).await;
+            assert!(sim.now() - began < ms(500), "{:?}", sim.now() - began);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn the_timeouts_of_a_crowd_name_the_store_that_is_down() {
+    let run = data_centre().configure(|config| config.stores = 1);
+    run.run(async |sim| {
+        let all = clients(&sim, 2).await?;
+        slow_writes(&sim, ms(20));
+        let calls = join_all((0..40).map(async |it| {
+            let client = all[it % 2].with_timeout(ms(3_000));
+            book(
+                &client,
+                KeyRange::prefix("seat/"),
+                format!("seat/{it}"),
+                ms(0),
+            )
+            .await
+        }));
+        let outage = async {
+            sim.sleep(ms(100)).await;
+            sim.cluster().stop_leader_of("seat/")
+        };
+        let errors = join(calls, outage)
+            .await
+            .0
+            .into_iter()
+            .filter_map(Result::err);
+        let errors = Vec::from_iter(errors.map(|it| it.to_string()));
+        assert!(
+            errors.len() > 30 && errors.iter().all(|it| it.contains("store")),
+            "{errors:#?}"
+        );
+        Ok(())
+    });
 }

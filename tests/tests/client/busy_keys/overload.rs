@@ -100,7 +100,7 @@ fn pessimistic_calls_that_time_out_cost_the_store_little() {
         let requests = requests.take().len();
         // A commit needs two requests. The others are of calls that leave TiKV's queue.
         assert!(
-            commits >= 90 && requests <= commits * 6,
+            commits >= 90 && requests <= commits * 5,
             "{requests} for {commits}"
         );
         Ok(())
@@ -128,6 +128,29 @@ fn every_pessimistic_call_behind_one_transaction_names_its_lock() {
         // The key still counts as overloaded. These need three quarters of their time.
         slow_writes(&sim, ms(7));
         try_join_all((0..20).map(|_| Write::Pessimistic(ms(0)).run(&limited))).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_call_that_has_not_queued_commits_in_the_last_tenth_of_its_timeout() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?.with_timeout(ms(5_000));
+        let holder = client.begin_pessimistic().await?;
+        holder.put("k", "1").await?;
+        let commit = async {
+            sim.sleep(ms(4_600)).await;
+            holder.commit().await
+        };
+        let (ended, committed) = join(Write::Pessimistic(ms(0)).run(&client), commit).await;
+        ended.and(committed)?;
+        let body = async |txn: Transaction| {
+            sim.sleep(ms(4_600)).await;
+            txn.scan_for_update("k".."l").into_vec().await
+        };
+        client
+            .transact_with(TransactionOptions::pessimistic(), body)
+            .await?;
         Ok(())
     });
 }
