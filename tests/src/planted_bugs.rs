@@ -176,7 +176,8 @@ impl Mistake {
             .clone()
             .flat_map(|seed| Workload::ALL.iter().map(move |&workload| (workload, seed)));
         like_known
-            // Only the mistakes whose row names it need it, and it is costly on servers that take no time.
+            // Only the mistakes whose row names it need it, and it is costly on servers that take
+            // no time.
             .chain(any.filter(|(workload, _)| *workload != Workload::Progress))
             .find_map(|(workload, seed)| self.try_run_with(server_timing, workload, seed))
     }

@@ -315,7 +315,8 @@ impl Transaction {
         self.for_update_timestamp() > self.inner.start_ts
     }
 
-    /// The end of its wait in a queue for its first lock, if it is a pessimistic attempt that had one.
+    /// The end of its wait in a queue for its first lock, if it is a pessimistic attempt that had
+    /// one.
     pub(super) fn first_locked_at(&self) -> Option<Instant> {
         self.inner.first_lock.taken_at.get().copied()
     }

@@ -142,8 +142,8 @@ impl Retries {
         }
     }
 
-    /// Notes that an attempt was ready to commit after this time. The shortest one counts, since the
-    /// others may have waited for locks.
+    /// Notes that an attempt was ready to commit after this time. The shortest one counts, since
+    /// the others may have waited for locks.
     pub(crate) fn note_run(&mut self, took: Duration) {
         if !std::mem::replace(&mut self.has_run, true) || took < self.schedule.run {
             self.schedule.run = took;

@@ -34,7 +34,8 @@ pub(crate) enum Lane {
     /// Blind writes within a region. They rarely conflict, so several share a turn.
     Shared,
     /// The request for a call's first lock. Only one call of a client then waits in TiKV, while the
-    /// previous one commits. Each kind has its own, so that a backlog of one does not stop the others.
+    /// previous one commits. Each kind has its own, so that a backlog of one does not stop the
+    /// others.
     LockRequest(CallKind),
 }
 
@@ -209,8 +210,8 @@ impl KeyTurn<'_> {
         self.with(|queues| keys.all(|key| queues.renew(self.id, key, limit)))
     }
 
-    /// Keeps these turns of `key` while `locked` waits for its lock. The calls behind them need that
-    /// lock too, so they lose nothing by waiting.
+    /// Keeps these turns of `key` while `locked` waits for its lock. The calls behind them need
+    /// that lock too, so they lose nothing by waiting.
     pub(crate) async fn keep_until<T>(
         io: &Io<'_>,
         turns: &[Option<&Self>],

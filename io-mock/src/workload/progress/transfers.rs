@@ -1,5 +1,6 @@
-//! Transactions of different modes on the same keys, across regions, on a healthy cluster. TiKV does
-//! not see the waits of optimistic commits, so the client must end the deadlocks that include one.
+//! Transactions of different modes on the same keys, across regions, on a healthy cluster. TiKV
+//! does not see the waits of optimistic commits, so the client must end the deadlocks that include
+//! one.
 
 use std::time::Duration;
 
