@@ -18,7 +18,7 @@ use crate::base::{
 use crate::call::CallOptions;
 use crate::commit::Purpose;
 use crate::driver::Io;
-use crate::task::until;
+use crate::task::{sleep, until};
 use crate::txn::contention::{
     Approach, CallKind, Lane, LossReason, Position, Retries, Schedule, key_of_range,
 };
@@ -223,9 +223,18 @@ impl<'a> TxnAttempts<'a> {
             None if is_optimistic && self.yields_to_locks(txn) => Contention::Yield,
             None => Contention::Wait,
         };
+        let has_locks = matches!(contention, Contention::Reserved(_));
         let ended = txn.end(Purpose::Commit, None, contention).await;
         match &ended {
-            Ok(committed) if committed.commit_ts.is_some() => self.contender.note_commit(),
+            Ok(committed) if committed.commit_ts.is_some() => {
+                self.contender.note_commit();
+                if has_locks {
+                    self.contender.leave();
+                    let delay = self.schedule().delay_after_locks(self.io.now());
+                    // The commit stands, even if the client is closed meanwhile.
+                    _ = boxed(sleep(self.io, delay, Why::Turn)).await;
+                }
+            }
             Ok(_) => self.end_without_writes(),
             Err(_) => {}
         }

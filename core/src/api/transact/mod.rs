@@ -87,6 +87,8 @@ impl TransactionClient {
     /// lock, optimistic transactions from [`begin`](Self::begin) cannot write that key.
     ///
     /// - `body` can run again without a conflict, because another call had the turn.
+    /// - A call that has needed a second and locks returns up to 20 ms after its commit, so that
+    ///   other writers can begin first.
     /// - Each attempt blocks others for at most twice the call's longest attempt plus half a
     ///   second, and never for more than a minute. Then all waiting calls go ahead.
     /// - A call that has queued goes last near its timeout, and sends no commit in the last tenth

@@ -20,6 +20,8 @@ use crate::base::Instant;
 const OLD_AGE: Duration = Duration::from_secs(1);
 /// Longer timeouts get the margins of this one, since a commit takes no longer for them.
 const SPARE_MAX: Duration = Duration::from_secs(10);
+/// See [`Schedule::delay_after_locks`].
+const DELAY_MAX: Duration = Duration::from_millis(20);
 
 /// The times of one call.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +56,16 @@ impl Schedule {
     /// Whether the call has waited long enough to use its client's priority in TiKV's queue.
     pub(crate) fn may_use_priority(&self, now: Instant) -> bool {
         now >= self.since + OLD_AGE
+    }
+
+    /// The delay before an old call returns from a commit under locks. Its caller is the first to
+    /// learn of that commit. If it began again at once, it would win every race from then on, and
+    /// writers without locks would never commit.
+    pub(crate) fn delay_after_locks(&self, now: Instant) -> Duration {
+        match now >= self.since + OLD_AGE && !self.is_late(now) {
+            true => self.run.min(DELAY_MAX),
+            false => Duration::ZERO,
+        }
     }
 
     pub(crate) fn late_from(&self) -> Option<Instant> {

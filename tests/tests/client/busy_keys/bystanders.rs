@@ -159,3 +159,35 @@ fn a_backlog_of_one_client_does_not_stop_other_writers() {
         });
     }
 }
+
+#[test]
+fn the_last_winner_does_not_keep_a_key_from_an_equally_slow_loop() {
+    data_centre().run(async |sim| {
+        let (all, is_done) = (clients(&sim, 3).await?, Cell::new(false));
+        slow_writes(&sim, ms(5));
+        let writers = join_all(all[1..].iter().map(async |client| {
+            while !is_done.get() {
+                Write::Transact(ms(20)).run(client).await.unwrap();
+            }
+        }));
+        let own = async {
+            sim.sleep(ms(1_503)).await;
+            loop {
+                let txn = all[0].begin().await.unwrap();
+                let old = txn.get("k").await.unwrap();
+                sim.sleep(ms(20)).await;
+                txn.put("k", plus_one(old)).await.unwrap();
+                if txn.commit().await.is_ok() {
+                    break;
+                }
+            }
+        };
+        let own = async {
+            let ended = sim.within(ms(8_000), own).await;
+            is_done.set(true);
+            ended
+        };
+        assert_eq!(join(writers, own).await.1, Some(()));
+        Ok(())
+    });
+}
