@@ -324,10 +324,11 @@ mod slow {
     #[test]
     #[ignore = "slow: `just slow` runs it"]
     fn callers_in_other_processes_get_their_turn_too() {
-        for options in [
-            TransactionOptions::optimistic,
-            TransactionOptions::pessimistic,
-        ] {
+        for races in [true, false] {
+            let options = match races {
+                true => TransactionOptions::optimistic,
+                false => TransactionOptions::pessimistic,
+            };
             for way in [Duration::from_micros(100), WAY] {
                 let run = calm(&[]).configure(|config| {
                     config.latency.min = way;
@@ -340,7 +341,10 @@ mod slow {
                         clients.push(sim.client().await?);
                     }
                     let took = race(&sim, &clients, options()).await;
-                    assert!(is_fair(&took), "{way:?} {:?}", options());
+                    // An optimistic call may race for a second, and then waits for a round of locks.
+                    let limit = Duration::from_secs(1) + way * 100;
+                    let is_in_time = is_fair(&took) || races && took.last() < Some(&limit);
+                    assert!(is_in_time, "{way:?} {:?}", options());
                     Ok(())
                 });
             }

@@ -430,6 +430,13 @@ impl Model<'_> {
             }
             result = Err(Dropped);
         } else if is_retryable(result.err()) {
+            // Across regions, an optimistic call now locks its keys. Each of its two orders takes a
+            // timestamp, and may fail before the closure runs.
+            if !matches!(self.txns[t].mode, Mode::Pessimistic | Mode::Pipelined) {
+                for _ in 0..cx.below(3) {
+                    self.count("timestamp", &Ok::<_, Kind>(()));
+                }
+            }
             return Err(Retried);
         }
         // An error that no request has caused may count as the closure's own.
