@@ -49,6 +49,8 @@ pub mod txn;
 
 mod commit;
 
+mod group;
+
 mod raw;
 
 mod feed;

@@ -12,6 +12,7 @@
 //! | an admin call (regions, locks, timestamps, PD) | `admin/`, on a `ClientHandle` |
 //! | a get or a scan | `read/` |
 //! | a read or write of the client, without a transaction | `one_call.rs`, `transact/update.rs` |
+//! | group commit | `transact/group_commit/`, with its decisions in `crate::group` |
 //! | the outcome of an undetermined commit | `settle.rs`, `transaction/token.rs` |
 //! | a deletion of a range | `transaction/delete_range.rs`, `delete_in_batches.rs` |
 //! | a call of a transaction | `transaction/` |

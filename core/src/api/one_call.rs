@@ -63,7 +63,8 @@ impl TransactionClient {
         Ok(self.get(key).await?.is_some())
     }
 
-    /// Writes a value in a transaction of its own, and commits it.
+    /// Writes a value in a transaction of its own, and commits it. With
+    /// [group commit](Self::with_group_commit), concurrent calls may share that transaction.
     ///
     /// This takes two round trips: a timestamp and a one-phase or async commit. It takes four if
     /// the [configuration](crate::config::TxnConfig) turns both off. The commit is ordered after
@@ -92,7 +93,7 @@ impl TransactionClient {
     ///
     /// A commit that has begun continues, and may succeed.
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Committed> {
-        self.write_blindly("put", &[(key.into(), Some(value.into()))], false)
+        self.write_key("put", &(key.into(), Some(value.into())))
             .await
     }
 
@@ -136,7 +137,7 @@ impl TransactionClient {
     /// As [`put`](Self::put).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<Committed> {
         self.for_deletions()
-            .write_blindly("delete", &[(key.into(), None)], false)
+            .write_key("delete", &(key.into(), None))
             .await
     }
 

@@ -6,6 +6,7 @@ use crate::base::Timestamp;
 use crate::cluster::Cluster;
 use crate::commit::latch::Latches;
 use crate::feed::ClientFeeds;
+use crate::group::GroupRegistry;
 use crate::txn::contention::KeyTurns;
 use crate::txn::gc::barriers::Barriers;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
@@ -15,6 +16,7 @@ pub(super) struct Shared {
     pub(super) cluster: Arc<Cluster>,
     pub(super) read_services: Arc<ReadServices>,
     pub(super) key_turns: KeyTurns,
+    pub(super) groups: GroupRegistry,
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Arc<Barriers>,
@@ -27,6 +29,7 @@ impl Shared {
         Shared {
             read_services: Arc::new(ReadServices::new(cluster.clone())),
             key_turns: KeyTurns::new(),
+            groups: GroupRegistry::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),
             feeds: Arc::default(),

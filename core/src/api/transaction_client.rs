@@ -109,7 +109,7 @@ impl TransactionClient {
         self.with(|call_options| call_options.timeout = Some(timeout))
     }
 
-    fn with(&self, change: impl FnOnce(&mut CallOptions)) -> Self {
+    pub(super) fn with(&self, change: impl FnOnce(&mut CallOptions)) -> Self {
         let mut client = self.clone();
         change(client.handle.options_mut());
         client

@@ -287,6 +287,22 @@ planted_bugs! {
     SettleTrustsUnlockedKeys = "settle-trusts-unlocked-keys",
     /// Keeps the locks of a blocked commit although another transaction waits for them.
     IgnoreWaiters = "ignore-waiters",
+    /// Gives each closure of a group the stored value, without the writes of the others.
+    GroupHidesWrites = "group-hides-writes",
+    /// Returns `Keep` or a closure's error before the value that it has seen is committed.
+    GroupTrustsUncommitted = "group-trusts-uncommitted",
+    /// Repeats the writes of a group whose commit is undetermined.
+    GroupRetriesUndetermined = "group-retries-undetermined",
+    /// Returns a definite timeout to a call whose write is in the commit of a group.
+    GroupTimeoutIsDefinite = "group-timeout-is-definite",
+    /// Repeats the other calls of a group after one has timed out, without stopping their commit.
+    GroupCommitsWithdrawn = "group-commits-withdrawn",
+    /// Gives a group a timestamp that was requested before some of its calls began.
+    GroupKeepsOldTimestamp = "group-keeps-old-timestamp",
+    /// Makes all keys of a group wait for the lock on one of them.
+    GroupWaitsForLocks = "group-waits-for-locks",
+    /// Makes a group wait for the closure of a call that is not polled.
+    GroupWaitsForPolls = "group-waits-for-polls",
 }
 
 /// Whether this bug is enabled on the current thread.

@@ -42,7 +42,7 @@ pub(crate) use self::counted::{counted, counted_stream};
 pub(crate) use self::late::LateRequests;
 pub use self::observe::{InterceptedRequest, Interceptor};
 pub(crate) use self::observe::{Observers, TxnStage};
-pub(crate) use self::options::{CallOptions, SharedDeadline};
+pub(crate) use self::options::{CallOptions, SharedDeadline, SharedOptions};
 pub use self::source::RequestSource;
 pub(crate) use self::source::{ReadTarget, is_exempt, label_of_read};
 pub use self::trace::{TraceContext, TraceFlags};

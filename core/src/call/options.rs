@@ -1,5 +1,6 @@
 //! The options that a client, snapshot or transaction passes to each of its calls.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::telemetry::stats::StatsReport;
 
 /// The options shared by all calls of a client, snapshot or transaction.
 ///
-/// A new option is a field here, or one of the request context, and its setter.
+/// A new option is a field here, or one of the request context, and its setter. A field that a
+/// client can set also belongs in [`SharedOptions`].
 #[derive(Clone, Debug)]
 pub(crate) struct CallOptions {
     pub(crate) config: Arc<ProtocolConfig>,
@@ -40,6 +42,8 @@ pub(crate) struct CallOptions {
     pub(crate) commit_lock_timeout: Option<Duration>,
     /// Whether locks are kept alive in the background.
     pub(crate) heartbeats: bool,
+    /// Whether writes of one key may share a commit.
+    pub(crate) group_commit: bool,
     /// Whether calls are steps of another call, which is the only one that metrics count.
     pub(crate) is_step: bool,
     /// Whether requests wait for the share of `stores.max_in_flight` that change feeds have.
@@ -60,6 +64,16 @@ pub(crate) struct CallOptions {
     pub(super) observers: Option<Arc<Observers>>,
     /// A part of each request's context, encoded.
     context: Bytes,
+}
+
+/// The options of a client that must be equal for its calls to share requests.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct SharedOptions {
+    /// It has the priority, the source, the resource group and the policy for full disks.
+    context: Bytes,
+    backoff_weight: Option<NonZeroU32>,
+    /// The address of the interceptors and statistics, which each running call keeps alive.
+    observers: Option<usize>,
 }
 
 /// The deadline of a call that runs the application's code. Objects that outlive the call keep a
@@ -105,6 +119,7 @@ impl CallOptions {
             fails_on_locks: false,
             commit_lock_timeout: None,
             heartbeats: true,
+            group_commit: false,
             is_step: false,
             is_of_feed: false,
             transact: None,
@@ -131,6 +146,16 @@ impl CallOptions {
     pub(crate) fn wait_deadline(&self, io: &Io<'_>) -> Option<Instant> {
         let limit = self.retry_timeout.map(|limit| io.now() + limit);
         earliest(self.deadline(io.began()), limit)
+    }
+
+    /// The options for shared requests. `None` if the program has limited the retries of each call:
+    /// the wait for a group could exceed that limit.
+    pub(crate) fn for_sharing(&self) -> Option<SharedOptions> {
+        (self.retries && self.retry_timeout.is_none()).then(|| SharedOptions {
+            context: self.context.clone(),
+            backoff_weight: self.has_own_weight.then_some(self.config.backoff_weight),
+            observers: self.observers.as_ref().map(|it| Arc::as_ptr(it).addr()),
+        })
     }
 
     /// Counts a call of the application as pending until the result is dropped.

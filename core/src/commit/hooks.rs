@@ -4,6 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::shared::SharedCommit;
 use crate::base::{Key, Result, Timestamp};
 use crate::txn::buffer::KeyFlags;
 
@@ -20,6 +21,8 @@ pub(crate) struct Hooks {
     pub(crate) commit_check: Option<CommitCheck>,
     pub(crate) mutation_filter: Option<MutationFilter>,
     pub(crate) memory: Option<MemoryHook>,
+    /// Set by group commit, and not by the application.
+    pub(crate) shared_commit: Option<Arc<SharedCommit>>,
 }
 
 impl fmt::Debug for Hooks {

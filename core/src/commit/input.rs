@@ -12,6 +12,7 @@ use super::mode::AllowedModes;
 use super::mutation::Mutations;
 use super::prewrite::OPTIMISTIC;
 use super::safe_point_check::SafePointCheck;
+use super::shared::SharedCommit;
 use crate::base::{CommitToken, Instant, Key, Mutex, Timestamp};
 use crate::call::CallOptions;
 use crate::cluster::Cluster;
@@ -66,6 +67,8 @@ pub(crate) struct CommitInput {
     pub(crate) yields_to_locks: bool,
     pub(crate) check: Option<CommitCheck>,
     pub(crate) commit_after: CommitAfter,
+    /// The handle of the calls of a group commit.
+    pub(crate) shared: Option<Arc<SharedCommit>>,
 }
 
 /// The purpose of the prewrites.

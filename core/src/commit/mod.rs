@@ -79,6 +79,7 @@
 //! | GC during a commit | `safe_point_check` |
 //! | conditions that the application sets | `commit_after`, `hooks` |
 //! | commits of one client on the same keys | `latch` |
+//! | a commit that several calls wait for | `shared` |
 //! | the order of requests; the commit timestamp; deadlines | `committer` |
 //! | the locks that remain after the outcome | `cleanup`; `flushed` if pipelined |
 //! | flushes before the commit | `pipelined` |
@@ -102,6 +103,7 @@ mod planted;
 mod point;
 mod prewrite;
 mod safe_point_check;
+mod shared;
 mod validation;
 
 pub(crate) use commit_after::CommitAfter;
@@ -109,6 +111,7 @@ pub(crate) use committer::commit;
 pub(crate) use input::{CommitInput, Purpose, token_of};
 pub(crate) use mode::AllowedModes;
 pub(crate) use mutation::Mutations;
+pub(crate) use shared::SharedCommit;
 
 #[cfg(test)]
 mod tests {

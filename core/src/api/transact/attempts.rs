@@ -75,6 +75,10 @@ impl Lost {
         }
     }
 
+    pub(super) fn error(&self) -> Option<&Error> {
+        self.1.as_ref()
+    }
+
     /// The key of its conflict.
     fn key(&self) -> Option<&Key> {
         match &self.1 {
@@ -118,6 +122,11 @@ impl<'a> TxnAttempts<'a> {
             reservation: None,
             contender: Contender::new(&client.shared, io, retries),
         }
+    }
+
+    /// Makes a group lock its busy key from this time on.
+    pub(super) fn set_old_from(&mut self, time: Option<Instant>) {
+        self.contender.retries.schedule.member_old_from = time;
     }
 
     /// Begins the transaction of the next attempt.

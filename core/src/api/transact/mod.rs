@@ -1,11 +1,12 @@
 //! `transact`: the loop that retries a transaction after conflicts. `attempts` has the steps around
 //! the closure, `contender` its turns, and `conflicts` reports the retries. `closure` adapts
-//! closures that have state. `update` runs the loop for one key.
+//! closures that have state. `update` runs the loop for one key, and `group_commit` for many calls.
 
 mod attempts;
 mod closure;
 mod conflicts;
 mod contender;
+mod group_commit;
 mod update;
 
 use std::borrow::Cow;

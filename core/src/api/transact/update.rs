@@ -4,9 +4,13 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::group_commit::GroupedCall;
 use crate::api::transaction::{Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Key, Mutex, Result, Value};
+use crate::call::counted;
+use crate::group::{MemberStep, MemberWork};
+use crate::telemetry::metrics::CallResult;
 
 /// The decision of the closure of [`update`](TransactionClient::update).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +27,15 @@ impl Update {
     /// Returns [`Update::Put`] of anything that converts to a value.
     pub fn put(value: impl Into<Value>) -> Self {
         Update::Put(value.into())
+    }
+
+    /// Its write, if it has one. A deletion has no value.
+    fn into_write(self) -> Option<Option<Value>> {
+        match self {
+            Update::Put(value) => Some(Some(value)),
+            Update::Delete => Some(None),
+            Update::Keep => None,
+        }
     }
 }
 
@@ -63,7 +76,8 @@ impl TransactionClient {
     /// After a conflict `change` runs again, until the call commits or its
     /// [timeout](Self::with_timeout) expires. Only its last run counts, so it should have no side
     /// effects. Concurrent updates of one key take effect in any order. They take turns as
-    /// [in `transact`](Self#busy-keys). So a key gets about one write in three round trips.
+    /// [in `transact`](Self#busy-keys). So a key gets about one write in three round trips,
+    /// unless the client has [group commit](Self::with_group_commit).
     ///
     /// The commit is ordered after every commit that was acknowledged before the call began. To
     /// decide by other keys too, use [`transact`](Self::transact).
@@ -131,24 +145,73 @@ impl TransactionClient {
     ) -> Result<Updated, E> {
         // The futures of the attempts share the closure. They never overlap.
         let (key, change) = (&key.into(), &Mutex::new(change));
+        let mut grouped = GroupedCall::begin(self, key, None);
+        if let Some(call) = &mut grouped
+            && let Some(updated) = update_in_group(call, change).await?
+        {
+            return updated;
+        }
+        let client = grouped.as_ref().map_or(self, |call| call.client());
         let mut body = |txn: Transaction| async move {
             let previous = txn.get(key).await?;
-            let value = match change.lock()(previous.clone())? {
-                Update::Put(value) => Some(value),
-                Update::Delete => None,
-                Update::Keep => return Ok((previous.clone(), previous)),
+            let Some(value) = change.lock()(previous.clone())?.into_write() else {
+                return Ok((previous.clone(), previous));
             };
             txn.write(&[(key.clone(), value.clone())], false).await?;
             Ok::<_, E>((previous, value.map(Value::into_bytes)))
         };
         // The write depends only on the version at the start timestamp, and is committed above it.
         let options = TransactionOptions::optimistic().causal_consistency(true);
-        let ended = self.run("update", &options, false, &mut body);
+        let ended = client.run("update", &options, false, &mut body);
         let ((previous, value), committed) = ended.await??;
+        grouped.inspect(|call| call.count_alone(committed));
         Ok(Updated {
             previous,
             value,
             committed,
         })
     }
+}
+
+/// Runs an update as a member of groups. Returns `None` if it is to run alone. The inner result is
+/// that of `change`.
+async fn update_in_group<E>(
+    call: &mut GroupedCall<'_>,
+    change: &Mutex<impl FnMut(Option<Bytes>) -> Result<Update, E>>,
+) -> Result<Option<Result<Updated, E>>> {
+    let Some(driver) = call.driver_unless_alone() else {
+        return Ok(None);
+    };
+    let updated = counted!(*driver, "update", |io| {
+        let Some(member) = call.join(io, MemberWork::Update).await? else {
+            return Ok(None);
+        };
+        let (mut last_run, mut has_written) = (None, false);
+        let committed = loop {
+            let (previous, is_committed) = match member.next_step().await {
+                MemberStep::Run {
+                    value,
+                    is_committed,
+                } => (value, is_committed),
+                MemberStep::Alone => return Ok(None),
+                MemberStep::Done(ended) => break Some(ended?).filter(|_| has_written),
+            };
+            let decision = change.lock()(previous.clone()).map(Update::into_write);
+            let write = decision.as_ref().ok().cloned().flatten();
+            (last_run, has_written) = (Some((previous, decision)), write.is_some());
+            if is_committed && !has_written {
+                break None;
+            }
+            member.decide(write);
+        };
+        Ok(last_run.map(|(previous, decision)| {
+            let write = decision.inspect_err(|_| io.end_as(CallResult::Invalid))?;
+            Ok(Updated {
+                value: write.map_or_else(|| previous.clone(), |it| it.map(Value::into_bytes)),
+                previous,
+                committed: committed.unwrap_or_default(),
+            })
+        }))
+    });
+    updated.await
 }

@@ -14,7 +14,7 @@ use crate::base::{
 };
 use crate::call::{Call, CallOptions, counted};
 use crate::commit::latch::Latched;
-use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, commit, measure};
+use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, SharedCommit, commit, measure};
 use crate::driver::Io;
 use crate::driver::io::spawn;
 use crate::task::{detached, until};
@@ -150,6 +150,11 @@ impl Transaction {
         }))
     }
 
+    /// Lets the calls of a group wait for the commit.
+    pub(crate) fn share_commit(&self, commit: Arc<SharedCommit>) {
+        self.inner.options.lock().hooks.shared_commit = Some(commit);
+    }
+
     pub(super) fn check_writable(&self) -> Result<()> {
         match self.inner.start_ts {
             Timestamp::MAX => Err(Error::invalid_argument(
@@ -266,6 +271,7 @@ impl Transaction {
             locks_conflict: options.locks_conflict,
             yields_to_locks: matches!(contention, Contention::Yield),
             check: options.hooks.commit_check,
+            shared: options.hooks.shared_commit,
             commit_after: *self.inner.commit_after.lock(),
             call_options,
             reads,

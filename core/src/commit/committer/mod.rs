@@ -4,6 +4,7 @@
 //! keys are committed, or the locks removed, after the caller has its result. (client-go:
 //! `twoPhaseCommitter.execute`)
 
+mod callers;
 mod planted;
 mod prewriting;
 mod validating;
@@ -13,15 +14,16 @@ use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::Ordering::Release;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use tikv_proto::kvrpcpb;
 
+use self::callers::CallerGuard;
 use super::cleanup::{RemainingLocks, commit_request};
-use super::input::{CommitInput, Purpose, token_of};
+use super::input::{CommitInput, Purpose};
 use super::latch::Latched;
 use super::lock_wait::LockWaits;
 use super::measure::{self, LagWait};
@@ -30,6 +32,7 @@ use super::mutation::Mutations;
 use super::phase::{self, CommitEvent, Phase, Proof, Step, undetermined};
 use super::point::{self, CommitPoint};
 use super::prewrite::{PrewriteParams, check_age};
+use super::shared::AwaitedCommit;
 use super::validation;
 use crate::backoff::budget;
 use crate::base::{
@@ -84,6 +87,7 @@ pub(crate) async fn commit(
     let deadline = input.call_options.deadline(io.began());
     let point = Arc::new(CommitPoint::new(Some(input.safe_point_check())));
     let read_set = input.read_set.take();
+    let shared = input.shared.take();
     let committer = Arc::new(Committer {
         validation: read_set.and_then(|reads| validation::plan(&input, *reads, io.now())),
         sent: SentItems::none_of(input.mutations.len()),
@@ -97,7 +101,13 @@ pub(crate) async fn commit(
         point: point.clone(),
         lock_waits: Mutex::default(),
     });
-    let mut caller = CallerGuard(Some(committer.clone()));
+    if let Some(shared) = shared {
+        committer.share(&shared);
+    }
+    let mut caller = CallerGuard {
+        committer: committer.clone(),
+        has_result: false,
+    };
     let mut work = pin!(detached(io, "commit", move |io| async move {
         let (_running, _queued) = (running, queued);
         committer.task.add(&io);
@@ -124,10 +134,10 @@ pub(crate) async fn commit(
             // The commit task ends soon, with an error that names the last failure.
             Ok(()) => until(io, Some(io.now() + ABORT_GRACE), Why::Response, work)
                 .await
-                .map_err(|_| caller.explain(late, io.now()))?,
+                .map_err(|_| caller.committer.explain(late, io.now()))?,
             Err(ts) => {
-                let error = undetermined(start_ts, ts, caller.explain(late, io.now()));
-                return Err(caller.with_token(error));
+                let error = undetermined(start_ts, ts, caller.committer.explain(late, io.now()));
+                return Err(caller.committer.with_token(error));
             }
         },
     };
@@ -135,45 +145,9 @@ pub(crate) async fn commit(
         Ok(()) => Err(Error::Closed),
         Err(commit_ts) => Err(undetermined(start_ts, commit_ts, Error::Closed)),
     });
-    let ended = ended.map_err(|error| caller.with_token(error));
-    caller.0 = None;
+    let ended = ended.map_err(|error| caller.committer.with_token(error));
+    caller.has_result = true;
     ended
-}
-
-/// Signals to a commit that its caller has stopped waiting before the end.
-struct CallerGuard(Option<Arc<Committer>>);
-
-impl CallerGuard {
-    /// Adds the token to an undetermined error. Returns other errors unchanged.
-    fn with_token(&self, mut error: Error) -> Error {
-        if let (Error::Undetermined(commit), Some(it)) = (&mut error, &self.0) {
-            let primary = it.input.mutations.primary_key();
-            let token = commit
-                .token
-                .insert(token_of(&it.input.cluster, it.start_ts, &primary));
-            if it.input.ignores_rollbacks() {
-                token.max_commit_ts = it.max_commit_ts.load(Acquire).into();
-            }
-        }
-        error
-    }
-
-    /// Adds to the caller's timeout what the commit waits for.
-    fn explain(&self, timeout: Error, now: Instant) -> Error {
-        match &self.0 {
-            Some(it) => it.input.cluster.explain(timeout, &it.task, now),
-            None => timeout,
-        }
-    }
-}
-
-impl Drop for CallerGuard {
-    fn drop(&mut self) {
-        if let Some(committer) = &self.0 {
-            committer.input.reads.free_cache();
-            committer.abandoned.set();
-        }
-    }
 }
 
 struct Committer {

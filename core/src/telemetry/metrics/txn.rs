@@ -91,4 +91,7 @@ pub enum TxnMeasure {
         /// Whether it has begun.
         is_running: bool,
     },
+    /// So many calls of a client with group commit have shared a successful commit.
+    #[doc(hidden)] // For the drivers of this workspace.
+    GroupCommit(usize),
 }

@@ -87,11 +87,7 @@ impl Retries {
     pub(crate) fn new(kind: CallKind, since: Instant, deadline: Option<Instant>) -> Self {
         Retries {
             kind,
-            schedule: Schedule {
-                since,
-                deadline,
-                run: Duration::ZERO,
-            },
+            schedule: Schedule::new(since, deadline),
             spans_regions: false,
             must_lock: false,
             is_contended: false,

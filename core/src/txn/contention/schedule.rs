@@ -30,16 +30,26 @@ pub(crate) struct Schedule {
     pub(crate) deadline: Option<Instant>,
     /// The time from the start of an attempt to that of its commit.
     pub(crate) run: Duration,
+    /// For a group commit, the time at which the first of its calls is old.
+    pub(crate) member_old_from: Option<Instant>,
 }
 
 impl Schedule {
+    pub(crate) fn new(since: Instant, deadline: Option<Instant>) -> Self {
+        Schedule {
+            since,
+            deadline,
+            run: Duration::ZERO,
+            member_old_from: None,
+        }
+    }
+
     /// The schedule of a pessimistic call, whose closure has not run yet. It gets a fifth of the
     /// time.
     pub(crate) fn before_first_lock(now: Instant, deadline: Instant) -> Self {
         Schedule {
-            since: now,
-            deadline: Some(deadline),
             run: deadline.since(now).min(SPARE_MAX) / 5,
+            ..Schedule::new(now, Some(deadline))
         }
     }
 
@@ -50,7 +60,8 @@ impl Schedule {
 
     /// The time from which the call takes locks.
     pub(crate) fn old_from(&self) -> Instant {
-        self.since + OLD_AGE.min(self.timeout() / 4)
+        let own = || self.since + OLD_AGE.min(self.timeout() / 4);
+        self.member_old_from.unwrap_or_else(own)
     }
 
     /// Whether the call has waited long enough to use its client's priority in TiKV's queue.
@@ -117,6 +128,7 @@ mod tests {
                 since: Instant::ZERO,
                 deadline: Some(Instant::from_millis(timeout)),
                 run: Duration::from_millis(run),
+                member_old_from: None,
             };
             let no_commit = (0..)
                 .map(Instant::from_millis)

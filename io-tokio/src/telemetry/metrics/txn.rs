@@ -18,6 +18,8 @@ metrics! {
         "Keys of a commit attempt, unless the transaction has flushed.";
     BYTES: Histogram "txn_write_size_bytes" ["scope"] Bytes
         "Size of the keys and values that `txn_write_kv_num` counts.";
+    GROUP_SIZE: Histogram "txn_group_commit_calls" [] Count
+        "Calls that share a successful commit, with `with_group_commit`; 1 for a call that was alone.";
     REGIONS: Histogram "txn_regions_num" ["type", "scope"] Count
         "Regions of a transaction step, batch get or coprocessor request.";
     ASSERTIONS: Counter "prewrite_assertion_count" ["type"] Count
@@ -99,6 +101,7 @@ pub(super) fn record(series: &Series, measure: TxnMeasure) {
             series.observe(&KEYS, [scope(is_internal)], keys as f64);
             series.observe(&BYTES, [scope(is_internal)], bytes as f64);
         }
+        TxnMeasure::GroupCommit(calls) => series.observe(&GROUP_SIZE, [], calls as f64),
         TxnMeasure::Assertions { kind, keys } => series.count(&ASSERTIONS, [kind], keys),
         TxnMeasure::Regions {
             command,

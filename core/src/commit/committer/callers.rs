@@ -1,0 +1,63 @@
+//! The errors of the calls that stop waiting for a commit.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Acquire;
+
+use super::Committer;
+use crate::base::{Error, Instant, Result, Timestamp};
+use crate::commit::input::token_of;
+use crate::commit::phase::undetermined;
+use crate::commit::shared::{AwaitedCommit, SharedCommit};
+
+/// Signals to a commit that its caller has stopped waiting before the end.
+pub(super) struct CallerGuard {
+    pub(super) committer: Arc<Committer>,
+    pub(super) has_result: bool,
+}
+
+impl Drop for CallerGuard {
+    fn drop(&mut self) {
+        if !self.has_result {
+            self.committer.input.reads.free_cache();
+            self.committer.abandoned.set();
+        }
+    }
+}
+
+impl Committer {
+    /// Lets further calls wait for this commit, before it runs.
+    pub(super) fn share(self: &Arc<Self>, shared: &SharedCommit) {
+        self.task.await_until(shared.awaited_until);
+        if !shared.begin(self.clone()) {
+            // It still runs, to remove the pessimistic locks that it has taken over.
+            _ = self.point.forbid();
+        }
+    }
+
+    /// Adds the token to an undetermined error. Returns other errors unchanged.
+    pub(super) fn with_token(&self, mut error: Error) -> Error {
+        if let Error::Undetermined(commit) = &mut error {
+            let primary = self.input.mutations.primary_key();
+            let token = token_of(&self.input.cluster, self.start_ts, &primary);
+            let token = commit.token.insert(token);
+            if self.input.ignores_rollbacks() {
+                token.max_commit_ts = self.max_commit_ts.load(Acquire).into();
+            }
+        }
+        error
+    }
+}
+
+impl AwaitedCommit for Committer {
+    fn withdraw(&self, cause: &Error) -> Result<()> {
+        let forbidden = match self.task.oldest() {
+            Some(task) if task.last_cause.is_none() => Err(Timestamp::ZERO),
+            _ => self.point.forbid(),
+        };
+        forbidden.map_err(|ts| self.with_token(undetermined(self.start_ts, ts, cause.clone())))
+    }
+
+    fn explain(&self, timeout: Error, now: Instant) -> Error {
+        self.input.cluster.explain(timeout, &self.task, now)
+    }
+}

@@ -1,0 +1,35 @@
+//! Group commit: decides which concurrent calls share a transaction. No I/O, no clock.
+//! `api::transact::group_commit` carries the decisions out, and the book has the contract.
+//! (client-go: none)
+//!
+//! Calls with equal options on the keys of one region share a queue. A call that finds no other
+//! runs as it does without the option, and no call waits for it. The others are *members*. A
+//! background task commits each group, so no member depends on the polls of another.
+//!
+//! An attempt has four steps:
+//!
+//! 1. It admits members, and only then requests its timestamp. So its snapshot has every commit
+//!    that was acknowledged before one of them began.
+//! 2. It reads the keys of the updates, and offers the values. Each closure runs on its own task.
+//! 3. It is sealed: the puts and deletes are added last, so that they can leave until then.
+//! 4. It commits. All members are still waiting, so any order among them is linearizable.
+//!
+//! Each attempt starts from nothing, so it has no write of a member that has left.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `rules` | the limits, and the next step of a member after an attempt |
+//! | `draft` | the values of one attempt |
+//! | `queue` | the members and the groups of one queue |
+//! | `registry` | the queues of a client |
+
+mod draft;
+mod queue;
+mod registry;
+mod rules;
+
+pub(crate) use queue::{GroupId, GroupQueue, GroupWait, MemberId, MemberStep};
+pub(crate) use registry::{GroupRegistry, Registration};
+pub(crate) use rules::{
+    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupKind, GroupLimits, MemberWork, STALL_TIME,
+};

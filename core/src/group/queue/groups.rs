@@ -1,0 +1,240 @@
+//! The steps of a group's task, in their order. A group ends when its last member leaves, which
+//! can happen between any two steps. The later ones then do nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use bytes::Bytes;
+
+use super::{GroupAttempt, GroupId, GroupMember, GroupQueue, MemberState};
+use crate::base::{Committed, Error, Instant, Key, Result};
+use crate::commit::SharedCommit;
+use crate::group::draft::Draft;
+use crate::group::rules::{
+    GROUP_CALLS_MAX, GroupKind, MemberVerdict, MemberWork, SEPARATE_GROUPS, contended_key, judge,
+};
+use crate::txn::buffer::KeyWrite;
+
+impl GroupQueue {
+    /// Admits waiting members, before the request for a timestamp. A region group first takes as
+    /// many ready keys as fit.
+    pub(crate) fn admit(&mut self, id: GroupId, now: Instant) {
+        if self.starting.take_if(|starting| *starting == id).is_some() {
+            self.take_ready_keys(id, now);
+        } else {
+            self.admit_to_only_key(id, now);
+            for late in self.select(id, |it| !it.schedule.may_commit(now)) {
+                self.set_state(late, MemberState::Late);
+            }
+        }
+        if self.size_of(id) == 0 {
+            self.remove_group(id);
+        }
+    }
+
+    /// Admits the waiting members of a group that has one key. Returns whether there were any.
+    pub(crate) fn admit_to_only_key(&mut self, id: GroupId, now: Instant) -> bool {
+        let size = self.size_of(id);
+        if let Some([key]) = self.groups.get(&id).map(|group| &group.keys[..]) {
+            self.admit_to_key(id, &key.clone(), now);
+        }
+        self.size_of(id) > size
+    }
+
+    fn take_ready_keys(&mut self, id: GroupId, now: Instant) {
+        let mut bytes = 0;
+        while self.size_of(id) < GROUP_CALLS_MAX
+            && let Some((oldest, key)) = self.ready.first_key_value()
+        {
+            // An estimate: only the last write of a key counts, and closures have not run yet.
+            let (key, size) = (key.clone(), self.size_of(id));
+            let expected = self.members.get(oldest).map_or(0, |member| member.bytes);
+            if size > 0 && bytes + expected > self.limits.group {
+                break;
+            }
+            self.admit_to_key(id, &key, now);
+            let is_taken = self.size_of(id) > size;
+            self.change_key(&key, |calls| calls.owner = is_taken.then_some(id));
+            if let Some(group) = self.groups.get_mut(&id).filter(|_| is_taken) {
+                group.keys.push(key);
+                bytes += expected;
+            }
+        }
+    }
+
+    fn admit_to_key(&mut self, id: GroupId, key: &Key, now: Instant) {
+        let (Some(group), Some(calls)) = (self.groups.get_mut(&id), self.keys.get_mut(key)) else {
+            return;
+        };
+        while group.members.len() < GROUP_CALLS_MAX
+            && let Some(next) = calls.waiting.pop_first()
+            && let Some(member) = self.members.get_mut(&next)
+        {
+            if member.schedule.may_commit(now) {
+                (member.state, member.group) = (MemberState::Admitted, Some(id));
+                group.members.insert(next);
+            } else {
+                member.state = MemberState::Late;
+            }
+        }
+    }
+
+    /// The number of a group's members.
+    pub(crate) fn size_of(&self, id: GroupId) -> usize {
+        self.groups.get(&id).map_or(0, |group| group.members.len())
+    }
+
+    pub(crate) fn has_updates(&self, id: GroupId) -> bool {
+        self.members_of(id).any(|(_, member)| is_update(member))
+    }
+
+    /// The first time at which a member would lock its busy key if it were alone.
+    pub(crate) fn old_from(&self, id: GroupId) -> Option<Instant> {
+        self.members_of(id)
+            .map(|(_, it)| it.schedule.old_from())
+            .min()
+    }
+
+    /// Begins an attempt that has its timestamp. Returns the keys to read, sorted.
+    pub(crate) fn begin_attempt(&mut self, id: GroupId) -> Vec<Key> {
+        let deadline = self
+            .members_of(id)
+            .filter_map(|(_, it)| it.schedule.deadline);
+        let commit = Arc::new(SharedCommit::new(deadline.max()));
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.attempt = Some(GroupAttempt {
+                commit,
+                ..GroupAttempt::default()
+            });
+        }
+        let updates = self.members_of(id).filter(|(_, member)| is_update(member));
+        Vec::from_iter(BTreeSet::from_iter(updates.map(|(_, it)| it.key.clone())))
+    }
+
+    /// Lets the closures run on the values of those keys.
+    pub(crate) fn offer(&mut self, id: GroupId, keys: Vec<Key>, values: Vec<Option<Bytes>>) {
+        if let Some(attempt) = self.attempt_of(id) {
+            attempt.draft = Draft::new(keys.into_iter().zip(values));
+        }
+        for member in self.select(id, is_update) {
+            self.set_state(member, MemberState::Offered);
+        }
+    }
+
+    /// Is ready once all closures have run.
+    pub(crate) fn poll_decided(&mut self, id: GroupId, waker: &Waker) -> Poll<()> {
+        match self
+            .attempt_of(id)
+            .is_some_and(|it| it.undecided.is_empty())
+        {
+            true => Poll::Ready(()),
+            false => self.poll_ended(id, waker),
+        }
+    }
+
+    /// Is ready once the group has ended.
+    pub(crate) fn poll_ended(&mut self, id: GroupId, waker: &Waker) -> Poll<()> {
+        let Some(group) = self.groups.get_mut(&id) else {
+            return Poll::Ready(());
+        };
+        group.waker = Some(waker.clone());
+        Poll::Pending
+    }
+
+    /// Stops waiting for closures, and adds the puts and deletes. Returns the writes and their
+    /// commit, or `None` if no member is left.
+    pub(crate) fn seal(
+        &mut self,
+        id: GroupId,
+        now: Instant,
+    ) -> Option<(Vec<KeyWrite>, Arc<SharedCommit>)> {
+        for next in self.select(id, |_| true) {
+            let member = self.members.get(&next)?;
+            match (&member.state, &member.work) {
+                (MemberState::Admitted, MemberWork::Write(value)) => {
+                    self.write(next, value.clone(), now)
+                }
+                (MemberState::Offered, _) => self.set_state(next, MemberState::Missed),
+                (MemberState::Blocked, _) => self.requeue(next),
+                // A closure this slow would delay each of its groups.
+                (MemberState::Running, _) => self.set_state(next, MemberState::Alone),
+                _ => {}
+            }
+        }
+        let attempt = self.attempt_of(id)?;
+        let writes = std::mem::take(&mut attempt.draft).into_writes();
+        Some((writes, attempt.commit.clone()))
+    }
+
+    /// Discards an attempt that is certainly not committed, before the group makes another.
+    pub(crate) fn restart(&mut self, id: GroupId, cause: Option<&Error>) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.attempt = None;
+        }
+        for member in self.select(id, |_| true) {
+            self.set_state(member, MemberState::Admitted);
+        }
+        cause.inspect(|cause| self.note_conflict(cause));
+    }
+
+    /// Ends a group with the result of its last attempt.
+    pub(crate) fn end(&mut self, id: GroupId, kind: GroupKind, ended: &Result<Committed>) {
+        if let Err(error) = ended {
+            self.note_conflict(error);
+        }
+        for next in self.select(id, |_| true) {
+            let Some(member) = self.members.get(&next) else {
+                continue;
+            };
+            if let Some(calls) = self.keys.get_mut(&member.key).filter(|_| ended.is_ok()) {
+                calls.conflict = None;
+            }
+            let has_written = matches!(member.state, MemberState::Written);
+            match judge(ended, kind, has_written, member.schedule.deadline.is_some()) {
+                MemberVerdict::Return => self.set_state(next, MemberState::Done(ended.clone())),
+                MemberVerdict::Requeue => self.requeue(next),
+                MemberVerdict::Alone => self.set_state(next, MemberState::Alone),
+            }
+        }
+    }
+
+    /// Ends a group whose task is gone, unless it has ended. The driver has then stopped, so the
+    /// calls that wait for it run alone and get their own errors.
+    pub(crate) fn abandon(&mut self, id: GroupId) {
+        let Some(group) = self.groups.get(&id) else {
+            return;
+        };
+        let commit = group.attempt.as_ref().map(|it| &it.commit);
+        let undetermined = commit.and_then(|it| it.withdraw(&Error::Closed).err());
+        for key in Vec::from_iter(group.keys.iter().chain(self.ready.values()).cloned()) {
+            let mut waiting = BTreeSet::new();
+            self.change_key(&key, |calls| waiting.append(&mut calls.waiting));
+            waiting
+                .into_iter()
+                .for_each(|it| self.set_state(it, MemberState::Alone));
+        }
+        if let Some(error) = undetermined {
+            for member in self.select(id, |it| matches!(it.state, MemberState::Written)) {
+                self.set_state(member, MemberState::Done(Err(error.clone())));
+            }
+        }
+        for member in self.select(id, |_| true) {
+            self.set_state(member, MemberState::Alone);
+        }
+        self.remove_group(id);
+    }
+
+    /// Keeps the key of a conflict out of the groups of other keys.
+    fn note_conflict(&mut self, error: &Error) {
+        if let Some(key) = contended_key(error) {
+            self.change_key(key, |calls| {
+                (calls.separate_groups, calls.conflict) = (SEPARATE_GROUPS, Some(error.clone()));
+            });
+        }
+    }
+}
+
+fn is_update(member: &GroupMember) -> bool {
+    matches!(member.work, MemberWork::Update)
+}

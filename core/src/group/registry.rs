@@ -1,0 +1,69 @@
+//! The queues of a client. A queue exists only while calls use it.
+
+use std::sync::Arc;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+use super::queue::GroupQueue;
+use super::rules::GroupLimits;
+use crate::base::Mutex;
+use crate::call::SharedOptions;
+use crate::routing::RegionVerId;
+
+/// A region, if it is known, and the options of the calls. After a split, new calls get new queues.
+type GroupQueueKey = (Option<RegionVerId>, SharedOptions);
+
+/// The running calls of a client and its clones that have group commit on.
+#[derive(Default)]
+pub(crate) struct GroupRegistry(Mutex<HashMap<GroupQueueKey, RegisteredCalls, FixedState>>);
+
+#[derive(Default)]
+struct RegisteredCalls {
+    count: usize,
+    /// Created by the second call.
+    queue: Option<Arc<Mutex<GroupQueue>>>,
+}
+
+impl GroupRegistry {
+    /// Counts a call until the result is dropped.
+    pub(crate) fn register(&self, key: GroupQueueKey, limits: GroupLimits) -> Registration<'_> {
+        let mut all = self.0.lock();
+        let calls = all.entry(key.clone()).or_default();
+        calls.count += 1;
+        if calls.count > 1 && calls.queue.is_none() {
+            calls.queue = Some(Arc::new(Mutex::new(GroupQueue::new(limits))));
+        }
+        Registration {
+            queue: calls.queue.clone(),
+            registry: self,
+            key,
+        }
+    }
+}
+
+/// One running call.
+pub(crate) struct Registration<'a> {
+    registry: &'a GroupRegistry,
+    key: GroupQueueKey,
+    /// `None` if the call has found no other.
+    pub(crate) queue: Option<Arc<Mutex<GroupQueue>>>,
+}
+
+impl Registration<'_> {
+    pub(crate) fn has_region(&self) -> bool {
+        self.key.0.is_some()
+    }
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        let mut all = self.registry.0.lock();
+        if let Some(calls) = all.get_mut(&self.key) {
+            calls.count -= 1;
+            if calls.count == 0 {
+                all.remove(&self.key);
+            }
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The limits of groups, and the next step of a member after an attempt.
+
+use std::time::Duration;
+
+use crate::base::{Committed, Error, Key, Result, TxnConfig, Value};
+use crate::plant;
+
+/// The most calls in one group.
+pub(super) const GROUP_CALLS_MAX: usize = 256;
+/// The most bytes of keys and values that one group writes. They are sent in one request.
+pub(crate) const GROUP_BYTES_MAX: usize = 128 * 1024;
+/// The most [`GroupKind::Region`] groups of one queue in flight. With fewer, calls wait longer for
+/// a group to begin. With more, the groups are smaller.
+pub(super) const REGION_GROUPS_MAX: usize = 4;
+/// The time for which an attempt waits for the closures of its members.
+pub(crate) const CLOSURE_WAIT: Duration = Duration::from_millis(10);
+/// The time after which later calls stop waiting for a group. Its response may be lost.
+pub(crate) const STALL_TIME: Duration = Duration::from_secs(1);
+/// The number of groups for which a key stays apart from other keys after a conflict.
+pub(super) const SEPARATE_GROUPS: u8 = 8;
+
+/// The two ways in which a group commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GroupKind {
+    /// It has any keys of the region. It makes one attempt, which waits for no lock.
+    Region,
+    /// It has one key. It waits for locks and retries like a single call.
+    Key,
+}
+
+/// The change that a member makes to its key.
+#[derive(Clone, Debug)]
+pub(crate) enum MemberWork {
+    /// A put, or a delete without a value.
+    Write(Option<Value>),
+    /// A closure decides.
+    Update,
+}
+
+/// The sizes that a client's configuration allows, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupLimits {
+    pub(super) group: usize,
+    entry: usize,
+    key: usize,
+}
+
+impl GroupLimits {
+    pub(crate) fn new(config: &TxnConfig, key: usize) -> Self {
+        let group = GROUP_BYTES_MAX.min(config.max_bytes);
+        let entry = group.min(config.max_entry_bytes);
+        GroupLimits { group, entry, key }
+    }
+
+    /// Whether a write may be in a group. Any other runs alone, and gets its own error if it is
+    /// too large for that too.
+    pub(crate) fn allow(self, key: &Key, value: Option<&Value>) -> bool {
+        key.len() <= self.key && size_of_write(key, value) <= self.entry
+    }
+}
+
+pub(super) fn size_of_write(key: &Key, value: Option<&Value>) -> usize {
+    key.len() + value.map_or(0, |value| value.len())
+}
+
+/// The kind of group for a member that so many attempts have left without a result; `None` if it
+/// runs alone. TiKV names only one key of a conflict, so a group with many busy keys would
+/// otherwise fail once for each.
+pub(super) fn kind_after(failures: u8) -> Option<GroupKind> {
+    match failures {
+        0 | 1 => Some(GroupKind::Region),
+        2 | 3 => Some(GroupKind::Key),
+        _ => None,
+    }
+}
+
+/// The key for which another transaction has made an attempt fail.
+pub(super) fn contended_key(error: &Error) -> Option<&Key> {
+    match error {
+        Error::WriteConflict(conflict) => Some(&conflict.key),
+        Error::Locked(lock) => Some(&lock.key),
+        _ => None,
+    }
+}
+
+/// The next step of a member whose group has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MemberVerdict {
+    /// It returns the group's result.
+    Return,
+    /// It waits for another group.
+    Requeue,
+    /// It runs alone. The error may be due to another member, or to the limits of a call without a
+    /// timeout, which the group has.
+    Alone,
+}
+
+/// Decides for one member. `has_written`: the last attempt has a write of that member.
+pub(super) fn judge(
+    ended: &Result<Committed>,
+    kind: GroupKind,
+    has_written: bool,
+    has_deadline: bool,
+) -> MemberVerdict {
+    match ended {
+        Ok(_) => MemberVerdict::Return,
+        Err(Error::Undetermined(_)) if may_be_applied(has_written) => MemberVerdict::Return,
+        Err(Error::Undetermined(_)) => MemberVerdict::Requeue,
+        Err(Error::Locked(_)) if kind == GroupKind::Region => MemberVerdict::Requeue,
+        Err(error) if error.is_retryable() => MemberVerdict::Requeue,
+        // The group has used up the budget that this call would have had.
+        Err(Error::Locked(_) | Error::Unavailable(_)) if !has_deadline => MemberVerdict::Return,
+        Err(_) => MemberVerdict::Alone,
+    }
+}
+
+/// Whether a member of an undetermined commit may have taken effect.
+fn may_be_applied(has_written: bool) -> bool {
+    plant!(GroupRetriesUndetermined => false);
+    has_written
+}
