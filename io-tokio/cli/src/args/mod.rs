@@ -415,6 +415,29 @@ pub(crate) struct BenchArgs {
         conflicts_with = "reads"
     )]
     pub(crate) distribution: Option<Distribution>,
+    /// Let concurrent writes share commits. Not with --raw, or the workloads c, d and e.
+    ///
+    /// Without --workload, this also replaces each write's transaction with the client's `put`,
+    /// which saves a timestamp. To measure only group commit, compare runs of workload a, b or f.
+    #[arg(long)]
+    pub(crate) group_commit: bool,
+}
+
+impl BenchArgs {
+    /// Refuses `--group-commit` if no call of the run could share a commit.
+    fn check(&self, is_raw: bool) -> Result<(), &'static str> {
+        match self.workload {
+            _ if !self.group_commit => Ok(()),
+            _ if is_raw => Err("raw writes have no commits; leave out `--group-commit` or `--raw`"),
+            Some(Workload::C | Workload::D | Workload::E) => {
+                Err("`--group-commit` does not apply to reads and inserts; use workload a, b or f")
+            }
+            None if self.reads == 100 => {
+                Err("`--group-commit` needs writes; set `--reads` below 100")
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 fn value_size(text: &str) -> Result<usize, String> {
@@ -565,6 +588,7 @@ impl Args {
             return Err("`--cert` needs `--ca`");
         }
         match self.command {
+            Command::Bench(ref bench) => bench.check(self.raw),
             Command::Watch(_) if self.raw => {
                 Err("only the changes of transactions can be watched; leave out `--raw`")
             }

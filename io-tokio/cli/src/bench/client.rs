@@ -83,7 +83,7 @@ impl Client {
         Ok(value.is_some())
     }
 
-    async fn put(&self, key: String, value: Value) -> Result<(), Failure> {
+    pub(super) async fn put(&self, key: String, value: Value) -> Result<(), Failure> {
         match self {
             Client::Raw(client) => {
                 write_raw(client, |it| async move { it.put(key, value).await }).await

@@ -90,6 +90,9 @@ pub(crate) async fn run(args: &Args, out: Output, bench: &BenchArgs) -> Result<(
     limit.check(bench.value_bytes as u64)?;
     let client = match args.raw {
         true => Client::Raw(args.raw_client().await?),
+        false if bench.group_commit => {
+            Client::Transactions(args.client().await?.with_group_commit())
+        }
         false => Client::Transactions(args.client().await?),
     };
     let load = Arc::new(Load::new(bench));
@@ -238,9 +241,12 @@ async fn call(
 async fn read_or_write(client: &Client, bench: &BenchArgs, number: u64) -> Result<bool, Failure> {
     let key = key((number >> 32) % u64::from(bench.keys));
     let is_read = (number >> 8 & 0xFF_FFFF) % 100 < u64::from(bench.reads);
+    let value = || vec![b'v'; bench.value_bytes];
     match is_read {
         true => client.read(key).await?,
-        false => client.write(key, vec![b'v'; bench.value_bytes]).await?,
+        // A transaction never shares its commit.
+        false if bench.group_commit => client.put(key, value().into()).await?,
+        false => client.write(key, value()).await?,
     }
     Ok(is_read)
 }

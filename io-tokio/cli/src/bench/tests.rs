@@ -32,6 +32,7 @@ fn half_reads(keys: u32) -> Arc<Load> {
         value_bytes: 1,
         workload: None,
         distribution: None,
+        group_commit: false,
     }))
 }
 

@@ -1,6 +1,7 @@
-//! `bench --workload`, and the end of `bench` at Ctrl-C.
+//! `bench --workload`, `bench --group-commit`, and the end of `bench` at Ctrl-C.
 
 use serde_json::Value;
+use tikv::request::Command;
 
 use crate::program::{prints, start, tikv};
 
@@ -50,6 +51,52 @@ async fn flags_that_do_not_fit_are_refused() {
     ] {
         let ended = tikv(&cluster, &format!("bench {flags}")).await;
         ended.reports(2, part);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_commit_makes_fewer_commits_than_writes() {
+    for (flags, is_shared) in [
+        ("--reads 0 --group-commit", true),
+        ("--workload a --group-commit", true),
+        ("--workload f --group-commit", true),
+        ("--reads 0", false),
+        ("--workload a", false),
+    ] {
+        let cluster = start().await;
+        let (sender, sizes) = std::sync::mpsc::channel();
+        cluster.cluster().on_request(move |sent| {
+            // The deletions at the end have no values.
+            if let Command::Prewrite(prewrite) = sent.message
+                && !prewrite.mutations[0].value.is_empty()
+            {
+                sender.send(prewrite.mutations.len()).unwrap();
+            }
+            None
+        });
+        let line = format!("bench --time 500ms --keys 100 --value-bytes 1 {flags}");
+        prints(&cluster, &line).await;
+        assert_eq!(sizes.try_recv(), Ok(100), "one commit loads the keys");
+        let sizes = Vec::from_iter(sizes.try_iter());
+        let (commits, writes) = (sizes.len(), sizes.iter().sum::<usize>());
+        assert_eq!(commits < writes, is_shared, "{flags}: {commits}, {writes}");
+        assert_eq!(prints(&cluster, "scan").await, "", "{flags}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_commit_is_refused_where_it_cannot_apply() {
+    let cluster = start().await;
+    for (line, part) in [
+        ("bench --raw", "leave out `--group-commit` or `--raw`"),
+        ("--raw bench", "leave out `--group-commit` or `--raw`"),
+        ("bench --workload c", "use workload a, b or f"),
+        ("bench --workload d", "use workload a, b or f"),
+        ("bench --workload e", "use workload a, b or f"),
+        ("bench --reads 100", "set `--reads` below 100"),
+    ] {
+        let ended = tikv(&cluster, &format!("{line} --group-commit")).await;
+        ended.reports(1, part);
     }
 }
 

@@ -69,6 +69,7 @@ fn used(command: &str, has: impl Fn(&str) -> bool) -> String {
             "raw max-value-bytes callers time keys value-bytes",
             only_if(has("workload"), "workload distribution"),
             only_if(!has("workload"), "reads"),
+            only_if(!has("raw"), "group-commit"),
         ],
         _ => &[],
     };
