@@ -62,6 +62,8 @@ pub(crate) struct Setup {
     pub(crate) flushes_early: bool,
     /// Whether `commit_batch_bytes` is 1.
     pub(crate) sends_single_keys: bool,
+    /// Whether the calls of slot 0 use a client with group commit.
+    pub(crate) has_group_commit: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -259,6 +261,15 @@ pub(crate) enum Decision {
     Fail,
 }
 
+/// A `put`, `delete` or `update` of the client that runs together with others.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Concurrent {
+    /// The key of the call.
+    pub(crate) key: Key,
+    pub(crate) call: Call,
+    pub(crate) has_group_commit: bool,
+}
+
 /// A handle in a slot.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Handle {
@@ -279,6 +290,8 @@ pub(crate) enum Call {
     Write(Write),
     ClientWrite(Write),
     Update(Key, Decision),
+    /// Calls that begin together. Those on locked keys are left out.
+    Concurrent(Vec<Concurrent>),
     /// The options are the bounds of the range.
     DeleteRange(Vec<ScanOpt>),
     DeleteInBatches(Vec<ScanOpt>),
@@ -346,7 +359,10 @@ impl Call {
     pub(crate) fn commits_alone(&self) -> bool {
         matches!(
             self,
-            Call::ClientWrite(_) | Call::Update(..) | Call::DeleteInBatches(_)
+            Call::ClientWrite(_)
+                | Call::Update(..)
+                | Call::Concurrent(_)
+                | Call::DeleteInBatches(_)
         )
     }
 }
@@ -412,12 +428,26 @@ pub(crate) enum Reply {
     Outcome(Option<u64>),
     /// The values before and after an update, and its commit.
     Updated([Option<Val>; 2], Box<Reply>),
+    /// The outcomes of concurrent calls.
+    Each(Vec<Outcome>),
     Totals(usize, usize),
     /// The mode, the start and read timestamps, and the options that differ from their default.
     Getters(Mode, u64, u64, [bool; 4]),
 }
 
 pub(crate) type Outcome = Result<Reply, Kind>;
+
+/// The commit timestamp that a write of the client has returned.
+pub(crate) fn commit_ts(outcome: &Outcome) -> Option<u64> {
+    let committed = match outcome.as_ref().ok()? {
+        Reply::Updated(_, committed) => committed,
+        reply => reply,
+    };
+    match committed {
+        Reply::Committed(ts, _) => *ts,
+        _ => None,
+    }
+}
 
 /// A call that the client has run.
 #[derive(Clone, Debug)]

@@ -117,6 +117,46 @@ pub(crate) fn range_deletions() -> impl Strategy<Value = Case> {
     (vec(step, 0..30), case(Focus::Locks)).prop_map(|(steps, case)| Case { steps, ..case })
 }
 
+/// Cases with lone and concurrent writes of clients with and without group commit.
+pub(crate) fn group_commits() -> impl Strategy<Value = Case> {
+    let write = || {
+        let key = one_of(&[(10, 'a'), (5, 'b'), (3, 'c'), (2, 'f'), (1, 'g')]);
+        let value = (b'A'..=b'Z', one_of(&[(8, 1), (2, 9), (1, 31), (1, 32)]));
+        (key, value, 0..10, sometimes(0.85)).prop_map(
+            |(key, (byte, len), kind, has_group_commit)| {
+                let call = match kind {
+                    0..3 => Call::ClientWrite(Write::Put(key, Val { byte, len })),
+                    3..6 => Call::Update(key, Decision::Put(Val { byte, len })),
+                    6 => Call::ClientWrite(Write::Delete(key)),
+                    7 => Call::Update(key, Decision::Delete),
+                    8 => Call::Update(key, Decision::Keep),
+                    _ => Call::Update(key, Decision::Fail),
+                };
+                Concurrent {
+                    key,
+                    call,
+                    has_group_commit,
+                }
+            },
+        )
+    };
+    let calls = prop_oneof![
+        write().prop_map(|it| it.call),
+        vec(write(), 2..9).prop_map(Call::Concurrent),
+    ];
+    let step = (step(Focus::Snapshots), weighted(0.5, calls)).prop_map(|(mut step, call)| {
+        step.drop_after
+            .take_if(|_| matches!(call, Some(Call::Concurrent(_))));
+        step.action = call.map_or(step.action, Action::Call);
+        step
+    });
+    (vec(step, 0..30), case(Focus::Limits)).prop_map(|(steps, mut case)| {
+        // A short queue could refuse any concurrent call.
+        (case.setup.has_group_commit, case.setup.has_short_queue) = (true, false);
+        Case { steps, ..case }
+    })
+}
+
 fn case(focus: Focus) -> BoxedStrategy<Case> {
     let rows = subsequence(&KEYS[..6], 0..=6);
     let begins = [begin(focus), begin(focus), begin(focus)];
@@ -173,6 +213,7 @@ fn setup(focus: Focus) -> impl Strategy<Value = Setup> {
                 has_short_queue,
                 flushes_early,
                 sends_single_keys,
+                has_group_commit: false,
             }
         },
     )

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use tikv::{
     DiskFullPolicy, Error, FairLocking, LockKeys, Result, Savepoint, Scan, ScanForUpdate, Snapshot,
     Timestamp, Transaction, TransactionClient, Update,
@@ -70,6 +71,10 @@ impl Handles {
             Call::Write(write) => write_in(self.txn(), write).await?,
             Call::ClientWrite(write) => return write_alone(client, write).await,
             Call::Update(key, decision) => return update(client, *key, *decision).await,
+            Call::Concurrent(calls) => {
+                let calls = calls.iter().map(|call| concurrent(client, call));
+                return Ok(Reply::Each(join_all(calls).await));
+            }
             Call::DeleteRange(range) => {
                 let rows = self.txn().delete_range(convert::range(range)).await?;
                 return Ok(Reply::Count(rows as usize));
@@ -271,6 +276,19 @@ async fn update(client: &TransactionClient, key: Key, decision: Decision) -> Res
         values,
         Box::new(committed(updated.committed)),
     ))
+}
+
+async fn concurrent(client: &TransactionClient, call: &Concurrent) -> Outcome {
+    let client = match call.has_group_commit {
+        true => &client.with_group_commit(),
+        false => client,
+    };
+    let result = match &call.call {
+        Call::ClientWrite(write) => write_alone(client, write).await,
+        Call::Update(key, decision) => update(client, *key, *decision).await,
+        other => panic!("{other:?} is no write of the client"),
+    };
+    result.map_err(|error| convert::kind_of(&error))
 }
 
 fn pair((key, value): &(Key, Val)) -> (tikv::Key, bytes::Bytes) {

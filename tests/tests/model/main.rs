@@ -16,6 +16,9 @@
 //! succeeds, and no large pages. `contract::random_calls` in `tests/tests/client` runs lock calls
 //! and statements together, also with late requests. It reads `TIKV_MODEL_CASES` too.
 //!
+//! Only the cases of group commit have concurrent calls: `put`, `delete` and `update` on keys
+//! without locks. Their results must be those of some order.
+//!
 //! A new call or option needs a variant in `calls`, a rule in `reference`, and a weight in `cases`.
 //!
 //! | File | Contents |
@@ -139,6 +142,28 @@ fn range_deletions_under_locks_agree_with_the_reference() {
             panic!("the case of seed {seed} fails.\n{}", shrink(tree, failure));
         }
     }
+}
+
+#[test]
+fn group_commits_agree_with_the_reference() {
+    let (cases, count) = (cases::group_commits(), variable("TIKV_MODEL_CASES"));
+    let mut shared = 0;
+    for seed in 0..count.unwrap_or(CASES) / 10 {
+        let tree = draw(&cases, seed);
+        match run::run(&tree.current()) {
+            Ok(events) => {
+                shared += events
+                    .iter()
+                    .filter(|it| reach::shares_a_commit(it))
+                    .count()
+            }
+            Err(failure) => panic!("the case of seed {seed} fails.\n{}", shrink(tree, failure)),
+        }
+    }
+    assert!(
+        count.is_some() || shared >= 50,
+        "only {shared} sets share a commit"
+    );
 }
 
 #[test]

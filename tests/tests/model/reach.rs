@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::calls::Event;
+use crate::calls::{Call, Event, Reply, commit_ts};
 
 /// Each call, with the results that it must have had.
 const WANTED: &[&str] = &[
@@ -59,6 +59,16 @@ const WANTED: &[&str] = &[
     "Write: Ok Dropped EmptyValue EntryTooLarge KeyExists KeyTooLarge Locked",
     "Write: TransactionEnded TransactionTooLarge",
 ];
+
+/// Whether two concurrent calls have written one key in the same commit.
+pub(crate) fn shares_a_commit(event: &Event) -> bool {
+    let (Call::Concurrent(calls), Ok(Reply::Each(outcomes))) = (&event.call, &event.outcome) else {
+        return false;
+    };
+    let mut seen = BTreeSet::new();
+    let mut all = calls.iter().zip(outcomes);
+    all.any(|(call, outcome)| commit_ts(outcome).is_some_and(|ts| !seen.insert((call.key, ts))))
+}
 
 /// The pairs of a call and its result that have occurred.
 #[derive(Default)]

@@ -185,6 +185,11 @@ impl Runner<'_, '_> {
                 if matches!(event.call, Call::DeleteInBatches(_)) {
                     // It counts each batch, and their number is not promised.
                     settled.counts.clear();
+                } else if matches!(event.call, Call::Concurrent(_)) {
+                    // Each call counts once. The number of their transactions is not promised.
+                    settled
+                        .counts
+                        .retain(|it| !matches!(it.0, "timestamp" | "get" | "batch_get" | "commit"));
                 } else if matches!(event.call, Call::ClientWrite(_) | Call::Update(..)) {
                     // The start of its transaction, if that has committed. Otherwise any timestamp
                     // after the earlier ones will do.
@@ -266,6 +271,7 @@ impl Runner<'_, '_> {
             | Call::Read(Source::Client, _)
             | Call::ClientWrite(_)
             | Call::Update(..)
+            | Call::Concurrent(_)
             | Call::DeleteInBatches(_)
             | Call::Settle
             | Call::ClientSnapshot
@@ -302,12 +308,18 @@ impl Runner<'_, '_> {
                 return Ok(());
             }
             Call::RollbackTo(back) => Call::RollbackTo(back % self.savepoints.len()),
+            Call::Concurrent(calls) => {
+                let locks = cluster::inspect(&self.sim).0.locks;
+                let is_free = |call: &&Concurrent| locks.iter().all(|it| it.0 != call.key);
+                Call::Concurrent(calls.iter().filter(is_free).cloned().collect())
+            }
             call => call.clone(),
         };
         let mut ts = Timestamp::from(self.argument(slot, &call).await);
         // The event stays as it is if this future is dropped with that of `transact`.
         self.note(slot, call.clone(), ts.as_u64(), Err(Kind::Dropped));
-        let future = self.slots[slot].call(&self.client, &mut self.savepoints, &call, &mut ts);
+        let client = self.client_for(slot, &call);
+        let future = self.slots[slot].call(&client, &mut self.savepoints, &call, &mut ts);
         // A stream can't tell that its caller has stopped waiting.
         let drop_after = drop_after.filter(|_| call != Call::Take(Take::Stream));
         let result = within(&self.sim, drop_after, Box::pin(future)).await;
@@ -328,6 +340,15 @@ impl Runner<'_, '_> {
             self.starts[slot] = Some(event.ts);
         }
         event.outcome.clone().map(drop)
+    }
+
+    fn client_for(&self, slot: usize, call: &Call) -> TransactionClient {
+        // Each of several concurrent calls has its own choice.
+        match self.case.setup.has_group_commit && slot == 0 && !matches!(call, Call::Concurrent(_))
+        {
+            true => self.client.with_group_commit(),
+            false => self.client.clone(),
+        }
     }
 
     /// The timestamp that a call takes.
@@ -406,7 +427,7 @@ impl Runner<'_, '_> {
         let options = convert::options(&transact.begin, ts.into());
         _ = self.call(slot, &Call::Drop(Handle::All), None).await;
         self.settle().await;
-        let (sim, client, mut attempts) = (self.sim.clone(), self.client.clone(), 0);
+        let (sim, client, mut attempts) = (self.sim.clone(), self.client_for(slot, &attempt), 0);
         let body = transact_fn!(async |txn| {
             if let Some(event) = self.events.last_mut() {
                 event.outcome = Err(Kind::Retried);

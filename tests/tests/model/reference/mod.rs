@@ -1,6 +1,7 @@
 //! The reference: the result of each call, as its documentation gives it, on plain lists in memory.
 //! It uses nothing of the client. This file has the state, and passes each call to its rule.
 
+mod concurrent;
 mod ends;
 mod locks;
 mod ranges;
@@ -155,6 +156,7 @@ impl<'a> Model<'a> {
             Call::Write(write) => self.write(cx, t, write)?,
             Call::ClientWrite(write) => return self.write_alone(cx, write),
             Call::Update(key, decision) => return self.update(cx, *key, *decision),
+            Call::Concurrent(calls) => return self.concurrent(cx, calls),
             Call::DeleteRange(range) => return self.delete_range(cx, t, range),
             Call::DeleteInBatches(range) => return self.delete_in_batches(cx, s, range),
             Call::CommitToken => return self.commit_token(cx, s, t),

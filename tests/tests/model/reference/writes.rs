@@ -49,7 +49,7 @@ impl Txn {
         }
     }
 
-    fn check_entry(&self, cx: &Choices<'_>, key: Key, value: Option<Val>) {
+    pub(super) fn check_entry(&self, cx: &Choices<'_>, key: Key, value: Option<Val>) {
         cx.must(self.has_ended, TransactionEnded);
         cx.must(self.token.is_some(), InvalidArgument);
         cx.must(key_len(key) > KEY_BYTES_MAX, KeyTooLarge);
