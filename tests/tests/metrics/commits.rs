@@ -18,6 +18,7 @@ scenarios!(
     a_commit_records_its_assertions_and_waits,
     waits_for_the_clock_of_pd_are_recorded,
     flushes_are_recorded,
+    the_sizes_of_groups_are_recorded,
     a_conflict_at_a_local_latch_is_counted,
     failed_rollbacks_without_a_commit_are_counted,
 );
@@ -46,6 +47,31 @@ async fn txn_commit_counter(exporter: Exporter) {
         let count = |name| exporter.sum(&format!(r#"{name}_txn_counter{{type="ok"}}"#));
         assert_eq!(["commit", "async_commit", "one_pc"].map(count), expected);
     }
+}
+
+async fn the_sizes_of_groups_are_recorded(exporter: Exporter) {
+    let scene = Scene::small().await;
+    let client = scene.client().await;
+    client.put("a", "1").await.unwrap();
+    assert_eq!(exporter.sum("txn_group_commit_calls_count"), 0.0);
+
+    let client = client.with_group_commit();
+    client.put("a", "2").await.unwrap();
+    exporter.expect(&[
+        ("txn_group_commit_calls_count", 1),
+        ("txn_group_commit_calls_sum", 1),
+    ]);
+
+    let puts = (0..20).map(|n| client.put(format!("a{n}"), "3"));
+    futures_util::future::try_join_all(puts).await.unwrap();
+    let groups = exporter.sum("txn_group_commit_calls_count") as u64;
+    assert!(groups < 10, "{groups}");
+    exporter.expect(&[
+        ("txn_group_commit_calls_sum", 21),
+        // These two include the call without the option.
+        (r#"one_pc_txn_counter{type="ok"}"#, groups + 1),
+        (r#"calls_total{type="put"}"#, 22),
+    ]);
 }
 
 async fn failed_commits_are_counted_by_their_protocol(exporter: Exporter) {
