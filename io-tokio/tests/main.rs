@@ -16,6 +16,7 @@ mod disasters;
 mod endings;
 mod failures;
 mod forwarding;
+mod group_commit;
 mod impaired;
 mod life_cycle;
 mod malformed_responses;
