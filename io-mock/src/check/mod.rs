@@ -17,6 +17,7 @@
 //! - `attempts::snapshot_isolation`: each attempt of `transact` is like a transaction of its own.
 //! - `serial::strictly_serializable`: serializable transactions can be replayed in one order.
 //! - `settled::outcomes_are_true`: each result of `settle` is the final outcome.
+//! - `shared_commits`: each call of a group takes effect at most once, and as its result says.
 //! - `leftover_locks::no_leftover_locks`: no lock is left after all have expired.
 //! - `queue::in_order`: each item of a queue is taken once, in its order.
 //! - `constant_total::constant_total`: every snapshot of a range has the same total.
@@ -78,6 +79,8 @@ pub mod raw;
 pub(crate) mod serial;
 #[cfg(any(test, feature = "workloads"))]
 pub(crate) mod settled;
+#[cfg(any(test, feature = "workloads"))]
+pub(crate) mod shared_commits;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_outcome;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -33,6 +33,8 @@ pub(super) enum Given {
     SafePointWatch,
     /// A keyspace has keyspace-level GC.
     KeyspaceGc,
+    /// The value exceeds `txn.max_entry_bytes`.
+    OversizedValue,
     /// The call is wrong on purpose, and the workload compares its error.
     Mistake,
 }
@@ -68,6 +70,7 @@ impl Called {
             | Error::Protocol { .. }
             | Error::ClusterIdMismatch { .. } => false,
             _ => match error.kind() {
+                ErrorKind::TooLarge if self.given == Given::OversizedValue => true,
                 // The workload `feed` checks their causes.
                 ErrorKind::InvalidArgument | ErrorKind::TooLarge => {
                     self.given == Given::Mistake || self.receiver == "ChangeFeed"

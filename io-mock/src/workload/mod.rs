@@ -12,6 +12,8 @@
 //!   committed history; errors have a cause; after the faults each feed passes the last commit.
 //! - `gc`: collect garbage beside writers, old snapshots and long transactions. Checks: a barrier
 //!   holds; all rules for transactions.
+//! - `group_commit`: registers and counters, on clients with and without group commit. Checks: each
+//!   key is linearizable; a call takes effect at most once; groups form; bystanders do not wait.
 //! - `healing`: calls of every kind on one client. Checks: its errors are temporary; after the
 //!   faults it does all that a new client does.
 //! - `mixed`: all kinds of reads and writes on few keys. Checks: all rules for transactions.
@@ -65,6 +67,7 @@ mod errors;
 pub mod feed;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod gc;
+mod group_commit;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod healing;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -165,6 +168,7 @@ workloads! {
     Progress = progress, "progress";
     BusyKeys = busy_keys, "busy-keys";
     Serializable = serializable, "serializable";
+    GroupCommit = group_commit, "group-commit";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the
@@ -337,6 +341,7 @@ impl Workload {
         match self {
             Workload::Gc => gc::configure(config),
             Workload::Feed => feed::configure(config),
+            Workload::GroupCommit => group_commit::configure(config),
             _ => {}
         }
     }

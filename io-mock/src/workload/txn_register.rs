@@ -73,13 +73,36 @@ pub async fn run(sim: Sim) -> CheckResult {
         real.registers.get_or_init(|| calls.clone());
     }
     check.protocol_checks()?;
+    are_linearizable(&sim, calls)
+}
+
+/// Searches for a valid order of the calls on each key.
+pub(super) fn are_linearizable(sim: &Sim, calls: BTreeMap<Key, Vec<Call>>) -> CheckResult {
     for (key, calls) in calls {
-        if linearizable::search(&calls, SEARCH_STEPS) == SearchResult::NotLinearizable {
-            let detail = format!("{} calls on {key:?} have no order", calls.len());
-            return Err(Violation::new("not linearizable", detail));
+        match linearizable::search(&calls, SEARCH_STEPS) {
+            SearchResult::Linearizable => {}
+            SearchResult::GaveUp => {
+                sim.log(|| format!("the search for an order of {key:?} gives up"))
+            }
+            SearchResult::NotLinearizable => {
+                let detail = format!("{} calls on {key:?} have no order", calls.len());
+                return Err(Violation::new("not linearizable", detail));
+            }
         }
     }
     Ok(())
+}
+
+/// Checks that a commit is ordered after the last one that was acknowledged `before` its call.
+pub(super) fn check_order(sim: &Sim, committed: Committed, before: Option<Timestamp>) {
+    let Committed {
+        commit_ts, mode, ..
+    } = committed;
+    // PD may give a two-phase commit the timestamp that a store has chosen for an earlier one.
+    if commit_ts < before || (commit_ts == before && mode != CommitMode::TwoPhase) {
+        let detail = format!("a commit at {commit_ts:?} began after one at {before:?} ended");
+        sim.report(Violation::new("commits out of order", detail));
+    }
 }
 
 /// The calls of all clients.
@@ -406,16 +429,9 @@ impl Registers {
                 Err(_) => drop(calls.remove(&number)),
             }
         }
-        let Committed {
-            commit_ts, mode, ..
-        } = result?;
-        // PD may give a two-phase commit the timestamp that a store has chosen for an earlier one.
-        if commit_ts < before || (commit_ts == before && mode != CommitMode::TwoPhase) {
-            let detail = format!("a commit at {commit_ts:?} began after one at {before:?} ended");
-            self.sim
-                .report(Violation::new("commits out of order", detail));
-        }
-        log.acknowledged = log.acknowledged.max(commit_ts);
+        let committed = result?;
+        check_order(&self.sim, committed, before);
+        log.acknowledged = log.acknowledged.max(committed.commit_ts);
         Ok(())
     }
 }

@@ -52,7 +52,7 @@ struct Options {
     /// Many seeds, `A..B` without B.
     #[arg(long, value_parser = range)]
     seeds: Option<Range<u64>>,
-    /// admin, append, bank, busy-keys, combined, feed, gc, healing, mixed, pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable, txn-register or write-skew.
+    /// admin, append, bank, busy-keys, combined, feed, gc, group-commit, healing, mixed, pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable, txn-register or write-skew.
     #[arg(long, default_value_t = Workload::Bank)]
     workload: Workload,
     /// Allow only these faults, by name, separated by commas.

@@ -45,7 +45,7 @@ use crate::sim::{Fault, Faults, SeededRun, Sim, SimConfig, SimRng};
 
 const KEYSPACE: &str = "tenant";
 /// The oldest stores on which a client starts a feed.
-const FIRST_WITH_FEEDS: ServerVersion = ServerVersion::release(8, 5, 4);
+pub(super) const FIRST_WITH_FEEDS: ServerVersion = ServerVersion::release(8, 5, 4);
 /// The duration of the faults in runs with GC, which removes versions only after 100 s.
 const GC_RUN: Duration = Duration::from_secs(300);
 /// Longer than any fault keeps a client from PD, and short enough for old barriers to expire.
@@ -231,7 +231,7 @@ fn upgrade_stores_without_feeds(sim: &Sim) {
     });
 }
 
-fn new_timestamp(sim: &Sim) -> Timestamp {
+pub(super) fn new_timestamp(sim: &Sim) -> Timestamp {
     sim.with_cluster(|cluster, now_ms| cluster.pd_mut().next_tso(now_ms).into())
 }
 
