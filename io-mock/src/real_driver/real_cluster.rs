@@ -27,7 +27,8 @@ use crate::sim::real_driver::{OnRealCluster, RealCluster};
 use crate::sim::{Failure, Fault, Faults, RunLimits, Sim};
 use crate::workload::{RecordedClient, Workload};
 
-/// Workloads that need nothing of the simulated cluster. [`Workload::Serializable`] is another one.
+/// Workloads that need nothing of the simulated cluster. [`Workload::Serializable`] and
+/// [`Workload::GroupCommit`] are others.
 pub const WORKLOADS: [Workload; 4] = [
     Workload::TxnRegister,
     Workload::Mixed,
@@ -47,7 +48,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(180);
 /// One run of a workload. The cluster must have no data, and no other client that writes.
 #[derive(Clone, Debug)]
 pub struct Round {
-    /// One of [`WORKLOADS`], or [`Workload::Serializable`].
+    /// One of [`WORKLOADS`], [`Workload::Serializable`] or [`Workload::GroupCommit`].
     pub workload: Workload,
     /// Draws the options of the clients, and their calls.
     pub seed: u64,
@@ -68,7 +69,7 @@ pub struct Round {
 pub struct Recording {
     /// The transactions.
     pub history: History,
-    /// The calls on each key, of the workload `txn-register`.
+    /// The calls on each key, of the workloads `txn-register` and `group-commit`.
     pub registers: BTreeMap<Key, Vec<Call>>,
     /// The number of changes that the feed has returned.
     pub changes: usize,

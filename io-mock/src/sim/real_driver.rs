@@ -80,6 +80,6 @@ pub(crate) struct OnRealCluster {
     /// These replace the sizes that the workload draws, which suit runs of a few seconds.
     pub(crate) clients: u32,
     pub(crate) operations: u64,
-    /// The calls on each key, once the workload `txn-register` has ended.
+    /// The calls on each key, once the workload `txn-register` or `group-commit` has ended.
     pub(crate) registers: OnceLock<BTreeMap<Key, Vec<Call>>>,
 }

@@ -11,7 +11,8 @@
 //! It starts its own servers on loopback, and touches no other process. Each round runs one
 //! workload on the emptied cluster. It ends with 0 if all rounds have passed, and otherwise with 1.
 //!
-//! The workload is `txn-register`, `mixed`, `bank`, `append` or `serializable`, with six clients and a change feed.
+//! The workload is `txn-register`, `mixed`, `bank`, `append`, `serializable` or `group-commit`,
+//! with six clients and a change feed.
 //! Meanwhile a store and a member of PD are killed or paused for up to 12 s at a time. Depending on
 //! the seed, clients also crash and drop calls.
 //!
@@ -26,12 +27,14 @@
 //! | `faults` | kills, pauses, splits, merges and leader transfers |
 //! | `truth` | the versions and locks that the stores have |
 //! | `registers` | the checks of single keys, by the simulator's checker and by Porcupine |
+//! | `groups` | the number of calls that have shared a commit |
 //! | `round` | one round, and its files |
 //! | `feeds` | the round of `--feeds` |
 //! | `tally` | the counts of calls and faults |
 
 mod faults;
 mod feeds;
+mod groups;
 mod registers;
 mod round;
 mod servers;
@@ -96,7 +99,9 @@ struct Args {
 }
 
 fn workloads() -> impl Iterator<Item = Workload> {
-    WORKLOADS.into_iter().chain([Workload::Serializable])
+    WORKLOADS
+        .into_iter()
+        .chain([Workload::Serializable, Workload::GroupCommit])
 }
 
 fn parse_workload(name: &str) -> Result<Workload> {

@@ -19,6 +19,7 @@ use tikv_mock::ServerVersion;
 use tikv_mock::check::GroundTruth;
 use tikv_mock::real_driver::real_cluster::{Recording, Round};
 use tikv_mock::real_driver::{RealCluster, RealDriver};
+use tikv_mock::workload::Workload;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -26,7 +27,7 @@ use tokio::time::sleep;
 use crate::faults::{Faults, STORE_FAULTS};
 use crate::servers::{NODES, RECOVERY_MAX, Servers, until_ok};
 use crate::tally::Tally;
-use crate::{Args, Result, registers, truth};
+use crate::{Args, Result, groups, registers, truth};
 
 /// The timeout of a call that causes a fault, or looks at the cluster's health.
 pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -117,6 +118,10 @@ impl Target {
             return Err("no store was killed or paused".into());
         }
         tally.add_calls(&recording);
+        if round.workload == Workload::GroupCommit {
+            let truth = truth::read(&self.admin, &link.keys).await?;
+            groups::count(&recording.registers, &truth, &mut tally)?;
+        }
         match recording.changes {
             0 => Err("nothing was committed".into()),
             _ => Ok(tally),
