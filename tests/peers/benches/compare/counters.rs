@@ -17,9 +17,7 @@ pub enum Counters {
 impl Counters {
     /// The sorted keys of transaction number `n`.
     pub fn keys(self, prefix: &str, n: usize) -> Vec<String> {
-        let mixed = (n as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let drawn =
-            ((mixed ^ mixed >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % COUNTERS;
+        let drawn = crate::load::draw(n, COUNTERS);
         let indexes = match self {
             Counters::One => 0..1,
             Counters::OneOfTen => drawn..drawn + 1,

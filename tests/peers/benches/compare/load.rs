@@ -8,6 +8,7 @@ use clap::{Parser, ValueEnum};
 
 use crate::counters::{self, Counters};
 use crate::numbers::{Latencies, processor_time};
+use crate::puts;
 use crate::records::{Records, Table};
 use crate::ycsb::{Generator, Workload};
 
@@ -33,6 +34,8 @@ pub struct Load {
 pub enum Client {
     /// This client
     Tikv,
+    /// This client with group commit; only if it is named
+    TikvGroup,
     /// client-go
     Go,
     /// client-go with the batch policy `basic`, which never waits to fill a batch; only if it is named
@@ -62,9 +65,12 @@ impl Client {
             Client::GoPessimistic | Client::GoFair | Client::TikvClientPessimistic => {
                 matches!(work, Work::Busy(_))
             }
-            Client::Tikv | Client::Go | Client::GoBasic | Client::TikvClient | Client::Compat => {
-                true
-            }
+            Client::Tikv
+            | Client::TikvGroup
+            | Client::Go
+            | Client::GoBasic
+            | Client::TikvClient
+            | Client::Compat => true,
         }
     }
 }
@@ -120,12 +126,17 @@ pub enum Operation {
     /// Four minimal round trips, as many as `TwoPhase` makes: an upper bound on its throughput.
     RoundTrips,
     Timestamp,
+    /// `TransactionClient::put` to different keys of one region; only if it is named.
+    Put,
+    /// The same at random over 100 regions; only if it is named.
+    PutSpread,
 }
 
 impl Load {
     pub async fn run(self) {
         match self.client {
             Client::Tikv => self.report(Own::connect).await,
+            Client::TikvGroup => self.report(Own::connect_with_group_commit).await,
             Client::TikvClient | Client::TikvClientPessimistic => {
                 self.report(original::other::Other::connect).await
             }
@@ -138,6 +149,14 @@ impl Load {
         let mut clients = vec![connect(&self.pd).await];
         while matches!(self.work, Work::Busy(_)) && clients.len() < counters::CLIENTS {
             clients.push(connect(&self.pd).await);
+        }
+        // A short warm-up could miss some of the regions.
+        let mut first_puts = 0;
+        if self.work == Work::Repeat(Operation::PutSpread) {
+            for n in puts::one_for_each_region() {
+                clients[0].operate(Operation::PutSpread, n).await;
+                first_puts += 1;
+            }
         }
         let workload = match self.work {
             Work::Ycsb(workload) => workload,
@@ -159,7 +178,7 @@ impl Load {
         let [p50, p99, cpu] = times.map(|time| time.as_secs_f64() * 1e6);
         let (_, records, generator) = &*shared;
         let inserted = generator.records() - records.loaded;
-        let operations = warm_up.count() + latencies.count();
+        let operations = first_puts + warm_up.count() + latencies.count();
         println!("{rate} {p50} {p99} {} {inserted} {operations}", cpu / count);
     }
 
@@ -227,6 +246,12 @@ impl Own {
         let version = client.current_timestamp().await.unwrap();
         Own { client, version }
     }
+
+    async fn connect_with_group_commit(pd: &str) -> Self {
+        let mut own = Own::connect(pd).await;
+        own.client = own.client.with_group_commit();
+        own
+    }
 }
 
 impl Operate for Own {
@@ -280,6 +305,8 @@ impl Operate for Own {
                 let pairs = written(n).map(|key| (key, tikv::Value::from_static(VALUE)));
                 self.client.batch_put(pairs).await.unwrap();
             }
+            Operation::Put => self.table().update(puts::key(n), puts::VALUE).await,
+            Operation::PutSpread => self.table().update(puts::spread_key(n), puts::VALUE).await,
             Operation::Timestamp => drop(self.client.current_timestamp().await.unwrap()),
         }
     }
@@ -312,6 +339,12 @@ pub async fn fill(pd: &str) {
 
 pub fn key(n: usize) -> String {
     format!("load/{:08}", n % KEYS)
+}
+
+/// A random index below `count` for operation number `n`.
+pub fn draw(n: usize, count: usize) -> usize {
+    let mixed = (n as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    ((mixed ^ mixed >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % count
 }
 
 fn batch(n: usize) -> Vec<String> {

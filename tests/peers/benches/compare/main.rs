@@ -50,6 +50,22 @@
 //! `transact` for ten keys. The others repeat an optimistic transaction at once after a conflict, or
 //! lock the keys: `go-pessimistic`, `go-fair` and `tikv-client-pessimistic`.
 //!
+//! # Group commit
+//!
+//! ```text
+//! just compare --delay 2ms --only put,put-spread --clients tikv-group,tikv,go,go-basic,tikv-client
+//! just compare --delay 2ms --only busy-one --clients tikv-group,tikv,go,go-pessimistic,go-fair
+//! just compare --delay 2ms --only ycsb-a,ycsb-f --callers 256 --clients tikv-group,tikv,go-causal
+//! ```
+//!
+//! `tikv-group` is this client after `with_group_commit`. If it is first in `--clients`, the ratios
+//! and the table of the best peer are about it. Neither it nor `tikv` counts as a peer.
+//!
+//! `put` writes 100 bytes to different keys of one region, and `put-spread` at random to 100
+//! regions. These are split before each measurement and are not merged afterwards. Each client first
+//! writes to all of them, which loads their locations. The peers commit in one phase with causal
+//! consistency. `tikv-group`, `put` and `put-spread` run only if they are named.
+//!
 //! # Single operations
 //!
 //! The clients do not do exactly the same work; see [`Operation`]. In the first scan, client-go
@@ -73,6 +89,7 @@ mod load;
 #[path = "../../../../io-tokio/examples/support/numbers.rs"]
 #[allow(dead_code, reason = "shared with the examples")]
 mod numbers;
+mod puts;
 mod records;
 mod stub;
 mod summary;
@@ -95,7 +112,7 @@ use summary::{Figure, Figures, Measured, Ratio};
 use ycsb::Workload;
 
 /// The rows of the first table: name, operation, callers.
-const CASES: [(&str, Operation, usize); 13] = [
+const CASES: [(&str, Operation, usize); 16] = [
     ("point get", Operation::Get, 1),
     ("point get", Operation::Get, 256),
     ("the same of the newest value", Operation::LatestGet, 256),
@@ -109,6 +126,9 @@ const CASES: [(&str, Operation, usize); 13] = [
     ("timestamp", Operation::Timestamp, 1),
     ("timestamp", Operation::Timestamp, 64),
     ("timestamp", Operation::Timestamp, 256),
+    ("put to one region", Operation::Put, 1),
+    ("put to one region", Operation::Put, 256),
+    ("put to one of 100 regions", Operation::PutSpread, 16),
 ];
 const YCSB_CALLERS: usize = 16;
 /// The rows of busy keys.
@@ -136,7 +156,7 @@ struct Args {
     /// The number of threads of each client; several numbers show how throughput grows. Default: one for each core.
     #[arg(long, value_delimiter = ',')]
     threads: Vec<usize>,
-    /// Measure only these operations, such as get or ycsb-a; ycsb stands for all six workloads, and busy for all rows of busy keys.
+    /// Measure only these operations, such as get or ycsb-a; ycsb stands for all six workloads, and busy for all rows of busy keys. put and put-spread run only if named.
     #[arg(long, value_parser = parse_only, value_delimiter = ',')]
     only: Vec<String>,
     /// Measure these clients. The first is compared with the others.
@@ -225,7 +245,8 @@ impl Args {
                     format!("{} reads what it writes; leave out `--stub`", work.name()).into(),
                 );
             }
-            if !is_named && (!self.only.is_empty() || lacks_storage) {
+            let needs_name = matches!(work, Work::Repeat(Operation::Put | Operation::PutSpread));
+            if !is_named && (!self.only.is_empty() || lacks_storage || needs_name) {
                 continue;
             }
             let chosen = self.callers.iter().map(|it| usize::from(*it));
@@ -341,7 +362,13 @@ impl Run<'_> {
                 against_best.extend(self.against_best(row, &measured));
             }
             if !against_best.is_empty() {
-                println!("\nThis client to the best peer: medians (lowest and highest round)\n");
+                let option = match clients[0] {
+                    Client::TikvGroup => " with group commit",
+                    _ => "",
+                };
+                println!(
+                    "\nThis client{option} to the best peer: medians (lowest and highest round)\n"
+                );
                 print_header(&["throughput", "p99", cpu, "share of the limit"]);
                 println!("{}", against_best.join("\n"));
             }
@@ -446,7 +473,12 @@ impl Run<'_> {
         threads: usize,
         seconds: f64,
     ) -> Result<Output> {
+        let is_spread = row.work == Work::Repeat(Operation::PutSpread);
         if let Some(pd) = &self.args.pd {
+            // Each time, because PD may merge small regions.
+            if is_spread {
+                puts::split(pd).await?;
+            }
             let output = self.run_client(pd, row, client, threads, seconds).await?;
             self.records.inserted = output.inserted;
             return Ok(output);
@@ -454,6 +486,9 @@ impl Run<'_> {
         // A new cluster each time: versions that one client has written would slow down the next.
         let cluster = tikv_peers::cluster(&[]).await;
         let pd = cluster.pd_address().to_string();
+        if is_spread {
+            puts::split(&pd).await?;
+        }
         let mut _stores = None;
         match row.work {
             _ if self.args.stub => _stores = Some(stub::replace_stores(&cluster).await),
@@ -480,7 +515,11 @@ impl Run<'_> {
         };
         let is_rust = matches!(
             client,
-            Client::Tikv | Client::TikvClient | Client::TikvClientPessimistic | Client::Compat
+            Client::Tikv
+                | Client::TikvGroup
+                | Client::TikvClient
+                | Client::TikvClientPessimistic
+                | Client::Compat
         );
         let path = match is_rust {
             true => std::env::current_exe()?,
@@ -561,11 +600,11 @@ struct Output {
 
 /// The sequential round trips of the fastest operation. Two include one to PD and one to a store.
 fn round_trips_min(client: Client, work: Work) -> u32 {
-    use Operation::{BatchPut, OnePhase, RoundTrips, TwoPhase};
+    use Operation::{BatchPut, OnePhase, Put, PutSpread, RoundTrips, TwoPhase};
     match (client, work) {
         (_, Work::Repeat(TwoPhase | RoundTrips)) => 4,
         (_, Work::Busy(_)) => 3,
-        (_, Work::Repeat(OnePhase | BatchPut) | Work::Ycsb(Workload::E)) => 2,
+        (_, Work::Repeat(OnePhase | BatchPut | Put | PutSpread) | Work::Ycsb(Workload::E)) => 2,
         (Client::Go | Client::GoBasic | Client::TikvClient | Client::Compat, Work::Ycsb(_)) => 2,
         _ => 1,
     }
@@ -574,6 +613,7 @@ fn round_trips_min(client: Client, work: Work) -> u32 {
 fn name(client: Client) -> &'static str {
     match client {
         Client::Tikv => "this client",
+        Client::TikvGroup => "this client with group commit",
         Client::Go => "client-go",
         Client::GoBasic => "client-go without waits for a batch",
         Client::GoTuned => "tuned client-go",

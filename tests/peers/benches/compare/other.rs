@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::tikv_client::{self, Error};
 use crate::counters::plus_one;
 use crate::load::{BATCH_KEYS, KEYS, Operate, Operation, SCAN_ROWS, VALUE, batch, key, written};
+use crate::puts;
 use crate::records::Table;
 
 pub struct Other {
@@ -88,6 +89,8 @@ impl Operate for Other {
                 }
                 txn.commit().await.unwrap();
             }
+            Operation::Put => self.table().update(puts::key(n), puts::VALUE).await,
+            Operation::PutSpread => self.table().update(puts::spread_key(n), puts::VALUE).await,
             Operation::Timestamp => drop(self.client.current_timestamp().await.unwrap()),
         }
     }

@@ -42,17 +42,24 @@ impl Measured<'_> {
         self.rounds.iter().map(of).collect()
     }
 
-    /// The index of this client, if it is measured.
+    /// The index of this client, if it is measured. It has group commit only if that is first.
     pub fn own(&self) -> Option<usize> {
-        self.clients.iter().position(|it| *it == Client::Tikv)
+        match self.clients {
+            [Client::TikvGroup, ..] => Some(0),
+            all => all.iter().position(|it| *it == Client::Tikv),
+        }
     }
 
     /// The ratio to the peer with the best median. `None` without this client or without a peer.
     pub fn to_best(&self, figure: Figure, is_higher_better: bool) -> Option<Ratio> {
         let (own, medians) = (self.own()?, self.medians(figure));
         let score = |index: &usize| medians[*index] * if is_higher_better { 1.0 } else { -1.0 };
-        let is_peer =
-            |index: &usize| !matches!(self.clients[*index], Client::Tikv | Client::Compat);
+        let is_peer = |index: &usize| {
+            !matches!(
+                self.clients[*index],
+                Client::Tikv | Client::TikvGroup | Client::Compat
+            )
+        };
         let peers = (0..self.clients.len()).filter(is_peer);
         let best = peers.max_by(|a, b| score(a).total_cmp(&score(b)))?;
         let pairs = self.rounds[own].iter().zip(&self.rounds[best]);

@@ -31,8 +31,7 @@ func (c counters) keys(n int) [][]byte {
 	first, count := 0, 1
 	switch c.row {
 	case "one-of-ten":
-		mixed := uint64(n) * 0x9e3779b97f4a7c15
-		first = int((mixed^mixed>>32)*0x9e3779b97f4a7c15>>32) % counterKeys
+		first = draw(n, counterKeys)
 	case "all-ten":
 		count = counterKeys
 	}

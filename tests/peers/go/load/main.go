@@ -57,6 +57,14 @@ func main() {
 	} else if !isYCSB {
 		operate = operation(client, name)
 	}
+	// A short warm-up could miss some of the regions.
+	var firstPuts []int
+	if name == "put-spread" {
+		firstPuts = oneForEachRegion()
+	}
+	for _, n := range firstPuts {
+		operate(n)
+	}
 	// Opens connections and loads regions.
 	warmUp := repeat(operate, callers, duration/5)
 	began, before := time.Now(), cpuTime()
@@ -66,7 +74,7 @@ func main() {
 	count := float64(len(times))
 	p50, p99 := times[len(times)/2], times[len(times)*99/100]
 	fmt.Println(count/elapsed.Seconds(), p50.Seconds()*1e6, p99.Seconds()*1e6, cpu.Seconds()*1e6/count,
-		generator.records()-loaded, len(warmUp)+len(times))
+		generator.records()-loaded, len(firstPuts)+len(warmUp)+len(times))
 }
 
 // operation returns a function that runs operation number n, and checks its result.
@@ -115,6 +123,10 @@ func operation(client *txnkv.Client, name string) func(n int) {
 			}
 			check(txn.Commit(ctx))
 		}
+	case "put":
+		return puts(client, putKey)
+	case "put-spread":
+		return puts(client, spreadKey)
 	case "round-trips":
 		return func(n int) {
 			for range 2 {
@@ -149,6 +161,12 @@ func repeat(operate func(n int), callers int, duration time.Duration) []time.Dur
 
 func key(n int) []byte {
 	return fmt.Appendf(nil, "load/%08d", n%keys)
+}
+
+// draw returns a random index below count for operation number n.
+func draw(n, count int) int {
+	mixed := uint64(n) * 0x9e3779b97f4a7c15
+	return int((mixed^mixed>>32)*0x9e3779b97f4a7c15>>32) % count
 }
 
 func cpuTime() time.Duration {
