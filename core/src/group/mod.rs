@@ -29,7 +29,7 @@ mod registry;
 mod rules;
 
 pub(crate) use queue::{GroupId, GroupQueue, GroupWait, MemberId, MemberStep};
-pub(crate) use registry::{GroupRegistry, Registration};
+pub(crate) use registry::{GroupRegistry, RegisteredCall};
 pub(crate) use rules::{
     CLOSURE_WAIT, GROUP_BYTES_MAX, GroupKind, GroupLimits, MemberWork, STALL_TIME,
 };

@@ -16,10 +16,10 @@ type GroupQueueKey = (Option<RegionVerId>, SharedOptions);
 
 /// The running calls of a client and its clones that have group commit on.
 #[derive(Default)]
-pub(crate) struct GroupRegistry(Mutex<HashMap<GroupQueueKey, RegisteredCalls, FixedState>>);
+pub(crate) struct GroupRegistry(Mutex<HashMap<GroupQueueKey, RegistryEntry, FixedState>>);
 
 #[derive(Default)]
-struct RegisteredCalls {
+struct RegistryEntry {
     count: usize,
     /// Created by the second call.
     queue: Option<Arc<Mutex<GroupQueue>>>,
@@ -27,14 +27,14 @@ struct RegisteredCalls {
 
 impl GroupRegistry {
     /// Counts a call until the result is dropped.
-    pub(crate) fn register(&self, key: GroupQueueKey, limits: GroupLimits) -> Registration<'_> {
+    pub(crate) fn register(&self, key: GroupQueueKey, limits: GroupLimits) -> RegisteredCall<'_> {
         let mut all = self.0.lock();
         let calls = all.entry(key.clone()).or_default();
         calls.count += 1;
         if calls.count > 1 && calls.queue.is_none() {
             calls.queue = Some(Arc::new(Mutex::new(GroupQueue::new(limits))));
         }
-        Registration {
+        RegisteredCall {
             queue: calls.queue.clone(),
             registry: self,
             key,
@@ -43,20 +43,20 @@ impl GroupRegistry {
 }
 
 /// One running call.
-pub(crate) struct Registration<'a> {
+pub(crate) struct RegisteredCall<'a> {
     registry: &'a GroupRegistry,
     key: GroupQueueKey,
     /// `None` if the call has found no other.
     pub(crate) queue: Option<Arc<Mutex<GroupQueue>>>,
 }
 
-impl Registration<'_> {
+impl RegisteredCall<'_> {
     pub(crate) fn has_region(&self) -> bool {
         self.key.0.is_some()
     }
 }
 
-impl Drop for Registration<'_> {
+impl Drop for RegisteredCall<'_> {
     fn drop(&mut self) {
         let mut all = self.registry.0.lock();
         if let Some(calls) = all.get_mut(&self.key) {

@@ -119,3 +119,42 @@ fn may_be_applied(has_written: bool) -> bool {
     plant!(GroupRetriesUndetermined => false);
     has_written
 }
+
+#[cfg(test)]
+mod tests {
+    use tikv_proto::kvrpcpb::LockInfo;
+
+    use super::*;
+    use crate::base::{Undetermined, WriteConflict};
+    use crate::txn::lock::locked;
+
+    #[test]
+    fn the_next_step_of_a_member() {
+        use GroupKind::{Key, Region};
+        use MemberVerdict::{Alone, Requeue, Return};
+        let unknown = Undetermined::new(1.into(), 0.into(), Error::Closed);
+        let unknown = Err(Error::Undetermined(Box::new(unknown)));
+        let conflict = WriteConflict::new("k".into(), 1.into(), 2.into());
+        let conflict = Err(Error::WriteConflict(Box::new(conflict)));
+        let lock = Err(locked(&[LockInfo::default().into()]));
+        for (ended, kind, member, expected) in [
+            (&Ok(Committed::default()), Region, "", Return),
+            (&unknown, Region, "written", Return),
+            (&unknown, Key, "written, deadline", Return),
+            (&unknown, Region, "", Requeue),
+            (&conflict, Region, "written", Requeue),
+            (&lock, Region, "", Requeue),
+            (&lock, Key, "", Return),
+            (&lock, Key, "deadline", Alone),
+            (&Err(Error::Closed), Region, "written", Alone),
+        ] {
+            let found = judge(
+                ended,
+                kind,
+                member.contains("written"),
+                member.contains("deadline"),
+            );
+            assert_eq!(found, expected, "{ended:?}, {kind:?}, {member}");
+        }
+    }
+}

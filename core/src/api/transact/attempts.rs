@@ -129,9 +129,14 @@ impl<'a> TxnAttempts<'a> {
         self.contender.retries.schedule.member_old_from = time;
     }
 
+    /// Whether the next attempt begins with a wait for locks.
+    pub(super) fn will_lock(&self) -> bool {
+        matches!(self.approach, Approach::Locking(_))
+    }
+
     /// Begins the transaction of the next attempt.
     pub(super) async fn begin(&mut self) -> Result<Transaction> {
-        while let Approach::Locking(_) = self.approach {
+        while self.will_lock() {
             match retryable(boxed(self.begin_with_locks()).await)? {
                 Ok(txn) => return Ok(txn),
                 Err(lost) => boxed(self.prepare_next(lost)).await?,

@@ -24,9 +24,6 @@ impl GroupQueue {
             self.take_ready_keys(id, now);
         } else {
             self.admit_to_only_key(id, now);
-            for late in self.select(id, |it| !it.schedule.may_commit(now)) {
-                self.set_state(late, MemberState::Late);
-            }
         }
         if self.size_of(id) == 0 {
             self.remove_group(id);
@@ -77,6 +74,13 @@ impl GroupQueue {
             } else {
                 member.state = MemberState::Late;
             }
+        }
+    }
+
+    /// Removes the members that have come too close to their deadlines before a retry.
+    pub(crate) fn remove_late(&mut self, id: GroupId, now: Instant) {
+        for late in self.select(id, |it| !it.schedule.may_commit(now)) {
+            self.set_state(late, MemberState::Late);
         }
     }
 

@@ -15,7 +15,7 @@ use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::driver::{Driver, Io, TxnMeasure};
 use crate::group::{
-    GroupLimits, GroupQueue, GroupWait, MemberId, MemberStep, MemberWork, Registration,
+    GroupLimits, GroupQueue, GroupWait, MemberId, MemberStep, MemberWork, RegisteredCall,
 };
 use crate::routing::RegionVerId;
 use crate::task::until;
@@ -27,7 +27,7 @@ use crate::txn::contention::Schedule;
 pub(in crate::api::transact) struct GroupedCall<'a> {
     client: &'a TransactionClient,
     key: &'a Key,
-    registration: Registration<'a>,
+    registration: RegisteredCall<'a>,
     /// Set when it joins a queue.
     deadline: Option<Instant>,
     /// The client with that deadline, once the call runs alone after all.
@@ -189,7 +189,7 @@ impl Drop for QueuedCall<'_> {
     }
 }
 
-fn register(client: &TransactionClient, region: Option<RegionVerId>) -> Option<Registration<'_>> {
+fn register(client: &TransactionClient, region: Option<RegionVerId>) -> Option<RegisteredCall<'_>> {
     let options = client.handle.call_options.for_sharing()?;
     Some(
         client

@@ -68,7 +68,8 @@ impl GroupTask {
     }
 
     async fn run(&self, io: &Io<'_>, kind: GroupKind) {
-        self.admit(io.now());
+        let began = io.now();
+        self.change(|queue| queue.admit(self.id, began));
         let work = pin!(async {
             let ended = match kind {
                 GroupKind::Region => boxed(self.commit_once(io)).await,
@@ -82,7 +83,7 @@ impl GroupTask {
             self.change(|queue| queue.end(self.id, kind, &ended));
         });
         let ended = poll_fn(|cx| self.change(|queue| queue.poll_ended(self.id, cx.waker())));
-        let (mut work, stalled_at) = (select(ended, work), io.now() + STALL_TIME);
+        let (mut work, stalled_at) = (select(ended, work), began + STALL_TIME);
         if until(io, Some(stalled_at), Why::Response, &mut work)
             .await
             .is_err()
@@ -105,7 +106,10 @@ impl GroupTask {
 
     /// Makes the attempts of a key group, by the rules for busy keys.
     async fn commit_with_retries(&self, io: &Io<'_>) -> Result<Committed> {
-        let (options, is_blind) = (base_options(), !self.change(|it| it.has_updates(self.id)));
+        // It waits for a lock before it has the writes. A commit would resend them meanwhile, and a
+        // member that timed out at such a moment would be undetermined.
+        let options = base_options().resolve_locks(false);
+        let is_blind = !self.change(|queue| queue.has_updates(self.id));
         let mut attempts = TxnAttempts::new(&self.client, io, LABEL, &options, is_blind);
         let mut next = attempts.begin().await?;
         if self.admit_again(io.now()) {
@@ -125,13 +129,15 @@ impl GroupTask {
             self.change(|queue| queue.restart(self.id, lost.error()));
             attempts.set_old_from(self.change(|queue| queue.old_from(self.id)));
             attempts.retry(&txn, lost).await?;
-            self.admit(io.now());
+            // A new member might need no lock, because it writes nothing.
+            if !attempts.will_lock() {
+                let now = io.now();
+                self.change(|queue| queue.admit(self.id, now));
+            }
             next = attempts.begin().await?;
+            let now = io.now();
+            self.change(|queue| queue.remove_late(self.id, now));
         }
-    }
-
-    fn admit(&self, now: Instant) {
-        self.change(|queue| queue.admit(self.id, now));
     }
 
     /// Admits the calls that have arrived during the first request for a timestamp, if the group
