@@ -12,6 +12,7 @@ mod deadlines;
 mod errors;
 mod feed;
 mod gc;
+mod group_commit;
 mod keyspaces;
 mod locking;
 mod next_gen;

@@ -1,0 +1,184 @@
+//! The results of calls whose group does not commit.
+
+use tikv_core::Outcome;
+
+use super::*;
+use crate::{fail, fail_once};
+
+#[test]
+fn no_result_and_no_retry_has_the_write_of_a_dropped_call() {
+    calm(&[]).run(async |sim| {
+        let (client, other) = (grouping(&sim).await?, grouping(&sim).await?);
+        let (_idle, mut seen) = (idle_call(&client), Vec::new());
+        fail_once(&sim, "Prewrite", Failure::Delay(10 * TRIP));
+        let dropped = async {
+            let call = Box::pin(client.update("k", |_| Update::put("1")));
+            drop(futures_util::future::select(call, Box::pin(sim.sleep(4 * TRIP))).await);
+            other.put("k", "2").await.unwrap();
+        };
+        let keep = client.update("k", |old| {
+            seen.push(number(old));
+            Update::Keep
+        });
+        let fails = client.try_update("k", |old| {
+            Err::<_, Box<dyn std::error::Error>>(number(old).to_string().into())
+        });
+        let ((), kept, failed) = join!(dropped, keep, fails);
+        let kept = kept?;
+        assert_eq!(seen, [1, 2]);
+        assert_eq!((number(kept.previous), kept.committed.commit_ts), (2, None));
+        assert_eq!(failed.unwrap_err().to_string(), "2");
+        assert_eq!(number(client.get("k").await?), 2);
+        Ok(())
+    });
+}
+
+#[test]
+fn calls_that_keep_or_are_dropped_early_send_no_write() {
+    calm(&[]).run(async |sim| {
+        let (client, requests) = (grouping(&sim).await?, Requests::record(&sim));
+        let _idle = idle_call(&client);
+        let put = begin(client.put("k", "1"));
+        let keeps = try_join_all((0..5).map(|_| client.update("k", |_| Update::Keep)));
+        let dropped = sim.sleep(3 * WAY).map(|()| drop(put));
+        within(&sim, 2 * TRIP, join(keeps, dropped)).await.0?;
+        sim.sleep(SECOND).await;
+        assert_eq!((requests.count("Get"), requests.count("Prewrite")), (1, 0));
+        Ok(())
+    });
+}
+
+#[test]
+fn the_others_retry_without_a_call_that_has_settled() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let _idle = idle_call(&client);
+        fail_once(&sim, "Prewrite", Failure::Delay(20 * TRIP));
+        let settled = async {
+            match client.with_timeout(5 * TRIP).update("k", increment).await {
+                Err(Error::Undetermined(commit)) => client.settle(commit.token().unwrap()).await,
+                other => panic!("{other:?}"),
+            }
+        };
+        let (outcome, _) = futures_util::try_join!(settled, increments(&client, 5))?;
+        assert_eq!(outcome, Outcome::NotCommitted);
+        assert_eq!(number(client.get("k").await?), 5);
+        Ok(())
+    });
+}
+
+#[test]
+fn all_writes_of_an_undetermined_commit_get_its_token() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let _idle = idle_call(&client);
+        fail(&sim, "Prewrite", Failure::LoseReply);
+        let writes = join_all((0..5).map(|_| client.update("k", increment)));
+        let (writes, kept) = join(writes, client.update("k", |_| Update::Keep)).await;
+        let tokens = Vec::from_iter(writes.into_iter().map(|write| match write {
+            Err(Error::Undetermined(commit)) => commit.token().unwrap().clone(),
+            other => panic!("{other:?}"),
+        }));
+        assert!(tokens.iter().all(|token| *token == tokens[0]));
+        assert!(matches!(
+            client.settle(&tokens[0]).await?,
+            Outcome::Committed(_)
+        ));
+        assert_eq!(number(kept?.value), 5);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_timeout_behind_a_lock_is_definite_and_names_the_key() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let (_idle, holder) = (idle_call(&client), client.begin_pessimistic().await?);
+        holder.lock_keys(["k"]).await?;
+        let hurried = async |index: u32| {
+            sim.sleep(7 * WAY * index).await;
+            client
+                .with_timeout(SECOND / 2)
+                .update("k", increment)
+                .await
+                .unwrap_err()
+        };
+        futures_util::try_join!(increments(&client, 5), async {
+            for error in join_all((0..40).map(hurried)).await {
+                assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
+                assert!(error.to_string().contains("key k"), "{error}");
+            }
+            holder.rollback().await
+        })?;
+        assert_eq!(number(client.get("k").await?), 5);
+        Ok(())
+    });
+}
+
+#[test]
+fn in_an_outage_each_call_keeps_its_own_limit() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let (_idle, stopped) = (idle_call(&client), sim.cluster().stop_pd());
+        let (short, long) = (
+            client.with_timeout(SECOND),
+            client.with_timeout(300 * SECOND),
+        );
+        let (short, default, long, ()) = join!(
+            within(&sim, SECOND, short.put("k", "1")),
+            client.put("l", "1"),
+            long.put("m", "1"),
+            sim.sleep(200 * SECOND).map(|()| drop(stopped)),
+        );
+        assert!(
+            short.as_ref().unwrap_err().to_string().contains("PD"),
+            "{short:?}"
+        );
+        assert!(matches!(default, Err(Error::Unavailable(_))), "{default:?}");
+        Ok(long.map(drop)?)
+    });
+}
+
+#[test]
+fn closing_ends_all_calls_with_their_true_results() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let _idle = idle_call(&client);
+        let calls = join_all((0..300).map(|_| client.update("k", increment)));
+        let closed = sim.sleep(5 * WAY).then(|()| client.clone().close(SECOND));
+        let (results, closed) = join(calls, closed).await;
+        let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
+        assert_eq!((errors, closed.left), (vec![Error::Closed; 44], 0));
+        assert_eq!(number(sim.client().await?.get("k").await?), 256);
+        Ok(())
+    });
+}
+
+#[test]
+fn twice_the_capacity_keeps_the_rate_and_gives_definite_errors() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?.with_timeout(SECOND);
+        let _idle = idle_call(&client);
+        // A group of 256 takes 80 ms.
+        add_rule(&sim, |it| {
+            it.is("Prewrite").then_some(Failure::Delay(2 * TRIP))
+        });
+        let burst = async |index: u32| {
+            sim.sleep(WAY * index).await;
+            join_all((0..64).map(|_| client.put("k", "1"))).await
+        };
+        let results = join_all((0..300).map(burst)).await.concat();
+        let errors = Vec::from_iter(results.iter().filter_map(|it| it.as_ref().err()));
+        assert!(
+            errors
+                .iter()
+                .all(|it| matches!(it, Error::DeadlineExceeded(_)))
+        );
+        assert!(
+            (1..results.len() / 2).contains(&errors.len()),
+            "{}",
+            errors.len()
+        );
+        Ok(())
+    });
+}
