@@ -44,7 +44,13 @@ impl<'a> Callers<'a> {
             if rng.bool() {
                 sim.sleep(self.run.draw_time(rng, 4)).await;
             }
-            let mut call = self.on_key([busy, rng.below(self.run.keys)][rng.index(2)]);
+            // On a real cluster, the faults give most keys a region of their own.
+            let is_busy = rng.below(sim.on_real_cluster().map_or(2, |_| 4)) > 0;
+            let mut call = self.on_key(if is_busy {
+                busy
+            } else {
+                rng.below(self.run.keys)
+            });
             let timeout = (rng.below(3) == 0).then(|| self.run.draw_time(rng, 32) * 4);
             let is_paused = rng.below(10) == 0;
             if let Some(timeout) = timeout {

@@ -6,19 +6,23 @@
 //! | `bystanders` | before the faults: groups form, and a stuck call does not delay the others |
 //! | `callers` | the calls, with their timeouts, pauses and cancellations |
 //! | `consumer` | a change feed |
+//! | `late_member` | before the faults: a call arrives after a group has requested its timestamp |
 
 mod bystanders;
 mod callers;
 mod consumer;
+mod late_member;
 
+use std::num::NonZeroU32;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::try_join;
+use futures_util::future::{maybe_done, try_join};
 use futures_util::stream::FuturesUnordered;
-use tikv_core::{DiskFullPolicy, Key, KeyRange, codec};
+use tikv_core::{DiskFullPolicy, Key, KeyRange, ProtocolConfig, codec};
 
 use self::callers::{Callers, ENTRY_BYTES_MAX};
 use super::calls::set;
@@ -28,14 +32,17 @@ use super::{resolve_all_locks, tuning, under_faults};
 use crate::check::CheckResult;
 use crate::check::feed::exact_batches;
 use crate::check::shared_commits::CallLog;
-use crate::sim::{Sim, SimConfig};
+use crate::cluster::request_hook::Failure;
+use crate::sim::{Faults, Sim, SimConfig};
 
 const KEYS: u64 = 8;
 /// The most concurrent callers of a client, and that number on a real cluster. There, each search
 /// for a valid order has to reach its end.
-const CALLERS_MAX: (u64, u64) = (12, 6);
+const CALLERS_MAX: (u64, u64) = (12, 8);
 /// About the time of a write on a real cluster.
 const REAL_WRITE_TIME: Duration = Duration::from_millis(30);
+/// The time for which one round gets no responses to its prewrites.
+const OUTAGE: Duration = Duration::from_secs(120);
 
 fn key(number: u64) -> Key {
     Key::from(format!("group/{number}"))
@@ -64,7 +71,7 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
         sim: sim.clone(),
         keys: rng.log_uniform(1..=KEYS),
         callers: rng.range(3..=CALLERS_MAX.0),
-        rounds: sim.limit_operations(rng.range(4..=14)).div_ceil(2),
+        rounds: sim.limit_operations(rng.range(3..=10)).div_ceil(2),
         write_time: sim.config().latency.typical * 2 + sim.timing().write,
         has_large_values: rng.below(4) == 0,
         mixes_deletes: rng.bool() && real.is_none(),
@@ -72,11 +79,18 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
     };
     if real.is_some() {
         (run.keys, run.callers, run.write_time) = (KEYS, CALLERS_MAX.1, REAL_WRITE_TIME);
+        // Each round waits for its slowest call.
+        run.rounds = run.rounds.div_ceil(3);
     }
     // A round on a real cluster has a feed of its own.
     let has_feed = real.is_none() && rng.below(4) == 0 && consumer::prepare(&sim);
     if !sim.has_real_drivers() {
-        bystanders::run(&sim, clients + 2).await?;
+        let has_faults = sim.config().faults.faults() != Faults::none();
+        match rng.below(8) {
+            0 => late_member::run(&sim, clients + 4).await?,
+            1 if has_faults => run.round_without_responses().await,
+            _ => bystanders::run(&sim, clients + 2).await?,
+        }
     }
     let feed = match has_feed {
         true => Some(consumer::start(&sim, clients + 3).await?),
@@ -127,15 +141,20 @@ struct Run {
 }
 
 impl Run {
-    async fn work(self, number: u32) -> CheckResult {
-        let (sim, began) = (&self.sim, self.sim.now());
+    fn client(&self, number: u32, mut config: ProtocolConfig) -> RecordedClient {
+        let sim = &self.sim;
         let mut client = RecordedClient::without_timeout(sim, number);
-        let mut config = sim.client_config();
         config.txn.max_entry_bytes = ENTRY_BYTES_MAX;
         if tuning::is_tuned(sim.config().seed) {
             tuning::transactions(&mut config, &mut client.rng);
         }
         client.tune(config);
+        client
+    }
+
+    async fn work(self, number: u32) -> CheckResult {
+        let (sim, began) = (&self.sim, self.sim.now());
+        let mut client = self.client(number, sim.client_config());
         for round in 0..self.rounds as u32 {
             // The rounds of all clients begin together, and are spread over the time of the faults.
             let at = began + sim.config().fault_duration * round / self.rounds as u32;
@@ -158,6 +177,21 @@ impl Run {
         let all = (0..count).map(|_| callers.make_calls(busy, client.rng.next_u64()));
         // Unlike `join_all`, this polls only the callers that were woken.
         FuturesUnordered::from_iter(all).count().await;
+    }
+
+    /// Makes commits of whole groups undetermined. Random faults end before a group gives up.
+    async fn round_without_responses(&self) {
+        let (cluster, mut config) = (self.sim.cluster(), self.sim.client_config());
+        // With the defaults, a commit would try for half an hour.
+        (config.backoff_weight, config.requests.timeout) =
+            (NonZeroU32::MIN, Duration::from_secs(2));
+        config.requests.write_execution_limit = Duration::from_secs(1);
+        let mut client = self.client(0, config);
+        let mut round = pin!(maybe_done(self.round(&mut client)));
+        cluster.on_request(|it| (it.command == "Prewrite").then_some(Failure::LoseReply));
+        self.sim.within(OUTAGE, &mut round).await;
+        cluster.on_request(|_| None);
+        round.await;
     }
 
     /// Every third client is an ordinary one, beginning with the second.
