@@ -124,9 +124,10 @@ impl<'a> TxnAttempts<'a> {
         }
     }
 
-    /// Makes a group lock its busy key from this time on.
-    pub(super) fn set_old_from(&mut self, time: Option<Instant>) {
-        self.contender.retries.schedule.member_old_from = time;
+    /// Takes the times of a group, which change with its members.
+    pub(super) fn set_schedule(&mut self, schedule: Schedule) {
+        let run = self.schedule().run;
+        self.contender.retries.schedule = Schedule { run, ..schedule };
     }
 
     /// Whether the next attempt begins with a wait for locks.

@@ -15,6 +15,7 @@ use crate::group::rules::{
     GROUP_CALLS_MAX, GroupKind, MemberVerdict, MemberWork, SEPARATE_GROUPS, contended_key, judge,
 };
 use crate::txn::buffer::KeyWrite;
+use crate::txn::contention::Schedule;
 
 impl GroupQueue {
     /// Admits waiting members, before the request for a timestamp. A region group first takes as
@@ -93,11 +94,14 @@ impl GroupQueue {
         self.members_of(id).any(|(_, member)| is_update(member))
     }
 
-    /// The first time at which a member would lock its busy key if it were alone.
-    pub(crate) fn old_from(&self, id: GroupId) -> Option<Instant> {
-        self.members_of(id)
-            .map(|(_, it)| it.schedule.old_from())
-            .min()
+    /// The times of a group on a busy key. It locks as soon as one member would, and gives way only
+    /// when all would.
+    pub(crate) fn schedule_of(&self, id: GroupId) -> Option<Schedule> {
+        let all = || self.members_of(id).map(|(_, member)| member.schedule);
+        Some(Schedule {
+            member_old_from: all().map(|it| it.old_from()).min(),
+            ..all().max_by_key(|it| it.deadline.unwrap_or(Instant::FAR_FUTURE))?
+        })
     }
 
     /// Begins an attempt that has its timestamp. Returns the keys to read, sorted.

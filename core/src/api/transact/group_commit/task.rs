@@ -116,6 +116,9 @@ impl GroupTask {
             next = attempts.begin().await?;
         }
         loop {
+            if let Some(schedule) = self.change(|queue| queue.schedule_of(self.id)) {
+                attempts.set_schedule(schedule);
+            }
             let txn = next;
             let _end = OnDrop(|| txn.abandon());
             let lost = match self.prepare(io, &txn).await {
@@ -127,7 +130,6 @@ impl GroupTask {
                 Err(error) => return Err(error),
             };
             self.change(|queue| queue.restart(self.id, lost.error()));
-            attempts.set_old_from(self.change(|queue| queue.old_from(self.id)));
             attempts.retry(&txn, lost).await?;
             // A new member might need no lock, because it writes nothing.
             if !attempts.will_lock() {
