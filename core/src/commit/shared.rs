@@ -16,11 +16,7 @@ pub(super) trait AwaitedCommit: Send + Sync {
 
 /// A handle to a commit that may not have begun yet.
 #[derive(Default)]
-pub(crate) struct SharedCommit {
-    /// The latest deadline of the calls. The commit keeps trying at least until then.
-    pub(super) awaited_until: Option<Instant>,
-    state: Mutex<SharedCommitState>,
-}
+pub(crate) struct SharedCommit(Mutex<SharedCommitState>);
 
 #[derive(Clone, Default)]
 enum SharedCommitState {
@@ -31,16 +27,9 @@ enum SharedCommitState {
 }
 
 impl SharedCommit {
-    pub(crate) fn new(awaited_until: Option<Instant>) -> Self {
-        SharedCommit {
-            awaited_until,
-            state: Mutex::default(),
-        }
-    }
-
     /// Links the commit, before its first request. Returns `false` if it is forbidden.
     pub(super) fn begin(&self, commit: Arc<dyn AwaitedCommit>) -> bool {
-        let mut state = self.state.lock();
+        let mut state = self.0.lock();
         let is_allowed = matches!(*state, SharedCommitState::NotBegun);
         if is_allowed {
             *state = SharedCommitState::Begun(commit);
@@ -56,7 +45,7 @@ impl SharedCommit {
     /// it has had no failure and will soon succeed for the other calls.
     pub(crate) fn withdraw(&self, cause: &Error) -> Result<()> {
         plant!(GroupCommitsWithdrawn => Ok(()));
-        let mut state = self.state.lock();
+        let mut state = self.0.lock();
         if let SharedCommitState::Begun(commit) = &*state {
             return commit.withdraw(cause);
         }
@@ -66,7 +55,7 @@ impl SharedCommit {
 
     /// Adds to a timeout what the commit waits for, if it has begun.
     pub(crate) fn explain(&self, timeout: Error, now: Instant) -> Error {
-        let state = self.state.lock().clone();
+        let state = self.0.lock().clone();
         match state {
             SharedCommitState::Begun(commit) => commit.explain(timeout, now),
             SharedCommitState::NotBegun | SharedCommitState::Forbidden => timeout,

@@ -63,6 +63,13 @@ pub(super) fn size_of_write(key: &Key, value: Option<&Value>) -> usize {
     key.len() + value.map_or(0, |value| value.len())
 }
 
+/// The size from which a region group takes no further keys, in a queue with so many calls. One
+/// thread of TiKV processes all keys of a request, so several even groups are faster than a large
+/// one. Small ones would need too many Raft writes.
+pub(super) fn share_of(calls: usize) -> usize {
+    (calls / REGION_GROUPS_MAX).clamp(GROUP_CALLS_MAX / 4, GROUP_CALLS_MAX)
+}
+
 /// The kind of group for a member that so many attempts have left without a result; `None` if it
 /// runs alone. TiKV names only one key of a conflict, so a group with many busy keys would
 /// otherwise fail once for each.
@@ -91,7 +98,7 @@ pub(super) enum MemberVerdict {
     /// It waits for another group.
     Requeue,
     /// It runs alone. The error may be due to another member, or to the limits of a call without a
-    /// timeout, which the group has.
+    /// timeout, which the reads of a group have.
     Alone,
 }
 
@@ -110,6 +117,8 @@ pub(super) fn judge(
         Err(error) if error.is_retryable() => MemberVerdict::Requeue,
         // The group has used up the budget that this call would have had.
         Err(Error::Locked(_) | Error::Unavailable(_)) if !has_deadline => MemberVerdict::Return,
+        // The deadline of a group is never before that of a member.
+        Err(Error::DeadlineExceeded(_)) if has_deadline => MemberVerdict::Return,
         Err(_) => MemberVerdict::Alone,
     }
 }

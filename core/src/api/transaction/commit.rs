@@ -150,9 +150,10 @@ impl Transaction {
         }))
     }
 
-    /// Lets the calls of a group wait for the commit.
-    pub(crate) fn share_commit(&self, commit: Arc<SharedCommit>) {
+    /// Lets the calls of a group wait for the commit. `until` is the last of their deadlines.
+    pub(crate) fn share_commit(&self, commit: Arc<SharedCommit>, until: Option<Instant>) {
         self.inner.options.lock().hooks.shared_commit = Some(commit);
+        Arc::make_mut(&mut self.inner.call_options.lock()).until = until;
     }
 
     pub(super) fn check_writable(&self) -> Result<()> {

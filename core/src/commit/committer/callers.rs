@@ -27,7 +27,6 @@ impl Drop for CallerGuard {
 impl Committer {
     /// Lets further calls wait for this commit, before it runs.
     pub(super) fn share(self: &Arc<Self>, shared: &SharedCommit) {
-        self.task.await_until(shared.awaited_until);
         if !shared.begin(self.clone()) {
             // It still runs, to remove the pessimistic locks that it has taken over.
             _ = self.point.forbid();

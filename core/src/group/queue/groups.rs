@@ -13,6 +13,7 @@ use crate::commit::SharedCommit;
 use crate::group::draft::Draft;
 use crate::group::rules::{
     GROUP_CALLS_MAX, GroupKind, MemberVerdict, MemberWork, SEPARATE_GROUPS, contended_key, judge,
+    share_of,
 };
 use crate::txn::buffer::KeyWrite;
 use crate::txn::contention::Schedule;
@@ -41,8 +42,8 @@ impl GroupQueue {
     }
 
     fn take_ready_keys(&mut self, id: GroupId, now: Instant) {
-        let mut bytes = 0;
-        while self.size_of(id) < GROUP_CALLS_MAX
+        let (share, mut bytes) = (share_of(self.members.len()), 0);
+        while self.size_of(id) < share
             && let Some((oldest, key)) = self.ready.first_key_value()
         {
             // An estimate: only the last write of a key counts, and closures have not run yet.
@@ -94,8 +95,8 @@ impl GroupQueue {
         self.members_of(id).any(|(_, member)| is_update(member))
     }
 
-    /// The times of a group on a busy key. It locks as soon as one member would, and gives way only
-    /// when all would.
+    /// The times of a group. It locks a busy key as soon as one member would, and has the last of
+    /// their deadlines.
     pub(crate) fn schedule_of(&self, id: GroupId) -> Option<Schedule> {
         let all = || self.members_of(id).map(|(_, member)| member.schedule);
         Some(Schedule {
@@ -106,15 +107,8 @@ impl GroupQueue {
 
     /// Begins an attempt that has its timestamp. Returns the keys to read, sorted.
     pub(crate) fn begin_attempt(&mut self, id: GroupId) -> Vec<Key> {
-        let deadline = self
-            .members_of(id)
-            .filter_map(|(_, it)| it.schedule.deadline);
-        let commit = Arc::new(SharedCommit::new(deadline.max()));
         if let Some(group) = self.groups.get_mut(&id) {
-            group.attempt = Some(GroupAttempt {
-                commit,
-                ..GroupAttempt::default()
-            });
+            group.attempt = Some(GroupAttempt::default());
         }
         let updates = self.members_of(id).filter(|(_, member)| is_update(member));
         Vec::from_iter(BTreeSet::from_iter(updates.map(|(_, it)| it.key.clone())))

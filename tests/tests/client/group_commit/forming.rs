@@ -99,7 +99,9 @@ fn a_group_is_bounded_in_calls_and_bytes() {
         let (client, requests) = (grouping(&sim).await?, Requests::record(&sim));
         let _idle = idle_call(&client);
         puts(&client, 600).await?;
-        assert_eq!(BTreeSet::from_iter(sizes(&requests)), [88, 256].into());
+        assert_eq!(sizes(&requests), [150; 4]);
+        puts(&client, 1_200).await?;
+        assert_eq!(sizes(&requests).into_iter().max(), Some(256));
         increments(&client, 600).await?;
         assert_eq!(sizes(&requests), [1, 1, 1]);
 

@@ -168,7 +168,8 @@ impl GroupTask {
         let sealed = self.change(|queue| queue.seal(self.id, now));
         // Without members, no call gets this error.
         let (writes, commit) = sealed.ok_or(Error::TransactionEnded)?;
-        txn.share_commit(commit);
+        let schedule = self.change(|queue| queue.schedule_of(self.id));
+        txn.share_commit(commit, schedule.and_then(|it| it.deadline));
         txn.write(&writes, false).await
     }
 
