@@ -406,8 +406,8 @@ impl TransactionClient {
     /// Closes this client and all its clones: later reads and commits that need the cluster fail
     /// with [`Error::Closed`](crate::Error::Closed), also those of open transactions and snapshots.
     /// Waits up to `grace` for the commits, lock calls and rollbacks that are still running, and
-    /// returns how many had not finished. A running [`transact`](Self::transact) fails, so wait for
-    /// those calls first.
+    /// returns how many had not finished. A running [`transact`](Self::transact) fails, and so does a
+    /// write that waits for its [group](Self::with_group_commit). So wait for those calls first.
     ///
     /// Open transactions are neither rolled back nor counted; [`Transaction::rollback`] still
     /// works. Requests in flight are not interrupted: during an outage they retry until their

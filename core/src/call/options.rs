@@ -42,7 +42,7 @@ pub(crate) struct CallOptions {
     pub(crate) commit_lock_timeout: Option<Duration>,
     /// Whether locks are kept alive in the background.
     pub(crate) heartbeats: bool,
-    /// Whether writes of one key may share a commit.
+    /// Whether single-key writes may share a commit.
     pub(crate) group_commit: bool,
     /// Whether calls are steps of another call, which is the only one that metrics count.
     pub(crate) is_step: bool,

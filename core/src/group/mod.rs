@@ -31,5 +31,5 @@ mod rules;
 pub(crate) use queue::{GroupId, GroupQueue, GroupWait, MemberId, MemberStep};
 pub(crate) use registry::{GroupRegistry, RegisteredCall};
 pub(crate) use rules::{
-    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupKind, GroupLimits, MemberWork, STALL_TIME,
+    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupKind, GroupLimits, MemberWork, SLOT_TIME, STALL_TIME,
 };

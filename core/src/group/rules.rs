@@ -2,19 +2,24 @@
 
 use std::time::Duration;
 
-use crate::base::{Committed, Error, Key, Result, TxnConfig, Value};
+use crate::base::{Committed, Error, Instant, Key, Result, TxnConfig, Value};
 use crate::plant;
+use crate::txn::contention::Schedule;
 
 /// The most calls in one group.
 pub(super) const GROUP_CALLS_MAX: usize = 256;
 /// The most bytes of keys and values that one group writes. They are sent in one request.
 pub(crate) const GROUP_BYTES_MAX: usize = 128 * 1024;
-/// The most [`GroupKind::Region`] groups of one queue in flight. With fewer, calls wait longer for
-/// a group to begin. With more, the groups are smaller.
-pub(super) const REGION_GROUPS_MAX: usize = 4;
+/// The number of slots of a queue. A [`GroupKind::Region`] group needs one to begin. With fewer,
+/// calls wait longer for a group. With more, the groups are smaller.
+pub(super) const SLOTS: usize = 4;
+/// The longest time for which a group keeps its slot, so that a slow store does not double the
+/// latency. Also the interval at which a slow group is checked.
+pub(crate) const SLOT_TIME: Duration = Duration::from_millis(50);
 /// The time for which an attempt waits for the closures of its members.
 pub(crate) const CLOSURE_WAIT: Duration = Duration::from_millis(10);
-/// The time after which later calls stop waiting for a group. Its response may be lost.
+/// The time after which later calls on its keys stop waiting for a group, whose response may be
+/// lost.
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(1);
 /// The number of groups for which a key stays apart from other keys after a conflict.
 pub(super) const SEPARATE_GROUPS: u8 = 8;
@@ -66,8 +71,20 @@ pub(super) fn size_of_write(key: &Key, value: Option<&Value>) -> usize {
 /// The size from which a region group takes no further keys, in a queue with so many calls. One
 /// thread of TiKV processes all keys of a request, so several even groups are faster than a large
 /// one. Small ones would need too many Raft writes.
-pub(super) fn share_of(calls: usize) -> usize {
-    (calls / REGION_GROUPS_MAX).clamp(GROUP_CALLS_MAX / 4, GROUP_CALLS_MAX)
+pub(super) fn target_size(calls: usize) -> usize {
+    (calls / SLOTS).clamp(GROUP_CALLS_MAX / 4, GROUP_CALLS_MAX)
+}
+
+/// Whether a call stops waiting for the group that has had its key for this `age`. A key group may
+/// be waiting for a lock, which an update that writes nothing does not need.
+pub(super) fn stops_waiting(call: &Schedule, kind: GroupKind, age: Duration) -> bool {
+    kind == GroupKind::Key && age >= call.timeout() / 4
+}
+
+/// Whether a group takes the newest call of a key, given the `oldest`. Under overload, strict order
+/// would fill each group with calls that time out during its commit.
+pub(super) fn takes_newest(oldest: &Schedule, now: Instant) -> bool {
+    now.since(oldest.since) >= oldest.timeout() / 2
 }
 
 /// The kind of group for a member that so many attempts have left without a result; `None` if it
@@ -136,6 +153,22 @@ mod tests {
     use super::*;
     use crate::base::{Undetermined, WriteConflict};
     use crate::txn::lock::locked;
+
+    #[test]
+    fn the_times_at_which_a_waiting_call_changes_the_order() {
+        for (timeout, waited, kind, expected) in [
+            (Some(400), 99, GroupKind::Key, (false, false)),
+            (Some(400), 100, GroupKind::Key, (true, false)),
+            (Some(400), 199, GroupKind::Region, (false, false)),
+            (Some(400), 200, GroupKind::Region, (false, true)),
+            (None, 60_000, GroupKind::Key, (false, false)),
+        ] {
+            let call = Schedule::new(Instant::ZERO, timeout.map(Instant::from_millis));
+            let stops = stops_waiting(&call, kind, Duration::from_millis(waited));
+            let found = (stops, takes_newest(&call, Instant::from_millis(waited)));
+            assert_eq!(found, expected, "{timeout:?}, {waited}, {kind:?}");
+        }
+    }
 
     #[test]
     fn the_next_step_of_a_member() {

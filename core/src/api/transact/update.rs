@@ -179,7 +179,7 @@ async fn update_in_group<E>(
     call: &mut GroupedCall<'_>,
     change: &Mutex<impl FnMut(Option<Bytes>) -> Result<Update, E>>,
 ) -> Result<Option<Result<Updated, E>>> {
-    let Some(driver) = call.driver_unless_alone() else {
+    let Some(driver) = call.member_driver() else {
         return Ok(None);
     };
     let updated = counted!(*driver, "update", |io| {

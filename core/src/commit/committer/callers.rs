@@ -49,11 +49,17 @@ impl Committer {
 
 impl AwaitedCommit for Committer {
     fn withdraw(&self, cause: &Error) -> Result<()> {
-        let forbidden = match self.task.oldest() {
-            Some(task) if task.last_cause.is_none() => Err(Timestamp::ZERO),
-            _ => self.point.forbid(),
+        let is_healthy = self
+            .task
+            .oldest()
+            .is_some_and(|task| task.last_cause.is_none());
+        // A healthy commit goes on for the other calls, even if it could still be forbidden.
+        let commit_ts = match (!is_healthy).then(|| self.point.forbid()) {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(tried)) => tried,
+            None => Timestamp::ZERO,
         };
-        forbidden.map_err(|ts| self.with_token(undetermined(self.start_ts, ts, cause.clone())))
+        Err(self.with_token(undetermined(self.start_ts, commit_ts, cause.clone())))
     }
 
     fn explain(&self, timeout: Error, now: Instant) -> Error {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -13,7 +14,7 @@ use crate::commit::SharedCommit;
 use crate::group::draft::Draft;
 use crate::group::rules::{
     GROUP_CALLS_MAX, GroupKind, MemberVerdict, MemberWork, SEPARATE_GROUPS, contended_key, judge,
-    share_of,
+    stops_waiting, takes_newest, target_size,
 };
 use crate::txn::buffer::KeyWrite;
 use crate::txn::contention::Schedule;
@@ -42,8 +43,8 @@ impl GroupQueue {
     }
 
     fn take_ready_keys(&mut self, id: GroupId, now: Instant) {
-        let (share, mut bytes) = (share_of(self.members.len()), 0);
-        while self.size_of(id) < share
+        let (target, mut bytes) = (target_size(self.members.len()), 0);
+        while self.size_of(id) < target
             && let Some((oldest, key)) = self.ready.first_key_value()
         {
             // An estimate: only the last write of a key counts, and closures have not run yet.
@@ -60,6 +61,10 @@ impl GroupQueue {
                 bytes += expected;
             }
         }
+        // It is full. So waiting would not give the other calls a larger group.
+        if !self.ready.is_empty() {
+            self.slots.remove(&id);
+        }
     }
 
     fn admit_to_key(&mut self, id: GroupId, key: &Key, now: Instant) {
@@ -67,14 +72,18 @@ impl GroupQueue {
             return;
         };
         while group.members.len() < GROUP_CALLS_MAX
-            && let Some(next) = calls.waiting.pop_first()
+            && let Some(oldest) = calls.waiting.first().and_then(|id| self.members.get(id))
+            && let Some(next) = match takes_newest(&oldest.schedule, now) {
+                true => calls.waiting.pop_last(),
+                false => calls.waiting.pop_first(),
+            }
             && let Some(member) = self.members.get_mut(&next)
         {
             if member.schedule.may_commit(now) {
                 (member.state, member.group) = (MemberState::Admitted, Some(id));
                 group.members.insert(next);
             } else {
-                member.state = MemberState::Late;
+                member.state = MemberState::Excluded;
             }
         }
     }
@@ -82,7 +91,7 @@ impl GroupQueue {
     /// Removes the members that have come too close to their deadlines before a retry.
     pub(crate) fn remove_late(&mut self, id: GroupId, now: Instant) {
         for late in self.select(id, |it| !it.schedule.may_commit(now)) {
-            self.set_state(late, MemberState::Late);
+            self.set_state(late, MemberState::Excluded);
         }
     }
 
@@ -169,6 +178,32 @@ impl GroupQueue {
         Some((writes, attempt.commit.clone()))
     }
 
+    /// Frees the slot of a group that has run for this `age`, and also its keys if a call stops
+    /// waiting for them.
+    pub(crate) fn note_slow(&mut self, id: GroupId, kind: GroupKind, age: Duration) {
+        self.slots.remove(&id);
+        let keys = self
+            .groups
+            .get(&id)
+            .into_iter()
+            .flat_map(|group| &group.keys);
+        let waiting = keys
+            .filter_map(|key| self.keys.get(key))
+            .flat_map(|calls| &calls.waiting);
+        let mut next = waiting
+            .take(GROUP_CALLS_MAX)
+            .filter_map(|id| self.members.get(id));
+        if next.any(|member| stops_waiting(&member.schedule, kind, age)) {
+            self.release(id);
+        }
+    }
+
+    /// The lowest and the highest key of a group.
+    pub(crate) fn bounds_of(&self, id: GroupId) -> Option<(Key, Key)> {
+        let keys = || self.members_of(id).map(|(_, member)| &member.key);
+        keys().min().cloned().zip(keys().max().cloned())
+    }
+
     /// Discards an attempt that is certainly not committed, before the group makes another.
     pub(crate) fn restart(&mut self, id: GroupId, cause: Option<&Error>) {
         if let Some(group) = self.groups.get_mut(&id) {
@@ -207,8 +242,6 @@ impl GroupQueue {
         let Some(group) = self.groups.get(&id) else {
             return;
         };
-        let commit = group.attempt.as_ref().map(|it| &it.commit);
-        let undetermined = commit.and_then(|it| it.withdraw(&Error::Closed).err());
         for key in Vec::from_iter(group.keys.iter().chain(self.ready.values()).cloned()) {
             let mut waiting = BTreeSet::new();
             self.change_key(&key, |calls| waiting.append(&mut calls.waiting));
@@ -216,7 +249,7 @@ impl GroupQueue {
                 .into_iter()
                 .for_each(|it| self.set_state(it, MemberState::Alone));
         }
-        if let Some(error) = undetermined {
+        if let Err(error) = self.dissolve(id) {
             for member in self.select(id, |it| matches!(it.state, MemberState::Written)) {
                 self.set_state(member, MemberState::Done(Err(error.clone())));
             }

@@ -29,8 +29,8 @@ pub(crate) enum MemberStep {
 
 /// The subject of a member's wait, for the error of its timeout.
 pub(crate) enum GroupWait {
-    /// Another transaction uses its key.
-    Conflict(Error),
+    /// An earlier group or another transaction uses its key. The latter has caused a conflict.
+    Key(Option<Error>),
     /// Its group, or the one before it, waits for PD.
     Timestamp,
     /// That group reads or commits.
@@ -113,7 +113,7 @@ impl GroupQueue {
         };
         let (key, group, limits) = (member.key.clone(), member.group, self.limits);
         if member.schedule.deadline.is_some_and(|at| now >= at) {
-            return self.set_state(id, MemberState::Late);
+            return self.set_state(id, MemberState::Excluded);
         }
         if !limits.allow(&key, value.as_ref()) {
             return self.set_state(id, MemberState::Alone);
@@ -130,11 +130,10 @@ impl GroupQueue {
     pub(crate) fn wait_of(&self, id: MemberId) -> Option<GroupWait> {
         let member = self.members.get(&id)?;
         let calls = self.keys.get(&member.key)?;
-        if let Some(conflict) = &calls.conflict {
-            return Some(GroupWait::Conflict(conflict.clone()));
+        if calls.conflict.is_some() || member.group.is_none() && calls.ready_as.is_none() {
+            return Some(GroupWait::Key(calls.conflict.clone()));
         }
-        let awaited = member.group.or(calls.owner);
-        let awaited = awaited.or(self.region_groups.first().copied())?;
+        let awaited = member.group.or(self.slots.first().copied())?;
         Some(match &self.groups.get(&awaited)?.attempt {
             Some(attempt) => GroupWait::Store(attempt.commit.clone()),
             None => GroupWait::Timestamp,
@@ -164,7 +163,7 @@ impl GroupQueue {
 
     /// Removes a call. The current attempt keeps a write that it has already.
     pub(crate) fn leave(&mut self, id: MemberId) {
-        self.set_state(id, MemberState::Late);
+        self.set_state(id, MemberState::Excluded);
         if let Some(member) = self.members.remove(&id) {
             self.change_key(&member.key, |calls| {
                 calls.count -= 1;

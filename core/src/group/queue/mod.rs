@@ -16,7 +16,7 @@ use hashbrown::HashMap;
 
 pub(crate) use self::members::{GroupWait, MemberStep};
 use super::draft::Draft;
-use super::rules::{GroupKind, GroupLimits, MemberWork, REGION_GROUPS_MAX, kind_after};
+use super::rules::{GroupKind, GroupLimits, MemberWork, SLOTS, kind_after};
 use crate::base::{Committed, Error, Key, Result};
 use crate::commit::SharedCommit;
 use crate::txn::contention::Schedule;
@@ -38,8 +38,8 @@ pub(crate) struct GroupQueue {
     /// The keys that wait for a region group, by their oldest waiting member.
     ready: BTreeMap<MemberId, Key>,
     groups: BTreeMap<GroupId, CommitGroup>,
-    /// The groups that count towards [`REGION_GROUPS_MAX`].
-    region_groups: BTreeSet<GroupId>,
+    /// The groups that have one of the [`SLOTS`].
+    slots: BTreeSet<GroupId>,
     /// The region group whose task has not started yet. It will take the ready keys.
     starting: Option<GroupId>,
     last_id: u64,
@@ -86,8 +86,8 @@ enum MemberState {
     /// It was not polled in time. Only its next poll queues it again, so that it delays no further
     /// groups.
     Missed,
-    /// It is too close to its deadline for a commit.
-    Late,
+    /// It joins no more groups: it is too close to its deadline, or is leaving.
+    Excluded,
     /// It is to run without a group.
     Alone,
     Done(Result<Committed>),
@@ -137,20 +137,20 @@ impl GroupQueue {
             keys: HashMap::default(),
             ready: BTreeMap::new(),
             groups: BTreeMap::new(),
-            region_groups: BTreeSet::new(),
+            slots: BTreeSet::new(),
             starting: None,
             last_id: 0,
             effects: QueueEffects::default(),
         }
     }
 
-    /// Starts a group for the ready keys if the limit allows it. Returns the effects of all changes
+    /// Starts a group for the ready keys if a slot is free. Returns the effects of all changes
     /// since the last call.
     pub(crate) fn take_effects(&mut self) -> QueueEffects {
-        let has_room = self.region_groups.len() < REGION_GROUPS_MAX;
+        let has_room = self.slots.len() < SLOTS;
         if has_room && self.starting.is_none() && !self.ready.is_empty() {
             let id = self.start_group(GroupKind::Region, Vec::new());
-            self.region_groups.insert(id);
+            self.slots.insert(id);
             self.starting = Some(id);
         }
         std::mem::take(&mut self.effects)
@@ -191,12 +191,12 @@ impl GroupQueue {
     /// Changes the state of a member, and wakes the tasks that have waited for that. The member
     /// leaves its group unless the state is one within a group. A group ends with its last member.
     fn set_state(&mut self, id: MemberId, state: MemberState) {
-        use MemberState::{Alone, Blocked, Done, Late, Missed, Offered, Running, Waiting};
+        use MemberState::{Alone, Blocked, Done, Excluded, Missed, Offered, Running, Waiting};
         let Some(member) = self.members.get_mut(&id) else {
             return;
         };
         let is_undecided = matches!(state, Offered | Blocked | Running);
-        let leaves = matches!(state, Waiting | Missed | Late | Alone | Done(_));
+        let leaves = matches!(state, Waiting | Missed | Excluded | Alone | Done(_));
         if matches!(state, Offered | Missed | Alone | Done(_)) {
             self.effects.woken.extend(member.waker.take());
         }
@@ -249,7 +249,7 @@ impl GroupQueue {
 
     /// Lets later calls go ahead without waiting for a group.
     pub(crate) fn release(&mut self, id: GroupId) {
-        self.region_groups.remove(&id);
+        self.slots.remove(&id);
         self.starting.take_if(|starting| *starting == id);
         let keys = self
             .groups
@@ -258,6 +258,21 @@ impl GroupQueue {
         for key in keys.unwrap_or_default() {
             self.change_key(&key, |calls| calls.owner = None);
         }
+    }
+
+    /// Makes all members of a group run alone, if its attempt can be stopped.
+    ///
+    /// # Errors
+    ///
+    /// Its commit goes on, and is undetermined.
+    pub(crate) fn dissolve(&mut self, id: GroupId) -> Result<()> {
+        if let Some(attempt) = self.attempt_of(id) {
+            attempt.commit.withdraw(&Error::Closed)?;
+        }
+        for member in self.select(id, |_| true) {
+            self.set_state(member, MemberState::Alone);
+        }
+        Ok(())
     }
 
     /// Removes a group without members, which stops its task.

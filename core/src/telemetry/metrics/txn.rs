@@ -91,7 +91,7 @@ pub enum TxnMeasure {
         /// Whether it has begun.
         is_running: bool,
     },
-    /// So many calls of a client with group commit have shared a successful commit.
+    /// The number of calls in a successful commit of a client with group commit.
     #[doc(hidden)] // For the drivers of this workspace.
     GroupCommit(usize),
 }

@@ -7,11 +7,13 @@
 //! | `callers` | the calls, with their timeouts, pauses and cancellations |
 //! | `consumer` | a change feed |
 //! | `late_member` | before the faults: a call arrives after a group has requested its timestamp |
+//! | `slow_store` | before the faults: calls on different keys do not queue behind slow commits |
 
 mod bystanders;
 mod callers;
 mod consumer;
 mod late_member;
+mod slow_store;
 
 use std::num::NonZeroU32;
 use std::pin::pin;
@@ -89,6 +91,7 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
         match rng.below(8) {
             0 => late_member::run(&sim, clients + 4).await?,
             1 if has_faults => run.round_without_responses().await,
+            2 => slow_store::run(&sim, clients + 2).await?,
             _ => bystanders::run(&sim, clients + 2).await?,
         }
     }

@@ -173,6 +173,7 @@ fn an_update_that_keeps_does_not_wait_for_the_lock_that_puts_need() {
         let client = grouping(&sim).await?;
         let (_idle, holder) = (idle_call(&client), client.begin_pessimistic().await?);
         holder.lock_keys(["k"]).await?;
+        let hurried = client.with_timeout(SECOND / 2);
         let keep = async |index: u32| {
             sim.sleep(WAY * index).await;
             within(
@@ -183,9 +184,34 @@ fn an_update_that_keeps_does_not_wait_for_the_lock_that_puts_need() {
             .await
         };
         futures_util::try_join!(client.put("k", "1"), async {
+            for _ in 0..10 {
+                hurried.update("k", |_| Update::Keep).await?;
+            }
             try_join_all((0..150).map(keep)).await?;
             holder.rollback().await
         })?;
         Ok(())
+    });
+}
+
+#[test]
+fn after_a_split_an_unavailable_half_does_not_fail_the_other() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?.with_timeout(5 * SECOND);
+        let _idle = idle_call(&client);
+        sim.cluster().split_at("m");
+        // The first request has all keys, and shows the split to the client.
+        crate::add_rule(&sim, |it| {
+            (it.is("Prewrite") && it.keys == [tikv_core::Key::from("z")])
+                .then_some(Failure::ServerIsBusy)
+        });
+        // The stopped commit removes its locks after its first backoff, of up to 2 s.
+        let others = within(&sim, 3 * SECOND, puts(&client, 20));
+        let (blocked, others) = join(client.put("z", "1"), others).await;
+        assert!(
+            matches!(blocked, Err(Error::DeadlineExceeded(_))),
+            "{blocked:?}"
+        );
+        Ok(others.map(drop)?)
     });
 }

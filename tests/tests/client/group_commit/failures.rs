@@ -95,16 +95,12 @@ fn a_timeout_behind_a_lock_is_definite_and_names_the_key() {
         let client = grouping(&sim).await?;
         let (_idle, holder) = (idle_call(&client), client.begin_pessimistic().await?);
         holder.lock_keys(["k"]).await?;
-        let hurried = async |index: u32| {
-            sim.sleep(7 * WAY * index).await;
-            client
-                .with_timeout(SECOND / 2)
-                .update("k", increment)
-                .await
-                .unwrap_err()
-        };
+        let hurried = client.with_timeout(SECOND / 2);
+        let hurried = async || join_all((0..5).map(|_| hurried.update("k", increment))).await;
+        let mut results = hurried().await;
         futures_util::try_join!(increments(&client, 5), async {
-            for error in join_all((0..40).map(hurried)).await {
+            results.extend(hurried().await);
+            for error in results.into_iter().map(Result::unwrap_err) {
                 assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
                 assert!(error.to_string().contains("key k"), "{error}");
             }
@@ -155,30 +151,29 @@ fn closing_ends_all_calls_with_their_true_results() {
 }
 
 #[test]
-fn twice_the_capacity_keeps_the_rate_and_gives_definite_errors() {
+fn an_expired_lock_is_resolved_at_once() {
     calm(&[]).run(async |sim| {
-        let client = grouping(&sim).await?.with_timeout(SECOND);
+        let client = grouping(&sim).await?;
+        sim.cluster().leave_lock("b0", SECOND);
+        sim.sleep(2 * SECOND).await;
         let _idle = idle_call(&client);
-        // A group of 256 takes 80 ms.
-        add_rule(&sim, |it| {
-            it.is("Prewrite").then_some(Failure::Delay(2 * TRIP))
-        });
-        let burst = async |index: u32| {
-            sim.sleep(WAY * index).await;
-            join_all((0..64).map(|_| client.put("k", "1"))).await
-        };
-        let results = join_all((0..300).map(burst)).await.concat();
-        let errors = Vec::from_iter(results.iter().filter_map(|it| it.as_ref().err()));
-        assert!(
-            errors
-                .iter()
-                .all(|it| matches!(it, Error::DeadlineExceeded(_)))
-        );
-        assert!(
-            (1..results.len() / 2).contains(&errors.len()),
-            "{}",
-            errors.len()
-        );
+        within(&sim, 8 * TRIP, puts(&client, 5)).await?;
         Ok(())
+    });
+}
+
+#[test]
+fn calls_without_a_timeout_wait_for_a_lock_only_once() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["k"]).await?;
+        let put = async |index: u32| {
+            sim.sleep(70 * WAY * index).await;
+            let result = within(&sim, 100 * SECOND, client.put("k", "1")).await;
+            assert!(matches!(result, Err(Error::Locked(_))), "{result:?}");
+        };
+        join_all((0..5).map(put)).await;
+        Ok(holder.rollback().await?)
     });
 }

@@ -3,6 +3,7 @@
 mod bystanders;
 mod failures;
 mod forming;
+mod overload;
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use tikv_core::{Committed, Error, Result, TransactionClient, Update, Updated};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{Requests, WAY, add_rule, calm, client_with, take_prewrites};
+use crate::{Requests, WAY, calm, client_with, take_prewrites};
 
 const TRIP: Duration = WAY.saturating_mul(2);
 const SECOND: Duration = Duration::from_secs(1);

@@ -55,7 +55,7 @@ impl<'a> GroupedCall<'a> {
     }
 
     /// The driver on which the call is counted as a member; `None` if it has found no other call.
-    pub(in crate::api::transact) fn driver_unless_alone(&self) -> Option<&'a Arc<dyn Driver>> {
+    pub(in crate::api::transact) fn member_driver(&self) -> Option<&'a Arc<dyn Driver>> {
         let has_others = self.registration.queue.is_some();
         has_others.then_some(&self.client.handle.driver)
     }
@@ -163,12 +163,8 @@ impl QueuedCall<'_> {
             return error.or_last(|| loss);
         }
         match (self.change(|queue| queue.wait_of(self.id)), error) {
-            (Some(GroupWait::Conflict(conflict)), Error::DeadlineExceeded(_)) => {
-                Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(
-                    Why::Turn,
-                    0,
-                    Some(conflict),
-                )))
+            (Some(GroupWait::Key(conflict)), Error::DeadlineExceeded(_)) => {
+                Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(Why::Turn, 0, conflict)))
             }
             (Some(GroupWait::Timestamp), error) => error.or_last(|| cluster.pd.loss()),
             (Some(GroupWait::Store(commit)), error) => commit

@@ -57,7 +57,7 @@ impl TransactionClient {
             return self.write_blindly(label, writes, false);
         };
         boxed(async move {
-            if let Some(driver) = call.driver_unless_alone() {
+            if let Some(driver) = call.member_driver() {
                 let call = &mut call;
                 let grouped = counted!(*driver, label, |io| {
                     let Some(member) = call.join(io, MemberWork::Write(value.clone())).await?

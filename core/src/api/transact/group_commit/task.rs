@@ -13,7 +13,9 @@ use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Instant, Mutex, OnDrop, Result, Why, boxed};
 use crate::driver::io::spawn;
 use crate::driver::{Io, TxnMeasure};
-use crate::group::{CLOSURE_WAIT, GROUP_BYTES_MAX, GroupId, GroupKind, GroupQueue, STALL_TIME};
+use crate::group::{
+    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupId, GroupKind, GroupQueue, SLOT_TIME, STALL_TIME,
+};
 use crate::plant;
 use crate::task::until;
 
@@ -83,14 +85,29 @@ impl GroupTask {
             self.change(|queue| queue.end(self.id, kind, &ended));
         });
         let ended = poll_fn(|cx| self.change(|queue| queue.poll_ended(self.id, cx.waker())));
-        let (mut work, stalled_at) = (select(ended, work), began + STALL_TIME);
-        if until(io, Some(stalled_at), Why::Response, &mut work)
-            .await
-            .is_err()
-        {
-            self.change(|queue| queue.release(self.id));
-            work.await;
+        let (mut work, mut age) = (select(ended, work), SLOT_TIME);
+        while age <= STALL_TIME {
+            if until(io, Some(began + age), Why::Response, &mut work)
+                .await
+                .is_ok()
+            {
+                return;
+            }
+            self.change(|queue| queue.note_slow(self.id, kind, age));
+            // One half of a split region may be unavailable, and must not delay the other.
+            if self.spans_regions() {
+                _ = self.change(|queue| queue.dissolve(self.id));
+            }
+            age += SLOT_TIME;
         }
+        self.change(|queue| queue.release(self.id));
+        work.await;
+    }
+
+    fn spans_regions(&self) -> bool {
+        let regions = &self.client.shared.cluster.regions;
+        matches!(self.change(|queue| queue.bounds_of(self.id)), Some((first, last))
+            if regions.cached(&first).is_some_and(|region| !region.contains(&last)))
     }
 
     /// Makes the only attempt of a region group.
@@ -106,9 +123,7 @@ impl GroupTask {
 
     /// Makes the attempts of a key group, by the rules for busy keys.
     async fn commit_with_retries(&self, io: &Io<'_>) -> Result<Committed> {
-        // It waits for a lock before it has the writes. A commit would resend them meanwhile, and a
-        // member that timed out at such a moment would be undetermined.
-        let options = base_options().resolve_locks(false);
+        let options = base_options();
         let is_blind = !self.change(|queue| queue.has_updates(self.id));
         let mut attempts = TxnAttempts::new(&self.client, io, LABEL, &options, is_blind);
         let mut next = attempts.begin().await?;

@@ -1,0 +1,66 @@
+//! Slow stores, and more calls than groups can take.
+
+use super::*;
+use crate::fail;
+
+#[test]
+fn a_slow_store_fails_no_call_that_has_time_for_one_commit() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?.with_timeout(50 * WAY);
+        fail(&sim, "Prewrite", Failure::Delay(35 * WAY));
+        let put = async |index: u32| {
+            sim.sleep(WAY / 2 * index).await;
+            client.put(format!("b{index}"), "1").await
+        };
+        try_join_all((0..200).map(put)).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn full_groups_do_not_wait_for_each_other() {
+    calm(&[]).run(async |sim| {
+        let (client, value) = (grouping(&sim).await?, Bytes::from(vec![0; 70_000]));
+        let puts = (0..30).map(|index| client.put(format!("b{index}"), value.clone()));
+        within(&sim, 2 * TRIP, try_join_all(puts)).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn twice_the_capacity_of_a_key_keeps_the_rate_and_gives_definite_errors() {
+    // A group of 256 takes 80 ms: less than a tenth of the first timeout, and more of the second.
+    for timeout in [SECOND, SECOND / 4] {
+        calm(&[]).run(async |sim| {
+            let client = grouping(&sim).await?.with_timeout(timeout);
+            let _idle = idle_call(&client);
+            fail(&sim, "Prewrite", Failure::Delay(2 * TRIP));
+            let burst = async |index: u32| {
+                sim.sleep(WAY * index).await;
+                join_all((0..64).map(|_| client.put("k", "1"))).await
+            };
+            let results = join_all((0..200).map(burst)).await.concat();
+            let errors = Vec::from_iter(results.iter().filter_map(|it| it.as_ref().err()));
+            assert!(
+                (1..=results.len() / 2).contains(&errors.len()),
+                "{}",
+                errors.len()
+            );
+            // Only the group after the last burst has no new calls to take.
+            let (open, definite): (Vec<&Error>, Vec<_>) =
+                errors.into_iter().partition(|it| it.is_undetermined());
+            assert!(open.len() <= 256, "{}", open.len());
+            assert!(
+                definite
+                    .iter()
+                    .all(|it| matches!(it, Error::DeadlineExceeded(_)))
+            );
+            assert!(
+                definite[0].to_string().contains("on the same key"),
+                "{}",
+                definite[0]
+            );
+            Ok(())
+        });
+    }
+}
