@@ -2,9 +2,9 @@
 //! `api::transact::group_commit` carries the decisions out, and the book has the contract.
 //! (client-go: none)
 //!
-//! Calls with equal options on the keys of one region share a queue. A call that finds no other
-//! runs as it does without the option, and no call waits for it. The others are *members*. A
-//! background task commits each group, so no member depends on the polls of another.
+//! Calls with equal options on the keys of one region share a queue. The first one or two run as
+//! they do without the option, and no group waits for them. The others are *members*. A background
+//! task commits each group, so no member depends on the polls of another.
 //!
 //! An attempt has four steps:
 //!

@@ -6,8 +6,8 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::queue::GroupQueue;
-use super::rules::GroupLimits;
-use crate::base::Mutex;
+use super::rules::{GroupLimits, needs_queue};
+use crate::base::{Key, Mutex};
 use crate::call::SharedOptions;
 use crate::routing::RegionVerId;
 
@@ -21,19 +21,28 @@ pub(crate) struct GroupRegistry(Mutex<HashMap<GroupQueueKey, RegistryEntry, Fixe
 #[derive(Default)]
 struct RegistryEntry {
     count: usize,
-    /// Created by the second call.
+    /// The key of the last call that runs alone.
+    last_key: Option<Key>,
+    /// Created by the first call that does not.
     queue: Option<Arc<Mutex<GroupQueue>>>,
 }
 
 impl GroupRegistry {
-    /// Counts a call until the result is dropped.
-    pub(crate) fn register(&self, key: GroupQueueKey, limits: GroupLimits) -> RegisteredCall<'_> {
+    /// Counts a call on the key `written` until the result is dropped.
+    pub(crate) fn register(
+        &self,
+        key: GroupQueueKey,
+        written: &Key,
+        limits: GroupLimits,
+    ) -> RegisteredCall<'_> {
         let mut all = self.0.lock();
         let calls = all.entry(key.clone()).or_default();
-        calls.count += 1;
-        if calls.count > 1 && calls.queue.is_none() {
-            calls.queue = Some(Arc::new(Mutex::new(GroupQueue::new(limits))));
+        if calls.queue.is_none() {
+            let is_same_key = calls.last_key.replace(written.clone()).as_ref() == Some(written);
+            let queue = || Arc::new(Mutex::new(GroupQueue::new(limits)));
+            calls.queue = needs_queue(calls.count, is_same_key).then(queue);
         }
+        calls.count += 1;
         RegisteredCall {
             queue: calls.queue.clone(),
             registry: self,
@@ -46,7 +55,7 @@ impl GroupRegistry {
 pub(crate) struct RegisteredCall<'a> {
     registry: &'a GroupRegistry,
     key: GroupQueueKey,
-    /// `None` if the call has found no other.
+    /// `None` if the call runs alone.
     pub(crate) queue: Option<Arc<Mutex<GroupQueue>>>,
 }
 

@@ -68,6 +68,12 @@ pub(super) fn size_of_write(key: &Key, value: Option<&Value>) -> usize {
     key.len() + value.map_or(0, |value| value.len())
 }
 
+/// Whether a call opens a queue if so many `others` run alone in its region. Two calls on different
+/// keys often meet by chance, and a group of one would only add a task.
+pub(super) fn needs_queue(others: usize, is_same_key: bool) -> bool {
+    others >= 2 || is_same_key
+}
+
 /// The size from which a region group takes no further keys, in a queue with so many calls. One
 /// thread of TiKV processes all keys of a request, so several even groups are faster than a large
 /// one. Small ones would need too many Raft writes.

@@ -14,9 +14,10 @@ use crate::workload::recorded_client::RecordedClient;
 
 /// The number of concurrent calls.
 const CALLS: u64 = 8;
-/// The key of the call that is stuck, and that of the first call, which runs alone.
+/// The key of the call that is stuck, and those of the first calls, which run alone.
 const STUCK: u64 = 0;
 const FIRST: u64 = 9;
+const SECOND: u64 = 8;
 /// An attempt that fails, and one that commits in two phases.
 const ROUND_TRIPS_MAX: u32 = 8;
 /// The documented time for which a group waits for a closure.
@@ -37,8 +38,10 @@ pub(super) async fn run(sim: &Sim, number: u32) -> CheckResult {
         txn.lock_keys([key(STUCK)]).await?;
     }
     let mut first = pin!(maybe_done(write(client, FIRST, false)));
+    let mut second = pin!(maybe_done(write(client, SECOND, false)));
     let mut stuck = pin!(maybe_done(write(client, STUCK, rng.bool())));
     sim.cancel_after(0, &mut first).await;
+    sim.cancel_after(0, &mut second).await;
     sim.cancel_after(0, &mut stuck).await;
 
     // A call that is not polled must not even delay those on its own key.
@@ -68,7 +71,7 @@ pub(super) async fn run(sim: &Sim, number: u32) -> CheckResult {
     if let Some(holder) = holder {
         holder.rollback().await?;
     }
-    for mut call in [first, stuck] {
+    for mut call in [first, second, stuck] {
         call.as_mut().await;
         call.take_output().transpose()?;
     }

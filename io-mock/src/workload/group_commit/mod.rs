@@ -91,7 +91,8 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
         match rng.below(8) {
             0 => late_member::run(&sim, clients + 4).await?,
             1 if has_faults => run.round_without_responses().await,
-            2 => slow_store::run(&sim, clients + 2).await?,
+            // A simulated stream may allow only one request in flight.
+            2 if !sim.config().batch_commands => slow_store::run(&sim, clients + 2).await?,
             _ => bystanders::run(&sim, clients + 2).await?,
         }
     }

@@ -10,7 +10,7 @@ fn locked_keys_cost_the_others_at_most_two_attempts() {
     for count in [1, 20] {
         calm(&[]).run(async |sim| {
             let client = grouping(&sim).await?;
-            let (_idle, holder) = (idle_call(&client), client.begin_pessimistic().await?);
+            let (_idle, holder) = (idle_calls(&client), client.begin_pessimistic().await?);
             let keys = Vec::from_iter((0..count).map(|index| format!("l{index}")));
             holder.lock_keys(keys.clone()).await?;
             let blocked = try_join_all(keys.into_iter().map(|key| client.put(key, "1")));
@@ -28,7 +28,7 @@ fn locked_keys_cost_the_others_at_most_two_attempts() {
 fn the_lock_of_a_crashed_client_delays_only_its_key() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         sim.cluster().leave_lock("k", 3 * SECOND);
         futures_util::try_join!(
             increments(&client, 5),
@@ -43,7 +43,7 @@ fn the_lock_of_a_crashed_client_delays_only_its_key() {
 fn an_oversized_write_and_a_panic_leave_the_value_unchanged() {
     calm(&[]).run(async |sim| {
         let (client, large) = (grouping(&sim).await?, Bytes::from(vec![0; 7 << 20]));
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         let panics = client.update("k", |_| std::panic::resume_unwind(Box::new(())));
         let (put, long, update, panicked, allowed, others) = join!(
             client.put("k", large.clone()),
@@ -67,7 +67,7 @@ fn an_oversized_write_and_a_panic_leave_the_value_unchanged() {
 fn a_key_that_the_store_refuses_fails_only_its_call() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         let mut refusal = tikv_proto::kvrpcpb::PrewriteResponse::default();
         refusal.errors.push(Default::default());
         refusal.errors[0].abort = "invalid key".into();
@@ -83,7 +83,7 @@ fn a_key_that_the_store_refuses_fails_only_its_call() {
 fn a_call_that_is_not_polled_delays_one_group_briefly() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         let (update, put) = (
             begin(client.update("k", increment)),
             begin(client.put("l", "1")),
@@ -105,7 +105,7 @@ fn a_call_that_is_not_polled_delays_one_group_briefly() {
 fn a_call_that_is_always_polled_late_commits() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let (_idle, mut update) = (idle_call(&client), begin(client.update("k", increment)));
+        let (_idle, mut update) = (idle_calls(&client), begin(client.update("k", increment)));
         for _ in 0..10 {
             sim.sleep(5 * TRIP).await;
             if let Some(updated) = update.as_mut().now_or_never() {
@@ -126,7 +126,7 @@ fn a_timeout_at_any_step_is_truthful_and_spares_the_others() {
             };
             let client = client_with(&sim, modes).await?.with_group_commit();
             client.put("k", "0").await?;
-            let (_idle, mut sum) = (idle_call(&client), 0);
+            let (_idle, mut sum) = (idle_calls(&client), 0);
             let trips = if is_fast { 3 } else { 5 };
             for step in 0..trips {
                 let timeout = WAY + TRIP * step;
@@ -156,7 +156,7 @@ fn a_timeout_at_any_step_is_truthful_and_spares_the_others() {
 fn a_stuck_group_delays_later_calls_for_a_second() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         fail_once(&sim, "Prewrite", Failure::Delay(10 * SECOND));
         futures_util::try_join!(increments(&client, 5), async {
             sim.sleep(3 * TRIP).await;
@@ -171,7 +171,7 @@ fn a_stuck_group_delays_later_calls_for_a_second() {
 fn an_update_that_keeps_does_not_wait_for_the_lock_that_puts_need() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let (_idle, holder) = (idle_call(&client), client.begin_pessimistic().await?);
+        let (_idle, holder) = (idle_calls(&client), client.begin_pessimistic().await?);
         holder.lock_keys(["k"]).await?;
         let hurried = client.with_timeout(SECOND / 2);
         let keep = async |index: u32| {
@@ -198,7 +198,7 @@ fn an_update_that_keeps_does_not_wait_for_the_lock_that_puts_need() {
 fn after_a_split_an_unavailable_half_does_not_fail_the_other() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?.with_timeout(5 * SECOND);
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         sim.cluster().split_at("m");
         // The first request has all keys, and shows the split to the client.
         crate::add_rule(&sim, |it| {

@@ -9,7 +9,7 @@ use crate::{fail, fail_once};
 fn no_result_and_no_retry_has_the_write_of_a_dropped_call() {
     calm(&[]).run(async |sim| {
         let (client, other) = (grouping(&sim).await?, grouping(&sim).await?);
-        let (_idle, mut seen) = (idle_call(&client), Vec::new());
+        let (_idle, mut seen) = (idle_calls(&client), Vec::new());
         fail_once(&sim, "Prewrite", Failure::Delay(10 * TRIP));
         let dropped = async {
             let call = Box::pin(client.update("k", |_| Update::put("1")));
@@ -37,7 +37,7 @@ fn no_result_and_no_retry_has_the_write_of_a_dropped_call() {
 fn calls_that_keep_or_are_dropped_early_send_no_write() {
     calm(&[]).run(async |sim| {
         let (client, requests) = (grouping(&sim).await?, Requests::record(&sim));
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         let put = begin(client.put("k", "1"));
         let keeps = try_join_all((0..5).map(|_| client.update("k", |_| Update::Keep)));
         let dropped = sim.sleep(3 * WAY).map(|()| drop(put));
@@ -52,7 +52,7 @@ fn calls_that_keep_or_are_dropped_early_send_no_write() {
 fn the_others_retry_without_a_call_that_has_settled() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         fail_once(&sim, "Prewrite", Failure::Delay(20 * TRIP));
         let settled = async {
             match client.with_timeout(5 * TRIP).update("k", increment).await {
@@ -71,7 +71,7 @@ fn the_others_retry_without_a_call_that_has_settled() {
 fn all_writes_of_an_undetermined_commit_get_its_token() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         fail(&sim, "Prewrite", Failure::LoseReply);
         let writes = join_all((0..5).map(|_| client.update("k", increment)));
         let (writes, kept) = join(writes, client.update("k", |_| Update::Keep)).await;
@@ -93,7 +93,7 @@ fn all_writes_of_an_undetermined_commit_get_its_token() {
 fn a_timeout_behind_a_lock_is_definite_and_names_the_key() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let (_idle, holder) = (idle_call(&client), client.begin_pessimistic().await?);
+        let (_idle, holder) = (idle_calls(&client), client.begin_pessimistic().await?);
         holder.lock_keys(["k"]).await?;
         let hurried = client.with_timeout(SECOND / 2);
         let hurried = async || join_all((0..5).map(|_| hurried.update("k", increment))).await;
@@ -115,7 +115,7 @@ fn a_timeout_behind_a_lock_is_definite_and_names_the_key() {
 fn in_an_outage_each_call_keeps_its_own_limit() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let (_idle, stopped) = (idle_call(&client), sim.cluster().stop_pd());
+        let (_idle, stopped) = (idle_calls(&client), sim.cluster().stop_pd());
         let (short, long) = (
             client.with_timeout(SECOND),
             client.with_timeout(300 * SECOND),
@@ -139,7 +139,7 @@ fn in_an_outage_each_call_keeps_its_own_limit() {
 fn closing_ends_all_calls_with_their_true_results() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         let calls = join_all((0..300).map(|_| client.update("k", increment)));
         let closed = sim.sleep(5 * WAY).then(|()| client.clone().close(SECOND));
         let (results, closed) = join(calls, closed).await;
@@ -156,7 +156,7 @@ fn an_expired_lock_is_resolved_at_once() {
         let client = grouping(&sim).await?;
         sim.cluster().leave_lock("b0", SECOND);
         sim.sleep(2 * SECOND).await;
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         within(&sim, 8 * TRIP, puts(&client, 5)).await?;
         Ok(())
     });

@@ -21,8 +21,8 @@ fn a_call_that_is_alone_sends_the_same_requests_at_the_same_times() {
             client.update("z", increment).await?;
             client.update("k", |_| Update::Keep).await?;
             client.delete("k").await?;
-            // Each is alone in its region.
-            try_join_all(["k", "z"].map(|key| client.put(key, "2"))).await?;
+            // Two calls on different keys of a region are alone too.
+            try_join_all(["k", "l", "z"].map(|key| client.put(key, "2"))).await?;
             let trace = (
                 format!("{:?}", record.requests.all()),
                 record.timestamp_count(),
@@ -45,7 +45,7 @@ fn concurrent_calls_share_a_commit_without_a_delay() {
                 join(puts(&client, 20), increments(&client, 20)),
             )
             .await;
-            assert_eq!(sizes(&requests), [1, 20]);
+            assert_eq!(sizes(&requests), [1, 1, 19]);
             let (put, updated) = (put?, updated?);
             assert!(updated.iter().all(|it| it.committed == put[19]));
             let seen = BTreeSet::from_iter(updated.into_iter().map(|it| number(it.previous)));
@@ -97,7 +97,7 @@ fn a_split_is_no_error() {
 fn a_group_is_bounded_in_calls_and_bytes() {
     calm(&[]).run(async |sim| {
         let (client, requests) = (grouping(&sim).await?, Requests::record(&sim));
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         puts(&client, 600).await?;
         assert_eq!(sizes(&requests), [150; 4]);
         puts(&client, 1_200).await?;
@@ -125,8 +125,8 @@ fn a_group_keeps_the_configured_size_of_transactions() {
         let client = client_with(&sim, limit).await?.with_group_commit();
         client.get("a").await?;
         let requests = Requests::record(&sim);
-        puts(&client, 10).await?;
-        assert_eq!(sizes(&requests), [1, 3, 3, 3]);
+        puts(&client, 8).await?;
+        assert_eq!(sizes(&requests), [1, 1, 3, 3]);
         Ok(())
     });
 }
@@ -135,7 +135,7 @@ fn a_group_keeps_the_configured_size_of_transactions() {
 fn only_the_timeout_may_differ() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         for (other, shares) in [
             (client.with_timeout(SECOND), true),
             (client.with_group_commit(), true),
@@ -152,7 +152,7 @@ fn only_the_timeout_may_differ() {
             assert_eq!(sizes(&requests) == [2], shares);
         }
         let one_policy = client.with_disk_full(DiskFullPolicy::AllowedOnAlmostFull);
-        let _idle = idle_call(&one_policy);
+        let _idle = idle_calls(&one_policy);
         for (client, expected) in [(&client, &[1, 1][..]), (&one_policy, &[2])] {
             let requests = Requests::record(&sim);
             futures_util::try_join!(client.put("k", "1"), client.delete("l"))?;
@@ -166,7 +166,7 @@ fn only_the_timeout_may_differ() {
 fn callers_that_call_again_stay_in_one_group() {
     calm(&[]).run(async |sim| {
         let (client, requests) = (grouping(&sim).await?, Requests::record(&sim));
-        let _idle = idle_call(&client);
+        let _idle = idle_calls(&client);
         let caller = async |index: u32| {
             for _ in 0..20 {
                 sim.sleep(WAY / 16 * index).await;

@@ -29,9 +29,10 @@ async fn grouping(sim: &Sim) -> Result<TransactionClient> {
     Ok(client)
 }
 
-/// Begins a call that is never polled again. While it exists, no call in its region is alone.
-fn idle_call(client: &TransactionClient) -> impl Sized {
-    begin(client.put("a", "0"))
+/// Begins two calls that are never polled again. While they exist, all others in their region
+/// join groups.
+fn idle_calls(client: &TransactionClient) -> impl Sized {
+    ["a", "aa"].map(|key| begin(client.put(key, "0")))
 }
 
 /// Polls a call once.

@@ -33,7 +33,7 @@ fn twice_the_capacity_of_a_key_keeps_the_rate_and_gives_definite_errors() {
     for timeout in [SECOND, SECOND / 4] {
         calm(&[]).run(async |sim| {
             let client = grouping(&sim).await?.with_timeout(timeout);
-            let _idle = idle_call(&client);
+            let _idle = idle_calls(&client);
             fail(&sim, "Prewrite", Failure::Delay(2 * TRIP));
             let burst = async |index: u32| {
                 sim.sleep(WAY * index).await;

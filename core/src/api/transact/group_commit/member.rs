@@ -46,7 +46,7 @@ impl<'a> GroupedCall<'a> {
         }
         let region = client.shared.cluster.regions.cached(key);
         Some(Box::new(GroupedCall {
-            registration: register(client, region.map(|region| region.ver_id()))?,
+            registration: register(client, key, region.map(|region| region.ver_id()))?,
             client,
             key,
             deadline: None,
@@ -54,7 +54,7 @@ impl<'a> GroupedCall<'a> {
         }))
     }
 
-    /// The driver on which the call is counted as a member; `None` if it has found no other call.
+    /// The driver on which the call is counted as a member; `None` if it runs alone.
     pub(in crate::api::transact) fn member_driver(&self) -> Option<&'a Arc<dyn Driver>> {
         let has_others = self.registration.queue.is_some();
         has_others.then_some(&self.client.handle.driver)
@@ -82,7 +82,9 @@ impl<'a> GroupedCall<'a> {
                     .cluster
                     .regions
                     .locate(call, LookupKey::At(self.key));
-                if let Some(located) = register(client, Some(boxed(region).await?.ver_id())) {
+                if let Some(located) =
+                    register(client, self.key, Some(boxed(region).await?.ver_id()))
+                {
                     self.registration = located;
                 }
             }
@@ -185,13 +187,17 @@ impl Drop for QueuedCall<'_> {
     }
 }
 
-fn register(client: &TransactionClient, region: Option<RegionVerId>) -> Option<RegisteredCall<'_>> {
+fn register<'a>(
+    client: &'a TransactionClient,
+    key: &Key,
+    region: Option<RegionVerId>,
+) -> Option<RegisteredCall<'a>> {
     let options = client.handle.call_options.for_sharing()?;
     Some(
         client
             .shared
             .groups
-            .register((region, options), limits_of(client)),
+            .register((region, options), key, limits_of(client)),
     )
 }
 
