@@ -99,3 +99,36 @@ async fn tasks_on_many_threads_apply_each_write_once() {
         assert_eq!(rows, Vec::from_iter(expected));
     }
 }
+
+#[test]
+fn calls_end_with_the_runtime_of_their_client() {
+    let [first, second] = [(); 2].map(|()| tokio::runtime::Runtime::new().unwrap());
+    let served = second.block_on(serve());
+    let client = first
+        .block_on(tikv::connect(served.pd_endpoints()))
+        .unwrap()
+        .with_group_commit();
+    first.block_on(client.put("a", "0")).unwrap();
+    let (arrived, prewrites) = std::sync::mpsc::channel();
+    served.cluster().on_request(move |request| {
+        (request.command == "Prewrite" && arrived.send(()).is_ok())
+            .then_some(Failure::Delay(TIMEOUT))
+    });
+    let put =
+        |client: tikv::TransactionClient| second.spawn(async move { client.put("a", "1").await });
+    let calls = Vec::from_iter(std::iter::repeat_n(client, 2_000).map(put));
+    // That of the call that was alone, and that of the first group.
+    for _ in 0..2 {
+        prewrites.recv_timeout(TIMEOUT).unwrap();
+    }
+    drop(first);
+    let mut undetermined = 0;
+    for call in calls {
+        let ended = second.block_on(async { tokio::time::timeout(TIMEOUT, call).await });
+        match ended.unwrap().unwrap() {
+            Err(tikv::Error::Undetermined(commit)) if commit.token().is_some() => undetermined += 1,
+            other => assert_eq!(other, Err(tikv::Error::Closed)),
+        }
+    }
+    assert!(undetermined >= 2, "{undetermined}");
+}
