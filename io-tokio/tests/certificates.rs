@@ -220,3 +220,65 @@ async fn a_bundle_that_is_damaged_during_a_renewal_is_named_until_it_is_repaired
     save(&directory, "ca.pem", &joined(&[&next.pem(), &ca.pem()]));
     version().await.unwrap();
 }
+
+/// The servers' guide makes such certificates for clients, and real servers accept them.
+const VERSION_1: &str = include_str!("data/version_1.pem");
+
+fn issue_with(by: &Authority, change: fn(&mut CertificateParams)) -> Identity {
+    let mut params = CertificateParams::new(["tikv".to_owned()]).unwrap();
+    change(&mut params);
+    let key = KeyPair::generate().unwrap();
+    let certificate = params.signed_by(&key, by).unwrap();
+    (certificate.pem(), key.serialize_pem())
+}
+
+fn add_critical_extension(params: &mut CertificateParams) {
+    let mut extension = rcgen::CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
+    extension.set_criticality(true);
+    params.custom_extensions.push(extension);
+}
+
+#[test]
+fn a_client_certificate_that_rustls_cannot_parse_is_only_compared_with_its_key() {
+    let ca = authority("ours");
+    let (other, other_key) = issue(&ca, "other", 4000);
+    let validate = |chain: &str, keys: &str| {
+        let tls = Tls::ca_pem(ca.pem()).identity_pem(chain, keys);
+        let checked = tikv::Config::default().with_tls(tls).validate();
+        checked.map_err(|error| error.to_string())
+    };
+    for (own, key) in [
+        (VERSION_1.into(), VERSION_1.into()),
+        issue_with(&ca, add_critical_extension),
+    ] {
+        validate(&own, &key).unwrap();
+        validate(&own, &(other_key.clone() + &key)).unwrap();
+        let error = validate(&own, &other_key).unwrap_err();
+        assert!(error.contains("the keys differ"), "{error}");
+        let error = validate(&(other.clone() + &own), &key).unwrap_err();
+        assert!(error.contains("belongs to certificate 2"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_certificate_of_the_right_authority_gets_no_advice_about_that() {
+    let ca = authority("ours");
+    let as_authority = issue_with(&ca, |it| {
+        it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    });
+    let for_clients = issue_with(&ca, |it| {
+        it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    for (server, advice) in [
+        (as_authority, "CA:FALSE"),
+        (for_clients, "serverAuth"),
+        (issue_with(&ca, add_critical_extension), "critical"),
+        ((VERSION_1.into(), VERSION_1.into()), "version 3"),
+        (issue(&ca, "tikv", 2000), "renew"),
+    ] {
+        let error = write(&ca.pem(), server, None).await.unwrap_err();
+        let error = error.to_string();
+        assert!(error.contains(advice), "{error}");
+        assert!(!error.contains("against the CA"), "{error}");
+    }
+}

@@ -93,13 +93,35 @@ impl ConnectFailure {
                 "the server's certificate needs its host as a subject alternative name, since the common name is \
                  ignored; or set `Tls::server_name`",
             ),
+            (Some(Rejection::ServerIssuer), _) => (
+                certificate,
+                "the server's certificate was rejected; check it against the CA of `Config::tls`, that the server \
+                 sends its intermediate certificates, and that RSA keys have at least 2048 bits",
+            ),
+            (Some(Rejection::ServerExpired), _) => (
+                certificate,
+                "the server's certificate was rejected; renew it, or check the clock of this machine",
+            ),
             (Some(Rejection::ServerCertificate), _) => (
                 certificate,
-                "the server's certificate was rejected; check it against the CA of `Config::tls`",
+                "the server's certificate was rejected; it needs X.509 version 3, basicConstraints=CA:FALSE or none, \
+                 serverAuth if it has an extendedKeyUsage, no unknown critical extension, and issuers with CA:TRUE \
+                 whose constraints allow it",
+            ),
+            (Some(Rejection::ServerAlgorithm), _) => (
+                certificate,
+                "the server's certificate was rejected; with ring, its chain must use RSA of 2048 to 8192 bits or \
+                 ECDSA with P-256 or P-384, with SHA-256 or SHA-384, or Ed25519",
+            ),
+            (Some(Rejection::Handshake), _) => (
+                ConnectVerdict::Temporary,
+                "the server refused the TLS handshake; it may require a client certificate, or its key may not be RSA, \
+                 ECDSA with P-256 or P-384, or Ed25519",
             ),
             (Some(Rejection::ClientCertificate), _) => (
                 certificate,
-                "the server requires a valid client certificate; check `Tls::identity_files`",
+                "the server requires a valid client certificate; check `Tls::identity_files`, that an extendedKeyUsage \
+                 has clientAuth, and the server's `cert-allowed-cn`",
             ),
             _ if is_other_protocol => (
                 ConnectVerdict::Permanent,

@@ -34,6 +34,11 @@ pub(crate) fn first(bytes: &[u8]) -> Option<Element<'_>> {
     })
 }
 
+/// The contents of the first element; empty if it is incomplete.
+pub(crate) fn contents(bytes: &[u8]) -> &[u8] {
+    first(bytes).map_or(&[], |it| it.contents)
+}
+
 /// Reads elements up to the first incomplete one.
 pub(crate) fn elements(bytes: &[u8]) -> impl Iterator<Item = Element<'_>> {
     std::iter::successors(first(bytes), |element| first(element.rest))

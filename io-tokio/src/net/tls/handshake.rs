@@ -92,7 +92,7 @@ impl Rejection {
 
         let cause = error.get_ref()?;
         if cause.is::<SkippedIssuer>() {
-            return Some(Rejection::ServerCertificate);
+            return Some(Rejection::ServerIssuer);
         }
         Some(match cause.downcast_ref()? {
             Error::InvalidMessage(InvalidMessage::InvalidContentType) => Rejection::NotTls,
@@ -103,6 +103,17 @@ impl Rejection {
             Error::InvalidCertificate(
                 Certificate::NotValidForName | Certificate::NotValidForNameContext { .. },
             ) => Rejection::ServerName,
+            Error::InvalidCertificate(Certificate::UnknownIssuer | Certificate::BadSignature) => {
+                Rejection::ServerIssuer
+            }
+            Error::InvalidCertificate(
+                Certificate::Expired | Certificate::ExpiredContext { .. },
+            ) => Rejection::ServerExpired,
+            // By name, because the supported versions of rustls have different variants for it.
+            Error::InvalidCertificate(cause) if format!("{cause:?}").contains("Algorithm") => {
+                Rejection::ServerAlgorithm
+            }
+            Error::AlertReceived(Alert::HandshakeFailure) => Rejection::Handshake,
             Error::InvalidCertificate(_) => Rejection::ServerCertificate,
             Error::AlertReceived(
                 Alert::BadCertificate

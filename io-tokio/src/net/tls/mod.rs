@@ -27,9 +27,9 @@ use super::connector::BoxStream;
 /// To choose one, call for example `rustls::crypto::aws_lc_rs::default_provider()` and its
 /// `install_default()` before you connect.
 ///
-/// Certificates must be of X.509 version 3, and a server's needs its host as a subject alternative
-/// name. The client's key is not encrypted. With ring, it is RSA (2048, 3072 or 4096 bits), ECDSA
-/// (P-256 or P-384) or Ed25519.
+/// A server's certificate must be of X.509 version 3, must not have `CA:TRUE`, and needs its host
+/// as a subject alternative name. The client's key is not encrypted. With ring, it is RSA (2048,
+/// 3072 or 4096 bits), ECDSA (P-256 or P-384) or Ed25519.
 ///
 /// ```
 /// use tikv::{Config, Tls};
@@ -148,7 +148,14 @@ pub(crate) enum HttpVersion {
 pub(crate) enum Rejection {
     NotTls,
     ServerName,
+    ServerIssuer,
+    ServerExpired,
+    /// The server's certificate breaks a rule of rustls, which other clients may not have.
     ServerCertificate,
+    /// A key or a signature of the server's chain is of a kind that the provider lacks.
+    ServerAlgorithm,
+    /// The server has ended the handshake without naming a certificate.
+    Handshake,
     ClientCertificate,
 }
 

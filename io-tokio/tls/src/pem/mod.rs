@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use rustls::{Error, InconsistentKeys, RootCertStore};
+use rustls::{Error, RootCertStore};
 
 use crate::der;
 use sections::Section;
@@ -75,7 +75,7 @@ pub enum Problem {
     /// The end-entity certificate is not the first of its chain.
     #[error("is in the wrong order: the key belongs to {0}; put it first, before its issuers")]
     Order(Position),
-    /// rustls can't parse the end-entity certificate.
+    /// Not returned: the peer decides whether it accepts a certificate.
     #[error(
         "is not valid ({0}); it must be of X.509 version 3, which `openssl x509 -req` makes with `-extfile`"
     )]
@@ -83,7 +83,7 @@ pub enum Problem {
     /// The crypto provider can't load the key.
     #[error(
         "can't be used ({0}); check that it is complete, that it belongs to the certificate, and that it is RSA, \
-         ECDSA with P-256 or P-384, or Ed25519"
+         ECDSA with P-256 or P-384, or Ed25519; RSA needs 2048, 3072 or 4096 bits, and ECDSA a named curve"
     )]
     InvalidKey(String),
     /// The key is that of another certificate.
@@ -200,28 +200,32 @@ pub fn identity(
             Err(problem) => failure = failure.or(Some(problem)),
         }
     }
-    for key in &loaded {
-        let identity = CertifiedKey::new(chain.clone(), key.clone());
-        match identity.keys_match() {
-            // Not every provider can tell the public key.
-            Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => {
-                return Ok(identity);
-            }
-            Err(Error::InconsistentKeys(_)) => {}
-            Err(error) => return Err(Chain(Problem::InvalidCertificate(cause(&error)))),
-        }
-    }
-    let has_key = |certificate: &CertificateDer<'static>| {
-        let with =
-            |key: &Arc<dyn SigningKey>| CertifiedKey::new(vec![certificate.clone()], key.clone());
-        loaded.iter().any(|key| with(key).keys_match().is_ok())
+    let key_of = |certificate: &[u8]| {
+        loaded
+            .iter()
+            .find(|key| may_belong_to(&***key, certificate))
     };
-    Err(match (failure, chain.iter().position(has_key)) {
+    if let Some(key) = key_of(&chain[0]) {
+        return Ok(CertifiedKey::new(chain, key.clone()));
+    }
+    let with_key = chain.iter().position(|it| key_of(it).is_some());
+    Err(match (failure, with_key) {
         (Some(problem), _) => Key(problem),
         (None, Some(index)) => Chain(Problem::Order(sections[index].position)),
         (None, None) if loaded.is_empty() => Key(Problem::NoKey),
         (None, None) => Key(Problem::KeyMismatch),
     })
+}
+
+/// Whether a field of the certificate is the public part of the key. The comparison of rustls
+/// refuses certificates that real servers accept, such as those of X.509 version 1.
+fn may_belong_to(key: &dyn SigningKey, certificate: &[u8]) -> bool {
+    // Not every provider can tell the public key.
+    let Some(public) = key.public_key() else {
+        return true;
+    };
+    let signed_fields = der::contents(der::contents(certificate));
+    der::elements(signed_fields).any(|field| field.contents == der::contents(&public))
 }
 
 fn is_certificate(label: &str) -> bool {
@@ -259,8 +263,7 @@ fn is_trusted_for(peer: Peer, settings: &[u8]) -> bool {
         Peer::Server => &[0x2b, 6, 1, 5, 5, 7, 3, 1],
         Peer::Client => &[0x2b, 6, 1, 5, 5, 7, 3, 2],
     };
-    let lists = der::first(settings).map_or(&[][..], |it| it.contents);
-    der::elements(lists).all(|list| {
+    der::elements(der::contents(settings)).all(|list| {
         let mut purposes = der::elements(list.contents);
         let is_listed = purposes.any(|it| [purpose, ANY_PURPOSE].contains(&it.contents));
         match list.tag {
