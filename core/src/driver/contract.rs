@@ -66,6 +66,9 @@ pub trait Driver: Send + Sync + 'static {
 
     /// Closes the connections to an address at which another store has responded. The next request
     /// resolves the name again. Requests in flight fail.
+    ///
+    /// It is also called for an endpoint of PD at which a server can't serve this client, such as a
+    /// follower. Its requests in flight should continue.
     #[doc(alias = "CloseAddr")]
     fn reconnect(&self, store: &Endpoint) {
         let _ = store;
@@ -91,8 +94,8 @@ pub trait Driver: Send + Sync + 'static {
         TraceCategories::NONE
     }
 
-    /// Whether [`measure`](Self::measure) does anything. Called for each client and each ended
-    /// call.
+    /// Whether [`measure`](Self::measure) does anything. Called for each client, each background
+    /// task and each ended call.
     fn measures(&self) -> bool {
         false
     }

@@ -18,6 +18,7 @@ use super::gc_settings::GcSettings;
 use super::leader::LeaderDiscovery;
 use super::lookups::RegionLookups;
 use super::members::Members;
+use super::wrong_server::needs_new_connection;
 use crate::base::error::server_text::{ServerText, is_transient};
 use crate::base::{
     Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Result, boxed,
@@ -161,7 +162,11 @@ impl PdClient {
             Command::FindGroupByKeyspaceId(_) => Advertiser::TsoService,
             _ => Advertiser::Pd,
         };
-        let sent = match with_rate_limit_as_status(sent, url) {
+        let sent = with_rate_limit_as_status(sent, url);
+        if needs_new_connection(&command, &sent, self.cluster_id()) {
+            call.io().reconnect(forwarder.as_ref().unwrap_or(&endpoint));
+        }
+        let sent = match sent {
             Err(error) if error.is_unimplemented() && matches!(command, Command::GetMembers(_)) => {
                 Err(not_pd(via.unwrap_or(url), &error))
             }

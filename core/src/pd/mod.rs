@@ -11,6 +11,7 @@
 //! | `confirmation`, `confirmation_checks` | a server's cluster, for requests without its id |
 //! | `forwarding` | when requests go through another member |
 //! | `errors` | which errors are final, and which are retried |
+//! | `wrong_server` | which responses make the client open a new connection |
 //! | `breaker` | the circuit breaker for region lookups |
 //! | `checked`, `path_names` | the application's own requests; names that PD reads as paths |
 //! | `timestamps`, `allocator` | new timestamps; the server that allocates them |
@@ -63,6 +64,7 @@ mod tests;
 mod timestamps;
 mod watch;
 mod watcher;
+mod wrong_server;
 
 pub(crate) use client::{BRIEF_PD_TIMEOUT, KeyspaceFound, PdClient, read};
 use errors::is_unimplemented;

@@ -79,7 +79,11 @@ impl<P: WatchPosition> Watcher<P> {
         // It backs off even without retries, or a caller that polls further would spin.
         let mut call = Call::new(&io, &call_options, budget::LOCATE_MS).in_background();
         loop {
-            (self.open, self.has_failed) = (None, true);
+            self.has_failed = true;
+            // As after a failure of the timestamp stream: the leader's name may lead to a follower.
+            if let Some((member, _)) = self.open.take() {
+                io.reconnect(&Endpoint::pd(member));
+            }
             let may_resume = match error {
                 Error::Compacted { .. } => {
                     self.position.skip_compacted(&self.pd, &mut call).await?

@@ -16,7 +16,7 @@ use tikv_core::driver::{
     Endpoint, HttpCall, Payload, Received, Reply, RequestStream, Responder, ResponseStream, Rpc,
     SlowCallWatch, Ticket, TransportError, TsoGroup, TsoRequest,
 };
-use tikv_core::wire::{Command, Response, encode_request};
+use tikv_core::wire::{Command, Response, ServingStatus, encode_request};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
@@ -204,12 +204,20 @@ impl DriverInner {
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
         self.run_call(claim, watch, async move {
             let unqueued = |body| (body, Duration::ZERO);
-            let called = match route {
-                Either::Left((pool, claim)) => pool.call(request, priority, deadline, &claim).await,
+            let called = match &route {
+                Either::Left((pool, claim)) => pool.call(request, priority, deadline, claim).await,
                 Either::Right(channel) => channel.call(request, deadline).await.map(unqueued),
             };
             reply.complete(Reply::Response(called.and_then(|(body, queued)| {
                 let response = Box::new(decode(&command, body, &address)?);
+                // A store that is down gets only health checks, and its name may lead to its
+                // successor by now.
+                if let (Response::HealthCheck(health), Either::Right(channel)) =
+                    (&*response, &route)
+                    && health.status() != ServingStatus::Serving
+                {
+                    channel.reconnect();
+                }
                 Ok(Received::new(Payload::Decoded(response), queued))
             })));
         })
@@ -394,18 +402,18 @@ impl DriverInner {
         }
     }
 
-    /// Makes the next requests to a store open new connections.
-    pub(super) fn reconnect(&self, store: &Endpoint) {
-        if self.dialer.config().max_batch_size > 0 {
-            self.pool(store, None).reconnect();
+    /// Makes the next requests to a server open new connections.
+    pub(super) fn reconnect(&self, server: &Endpoint) {
+        if server.store_id().is_some() && self.dialer.config().max_batch_size > 0 {
+            self.pool(server, None).reconnect();
         }
-        if let Some(pool) = read(&self.unary_pools).get(store.address()) {
+        if let Some(pool) = read(&self.unary_pools).get(server.address()) {
             pool.reconnect();
         }
-        if let Ok(channel) = self.channel(store.address()) {
+        if let Ok(channel) = self.channel(server.address()) {
             channel.reconnect();
         }
-        if let Some(channel) = read(&self.duplex_channels).get(store.address()) {
+        if let Some(channel) = read(&self.duplex_channels).get(server.address()) {
             channel.reconnect();
         }
     }

@@ -1,8 +1,9 @@
 //! Opens one connection: the address, a byte stream from the connector, TLS, HTTP/2.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -18,11 +19,13 @@ use super::connection::Connection;
 use crate::config::{Config, GrpcConfig};
 use crate::net::address::{Address, AddressMap};
 use crate::net::connector::{BoxStream, Connector, Target};
+use crate::net::path::NetworkPath;
 use crate::net::tcp::Tcp;
 use crate::net::tls::{HttpVersion, Tls};
+use crate::runtime::sync::lock;
 use crate::runtime::tasks::{Tasks, catch_panic};
 
-/// The minimum time between two replacements of the connections to a store.
+/// The minimum time between two replacements of the connections to a server.
 pub(crate) const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time without a result after which another attempt to connect begins.
@@ -38,6 +41,7 @@ pub(crate) struct Dialer {
     connector: Connector,
     address_map: AddressMap,
     tcp: Tcp,
+    paths: Mutex<BTreeMap<Arc<str>, Arc<NetworkPath>>>,
     has_connected: AtomicBool,
 }
 
@@ -49,12 +53,20 @@ impl Dialer {
             config: config.grpc.clone(),
             tls: config.tls.clone(),
             connector: config.connector.clone(),
+            paths: Mutex::default(),
             has_connected: AtomicBool::new(false),
         })
     }
 
     pub(crate) fn config(&self) -> &GrpcConfig {
         &self.config
+    }
+
+    pub(crate) fn path(&self, address: &Arc<str>) -> Arc<NetworkPath> {
+        lock(&self.paths)
+            .entry(address.clone())
+            .or_default()
+            .clone()
     }
 
     /// Connects to a store's address or a URL of PD, and waits for the server's HTTP/2 settings.
@@ -80,17 +92,26 @@ impl Dialer {
         window_bytes: u32,
         tasks: &Tasks,
     ) -> Result<Connection, TransportError> {
+        let path = self.path(address);
         let mut attempts = FuturesUnordered::new();
         loop {
             if attempts.len() < ATTEMPTS_MAX {
                 let start = |stream, origin| {
-                    Connection::handshake(stream, origin, window_bytes, &self.config, tasks)
+                    Connection::handshake(
+                        stream,
+                        origin,
+                        path.clone(),
+                        window_bytes,
+                        &self.config,
+                        tasks,
+                    )
                 };
                 attempts.push(self.attempt(address, HttpVersion::Two, start));
             }
             if let Ok(Some(result)) = timeout(ATTEMPT_INTERVAL, attempts.next()).await {
                 return result;
             }
+            path.skip_address();
         }
     }
 
@@ -118,14 +139,12 @@ impl Dialer {
             let (address, message) = (address.clone(), message.into());
             TransportError::Address { address, message }
         })?;
-        let mapped = self.address_map.get(&server);
+        let (mapped, path) = (self.address_map.get(&server), self.path(address));
+        let tcp = self.tcp.starting_at(path.begin_attempt());
         let (mut stage, limit) = (ConnectStage::Stream, self.config.connect_timeout);
         let connecting = async {
             let target = mapped.as_ref().unwrap_or(&server).to_string();
-            let stream = self
-                .connector
-                .open(Target::new(target, self.tcp.clone()))
-                .await?;
+            let stream = self.connector.open(Target::new(target, tcp)).await?;
             let stream = match &self.tls {
                 Some(tls) => {
                     stage = ConnectStage::Tls;
@@ -145,6 +164,7 @@ impl Dialer {
             Ok(Err(panic)) => io::Error::other(&*panic),
             Err(_) => stage.timed_out(limit),
         };
+        path.skip_address();
         let failure = ConnectFailure {
             error,
             stage,
@@ -215,5 +235,29 @@ impl Dialer {
     #[cfg(not(feature = "gzip"))]
     pub(crate) fn store_client(&self, connection: &Connection) -> Grpc<Connection> {
         connection.client()
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use tikv_mock::server::GrpcCluster;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_that_only_accepts_connections_does_not_hide_the_next_one() {
+        let cluster = GrpcCluster::builder().stores(1).start().await.unwrap();
+        let port = cluster.pd_address().port();
+        let useless = TcpListener::bind(("127.0.0.2", port)).await.unwrap();
+        tokio::spawn(async move { while useless.accept().await.is_ok() {} });
+        let mut dialer = Dialer::new(&Config::default()).unwrap();
+        let look_up = |_: &str| Ok([2, 1].map(|host| ([127, 0, 0, host], 0).into()).into());
+        dialer.tcp.set_lookup(look_up);
+        let address = format!("pd:{port}").into();
+        let tasks = Tasks::new(tokio::runtime::Handle::current());
+        for is_served in [false, true, true] {
+            assert_eq!(dialer.connect(&address, &tasks).await.is_ok(), is_served);
+        }
     }
 }

@@ -207,8 +207,14 @@ impl TsoStream {
                 },
             };
             drop(life);
-            if let (Some(connection), TransportError::Deadline { .. }) = (used, &error) {
-                self.channel.on_timeout(&connection, self.batch_timeout);
+            match (used, &error) {
+                (None, _) | (_, TransportError::Refused(_)) => {}
+                (Some(connection), TransportError::Deadline { .. }) => {
+                    self.channel.on_timeout(&connection, self.batch_timeout);
+                }
+                // The name in the address may belong to another server by now: the next stream
+                // resolves it anew.
+                (Some(connection), _) => self.channel.on_failed(&connection),
             }
             let message = status::reason(&error);
             let waiting = {
@@ -248,12 +254,7 @@ impl TsoStream {
         };
         let dialer = self.channel.dialer();
         let metadata = dialer.metadata(connection, path, self.forward_to.as_deref())?;
-        let failed = |status: tonic::Status| {
-            // The name in the address may belong to another server by now: the next stream resolves
-            // it anew.
-            self.channel.discard(connection);
-            status::call_failed(address, &status)
-        };
+        let failed = |status: tonic::Status| status::call_failed(address, &status);
         let (oracle, writer) = (self.clone(), life.writer());
         let batches = life.outgoing(move || oracle.next_batch(&writer));
         let request = tonic::Request::from_parts(metadata, Default::default(), batches);

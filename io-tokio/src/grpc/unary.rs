@@ -110,7 +110,9 @@ impl UnaryChannel {
         let (now, mut state) = (Instant::now(), lock(&self.state));
         if state.reconnect_from.is_none_or(|from| now >= from) {
             state.reconnect_from = Some(now + RECONNECT_INTERVAL);
-            state.connection = None;
+            if let Some(connection) = state.connection.take() {
+                connection.path().skip_address();
+            }
         }
     }
 
@@ -156,9 +158,9 @@ impl UnaryChannel {
         let connection = timeout_at(deadline, self.connection()).await;
         let connection = connection.map_err(|_| late(false))??;
         // From here on the request may leave the process at any moment.
-        let sent_at = Instant::now();
+        let (sent_at, to_store) = (Instant::now(), request.to_store);
         let call = async {
-            let mut grpc = match request.to_store {
+            let mut grpc = match to_store {
                 true => self.dialer.store_client(&connection),
                 false => connection.client(),
             };
@@ -188,7 +190,10 @@ impl UnaryChannel {
             Err(_) => late(true),
         };
         match error {
-            TransportError::Broken { .. } => self.discard(&connection),
+            TransportError::Broken { .. } => self.on_failed(&connection),
+            // A store reports its errors in the response, so this may be a proxy or another server.
+            // PD does use statuses, and the core judges those.
+            TransportError::Status { .. } if to_store => self.reconnect(),
             TransportError::Deadline { .. } => self.on_timeout(&connection, sent_at.elapsed()),
             _ => {}
         }
@@ -201,7 +206,9 @@ impl UnaryChannel {
             let mut state = lock(&self.state);
             state.used_at = Some(Instant::now());
             match &state.connection {
-                Some(connection) if !connection.is_closed() => return Ok(connection.clone()),
+                Some(connection) if !connection.is_closed() && !connection.may_be_lost() => {
+                    return Ok(connection.clone());
+                }
                 _ => state.connection = None,
             }
             let failed_at = state.failed_at;
@@ -277,8 +284,17 @@ impl UnaryChannel {
     /// proxy may still be connecting to the server, and would have to begin again.
     pub(crate) fn on_timeout(&self, connection: &Connection, waited: Duration) {
         if waited >= SILENCE_MAX && connection.age() >= self.dialer.config().connect_timeout {
-            self.discard(connection);
+            connection.path().on_timeout(waited);
+            self.on_failed(connection);
         }
+    }
+
+    /// As [`discard`](Self::discard), and the next connection prefers another address of the host.
+    pub(crate) fn on_failed(&self, connection: &Connection) {
+        if lock(&self.state).uses(connection) {
+            connection.path().skip_address();
+        }
+        self.discard(connection);
     }
 
     /// Makes the next request use another connection. Open calls continue on this one.

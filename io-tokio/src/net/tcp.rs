@@ -37,6 +37,18 @@ impl Tcp {
         }
     }
 
+    /// A clone that tries the addresses of a name from this index on, and then those before it.
+    pub(crate) fn starting_at(&self, first: usize) -> Self {
+        let mut tcp = self.clone();
+        tcp.resolver.first = first;
+        tcp
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_lookup(&mut self, look_up: fn(&str) -> io::Result<Vec<SocketAddr>>) {
+        self.resolver = Resolver::new(look_up);
+    }
+
     pub(crate) fn user_timeout(&self) -> Duration {
         self.user_timeout
     }
@@ -75,6 +87,8 @@ type NameLookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<str>>>>;
 struct Resolver {
     look_up: fn(&str) -> io::Result<Vec<SocketAddr>>,
     pending: Arc<Mutex<BTreeMap<String, NameLookup>>>,
+    /// The index of the address to try first, modulo their number.
+    first: usize,
 }
 
 impl Resolver {
@@ -82,6 +96,7 @@ impl Resolver {
         Resolver {
             look_up,
             pending: Arc::default(),
+            first: 0,
         }
     }
 
@@ -112,7 +127,13 @@ impl Service<Name> for Resolver {
         let entry = pending.entry(name.as_str().to_owned());
         let lookup = entry.or_insert_with_key(|name| self.start(name)).clone();
         let failed = |message: Arc<str>| io::Error::other(&*message);
-        Box::pin(async move { lookup.await.map(Vec::into_iter).map_err(failed) })
+        let first = self.first;
+        Box::pin(async move {
+            let mut addresses = lookup.await.map_err(failed)?;
+            let first = first % addresses.len().max(1);
+            addresses.rotate_left(first);
+            Ok(addresses.into_iter())
+        })
     }
 }
 

@@ -4,6 +4,7 @@ mod connections;
 mod connector;
 mod endpoints;
 mod feeds;
+mod forgotten;
 mod idle;
 mod kept_values;
 mod options;
@@ -14,6 +15,7 @@ mod pd_http;
 mod round_trips;
 mod unbatched;
 mod watches;
+mod wrong_servers;
 
 use std::time::Duration;
 

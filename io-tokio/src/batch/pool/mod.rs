@@ -319,6 +319,7 @@ impl Pool {
             state.connections.replace(self.tasks.child())
         };
         old.iter().for_each(Tasks::stop);
+        self.dialer.path(&self.address).skip_address();
         self.change(&mut ended, |_, _, _| ());
         self.note(self.metrics_now(), PoolEvent::Recycled(now));
     }

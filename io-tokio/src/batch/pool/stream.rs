@@ -75,21 +75,34 @@ async fn run_stream(
     let request = Request::from_parts(metadata, Default::default(), frames);
     Ok(tokio::select! {
         biased;
-        Err(reason) = receive(pool, link, connection, request) => reason,
+        Err(reason) = receive(pool, link, &connection, request) => reason,
+        () = lost_while_idle(pool, link, &connection) => "closed, because another connection to the store has timed out".into(),
         () = probe.watch(pool, link, &writer) => "no response on the stream, even to an empty request".into(),
     })
+}
+
+/// Returns once the connection may be lost, so that no retry has to find that out. With a request
+/// in flight it stays: that may only be slow, and otherwise it times out by itself.
+async fn lost_while_idle(pool: &Pool, link: Link, connection: &Connection) {
+    loop {
+        connection.path().next_timeout().await;
+        if connection.may_be_lost() && pool.silence(link).is_none() {
+            return;
+        }
+    }
 }
 
 async fn receive(
     pool: &Arc<Pool>,
     link: Link,
-    connection: Connection,
+    connection: &Connection,
     request: Request<impl Stream<Item = Frame> + Send + 'static>,
 ) -> Result<Infallible, Arc<str>> {
     let compression = pool.dialer.config().compression;
     // The response headers arrive with the server's first frame. Requests do not wait
     // for them: the connection pulls them out of `request` meanwhile.
-    let mut responses = Messages::open(connection, PATH, request, compression).await?;
+    let opened = Messages::open(connection.clone(), PATH, request, compression).await;
+    let mut responses = opened.inspect_err(|_| connection.path().skip_address())?;
     let mut frame = SplitFrame::default();
     let mut ended = Vec::new();
     loop {

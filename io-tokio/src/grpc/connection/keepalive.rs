@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::config::GrpcConfig;
+use crate::net::path::NetworkPath;
 
 /// Counts the open calls of a connection. hyper sends no ping without one.
 #[derive(Debug)]
@@ -84,6 +85,7 @@ pub(super) struct Keepalive {
     interval: Duration,
     timeout: Duration,
     calls: Arc<Calls>,
+    path: Arc<NetworkPath>,
     last_progress: Instant,
     /// While the response to a ping is due: the busy period in which it was sent.
     pinged_in: Option<u64>,
@@ -91,11 +93,12 @@ pub(super) struct Keepalive {
 }
 
 impl Keepalive {
-    pub(super) fn new(config: &GrpcConfig, calls: Arc<Calls>) -> Self {
+    pub(super) fn new(config: &GrpcConfig, calls: Arc<Calls>, path: Arc<NetworkPath>) -> Self {
         Keepalive {
             interval: config.keepalive_interval,
             timeout: config.keepalive_timeout,
             calls,
+            path,
             last_progress: Instant::now(),
             pinged_in: None,
             timer: Box::pin(sleep(config.keepalive_interval)),
@@ -106,6 +109,13 @@ impl Keepalive {
     pub(super) fn on_progress(&mut self) {
         self.last_progress = Instant::now();
         self.pinged_in = None;
+    }
+
+    /// The byte stream has failed. A timeout is that of a ping, or the equal user timeout of TCP.
+    pub(super) fn on_error(&self, error: &io::Error) {
+        if error.kind() == io::ErrorKind::TimedOut {
+            self.path.on_timeout(self.timeout);
+        }
     }
 
     /// Ready once the peer is considered dead.
@@ -149,7 +159,7 @@ mod tests {
     /// in `z` the process is paused. Returns the second at which the peer is considered dead.
     async fn dead_at(script: &str) -> Option<usize> {
         let calls = Calls::new();
-        let mut keepalive = Keepalive::new(&GrpcConfig::default(), calls.clone());
+        let mut keepalive = Keepalive::new(&GrpcConfig::default(), calls.clone(), Arc::default());
         for (second, event) in format!("{script:.<40}").chars().enumerate() {
             match event {
                 '+' => calls.begin(),

@@ -36,6 +36,7 @@ use self::keepalive::{Calls, Keepalive};
 use self::transport::Transport;
 use crate::config::GrpcConfig;
 use crate::net::connector::BoxStream;
+use crate::net::path::NetworkPath;
 use crate::net::status;
 use crate::net::status::{NOT_GRPC_HINT, NotSent};
 use crate::runtime::tasks::Tasks;
@@ -67,6 +68,7 @@ pub(crate) struct DataArrived(pub(crate) Arc<AtomicBool>);
 struct ConnectionShared {
     /// The scheme and the authority of all requests.
     origin: Uri,
+    path: Arc<NetworkPath>,
     calls: Arc<Calls>,
     tasks: Tasks,
 }
@@ -83,16 +85,18 @@ impl Connection {
     pub(crate) async fn handshake(
         stream: BoxStream,
         origin: Uri,
+        path: Arc<NetworkPath>,
         window_bytes: u32,
         config: &GrpcConfig,
         tasks: &Tasks,
     ) -> io::Result<Self> {
         let shared = Arc::new(ConnectionShared {
             origin,
+            path: path.clone(),
             calls: Calls::new(),
             tasks: tasks.child(),
         });
-        let keepalive = Keepalive::new(config, shared.calls.clone());
+        let keepalive = Keepalive::new(config, shared.calls.clone(), path);
         let (transport, preface) = Transport::new(stream, keepalive);
         let started = Builder::new(shared.tasks.clone())
             .timer(TokioTimer::new())
@@ -143,6 +147,16 @@ impl Connection {
     /// The time since any call has received data, or else the age.
     pub(crate) fn silence(&self) -> Duration {
         self.shared.calls.consumed_at().elapsed()
+    }
+
+    pub(crate) fn path(&self) -> &NetworkPath {
+        &self.shared.path
+    }
+
+    /// Whether a connection to the same address has timed out, and this one has been silent for as
+    /// long. It should get no new request then.
+    pub(crate) fn may_be_lost(&self) -> bool {
+        self.path().may_have_lost(self.shared.calls.consumed_at())
     }
 
     /// Whether it accepts no more calls.

@@ -70,6 +70,7 @@ impl Transport {
             Ok(Poll::Pending) => ready!(self.keepalive.poll_expired(cx)),
             Err(panic) => io::Error::other(&*panic_message(&*panic)),
         };
+        self.keepalive.on_error(&error);
         let copy = io::Error::new(error.kind(), error.to_string());
         self.end_preface(Err(error));
         Poll::Ready(Err(copy))

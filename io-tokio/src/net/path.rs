@@ -1,0 +1,74 @@
+//! The state that all connections to one `host:port` share, so that a retry avoids what has failed.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::runtime::sync::lock;
+
+/// The network path to a server.
+#[derive(Debug, Default)]
+pub(crate) struct NetworkPath {
+    rotation: Mutex<AddressRotation>,
+    /// The start of the last wait that has ended in a timeout.
+    silent_since: watch::Sender<Option<Instant>>,
+}
+
+#[derive(Debug, Default)]
+struct AddressRotation {
+    first: usize,
+    is_tried: bool,
+}
+
+impl NetworkPath {
+    /// Begins an attempt to connect. Returns the index of the host's IP address to try first,
+    /// modulo their number.
+    pub(crate) fn begin_attempt(&self) -> usize {
+        let mut rotation = lock(&self.rotation);
+        rotation.is_tried = true;
+        rotation.first
+    }
+
+    /// Lets the next attempts begin at another IP address. Connections that fail together count
+    /// once, or they could rotate back to the same address.
+    pub(crate) fn skip_address(&self) {
+        let mut rotation = lock(&self.rotation);
+        let step = std::mem::take(&mut rotation.is_tried).into();
+        rotation.first = rotation.first.wrapping_add(step);
+    }
+
+    /// Records that a connection has had no response for `waited`. A firewall or a NAT that has
+    /// forgotten it has probably forgotten the others too.
+    pub(crate) fn on_timeout(&self, waited: Duration) {
+        let since = Instant::now().checked_sub(waited);
+        self.silent_since.send_modify(|it| *it = since.max(*it));
+    }
+
+    /// Whether a connection that last received data at this time has been silent for as long as one
+    /// that has timed out.
+    pub(crate) fn may_have_lost(&self, received_at: Instant) -> bool {
+        Some(received_at) <= *self.silent_since.borrow()
+    }
+
+    /// Waits for the next timeout of any connection.
+    pub(crate) async fn next_timeout(&self) {
+        // This value is the sender, so the channel stays open.
+        _ = self.silent_since.subscribe().changed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_without_an_attempt_between_them_skip_one_address() {
+        let path = NetworkPath::default();
+        for (failures, first) in [(1, 0), (0, 0), (4, 1), (0, 1), (1, 2)] {
+            (0..failures).for_each(|_| path.skip_address());
+            assert_eq!(path.begin_attempt(), first);
+        }
+    }
+}
