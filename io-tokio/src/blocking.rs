@@ -17,14 +17,16 @@
 //!
 //! The types are the same as for async programs, and so are their calls; use [`Wait`] instead of
 //! `.await`. Sockets and background work have threads of their own, which all blocking clients
-//! share.
+//! share: one for each core, or as many as the variable `TOKIO_WORKER_THREADS` says.
 //!
 //! In a tokio runtime, where a thread must not wait, every function here returns an error. There,
 //! await the call. That includes the threads of `spawn_blocking`, which can use tokio's
 //! `Handle::block_on`.
 
 use std::future::IntoFuture;
+use std::num::NonZeroUsize;
 use std::sync::OnceLock;
+use std::{env, thread};
 
 use tikv_core::{
     ChangeBatch, ChangeFeed, Endpoints, Error, KvPair, RawClient, Result, Scan, TransactionClient,
@@ -195,7 +197,10 @@ fn runtime() -> Result<&'static Runtime> {
         return Ok(runtime);
     }
     let mut builder = Builder::new_multi_thread();
-    builder.thread_name("tikv").worker_threads(2).enable_all();
+    builder
+        .thread_name("tikv")
+        .worker_threads(worker_count())
+        .enable_all();
     // A failure is not kept: file descriptors may be free again at the next call.
     let started = builder.build().map_err(|error| {
         Error::invalid_argument(format!(
@@ -203,6 +208,16 @@ fn runtime() -> Result<&'static Runtime> {
         ))
     })?;
     Ok(RUNTIME.get_or_init(|| started))
+}
+
+/// As tokio's default, which panics if the variable is not a positive number.
+fn worker_count() -> usize {
+    let chosen = env::var("TOKIO_WORKER_THREADS").unwrap_or_default();
+    let count = chosen
+        .trim()
+        .parse()
+        .or_else(|_| thread::available_parallelism());
+    count.map_or(2, NonZeroUsize::get)
 }
 
 fn check_thread() -> Result<()> {

@@ -1,4 +1,5 @@
-//! A TiKV client: transactions, snapshots, raw key-value and a change feed.
+//! A TiKV client: transactions with snapshot or [serializable](TransactionOptions::serializable)
+//! isolation, snapshots, raw key-value and a change feed.
 //!
 //! Start with [`connect`], which returns a [`TransactionClient`]. The guide, which is read in an
 //! hour, is the book in the folder `docs` of the source repository. The client needs TiKV and PD

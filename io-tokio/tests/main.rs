@@ -28,6 +28,7 @@ mod requests;
 mod slow_calls;
 mod store_calls;
 mod store_connections;
+mod threads;
 mod timestamps;
 mod typed_requests;
 mod waiting;

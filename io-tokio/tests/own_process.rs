@@ -8,6 +8,11 @@ const IS_CHILD: &str = "TIKV_TEST_OWN_PROCESS";
 
 /// Whether this is the process of the test. If not, runs the test in a new one, which may open 256 files.
 fn is_own_process() -> bool {
+    is_own_process_with(&[])
+}
+
+/// The same, with these variables in the environment of the new process.
+fn is_own_process_with(variables: &[(&str, &str)]) -> bool {
     if std::env::var_os(IS_CHILD).is_some() {
         return true;
     }
@@ -17,6 +22,7 @@ fn is_own_process() -> bool {
         .arg(std::env::current_exe().unwrap())
         .arg(thread.name().unwrap())
         .env(IS_CHILD, "1")
+        .envs(variables.iter().copied())
         .output()
         .unwrap();
     let printed = String::from_utf8_lossy(&ended.stdout);
@@ -86,4 +92,29 @@ fn a_blocking_client_can_connect_after_a_shortage_of_file_descriptors() {
     let after = connect();
     assert!(after.contains("is not host:port"), "{after}");
     assert!(during.contains("open files"), "{during}");
+}
+
+#[cfg(feature = "blocking")]
+#[test]
+fn blocking_clients_have_a_thread_for_each_core_unless_the_environment_sets_a_number() {
+    const VARIABLE: &str = "TOKIO_WORKER_THREADS";
+    let values = ["5", "0", "", "many"];
+    if !values
+        .iter()
+        .any(|it| is_own_process_with(&[(VARIABLE, it)]))
+    {
+        return;
+    }
+    let (sender, workers) = std::sync::mpsc::channel();
+    let connector = tikv::Connector::new(move |_| {
+        _ = sender.send(tokio::runtime::Handle::current().metrics().num_workers());
+        std::future::pending::<std::io::Result<tokio::net::TcpStream>>()
+    });
+    let config = tikv::Config::default().with_connector(connector);
+    std::thread::spawn(move || config.connect_blocking("pd:2379"));
+    let expected = match &*std::env::var(VARIABLE).unwrap() {
+        "5" => 5,
+        _ => std::thread::available_parallelism().unwrap().get(),
+    };
+    assert_eq!(workers.recv(), Ok(expected));
 }

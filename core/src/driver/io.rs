@@ -76,6 +76,8 @@ enum DriverRef<'d> {
 /// The driver of one background task.
 pub(super) struct TaskDriver {
     weak: Weak<dyn Driver>,
+    /// A copy, because each upgrade of `weak` writes to a counter that all threads share.
+    measures: bool,
     pub(super) progress: TaskProgress,
     /// The number and time of its backoffs, if metrics are collected.
     backoffs: Mutex<(u64, Duration)>,
@@ -329,7 +331,10 @@ impl<'d> Io<'d> {
 
     /// Whether the driver collects metrics.
     pub(crate) fn measures(&self) -> bool {
-        self.with_driver(|driver| driver.measures()) == Some(true)
+        match self.task() {
+            Some(task) => task.measures,
+            None => self.with_driver(|driver| driver.measures()) == Some(true),
+        }
     }
 
     /// Records the result of the call for metrics, unless it has one. A call without a result
@@ -494,6 +499,7 @@ where
 {
     let task = Arc::new(TaskDriver {
         weak: Arc::downgrade(driver),
+        measures: driver.measures(),
         progress: TaskProgress::default(),
         backoffs: Mutex::default(),
     });

@@ -13,6 +13,7 @@ mod feeds;
 mod liveness;
 mod locks;
 mod routing;
+mod threads;
 
 use std::collections::BTreeSet;
 

@@ -380,7 +380,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// - [`Error::TransactionEnded`]: the transaction is committed, or may be;
+    /// - [`Error::TransactionEnded`]: the transaction is committed, or may be. Or another thread is
+    ///   just beginning its rollback, and a repeated call succeeds;
     /// - [`Error::InvalidArgument`]: `transact` manages it;
     /// - any other: it is rolled back, but a lock may have stayed. The call has reached the
     ///   transaction's timeout or the [limit of its retries](Self::set_retries). Without a

@@ -41,7 +41,7 @@ impl CallTypes {
 
     pub(super) fn record(&self, series: &Series, ended: &EndedCall) {
         let (call, time) = (ended.call, ended.time);
-        let is_known = read(&self.0).contains(call);
+        let is_known = COMMON_CALLS.contains(&call) || read(&self.0).contains(call);
         if !is_known {
             write(&self.0).insert(call);
         }
@@ -58,7 +58,9 @@ impl CallTypes {
     }
 
     pub(super) fn keep_alive(&self, series: &Series) {
-        for call in read(&self.0).iter() {
+        // A copy, so that no call waits for the recorder.
+        let calls = read(&self.0).clone();
+        for call in calls {
             for result in CallResult::ALL {
                 series.count(&CALLS, [call, result.name()], 0);
             }

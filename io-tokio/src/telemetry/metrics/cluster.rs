@@ -32,15 +32,18 @@ metrics! {
 
 /// The last reading of each client.
 #[derive(Debug, Default)]
-pub(super) struct Stores(Mutex<Readings>);
+pub(super) struct Stores {
+    readings: Mutex<Readings>,
+    /// The reads of each store since the last reading, in the order of `FLOW_TYPES`. Calls take
+    /// this lock, so it is never held inside the recorder.
+    flows: Mutex<BTreeMap<u64, [u64; 2]>>,
+}
 
 #[derive(Debug, Default)]
 struct Readings {
     of_clients: BTreeMap<usize, BTreeMap<GaugeId, u64>>,
     /// The same values by gauge, each with its client.
     of_gauges: BTreeMap<GaugeId, BTreeSet<(u64, usize)>>,
-    /// The reads of each store since the last reading, in the order of `FLOW_TYPES`.
-    flows: BTreeMap<u64, [u64; 2]>,
 }
 
 /// A series, with the id of its store.
@@ -59,7 +62,7 @@ const FLOW_TYPES: [&str; 2] = ["ToFollower", "ToLeader"];
 
 impl Stores {
     pub(super) fn record(&self, series: &Series, cluster: &ClusterState) {
-        let mut readings = lock(&self.0);
+        let mut readings = lock(&self.readings);
         if cluster.is_closed {
             return readings.remove(series, cluster.client);
         }
@@ -78,16 +81,18 @@ impl Stores {
                 (GaugeId::Feedback(id), store.slow_score.map_or(0, u64::from)),
             ]);
             series.count(&FEEDBACK_OPS, [label, "tick"], 1);
-            let flows = readings.flows.remove(&id).unwrap_or_default();
+            let flows = lock(&self.flows).remove(&id).unwrap_or_default();
             for (kind, reads) in FLOW_TYPES.into_iter().zip(flows) {
                 series.keep(&FLOWS, [kind, label], reads as f64);
             }
         }
         readings.replace(series, cluster.client, values);
+        let known = &readings.of_gauges;
+        lock(&self.flows).retain(|store, _| known.contains_key(&GaugeId::Liveness(*store)));
     }
 
     pub(super) fn count_flow(&self, store: u64, is_leader: bool) {
-        lock(&self.0).flows.entry(store).or_default()[usize::from(is_leader)] += 1;
+        lock(&self.flows).entry(store).or_default()[usize::from(is_leader)] += 1;
     }
 
     /// Updates the liveness of a store, or of PD for `None`, before the client's next reading.
@@ -98,7 +103,7 @@ impl Stores {
         store: Option<u64>,
         is_unreachable: bool,
     ) {
-        let mut readings = lock(&self.0);
+        let mut readings = lock(&self.readings);
         // No reading follows for a client that is closed, or fails to connect.
         let Some(values) = readings.of_clients.get_mut(&client) else {
             return;
@@ -111,7 +116,7 @@ impl Stores {
 
     /// Forgets all clients.
     pub(super) fn clear(&self, series: &Series) {
-        let mut readings = lock(&self.0);
+        let mut readings = lock(&self.readings);
         while let Some(&client) = readings.of_clients.keys().next() {
             readings.remove(series, client);
         }
@@ -128,9 +133,6 @@ impl Readings {
             self.change(series, client, &gauge, Some(old), None);
         }
         self.of_clients.insert(client, values);
-        let known = &self.of_gauges;
-        self.flows
-            .retain(|store, _| known.contains_key(&GaugeId::Liveness(*store)));
     }
 
     fn remove(&mut self, series: &Series, client: usize) {

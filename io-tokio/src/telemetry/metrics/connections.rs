@@ -289,13 +289,15 @@ impl PoolMeter {
 
     fn on_connected(&self, now: Instant, conn: usize, began: Instant, is_ok: bool) {
         self.series.time(&ESTABLISH, [], now.since(began));
-        let known = &mut lock(&self.history).connections[conn];
+        let mut history = lock(&self.history);
+        let known = &mut history.connections[conn];
         known.receiving_since = now;
         // Streams are reopened on demand, so the time before the first attempt is no outage.
         if std::mem::take(&mut known.is_broken) {
             known.reopening_since = Some(began);
         }
         if let Some(since) = known.reopening_since.take_if(|_| is_ok) {
+            drop(history);
             self.series.time(&UNAVAILABLE, [], now.since(since));
         }
     }

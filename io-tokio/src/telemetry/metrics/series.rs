@@ -1,22 +1,24 @@
 //! Writes to the series of the `metrics` facade, with the prefix and the labels of a client.
 //!
-//! Keys are cached, so that a known series costs no allocation. Handles are not: a recorder with an
-//! idle timeout drops the series behind them.
+//! Keys are cached, so that a known series costs no allocation and no lock. Handles are not: a
+//! recorder with an idle timeout drops the series behind them.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::marker::PhantomData;
 use std::ops::Deref;
-use std::sync::{Mutex, RwLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use metrics::{Key, Label, Level, Metadata, Unit, with_recorder};
+use thread_local::ThreadLocal;
 use tikv_core::error::Escaped;
 
 use crate::config::MetricsConfig;
-use crate::runtime::sync::{lock, read, write};
+use crate::runtime::sync::lock;
 
 /// Defines metrics, and `TABLE` with their descriptions.
 macro_rules! metrics {
@@ -66,10 +68,14 @@ impl<K, const N: usize> Metric<K, N> {
 #[derive(Debug)]
 pub(crate) struct Series {
     pub(super) config: MetricsConfig,
-    keys: RwLock<HashTable<CachedKey>>,
+    /// Owns one copy of each key for all threads, since a large cluster has thousands of series.
+    keys: Mutex<KeyCache>,
+    keys_of_thread: ThreadLocal<RefCell<KeyCache>>,
     /// The gauges that are rewritten periodically, so that no idle timeout removes them.
     kept: Mutex<BTreeMap<Key, f64>>,
 }
+
+type KeyCache = HashTable<Arc<CachedKey>>;
 
 #[derive(Debug)]
 struct CachedKey {
@@ -82,7 +88,8 @@ impl Series {
     pub(crate) fn new(config: &MetricsConfig) -> Self {
         Series {
             config: config.clone(),
-            keys: RwLock::default(),
+            keys: Mutex::default(),
+            keys_of_thread: ThreadLocal::new(),
             kept: Mutex::default(),
         }
     }
@@ -203,11 +210,12 @@ impl Series {
 
     fn with_key(&self, metric: &Description, values: &[&str], act: &dyn Fn(&Key)) {
         let hash = FixedState::default().hash_one((metric.name, values));
-        let is_same = |cached: &CachedKey| {
+        let is_same = |cached: &Arc<CachedKey>| {
             let labels = cached.key.labels().take(values.len());
             cached.name == metric.name && labels.map(Label::value).eq(values.iter().copied())
         };
-        if let Some(cached) = read(&self.keys).find(hash, is_same) {
+        let of_thread = self.keys_of_thread.get_or_default();
+        if let Some(cached) = of_thread.borrow().find(hash, is_same) {
             return act(&cached.key);
         }
         // Only escaped values are cached, so a known series needs no check.
@@ -228,13 +236,22 @@ impl Series {
         let constant = constant.map(|(name, value)| Label::new(name.clone(), escape(value)));
         let key = Key::from_parts(self.name(metric), own.chain(constant).collect::<Vec<_>>());
         act(&key);
-        let mut keys = write(&self.keys);
-        if keys.len() >= KEYS_MAX {
-            keys.clear();
-        }
+        let insert = |keys: &mut KeyCache, new| {
+            if keys.len() >= KEYS_MAX {
+                keys.clear();
+            }
+            let entry = keys.entry(hash, is_same, |cached| cached.hash);
+            entry.or_insert(new).get().clone()
+        };
         let name = metric.name;
-        keys.entry(hash, is_same, |cached| cached.hash)
-            .or_insert(CachedKey { hash, name, key });
+        let cached = insert(
+            &mut lock(&self.keys),
+            Arc::new(CachedKey { hash, name, key }),
+        );
+        // It is borrowed if the recorder itself has called the client.
+        if let Ok(mut keys) = of_thread.try_borrow_mut() {
+            insert(&mut keys, cached);
+        }
     }
 
     fn name(&self, metric: &Description) -> String {
