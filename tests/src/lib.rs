@@ -1,6 +1,8 @@
 //! Support for the tests that need more than one crate.
 
 pub mod conformance;
+#[cfg(doctest)]
+mod depth;
 pub mod golden;
 pub mod kit;
 pub mod planted_bugs;

@@ -220,7 +220,7 @@ impl TransactionClient {
         Fut: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        let ended = self.run("transact", &options, false, &mut body).await?;
+        let ended = Box::pin(self.run("transact", &options, false, &mut body)).await?;
         ended.map(|(output, _)| output)
     }
 
@@ -241,6 +241,9 @@ impl TransactionClient {
     }
 
     /// Runs a whole call. The inner result is that of `body`.
+    ///
+    /// A public call must box this future. Otherwise the nested futures count towards the
+    /// compiler's depth limit in the application, and use more than half of it.
     fn run<T, E, Fut: Future<Output = Result<T, E>>>(
         &self,
         label: &'static str,

@@ -147,7 +147,7 @@ impl TransactionClient {
         let (key, change) = (&key.into(), &Mutex::new(change));
         let mut grouped = GroupedCall::begin(self, key, None);
         if let Some(call) = &mut grouped
-            && let Some(updated) = update_in_group(call, change).await?
+            && let Some(updated) = Box::pin(update_in_group(call, change)).await?
         {
             return updated;
         }
@@ -162,7 +162,7 @@ impl TransactionClient {
         };
         // The write depends only on the version at the start timestamp, and is committed above it.
         let options = TransactionOptions::optimistic().causal_consistency(true);
-        let ended = client.run("update", &options, false, &mut body);
+        let ended = Box::pin(client.run("update", &options, false, &mut body));
         let ((previous, value), committed) = ended.await??;
         grouped.inspect(|call| call.count_alone(committed));
         Ok(Updated {
