@@ -67,13 +67,13 @@ impl Interruption {
     }
 }
 
-/// The number of `region_not_found` errors in a row for one region and epoch.
+/// The number of `region_not_found` errors for one region and epoch.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct NotFoundCount(RegionVerId, u32);
 
 impl NotFoundCount {
-    /// Counts an error. Returns whether the region must be split at `r` and `s`: three in a row are
-    /// taken for writes of keys that begin with `r`, if it can have them. `Err` ends the feed.
+    /// Counts an error. Returns whether the region must be split at `r` and `s`: three are taken
+    /// for writes of keys that begin with `r`, if it can have them. `Err` ends the feed.
     pub(super) fn add(&mut self, leader: &RegionLeader, scope: &FeedScope) -> Result<bool, Error> {
         let before = if self.0 == leader.region { self.1 } else { 0 };
         *self = NotFoundCount(leader.region, (before + 1) % 3);
@@ -86,6 +86,15 @@ impl NotFoundCount {
             )));
         }
         Ok(must_split)
+    }
+
+    /// The count after a resolved timestamp. Even occasional errors are worth a split, since each
+    /// costs a scan. But they must not end a feed that advances.
+    pub(super) fn after_progress(self, scope: &FeedScope) -> Self {
+        match scope.may_split {
+            true => self,
+            false => NotFoundCount::default(),
+        }
     }
 }
 

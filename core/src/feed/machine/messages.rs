@@ -7,7 +7,7 @@ use tikv_proto::cdcpb::{self, ChangeDataEvent, ResolvedTs};
 
 use super::feed::{FeedMachine, RETRY_DELAY};
 use super::state::{FeedStep, Preparation, SafePointJob};
-use crate::base::{Instant, Key, Result, Timestamp, TransportError};
+use crate::base::{Instant, Key, Random, Result, Timestamp, TransportError};
 use crate::feed::rows::{ScanPhase, drop_prewrites};
 use crate::feed::store_call::RegistrationId;
 use crate::feed::verdict::{FeedCause, Interruption, on_call_ended, on_error_event};
@@ -106,7 +106,10 @@ impl FeedMachine {
             return;
         };
         self.steps.push_back(FeedStep::Close(store));
+        // With the same jitter, the pieces share their lookups of regions.
+        let seed = self.random.draw();
         for start in call.pieces() {
+            self.random = Random::new(seed);
             let preparation = Some(Preparation::ProbeStore(store));
             self.retry(start, interruption.clone(), preparation);
         }
@@ -182,8 +185,9 @@ impl FeedMachine {
     }
 
     fn count_resolved(&mut self, start: &Key, resolved: Timestamp) {
-        let none = self.no_failures();
+        let mut none = self.no_failures();
         if let Some(piece) = self.pieces.get_mut(start).filter(|_| !resolved.is_zero()) {
+            none.not_found = piece.state.failures.not_found.after_progress(&self.scope);
             piece.state.failures = none;
             piece.state.remedies.on_resolved(resolved);
             self.pieces.raise(start, resolved);

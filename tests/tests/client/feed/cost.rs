@@ -146,3 +146,44 @@ fn feeds_wait_for_the_scans_of_each_other() {
         Ok(())
     });
 }
+
+#[test]
+fn occasional_writes_of_keys_with_r_do_not_cause_a_scan_each() {
+    for may_split in [true, false] {
+        calm(&[]).run(async move |sim| {
+            let client = sim.client().await?;
+            let watch = client.watch(KeyRange::prefix("stock/"));
+            let mut feed = match may_split {
+                true => watch.await?,
+                false => watch.without_splits().await?,
+            };
+            for _ in 0..20 {
+                client.put("review", "okay").await?;
+                sim.sleep(3 * SECOND).await;
+            }
+            // A feed that may not split goes on, since it advances between the writes.
+            time_to_present(&sim, &client, &mut feed).await?;
+            let scans = sim.cluster().change_data().stats().scans;
+            assert_eq!(scans < 10, may_split, "{scans}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn the_regions_of_a_lost_store_are_looked_up_together() {
+    calm(&[]).run(async |sim| {
+        (0..150).for_each(|index| sim.cluster().split_at(key(index)));
+        let (observer, client) = Observer::connect(&sim, None).await?;
+        let mut feed = client.watch(KeyRange::prefix("k/")).await?;
+        // The cached regions expire.
+        sim.sleep(12 * MINUTE).await;
+        let requests = &observer.record.requests;
+        requests.take();
+        let _outage = sim.cluster().stop_leader_of(key(0));
+        time_to_present(&sim, &client, &mut feed).await?;
+        let lookups = requests.count_if(|it| it.is("BatchScanRegions"));
+        assert!(lookups < 10, "{lookups}");
+        Ok(())
+    });
+}
