@@ -1,11 +1,14 @@
 //! Keys, values and pairs, and their conversions from and to the native ones.
 
 use std::fmt;
+use std::ops::Deref;
 
 /// A value. It may be empty.
 pub type Value = Vec<u8>;
 
 /// A key: any bytes, in lexicographic order.
+///
+/// It dereferences to `[u8]`. Pass `&*key` where a function takes `impl AsRef<[u8]>`.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(pub(crate) Vec<u8>);
 
@@ -57,6 +60,15 @@ impl<'a> From<&'a Key> for &'a [u8] {
 impl From<Key> for tikv::Key {
     fn from(Key(bytes): Key) -> Self {
         bytes.into()
+    }
+}
+
+// `AsRef<[u8]>` and `Borrow<[u8]>` would break the type inference of released programs.
+impl Deref for Key {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
     }
 }
 

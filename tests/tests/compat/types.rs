@@ -120,3 +120,10 @@ fn options_have_the_defaults_and_names_of_tikv_client() {
         Err(Error::ColumnFamilyError(_))
     ));
 }
+
+#[test]
+fn a_key_is_a_slice_of_bytes() {
+    let key = key("user/7");
+    assert!(key.starts_with(b"user/"));
+    assert_eq!((&key[5..], str::from_utf8(&key)), (&b"7"[..], Ok("user/7")));
+}

@@ -10,6 +10,7 @@ mod codec;
 mod commit_tokens;
 mod configuration;
 mod exports;
+mod inference;
 mod keyspaces;
 #[cfg(unix)]
 mod losses;
