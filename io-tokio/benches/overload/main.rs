@@ -11,6 +11,9 @@
 //! earlier throughput.
 
 mod scenario;
+#[path = "../../../tests/src/kit/wrapper.rs"]
+#[allow(dead_code, unreachable_pub)] // The benchmark uses a part of it.
+mod wrapper;
 
 use clap::Parser;
 use scenario::{Sample, Scenario};

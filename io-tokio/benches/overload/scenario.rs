@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tikv::driver::{Action, Driver, Endpoint, Instant, Responder, Task, Ticket, TokioDriver};
+use tikv::driver::TokioDriver;
 use tikv::{Config, Connector, RawClient, TransactionClient};
 use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+
+use crate::wrapper::Wrapper;
 
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// A caller begins at most one call in this time.
@@ -51,10 +53,6 @@ struct Clients {
     raw: RawClient,
     successes: Arc<AtomicU64>,
 }
-
-/// The tokio driver with a fixed seed. Backoff has jitter, which would change the peaks from run to
-/// run.
-struct FixedSeed(TokioDriver);
 
 impl Scenario {
     pub(crate) const ALL: [Scenario; 4] = [
@@ -161,7 +159,9 @@ impl Scenario {
 
 impl Clients {
     async fn connect(cluster: &GrpcCluster, driver: &TokioDriver) -> Self {
-        let (driver, pd) = (Arc::new(FixedSeed(driver.clone())), cluster.pd_endpoints());
+        // Backoff has jitter, which would change the peaks from run to run.
+        let driver = Wrapper::new(Arc::new(driver.clone())).with_seed(1);
+        let (driver, pd) = (Arc::new(driver), cluster.pd_endpoints());
         let txn = TransactionClient::connect_on(driver.clone(), pd.clone(), Default::default());
         let raw = RawClient::connect_on(driver, pd, Default::default());
         Clients {
@@ -175,36 +175,6 @@ impl Clients {
         self.successes.store(0, Ordering::Relaxed);
         pass_a_second(runtime);
         self.successes.load(Ordering::Relaxed)
-    }
-}
-
-impl Driver for FixedSeed {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        self.0.start(action, reply)
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.0.cancel(ticket);
-    }
-
-    fn withdraw(&self, ticket: Ticket) -> bool {
-        self.0.withdraw(ticket)
-    }
-
-    fn spawn(&self, task: Task) {
-        self.0.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.0.now()
-    }
-
-    fn seed(&self) -> u64 {
-        1
-    }
-
-    fn reconnect(&self, store: &Endpoint) {
-        self.0.reconnect(store);
     }
 }
 
