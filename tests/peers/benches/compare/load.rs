@@ -36,6 +36,10 @@ pub enum Client {
     Tikv,
     /// This client with group commit; only if it is named
     TikvGroup,
+    /// This client with metrics, from `--metrics-program`; only if it is named
+    TikvMetrics,
+    /// Another release of this client, from `--release-program`; only if it is named
+    TikvRelease,
     /// client-go
     Go,
     /// client-go with the batch policy `basic`, which never waits to fill a batch; only if it is named
@@ -67,6 +71,8 @@ impl Client {
             }
             Client::Tikv
             | Client::TikvGroup
+            | Client::TikvMetrics
+            | Client::TikvRelease
             | Client::Go
             | Client::GoBasic
             | Client::TikvClient
@@ -136,6 +142,7 @@ impl Load {
     pub async fn run(self) {
         match self.client {
             Client::Tikv => self.report(Own::connect).await,
+            Client::TikvMetrics => crate::recorder::record(self.report(Own::connect)).await,
             Client::TikvGroup => self.report(Own::connect_with_group_commit).await,
             Client::TikvClient | Client::TikvClientPessimistic => {
                 self.report(original::other::Other::connect).await

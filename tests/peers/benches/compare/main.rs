@@ -66,6 +66,16 @@
 //! writes to all of them, which loads their locations. The peers commit in one phase with causal
 //! consistency. `tikv-group`, `put` and `put-spread` run only if they are named.
 //!
+//! # Metrics and other releases
+//!
+//! These clients are other builds of this program, and do not count as peers. In `tests/peers`,
+//! `cargo bench --bench compare --no-run` builds one and prints its path.
+//!
+//! | in `--clients` | build | pass its path with |
+//! |---|---|---|
+//! | `tikv-metrics` | with `--features tikv/metrics` | `--metrics-program` |
+//! | `tikv-release` | in a checkout of `e8eed29c` or later | `--release-program` |
+//!
 //! # Single operations
 //!
 //! The clients do not do exactly the same work; see [`Operation`]. In the first scan, client-go
@@ -90,6 +100,7 @@ mod load;
 #[allow(dead_code, reason = "shared with the examples")]
 mod numbers;
 mod puts;
+mod recorder;
 mod records;
 mod stub;
 mod summary;
@@ -144,6 +155,12 @@ struct Args {
     /// The program built from `go/load`.
     #[arg(long)]
     go: PathBuf,
+    /// This program, built with `--features tikv/metrics`.
+    #[arg(long, required_if_eq("clients", "tikv-metrics"))]
+    metrics_program: Option<PathBuf>,
+    /// This program, built from another release.
+    #[arg(long, required_if_eq("clients", "tikv-release"))]
+    release_program: Option<PathBuf>,
     /// PD of a real cluster, to which keys under `load/`, `write/` and `ycsb/` are written. Default: `tikv-mock`.
     #[arg(long)]
     pd: Option<String>,
@@ -517,14 +534,18 @@ impl Run<'_> {
             client,
             Client::Tikv
                 | Client::TikvGroup
+                | Client::TikvMetrics
+                | Client::TikvRelease
                 | Client::TikvClient
                 | Client::TikvClientPessimistic
                 | Client::Compat
         );
-        let path = match is_rust {
-            true => std::env::current_exe()?,
-            false => self.args.go.clone(),
+        let (path, name_in_program) = match client {
+            Client::TikvMetrics => (self.args.metrics_program.clone(), client),
+            Client::TikvRelease => (self.args.release_program.clone(), Client::Tikv),
+            _ => ((!is_rust).then(|| self.args.go.clone()), client),
         };
+        let path = path.map_or_else(std::env::current_exe, Ok)?;
         let mut program = match self.args.instructions {
             true => cost::under_callgrind(&path),
             false => Command::new(path),
@@ -533,7 +554,7 @@ impl Run<'_> {
         program
             .envs(["TOKIO_WORKER_THREADS", "GOMAXPROCS"].map(|name| (name, threads.to_string())));
         program.args([
-            argument(client),
+            argument(name_in_program),
             proxies.as_ref().map_or(pd, |it| &it.pd).to_owned(),
             row.work.name(),
             row.callers.to_string(),
@@ -614,6 +635,8 @@ fn name(client: Client) -> &'static str {
     match client {
         Client::Tikv => "this client",
         Client::TikvGroup => "this client with group commit",
+        Client::TikvMetrics => "this client with metrics",
+        Client::TikvRelease => "the other release",
         Client::Go => "client-go",
         Client::GoBasic => "client-go without waits for a batch",
         Client::GoTuned => "tuned client-go",

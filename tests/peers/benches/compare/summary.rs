@@ -57,7 +57,11 @@ impl Measured<'_> {
         let is_peer = |index: &usize| {
             !matches!(
                 self.clients[*index],
-                Client::Tikv | Client::TikvGroup | Client::Compat
+                Client::Tikv
+                    | Client::TikvGroup
+                    | Client::TikvMetrics
+                    | Client::TikvRelease
+                    | Client::Compat
             )
         };
         let peers = (0..self.clients.len()).filter(is_peer);

@@ -18,7 +18,7 @@ type table struct {
 	prefix    string
 	// Point reads need no timestamp.
 	readsAtMax bool
-	// Writes that read nothing need no second timestamp.
+	// Writes need no second timestamp.
 	isCausal bool
 }
 
@@ -68,7 +68,7 @@ func (t table) write(ctx context.Context, key, value []byte, readsFirst bool) {
 		txn := must(t.client.Begin())
 		txn.SetEnable1PC(true)
 		txn.SetEnableAsyncCommit(true)
-		txn.SetCausalConsistency(t.isCausal && !readsFirst)
+		txn.SetCausalConsistency(t.isCausal)
 		if readsFirst {
 			must(txn.Get(ctx, key))
 		}
