@@ -103,7 +103,7 @@ chaos folder *args:
 bench *args:
     cargo bench --workspace {{ args }}
 
-# The CPU time of clean builds, against e8eed29c and tikv-client: first, tests, debug or release
+# The CPU time of clean builds: first and tests, or debug and release against tikv-client
 build-times *names:
     .ci/build-times {{ names }}
 

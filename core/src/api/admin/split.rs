@@ -90,6 +90,8 @@ impl Split {
     /// As [`scatter`](Self::scatter), and waits until PD has moved the new regions. If that takes
     /// longer than `timeout` the call fails with [`Error::DeadlineExceeded`], and PD continues.
     /// (client-go: `WaitScatterRegionFinish`)
+    ///
+    /// This hides the `wait()` of blocking programs. They pass the call to `blocking::block_on`.
     #[doc(alias = "WaitScatterRegionFinish")]
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.wait = Some(timeout);
