@@ -152,6 +152,16 @@ impl FeedLookups {
         Ok(())
     }
 
+    /// Looks up keys concurrently, so that they share their requests to PD. It ends at the first
+    /// error, which [`locate`](Self::locate) will report.
+    pub(super) async fn load_regions(&self, call: Call<'_>, keys: Vec<Key>) {
+        let (regions, call) = (&self.handle.cluster.regions, &call);
+        let load =
+            |key: Key| async move { regions.locate(&mut call.split(), LookupKey::At(&key)).await };
+        let mut loads = unordered(keys.into_iter().map(load), CONCURRENCY);
+        while let Ok(Some(_)) = loads.try_next().await {}
+    }
+
     /// Finds the regions of a range, and adds their leaders to `found`, until the first error. From
     /// `enough_at` on, it stops after the next leader.
     pub(super) async fn locate(

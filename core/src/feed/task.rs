@@ -296,6 +296,10 @@ impl<'a> FeedTask<'a> {
         for step in steps {
             match step {
                 FeedStep::Locate(job) => self.jobs.push(boxed(self.locate(job))),
+                FeedStep::LoadRegions(keys) => {
+                    let load = self.lookups.load_regions(self.call(), keys);
+                    self.jobs.push(boxed(load));
+                }
                 FeedStep::CheckSafePoint(job) => self.jobs.push(boxed(self.check(job))),
                 FeedStep::ResolveLocks(round) => self.jobs.push(boxed(self.resolve(round))),
                 FeedStep::Send(store, to, request) => self.send(store, to, request),

@@ -56,7 +56,7 @@ pub(crate) struct FeedMachine {
     pub(super) now: Instant,
     last_serial: u64,
     backoff_weight: NonZeroU32,
-    pub(super) random: Random,
+    random: Random,
 }
 
 #[derive(Debug)]

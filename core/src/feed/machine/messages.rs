@@ -7,7 +7,7 @@ use tikv_proto::cdcpb::{self, ChangeDataEvent, ResolvedTs};
 
 use super::feed::{FeedMachine, RETRY_DELAY};
 use super::state::{FeedStep, Preparation, SafePointJob};
-use crate::base::{Instant, Key, Random, Result, Timestamp, TransportError};
+use crate::base::{Instant, Key, Result, Timestamp, TransportError};
 use crate::feed::rows::{ScanPhase, drop_prewrites};
 use crate::feed::store_call::RegistrationId;
 use crate::feed::verdict::{FeedCause, Interruption, on_call_ended, on_error_event};
@@ -106,10 +106,9 @@ impl FeedMachine {
             return;
         };
         self.steps.push_back(FeedStep::Close(store));
-        // With the same jitter, the pieces share their lookups of regions.
-        let seed = self.random.draw();
+        let starts = call.pieces().cloned().collect();
+        self.steps.push_back(FeedStep::LoadRegions(starts));
         for start in call.pieces() {
-            self.random = Random::new(seed);
             let preparation = Some(Preparation::ProbeStore(store));
             self.retry(start, interruption.clone(), preparation);
         }

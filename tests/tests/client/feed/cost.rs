@@ -1,6 +1,7 @@
 //! The cost of many feeds, of many regions, and of stores that are in trouble.
 
 use futures_util::future::{join_all, try_join_all};
+use tikv_core::wire::Command;
 use tikv_core::{KeyRange, Timestamp, TransactionOptions};
 use tikv_mock::RegistrationError;
 
@@ -182,7 +183,7 @@ fn the_regions_of_a_lost_store_are_looked_up_together() {
         requests.take();
         let _outage = sim.cluster().stop_leader_of(key(0));
         time_to_present(&sim, &client, &mut feed).await?;
-        let lookups = requests.count_if(|it| it.is("BatchScanRegions"));
+        let lookups = requests.count_if(|it| matches!(it.command, Command::BatchScanRegions(_)));
         assert!(lookups < 10, "{lookups}");
         Ok(())
     });
