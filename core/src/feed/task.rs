@@ -4,7 +4,7 @@
 //! would delay the other feeds of a call, and fill a quota that all subscribers of a store share.
 //! It waits only for its disk, and has dedicated calls for that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -293,13 +293,10 @@ impl<'a> FeedTask<'a> {
     fn perform_steps(&mut self) -> bool {
         let steps = self.shared.0.lock().machine.take_steps();
         let has_steps = !steps.is_empty();
+        self.load_regions_together(&steps);
         for step in steps {
             match step {
                 FeedStep::Locate(job) => self.jobs.push(boxed(self.locate(job))),
-                FeedStep::LoadRegions(keys) => {
-                    let load = self.lookups.load_regions(self.call(), keys);
-                    self.jobs.push(boxed(load));
-                }
                 FeedStep::CheckSafePoint(job) => self.jobs.push(boxed(self.check(job))),
                 FeedStep::ResolveLocks(round) => self.jobs.push(boxed(self.resolve(round))),
                 FeedStep::Send(store, to, request) => self.send(store, to, request),
@@ -313,6 +310,19 @@ impl<'a> FeedTask<'a> {
             }
         }
         has_steps
+    }
+
+    /// Loads the regions of several lookups into the cache during their backoffs. Those end at
+    /// different times, so each lookup would send a request of its own.
+    fn load_regions_together(&mut self, steps: &VecDeque<FeedStep>) {
+        let keys = Vec::from_iter(steps.iter().filter_map(|step| match step {
+            FeedStep::Locate(job) => Some(job.range.start().clone()),
+            _ => None,
+        }));
+        if keys.len() > 1 {
+            self.jobs
+                .push(boxed(self.lookups.load_regions(self.call(), keys)));
+        }
     }
 
     fn send(&mut self, store: u64, to: Arc<Endpoint>, request: ChangeDataRequest) {

@@ -1,9 +1,11 @@
 //! Judges the end of a registration or of a call. No I/O, no clock.
 
+use std::time::Duration;
+
 use tikv_proto::cdcpb;
 
 use super::scope::{FeedScope, RegionLeader};
-use crate::base::{BackoffKind, Error, Feature, RegionRefusal, TransportError};
+use crate::base::{BackoffKind, Error, Feature, Instant, RegionRefusal, TransportError};
 use crate::driver::Endpoint;
 use crate::routing::RegionVerId;
 use crate::wire::support::unsupported;
@@ -67,16 +69,25 @@ impl Interruption {
     }
 }
 
-/// The number of `region_not_found` errors for one region and epoch.
+/// The time without another `region_not_found` after which a feed that advances forgets them. A
+/// store sends that error for other causes too.
+const NOT_FOUND_TTL: Duration = Duration::from_secs(30);
+
+/// The number of `region_not_found` errors for one region and epoch, and the time of the last.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct NotFoundCount(RegionVerId, u32);
+pub(super) struct NotFoundCount(RegionVerId, u32, Instant);
 
 impl NotFoundCount {
     /// Counts an error. Returns whether the region must be split at `r` and `s`: three are taken
     /// for writes of keys that begin with `r`, if it can have them. `Err` ends the feed.
-    pub(super) fn add(&mut self, leader: &RegionLeader, scope: &FeedScope) -> Result<bool, Error> {
+    pub(super) fn add(
+        &mut self,
+        leader: &RegionLeader,
+        scope: &FeedScope,
+        now: Instant,
+    ) -> Result<bool, Error> {
         let before = if self.0 == leader.region { self.1 } else { 0 };
-        *self = NotFoundCount(leader.region, (before + 1) % 3);
+        *self = NotFoundCount(leader.region, (before + 1) % 3, now);
         let must_split = self.1 == 0 && scope.overlaps_raw_prefix(&leader.range);
         if must_split && !scope.may_split {
             return Err(Error::invalid_argument(format!(
@@ -90,8 +101,8 @@ impl NotFoundCount {
 
     /// The count after a resolved timestamp. Even occasional errors are worth a split, since each
     /// costs a scan. But they must not end a feed that advances.
-    pub(super) fn after_progress(self, scope: &FeedScope) -> Self {
-        match scope.may_split {
+    pub(super) fn after_progress(self, scope: &FeedScope, now: Instant) -> Self {
+        match scope.may_split && now.since(self.2) < NOT_FOUND_TTL {
             true => self,
             false => NotFoundCount::default(),
         }

@@ -106,8 +106,6 @@ impl FeedMachine {
             return;
         };
         self.steps.push_back(FeedStep::Close(store));
-        let starts = call.pieces().cloned().collect();
-        self.steps.push_back(FeedStep::LoadRegions(starts));
         for start in call.pieces() {
             let preparation = Some(Preparation::ProbeStore(store));
             self.retry(start, interruption.clone(), preparation);
@@ -186,7 +184,11 @@ impl FeedMachine {
     fn count_resolved(&mut self, start: &Key, resolved: Timestamp) {
         let mut none = self.no_failures();
         if let Some(piece) = self.pieces.get_mut(start).filter(|_| !resolved.is_zero()) {
-            none.not_found = piece.state.failures.not_found.after_progress(&self.scope);
+            none.not_found = piece
+                .state
+                .failures
+                .not_found
+                .after_progress(&self.scope, self.now);
             piece.state.failures = none;
             piece.state.remedies.on_resolved(resolved);
             self.pieces.raise(start, resolved);
@@ -202,7 +204,10 @@ impl FeedMachine {
         };
         let interruption = on_error_event(error, &leader)?;
         let must_split = interruption.cause == FeedCause::RegionNotFound
-            && state.failures.not_found.add(&leader, &self.scope)?;
+            && state
+                .failures
+                .not_found
+                .add(&leader, &self.scope, self.now)?;
         let preparation = must_split.then_some(Preparation::Split(leader.region.id));
         self.retry(start, interruption, preparation);
         Ok(())

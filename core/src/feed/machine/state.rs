@@ -27,9 +27,6 @@ const RESCAN_DELAY_MAX: Duration = Duration::from_secs(60);
 pub(in crate::feed) enum FeedStep {
     /// Finds the leaders of a range, for `on_located`.
     Locate(LocateJob),
-    /// Loads the regions of these keys into the cache, during the backoffs of their `Locate` steps.
-    /// Those end at different times, so each would send a request of its own.
-    LoadRegions(Vec<Key>),
     /// Sends a request on the call to a store, which is opened if there is none.
     Send(u64, Arc<Endpoint>, ChangeDataRequest),
     /// Cancels the call to a store.

@@ -97,10 +97,7 @@ impl Script {
                 FeedStep::CheckSafePoint(job) => self.checks.push(job),
                 FeedStep::Close(_) => self.output.push("close".into()),
                 FeedStep::CancelAll => self.output.push("cancel".into()),
-                FeedStep::LoadRegions(_)
-                | FeedStep::ResolveLocks(_)
-                | FeedStep::Report(_)
-                | FeedStep::Measure(_) => {}
+                FeedStep::ResolveLocks(_) | FeedStep::Report(_) | FeedStep::Measure(_) => {}
             }
         }
     }

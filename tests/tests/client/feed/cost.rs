@@ -150,7 +150,7 @@ fn feeds_wait_for_the_scans_of_each_other() {
 
 #[test]
 fn occasional_writes_of_keys_with_r_do_not_cause_a_scan_each() {
-    for may_split in [true, false] {
+    for (may_split, seconds, regions) in [(true, 3, 3), (false, 3, 1), (true, 60, 1)] {
         calm(&[]).run(async move |sim| {
             let client = sim.client().await?;
             let watch = client.watch(KeyRange::prefix("stock/"));
@@ -160,12 +160,16 @@ fn occasional_writes_of_keys_with_r_do_not_cause_a_scan_each() {
             };
             for _ in 0..20 {
                 client.put("review", "okay").await?;
-                sim.sleep(3 * SECOND).await;
+                sim.sleep(seconds * SECOND).await;
             }
             // A feed that may not split goes on, since it advances between the writes.
             time_to_present(&sim, &client, &mut feed).await?;
             let scans = sim.cluster().change_data().stats().scans;
-            assert_eq!(scans < 10, may_split, "{scans}");
+            assert_eq!(scans < 10, regions > 1, "{scans}");
+            assert_eq!(
+                sim.with_cluster(|it, _| it.regions().iter().count()),
+                regions
+            );
             Ok(())
         });
     }
