@@ -1,6 +1,6 @@
 //! Decides whether a response may be from a server that can't serve this client. No I/O, no clock.
 //!
-//! While DNS is late, a member's name can lead to a follower, another cluster or another kind of
+//! While DNS is stale, a member's name can lead to a follower, another cluster or another kind of
 //! server. The retries would keep that connection open for ever, so the client replaces it.
 
 use crate::base::TransportError;
@@ -21,7 +21,7 @@ pub(super) fn needs_new_connection(
         command,
         Command::GetMembers(_) | Command::FindGroupByKeyspaceId(_)
     );
-    let is_refusal_of_all = |message: &str| {
+    let cannot_serve = |message: &str| {
         is_discovery || ServerText::NotLeader.is_in(message) || ServerText::Starting.is_in(message)
     };
     match sent {
@@ -32,11 +32,11 @@ pub(super) fn needs_new_connection(
         Ok(Response::FindGroupByKeyspaceId(found)) => found.keyspace_group.is_none(),
         Ok(response) => response
             .header_error()
-            .is_some_and(|it| is_refusal_of_all(&it.message)),
+            .is_some_and(|it| cannot_serve(&it.message)),
         Err(TransportError::Status { code, message, .. }) => match *code {
             // New connections would add to the load.
             RESOURCE_EXHAUSTED => false,
-            UNKNOWN | INVALID_ARGUMENT | NOT_FOUND | UNIMPLEMENTED => is_refusal_of_all(message),
+            UNKNOWN | INVALID_ARGUMENT | NOT_FOUND | UNIMPLEMENTED => cannot_serve(message),
             _ => true,
         },
         Err(TransportError::Decode { .. }) => true,

@@ -404,7 +404,13 @@ impl DriverInner {
 
     /// Makes the next requests to a server open new connections.
     pub(super) fn reconnect(&self, server: &Endpoint) {
-        if server.store_id().is_some() && self.dialer.config().max_batch_size > 0 {
+        if server.store_id().is_none() {
+            return self
+                .channel(server.address())
+                .iter()
+                .for_each(|it| it.reconnect_to_pd());
+        }
+        if self.dialer.config().max_batch_size > 0 {
             self.pool(server, None).reconnect();
         }
         if let Some(pool) = read(&self.unary_pools).get(server.address()) {

@@ -91,7 +91,7 @@ impl ConnectFailure {
             (Some(Rejection::ServerName), _) => (
                 certificate,
                 "the server's certificate needs its host as a subject alternative name, since the common name is \
-                 ignored; or set `Tls::server_name`",
+                 ignored; or set `Tls::server_name` to an alternative name that it has",
             ),
             (Some(Rejection::ServerIssuer), _) => (
                 certificate,
@@ -120,8 +120,8 @@ impl ConnectFailure {
             ),
             (Some(Rejection::ClientCertificate), _) => (
                 certificate,
-                "the server requires a valid client certificate; check `Tls::identity_files`, that an extendedKeyUsage \
-                 has clientAuth, and the server's `cert-allowed-cn`",
+                "the server requires a valid client certificate; check `Tls::identity_files`: it must be unexpired, \
+                 from the server's CA, have clientAuth if it has an extendedKeyUsage, and match `cert-allowed-cn`",
             ),
             _ if is_other_protocol => (
                 ConnectVerdict::Permanent,

@@ -214,7 +214,12 @@ impl TsoStream {
                 }
                 // The name in the address may belong to another server by now: the next stream
                 // resolves it anew.
-                (Some(connection), _) => self.channel.on_failed(&connection),
+                (Some(connection), _) => {
+                    if matches!(error, TransportError::Status { .. }) {
+                        connection.path().skip_address();
+                    }
+                    self.channel.discard(&connection);
+                }
             }
             let message = status::reason(&error);
             let waiting = {

@@ -30,6 +30,8 @@ const CONNECT_BACKOFF: Duration = Duration::from_millis(100);
 /// A connection that has not responded for this long may be dead. It is replaced when a request
 /// times out after this time or more, such as one to PD or a health check.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
+/// The longest time between two replacements of a connection at which PD does not serve.
+const PD_RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 type Connecting = BoxFuture<'static, Result<Connection, TransportError>>;
 
@@ -56,7 +58,8 @@ struct UnaryState {
     /// Whether a task closes the connection when it is idle.
     is_watched: bool,
     failed_at: Option<Instant>,
-    reconnect_from: Option<Instant>,
+    /// The time of the last replacement of a connection, and the least time until the next one.
+    reconnected: Option<(Instant, Duration)>,
 }
 
 impl UnaryState {
@@ -104,15 +107,29 @@ impl UnaryChannel {
         &self.dialer
     }
 
-    /// Makes the next request open a new connection, unless that has just been done: many requests
+    /// Leaves a server that may not be the wanted store. The next request opens a new connection,
+    /// first to another address of the host. Does nothing if that has just been done: many requests
     /// find out at the same time.
     pub(crate) fn reconnect(&self) {
+        self.reconnect_with_backoff(RECONNECT_INTERVAL);
+    }
+
+    /// The same for PD. While that has no leader, the right server responds like a wrong one to all
+    /// its clients, so the interval grows.
+    pub(crate) fn reconnect_to_pd(&self) {
+        self.reconnect_with_backoff(PD_RECONNECT_INTERVAL_MAX);
+    }
+
+    fn reconnect_with_backoff(&self, interval_max: Duration) {
         let (now, mut state) = (Instant::now(), lock(&self.state));
-        if state.reconnect_from.is_none_or(|from| now >= from) {
-            state.reconnect_from = Some(now + RECONNECT_INTERVAL);
-            if let Some(connection) = state.connection.take() {
-                connection.path().skip_address();
-            }
+        let interval = match state.reconnected {
+            Some((at, interval)) if now < at + interval => return,
+            Some((at, interval)) if now < at + 2 * interval_max => (3 * interval).min(interval_max),
+            _ => RECONNECT_INTERVAL,
+        };
+        state.reconnected = Some((now, interval));
+        if let Some(connection) = state.connection.take() {
+            connection.path().skip_address();
         }
     }
 
@@ -190,7 +207,7 @@ impl UnaryChannel {
             Err(_) => late(true),
         };
         match error {
-            TransportError::Broken { .. } => self.on_failed(&connection),
+            TransportError::Broken { .. } => self.discard(&connection),
             // A store reports its errors in the response, so this may be a proxy or another server.
             // PD does use statuses, and the core judges those.
             TransportError::Status { .. } if to_store => self.reconnect(),
@@ -284,17 +301,8 @@ impl UnaryChannel {
     /// proxy may still be connecting to the server, and would have to begin again.
     pub(crate) fn on_timeout(&self, connection: &Connection, waited: Duration) {
         if waited >= SILENCE_MAX && connection.age() >= self.dialer.config().connect_timeout {
-            connection.path().on_timeout(waited);
-            self.on_failed(connection);
+            self.discard(connection);
         }
-    }
-
-    /// As [`discard`](Self::discard), and the next connection prefers another address of the host.
-    pub(crate) fn on_failed(&self, connection: &Connection) {
-        if lock(&self.state).uses(connection) {
-            connection.path().skip_address();
-        }
-        self.discard(connection);
     }
 
     /// Makes the next request use another connection. Open calls continue on this one.
@@ -302,6 +310,10 @@ impl UnaryChannel {
         let mut state = lock(&self.state);
         if state.uses(connection) {
             state.connection = None;
+            // An address that has worked stays the first: the others may be worse.
+            if !connection.has_served() {
+                connection.path().skip_address();
+            }
         }
     }
 }

@@ -37,3 +37,16 @@ async fn a_slow_request_keeps_its_connection_when_another_one_times_out() {
     let (first, second) = tokio::join!(raw.get("k"), second);
     assert!(first.is_ok() != second.is_ok(), "{first:?}, {second:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_timeout_of_a_slow_call_closes_no_other_connection() {
+    let setup = Setup::new().await;
+    let raw = setup.raw(setup.config()).await.with_timeout(secs(1));
+    let streams = setup.store_connections();
+    raw.checksum(..).await.unwrap();
+    sleep(secs(6)).await;
+    setup.cluster.set_store_latency(1, secs(2));
+    raw.checksum(..).await.unwrap_err();
+    sleep(secs(1)).await;
+    assert!(streams.iter().all(Connection::is_open));
+}

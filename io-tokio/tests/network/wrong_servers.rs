@@ -171,3 +171,13 @@ async fn clients_recover_from_random_faults_of_names_and_firewalls() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pd_without_a_leader_gets_few_new_connections() {
+    let setup = Setup::new().await;
+    let raw = setup.raw(setup.config()).await.with_timeout(secs(60));
+    setup.cluster.set_pd_leader(None);
+    raw.regions().stores().await.unwrap_err();
+    let connections = setup.network.connections_made(&setup.pd);
+    assert!(connections <= 10, "{connections}");
+}

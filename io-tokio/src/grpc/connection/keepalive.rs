@@ -52,6 +52,10 @@ impl Calls {
         self.open.load(Ordering::SeqCst)
     }
 
+    pub(super) fn has_consumed(&self) -> bool {
+        self.consumed_at.load(Ordering::Relaxed) > 0
+    }
+
     pub(super) fn consumed_at(&self) -> Instant {
         self.created_at + Duration::from_nanos(self.consumed_at.load(Ordering::Relaxed))
     }

@@ -149,12 +149,17 @@ impl Connection {
         self.shared.calls.consumed_at().elapsed()
     }
 
+    /// Whether any call has received data.
+    pub(crate) fn has_served(&self) -> bool {
+        self.shared.calls.has_consumed()
+    }
+
     pub(crate) fn path(&self) -> &NetworkPath {
         &self.shared.path
     }
 
     /// Whether a connection to the same address has timed out, and this one has been silent for as
-    /// long. It should get no new request then.
+    /// long.
     pub(crate) fn may_be_lost(&self) -> bool {
         self.path().may_have_lost(self.shared.calls.consumed_at())
     }
