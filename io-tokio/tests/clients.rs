@@ -14,17 +14,15 @@ use tikv_mock::server::GrpcCluster;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::common::descriptors::cluster_builder;
+
 async fn connect(cluster: &GrpcCluster) -> TransactionClient {
     tikv::connect(cluster.pd_endpoints()).await.unwrap()
 }
 
 #[tokio::test]
 async fn what_is_committed_is_read_by_others() {
-    let cluster = GrpcCluster::builder()
-        .regions(["b", "c"])
-        .start()
-        .await
-        .unwrap();
+    let cluster = cluster_builder().regions(["b", "c"]).start().await.unwrap();
     let client = connect(&cluster).await;
     let before = client.snapshot().await.unwrap();
     let txn = client.begin().await.unwrap();
@@ -54,11 +52,7 @@ async fn what_is_committed_is_read_by_others() {
 
 #[tokio::test]
 async fn raw_calls_reach_every_region() {
-    let cluster = GrpcCluster::builder()
-        .even_regions(16)
-        .start()
-        .await
-        .unwrap();
+    let cluster = cluster_builder().even_regions(16).start().await.unwrap();
     let client = tikv::connect_raw(cluster.pd_endpoints()).await.unwrap();
     let keys: Vec<Vec<u8>> = (0..=255).map(|first| vec![first, 1]).collect();
     client
@@ -77,7 +71,7 @@ async fn raw_calls_reach_every_region() {
 
 #[tokio::test]
 async fn clients_work_in_the_keyspace_that_they_name() {
-    let builder = GrpcCluster::builder().config(tikv_mock::cluster::Config {
+    let builder = cluster_builder().config(tikv_mock::cluster::Config {
         api_version: ApiVersion::V2,
         ..Default::default()
     });

@@ -8,13 +8,15 @@ use tikv::{Update, Updated};
 use tikv_mock::Failure;
 use tikv_mock::server::GrpcCluster;
 
+use crate::common::descriptors::cluster_builder;
+
 /// Only a test that fails waits so long.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ROUNDS: usize = 10;
 
 /// Two regions with slow commits, so that calls overlap on any number of cores.
 async fn serve() -> GrpcCluster {
-    let served = GrpcCluster::builder().regions(["c"]).start().await.unwrap();
+    let served = cluster_builder().regions(["c"]).start().await.unwrap();
     served.cluster().on_request(|request| {
         (request.command == "Prewrite").then_some(Failure::Delay(Duration::from_millis(5)))
     });

@@ -11,6 +11,8 @@ use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
 use tokio::task::JoinSet;
 
+use crate::common::descriptors::cluster_builder;
+
 /// Adds one to a number and returns it.
 async fn count(client: &TransactionClient, key: &str) -> Result<u64> {
     client
@@ -66,7 +68,7 @@ async fn a_leader_of_pd_that_hangs_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_in_any_order_reach_who_asked() {
-    let builder = GrpcCluster::builder().even_regions(4);
+    let builder = cluster_builder().even_regions(4);
     let cluster = builder.start().await.unwrap();
     for (store, _) in cluster.stores() {
         cluster.reorder_replies(store, true);
@@ -119,7 +121,7 @@ async fn a_copied_cluster_has_what_was_committed_until_then() {
     assert_eq!(count(&client, "k").await.unwrap(), 2);
     cluster.stop().await;
 
-    let builder = GrpcCluster::builder().from_cluster(copy);
+    let builder = cluster_builder().from_cluster(copy);
     let again = builder.start().await.unwrap();
     let client = tikv::connect(again.pd_endpoints()).await.unwrap();
     assert_eq!(
@@ -136,7 +138,7 @@ async fn connections_to_stores_and_pd_are_encrypted() {
 
     let name = format!("tikv-tls-{}", std::process::id());
     let directory = std::env::temp_dir().join(name);
-    let builder = GrpcCluster::builder().pd_members(2).tls(&directory);
+    let builder = cluster_builder().pd_members(2).tls(&directory);
     let cluster = builder.start().await.unwrap();
     let file = directory.join("cert.pem");
     let ca = std::fs::read(&file).unwrap();

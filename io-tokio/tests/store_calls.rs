@@ -13,6 +13,8 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
+use crate::common::descriptors::cluster_builder;
+
 struct Client(Grpc<Channel>);
 
 impl Client {
@@ -89,7 +91,7 @@ async fn cluster(extended: bool) -> GrpcCluster {
         coprocessor_plugin: extended.then(|| Echo.into()),
         ..Config::default()
     };
-    let cluster = GrpcCluster::builder().config(config).start().await;
+    let cluster = cluster_builder().config(config).start().await;
     cluster.expect("ports are free")
 }
 

@@ -9,8 +9,8 @@ use tikv::{Error, TransactionClient};
 use tikv_mock::cluster::Config;
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use tikv_mock::cluster::error::GrpcError;
-use tikv_mock::server::GrpcCluster;
 
+use crate::common::descriptors::cluster_builder;
 use crate::common::{driver, shared};
 
 /// Sends back what a plan says, twice where a stream answers.
@@ -59,7 +59,7 @@ async fn a_plan_travels_with_its_context() -> tikv::Result<()> {
         coprocessor_plugin: Some(Echo.into()),
         ..Config::default()
     };
-    let cluster = GrpcCluster::builder().config(config).start().await.unwrap();
+    let cluster = cluster_builder().config(config).start().await.unwrap();
     let client = tikv::connect(cluster.pd_endpoints()).await?;
     let context = kvrpcpb::Context {
         isolation_level: kvrpcpb::IsolationLevel::Rc.into(),
@@ -96,7 +96,7 @@ async fn a_plan_travels_with_its_context() -> tikv::Result<()> {
 
 #[tokio::test]
 async fn a_store_gets_batch_requests_as_soon_as_it_has_a_plugin() -> tikv::Result<()> {
-    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let cluster = cluster_builder().start().await.unwrap();
     let client = tikv::connect(cluster.pd_endpoints()).await?;
     let send = async || {
         let plan = coprocessor::BatchRequest::default();
@@ -114,7 +114,7 @@ async fn tiflash_gets_no_batches_and_closing_ends_its_streams() -> tikv::Result<
         coprocessor_plugin: Some(Echo.into()),
         ..Config::default()
     };
-    let cluster = GrpcCluster::builder().config(config).start().await.unwrap();
+    let cluster = cluster_builder().config(config).start().await.unwrap();
     cluster.with(|cluster, _| cluster.label_store(1, "engine", "tiflash"));
     let driver = driver();
     let client =

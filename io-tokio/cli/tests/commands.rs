@@ -1,6 +1,8 @@
 //! Runs the program against a simulated cluster.
 
 mod copy;
+#[path = "../../tests/common/descriptors.rs"]
+mod descriptors;
 mod health;
 mod program;
 mod released;
@@ -10,8 +12,7 @@ mod workloads;
 
 use std::time::{Duration, Instant};
 
-use tikv_mock::server::GrpcCluster;
-
+use descriptors::cluster_builder;
 use program::{closed_pipe, command, prints, run, start, tikv};
 
 /// The longest wait for something that must happen.
@@ -76,7 +77,7 @@ async fn the_cluster_is_shown_and_measured() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_leave_no_locks() {
-    let cluster = GrpcCluster::builder().regions(["m"]).start().await.unwrap();
+    let cluster = cluster_builder().regions(["m"]).start().await.unwrap();
     // One request in the background needs a second attempt.
     let is_first = std::sync::atomic::AtomicBool::new(true);
     cluster.cluster().on_request(move |request| {

@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "each test file uses its part")]
 
+pub(crate) mod descriptors;
 pub(crate) mod feed;
 pub(crate) mod raw_codec;
 pub(crate) mod simulated;
@@ -23,6 +24,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
+use descriptors::cluster_builder;
+
 /// How long a test waits for what must happen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -32,7 +35,7 @@ const EMPTY_SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 pub(crate) type Outcome = Result<Response, TransportError>;
 
 pub(crate) async fn serve() -> GrpcCluster {
-    GrpcCluster::builder().stores(3).start().await.unwrap()
+    cluster_builder().stores(3).start().await.unwrap()
 }
 
 pub(crate) fn driver() -> TokioDriver {

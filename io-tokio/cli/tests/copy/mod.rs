@@ -19,6 +19,7 @@ use tikv_mock::server::{GrpcCluster, GrpcClusterBuilder};
 use tokio::runtime::Runtime;
 
 use super::{PATIENCE, eventually};
+use crate::descriptors::cluster_builder;
 use crate::program;
 
 /// A cluster on threads of its own, so that a test can block, and a folder in which commands run.
@@ -33,7 +34,7 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) fn new() -> Self {
-        Site::with(GrpcCluster::builder(), None)
+        Site::with(cluster_builder(), None)
     }
 
     /// A cluster with API v2, whose client is in the keyspace `a`; the other one is `b`.
@@ -43,7 +44,7 @@ impl Site {
             ..Default::default()
         };
         Site::with(
-            GrpcCluster::builder().config(config).keyspaces(["a", "b"]),
+            cluster_builder().config(config).keyspaces(["a", "b"]),
             Some("a"),
         )
     }

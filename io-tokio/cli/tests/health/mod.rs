@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tikv_mock::server::GrpcCluster;
 
+use crate::descriptors::cluster_builder;
 use crate::program::{prints, tikv};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -24,7 +25,7 @@ async fn ends(cluster: &GrpcCluster, line: &str) -> (Option<i32>, String) {
 
 #[tokio::test]
 async fn a_dead_store_is_marked_at_once_and_ages() {
-    let builder = GrpcCluster::builder().server_version("8.5.7");
+    let builder = cluster_builder().server_version("8.5.7");
     let cluster = builder.start().await.unwrap();
     let healthy = "Tikv  Up, responds, last heartbeat 0s ago, version 8.5.7\n";
     let long = prints(&cluster, "stores --long --check").await;
@@ -66,7 +67,7 @@ async fn a_dead_store_is_marked_at_once_and_ages() {
 
 #[tokio::test]
 async fn stores_that_hang_are_checked_together() {
-    let cluster = GrpcCluster::builder().stores(5).start().await.unwrap();
+    let cluster = cluster_builder().stores(5).start().await.unwrap();
     (1..=5).for_each(|store| cluster.pause_store(store));
     let began = Instant::now();
     let rows = rows(&cluster, "stores --timeout 2s").await;
@@ -77,7 +78,7 @@ async fn stores_that_hang_are_checked_together() {
 
 #[tokio::test]
 async fn replicas_that_are_dead_down_or_pending_are_marked() {
-    let cluster = GrpcCluster::builder().start().await.unwrap();
+    let cluster = cluster_builder().start().await.unwrap();
     let region = cluster.regions()[0];
     let start = format!("{region}  \"\"..end  leader on store 1, replicas on ");
     cluster.with(|it, _| it.set_peer_state(region, 3, |peer| peer.applying_snapshot = true));
@@ -111,7 +112,7 @@ async fn replicas_that_are_dead_down_or_pending_are_marked() {
 #[tokio::test]
 async fn the_status_of_gc_has_safe_points_and_barriers() {
     for version in ["8.5.7", "master"] {
-        let builder = GrpcCluster::builder().server_version(version);
+        let builder = cluster_builder().server_version(version);
         let cluster = builder.start().await.unwrap();
         let never = "safe point  none\nlast complete round  none\nbarriers  none\n";
         assert_eq!(prints(&cluster, "gc --status").await, never);

@@ -6,6 +6,8 @@ use std::process::{Command, Output, Stdio};
 
 use tikv_mock::server::GrpcCluster;
 
+use crate::descriptors::cluster_builder;
+
 /// The path of the program, for a shell that starts it.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_tikv");
 
@@ -44,7 +46,7 @@ impl From<Output> for Ended {
 }
 
 pub(crate) async fn start() -> GrpcCluster {
-    GrpcCluster::builder().start().await.unwrap()
+    cluster_builder().start().await.unwrap()
 }
 
 /// The program for the cluster of this PD, without input and without forced colours.

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tikv_mock::server::GrpcCluster;
 
 use super::assert_matches;
+use crate::descriptors::cluster_builder;
 use crate::program::{start, tikv};
 
 #[tokio::test]
 async fn stores_are_listed() {
-    let cluster = GrpcCluster::builder().stores(2).start().await.unwrap();
+    let cluster = cluster_builder().stores(2).start().await.unwrap();
     cluster.with(|cluster, _| {
         cluster.label_store(2, "engine", "tiflash");
         cluster.label_store(2, "zone", "a");
@@ -30,8 +30,8 @@ async fn stores_are_listed() {
 
 #[tokio::test]
 async fn regions_are_listed() {
-    let transactions = GrpcCluster::builder().regions(["m"]);
-    let raw = GrpcCluster::builder().raw_regions(["m"]);
+    let transactions = cluster_builder().regions(["m"]);
+    let raw = cluster_builder().raw_regions(["m"]);
     for (builder, mode) in [(transactions, ""), (raw, "--raw")] {
         let cluster = builder.start().await.unwrap();
         let run = async |line: &str| tikv(&cluster, &format!("{line} {mode}")).await;

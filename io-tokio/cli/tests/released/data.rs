@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::json;
 use tikv::request::proto::kvrpcpb::ApiVersion;
 use tikv_mock::cluster::Config;
-use tikv_mock::server::GrpcCluster;
 
 use super::assert_matches;
+use crate::descriptors::cluster_builder;
 use crate::program::{start, tikv};
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn keyspaces_and_times_to_live() {
         api_version: ApiVersion::V2,
         ..Config::default()
     };
-    let builder = GrpcCluster::builder().config(config).keyspaces(["shop"]);
+    let builder = cluster_builder().config(config).keyspaces(["shop"]);
     let cluster = builder.start().await.unwrap();
     let run = async |line: &str| tikv(&cluster, &format!("--keyspace shop {line}")).await;
     run("put k txn").await.ok();

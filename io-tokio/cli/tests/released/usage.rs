@@ -3,8 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use tikv_mock::server::GrpcCluster;
-
+use crate::descriptors::cluster_builder;
 use crate::program::{command, run, start, tikv};
 
 #[tokio::test]
@@ -135,7 +134,7 @@ async fn help_lists_the_options_of_a_command_before_the_global_ones() {
 
 #[tokio::test]
 async fn the_flag_pd_wins_over_the_variable() {
-    let named = GrpcCluster::builder().pd_members(2).start().await.unwrap();
+    let named = cluster_builder().pd_members(2).start().await.unwrap();
     named.cluster().put("k", "v");
     let line = format!("get k --pd {}", named.pd_endpoints().join(","));
     assert_eq!(tikv(&start().await, &line).await.ok(), "k  v\n");
@@ -153,7 +152,7 @@ async fn certificates_are_read_from_files() {
     let name = format!("released-tls-{}", std::process::id());
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let get = async |flags: &str| {
-        let builder = GrpcCluster::builder().tls(&directory);
+        let builder = cluster_builder().tls(&directory);
         let cluster = builder.start().await.unwrap();
         cluster.cluster().put("k", "v");
         let line = format!("get k {flags}");

@@ -15,8 +15,8 @@ use tikv::request::Response;
 use tikv::request::proto::kvrpcpb;
 use tikv_mock::Failure;
 use tikv_mock::cluster::Config;
-use tikv_mock::server::GrpcCluster;
 
+use crate::descriptors::cluster_builder;
 use crate::program::{Ended, closed_pipe, command, run, start, tikv};
 
 impl Ended {
@@ -354,7 +354,7 @@ async fn advice_of_the_library_is_given_as_options() {
             api_version,
             ..Config::default()
         };
-        GrpcCluster::builder().config(config).start().await.unwrap()
+        cluster_builder().config(config).start().await.unwrap()
     };
     let shop = start(kvrpcpb::ApiVersion::V2).await;
     tikv(&shop, "get k").await.reports(1, "`--keyspace`");

@@ -11,6 +11,7 @@ use tikv_mock::{Cluster, RegistrationError};
 use tokio::runtime::Runtime;
 
 use super::{PATIENCE, eventually};
+use crate::descriptors::cluster_builder;
 use crate::program::command;
 
 /// A cluster on threads of its own, so that a test can block.
@@ -23,7 +24,7 @@ struct Setup {
 
 impl Setup {
     fn new() -> Self {
-        Setup::with(GrpcCluster::builder())
+        Setup::with(cluster_builder())
     }
 
     fn with(builder: GrpcClusterBuilder) -> Self {
@@ -179,7 +180,7 @@ fn a_whole_keyspace_can_be_watched() {
         api_version: tikv::request::proto::kvrpcpb::ApiVersion::V2,
         ..Default::default()
     };
-    let setup = Setup::with(GrpcCluster::builder().config(config).keyspaces(["shop"]));
+    let setup = Setup::with(cluster_builder().config(config).keyspaces(["shop"]));
     setup.cluster.change_data().set_api_v2_lag(Duration::ZERO);
     setup.cluster.in_keyspace("shop").put("row", "1");
     let mut watch = setup.watch("--keyspace shop --after 0");
