@@ -3,6 +3,9 @@
 //! `COPY_SOURCE` and `COPY_TARGET` name the PDs of two empty real clusters to use instead of
 //! simulated ones. Each stage of the mirror then takes `COPY_SECONDS`, in which you can kill
 //! stores. Run one test at a time, each on new clusters.
+//!
+//! `COPY_BACKLOG` is the size of a backlog, as a multiple of the memory limit. An emulator needs a
+//! smaller one to catch up in time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -143,7 +146,8 @@ fn a_mirror_catches_up_a_backlog_and_a_deleted_prefix_is_restored() {
             .start(&line)
             .until(|it| it.printed("out").contains("following")),
     );
-    for commit in 0..20 * 8 {
+    let backlog = std::env::var("COPY_BACKLOG").map_or(20, |it| it.parse().unwrap());
+    for commit in 0..backlog * 8 {
         let row = |index| {
             (
                 format!("bank-log/{index:02}/{commit}"),
@@ -158,6 +162,8 @@ fn a_mirror_catches_up_a_backlog_and_a_deleted_prefix_is_restored() {
         assert_eq!(total(&target.rows("bank/")), TOTAL);
         !target.rows("bank-log/last").is_empty()
     });
+    let warnings = mirror.printed("error");
+    assert!(!warnings.contains("the file for a backlog"), "{warnings}");
     println!(
         "caught up in {:.1?}; {}",
         started.elapsed(),
