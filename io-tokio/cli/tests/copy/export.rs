@@ -300,6 +300,9 @@ fn an_export_does_not_finish_the_partial_file_of_another() {
     let first = site.start("export -o f --overwrite --rate 2KB");
     let first = first.until(|_| size(&site.path("f.partial")) > 0);
     fs::write(site.path("other"), "incomplete").unwrap();
+    // Wine, and some file systems of Windows, can move an open file but can't replace it.
+    #[cfg(windows)]
+    fs::rename(site.path("f.partial"), site.path("moved")).unwrap();
     fs::rename(site.path("other"), site.path("f.partial")).unwrap();
     first.ends(1, "its partial file was deleted or replaced");
     assert_eq!(fs::read(site.path("f")).unwrap(), b"good");

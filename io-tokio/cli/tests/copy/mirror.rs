@@ -5,6 +5,7 @@ use std::time::Duration;
 use tikv_mock::server::GrpcCluster;
 
 use super::{Process, Site};
+#[cfg(unix)]
 use crate::program::closed_pipe;
 
 pub(super) fn line(target: &Site, flags: &str) -> String {

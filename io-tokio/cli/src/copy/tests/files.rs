@@ -309,10 +309,10 @@ async fn an_export_resumes_wherever_it_was_cut() {
             }
             state.write_end(&mut text).unwrap();
             destination.write(&text, false).unwrap();
-            (
-                kept,
-                std::fs::read(&destination.partial().unwrap().path).unwrap(),
-            )
+            let written = destination.partial().unwrap().path.clone();
+            // On Windows, its lock also excludes readers.
+            drop(destination);
+            (kept, std::fs::read(written).unwrap())
         };
         let (_, whole) = finish(b"");
         assert_eq!(read(whole.clone()).await.unwrap(), rows);
