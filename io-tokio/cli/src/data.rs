@@ -14,6 +14,7 @@ use crate::failure::{Failure, ignore_closed_pipe, note, of_raw_write};
 use crate::key::word;
 use crate::output::Output;
 use crate::scans::next_rows;
+use crate::stream::open_stream;
 use crate::value_limit::ValueLimit;
 
 pub(crate) async fn get(
@@ -89,7 +90,11 @@ fn read_value(path: &Path, limit: &ValueLimit) -> Result<Vec<u8>, Failure> {
 
 fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
     if path != Path::new("-") {
-        return std::fs::write(path, value).map_err(|error| {
+        let written = open_stream(path).and_then(|stream| match stream {
+            Some(mut stream) => stream.write_all(value),
+            None => std::fs::write(path, value),
+        });
+        return written.map_err(|error| {
             format!("can't write {}: {error}", Escaped::new(path.display())).into()
         });
     }

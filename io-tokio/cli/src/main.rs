@@ -9,6 +9,7 @@
 //! | `failure` | messages on standard error, and exit statuses |
 //! | `background` | warnings and progress that must not block |
 //! | `signal` | Ctrl-C |
+//! | `stream` | the difference between files and streams |
 //! | `question` | confirmations |
 //! | `value_limit` | the largest value of a write |
 //! | `data` | `get`, `put`, `scan` |
@@ -41,6 +42,7 @@ mod question;
 mod scans;
 mod signal;
 mod start;
+mod stream;
 mod units;
 mod value_limit;
 mod watch;

@@ -5,6 +5,7 @@ mod export;
 mod import;
 mod mirror;
 mod safeguards;
+mod streams;
 mod unattended;
 
 use std::fs::{self, File};

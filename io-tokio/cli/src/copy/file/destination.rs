@@ -11,6 +11,7 @@ use tikv::error::Escaped;
 use super::format::FileState;
 use super::partial::{Partial, check_replacement};
 use crate::failure::Failure;
+use crate::stream::{is_regular, open_stream};
 
 pub(crate) struct Destination {
     name: String,
@@ -26,9 +27,13 @@ enum Sink {
 
 impl Sink {
     fn open(path: &Path, overwrite: bool) -> io::Result<Self> {
+        if path == Path::new("-") {
+            return standard_output().map(Sink::Stream);
+        }
+        if let Some(stream) = open_stream(path)? {
+            return Ok(Sink::Stream(stream));
+        }
         match fs::metadata(path) {
-            _ if path == Path::new("-") => standard_output().map(Sink::Stream),
-            Ok(existing) if !existing.is_file() => File::create(path).map(Sink::Stream),
             Ok(_) => {
                 check_replacement(path, overwrite)?;
                 // Renaming must replace the file, and not a link to it.
@@ -118,12 +123,14 @@ fn standard_output() -> io::Result<File> {
 
 /// Fails if the last bytes of a stream do not arrive, although their write has succeeded.
 fn finish(stream: &File) -> io::Result<()> {
-    match stream.metadata()?.file_type() {
-        kind if kind.is_file() => stream.sync_data(),
-        #[cfg(target_os = "linux")]
-        kind if std::os::unix::fs::FileTypeExt::is_fifo(&kind) => wait_until_read(stream),
-        _ => Ok(()),
+    if is_regular(stream)? {
+        return stream.sync_data();
     }
+    #[cfg(target_os = "linux")]
+    if std::os::unix::fs::FileTypeExt::is_fifo(&stream.metadata()?.file_type()) {
+        return wait_until_read(stream);
+    }
+    Ok(())
 }
 
 /// Waits up to ten seconds. A program may read a small export only after its end.

@@ -127,11 +127,30 @@ impl Partial {
         }
         // Another program may have created it since the start.
         check_replacement(&self.final_path, self.overwrite)?;
-        fs::rename(&self.path, &self.final_path)?;
+        self.rename()?;
         // Not every system can open or sync a directory.
         let directory = Path::with_file_name(&self.path, ".");
         let _ = File::open(directory).and_then(|directory| directory.sync_all());
         Ok(())
+    }
+
+    fn rename(&self) -> io::Result<()> {
+        // Windows does not replace a read-only file. It may also refuse because that file is open,
+        // and then the partial file must be writable, so that it can be resumed.
+        #[cfg(windows)]
+        if let Ok(kept) = fs::metadata(&self.final_path).map(|it| it.permissions())
+            && kept.readonly()
+        {
+            let mut writable = kept.clone();
+            #[allow(clippy::permissions_set_readonly_false, reason = "it is about Unix")]
+            writable.set_readonly(false);
+            let _ = fs::set_permissions(&self.path, writable.clone());
+            let _ = fs::set_permissions(&self.final_path, writable);
+            let renamed = fs::rename(&self.path, &self.final_path);
+            let _ = fs::set_permissions(&self.final_path, kept);
+            return renamed;
+        }
+        fs::rename(&self.path, &self.final_path)
     }
 
     /// After a deletion, the path may be that of another export's file.

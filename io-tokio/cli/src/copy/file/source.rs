@@ -11,6 +11,7 @@ use tempfile::SpooledTempFile;
 use tikv::error::Escaped;
 
 use crate::failure::{Failure, note};
+use crate::stream::is_regular;
 
 /// A pipe up to this size needs no disk.
 const MEMORY_BYTES: u64 = 8 << 20;
@@ -46,7 +47,7 @@ impl Source {
             false => (Escaped::new(path.display()).to_string(), File::open(path)),
         };
         let opened = file.and_then(|mut file| -> io::Result<(Reader, _)> {
-            if !file.metadata()?.is_file() {
+            if !is_regular(&file)? {
                 return Ok(Source::of_pipe(Box::new(file), spill));
             }
             let start = file.stream_position()?;
