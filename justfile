@@ -42,6 +42,10 @@ regress *args:
 release-check *checks:
     .ci/release-check {{ checks }}
 
+# Checks other systems: all, or some of windows, arm64, macos, musl and clone
+platforms *parts:
+    .ci/platforms {{ parts }}
+
 # The bank in the simulator, one run per seed
 sim seeds="0..200" *args:
     cargo run --release -p tikv-tests --features mutations --bin sim -- --seeds {{ seeds }} {{ args }}

@@ -51,7 +51,10 @@ pub(crate) async fn start() -> GrpcCluster {
 
 /// The program for the cluster of this PD, without input and without forced colours.
 pub(crate) fn command(pd: impl ToString, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Command {
-    let mut command = Command::new(PROGRAM);
+    // An emulator, if the program is built for another processor.
+    let runner = std::env::var("TIKV_TEST_RUNNER").ok();
+    let mut command = Command::new(runner.as_deref().unwrap_or(PROGRAM));
+    command.args(runner.map(|_| PROGRAM));
     command.env("PD_ADDRS", pd.to_string()).args(args);
     command.env_remove("CLICOLOR_FORCE").stdin(Stdio::null());
     command
