@@ -123,10 +123,22 @@ async fn a_change_feed_leaves_another_store() {
     );
 }
 
-/// Each seed lets random names lead to random servers, and lets a firewall forget connections.
 #[tokio::test(start_paused = true)]
-async fn clients_recover_from_random_faults_of_names_and_firewalls() {
-    for seed in 0..6 {
+async fn clients_recover_from_random_faults() {
+    run_with_random_faults(0..2).await;
+}
+
+mod slow {
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow: `just slow` runs it"]
+    async fn clients_recover_from_random_faults() {
+        super::run_with_random_faults(2..12).await;
+    }
+}
+
+/// Each seed lets random names lead to random servers, and lets a firewall forget connections.
+async fn run_with_random_faults(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let (mut rng, network) = (oorandom::Rand32::new(seed), Network::new());
         let builder = GrpcCluster::builder()
             .pd_members(3)
