@@ -1,8 +1,9 @@
 //! Runs a workload in real time on a real cluster, with a change feed beside it.
 //!
-//! The simulator still runs the clients, drops their calls, crashes them and records their history.
-//! Its own cluster stays idle: the faults of servers and the ground truth come from a
-//! [`RealCluster`]. The seed fixes the choices of the workload, but not the run.
+//! The workload still drops calls, crashes clients and records their history, but its tasks run on
+//! the threads of the real drivers. Two tasks share each client. The simulated cluster stays idle:
+//! the faults of servers and the ground truth come from a [`RealCluster`]. The seed fixes the
+//! choices of the workload, but not the run.
 //!
 //! Absent: the protocol checks of single requests, which the simulated servers make.
 
@@ -13,17 +14,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::try_join;
+use tikv_core::driver::Instant;
 use tikv_core::{ChangeFeed, Key, KeyRange, Timestamp, TransactionClient, codec};
 use tokio::runtime::Runtime;
 
-use super::world::World;
-use super::{TIME_LIMIT, execute};
+use super::TIME_LIMIT;
 use crate::ServerVersion;
 use crate::check::feed::{FeedRecord, exact_batches};
 use crate::check::linearizable::Call;
 use crate::check::{CheckResult, Violation};
 use crate::history::History;
 use crate::sim::real_driver::{OnRealCluster, RealCluster};
+use crate::sim::runtime::executor::HaltReason;
 use crate::sim::{Failure, Fault, Faults, RunLimits, Sim};
 use crate::workload::{RecordedClient, Workload};
 
@@ -44,6 +46,8 @@ const BATCHES_PER_FEED: u64 = 20;
 const RESTART: Duration = Duration::from_millis(200);
 /// The time in which it passes the last commit, once the workload has ended.
 const CATCH_UP_MAX: Duration = Duration::from_secs(180);
+/// The interval at which the simulator's events are handled.
+const TICK: Duration = Duration::from_millis(50);
 
 /// One run of a workload. The cluster must have no data, and no other client that writes.
 #[derive(Clone, Debug)]
@@ -52,11 +56,11 @@ pub struct Round {
     pub workload: Workload,
     /// Draws the options of the clients, and their calls.
     pub seed: u64,
-    /// The number of clients.
+    /// The number of tasks that make calls. Two of them share a client.
     pub clients: u32,
-    /// The number of operations of each client.
+    /// The number of operations of each task.
     pub operations: u64,
-    /// The shortest duration of the faults. They last until one client has made all its calls.
+    /// The shortest duration of the faults. They last until one task has made all its calls.
     pub fault_duration: Duration,
     /// The version of the servers, which decides the features that may be refused.
     pub version: ServerVersion,
@@ -87,7 +91,7 @@ impl Round {
             .collect()
     }
 
-    /// Runs the workload and all checks. `runtime` must be a new current-thread runtime with I/O.
+    /// Runs the workload and all checks. `runtime` must be a new runtime with I/O and time.
     pub fn run(
         &self,
         cluster: Arc<dyn RealCluster>,
@@ -107,29 +111,50 @@ impl Round {
             Some(name) => run.keyspace(name),
             None => run,
         };
+        let began = std::time::Instant::now();
         let real = Arc::new(OnRealCluster {
             cluster: cluster.clone(),
+            application: Arc::new(cluster.new_driver()),
+            clock: Box::new(move || Instant::ZERO + began.elapsed()),
             clients: self.clients,
             operations: self.operations,
             registers: OnceLock::new(),
         });
         let (mut recording, mut changes) = (Recording::default(), 0);
         let mut recorder = None;
-        let ended = run.try_execute(|runner, sim| {
-            let world = World::new(sim.shared.clone());
+        let ended = run.try_execute(|_, sim| {
             {
                 let network = &mut sim.shared.lock().network;
                 network.real_drivers = Some(Arc::new(move |_| Arc::new(cluster.new_driver())));
                 network.real_cluster = Some(real.clone());
             }
             recorder = Some(sim.history().clone());
-            let work = work(self.workload, sim, &mut changes);
-            runtime.block_on(execute(&mut runner.executor, &world, work))
+            runtime.block_on(async {
+                tokio::select! {
+                    checked = work(self.workload, sim.clone(), &mut changes) => Ok(checked),
+                    halt = handle_events(&sim) => Err(halt),
+                }
+            })
         });
+        // After a failure, tasks of the workload still run.
+        real.application.close();
         recording.history = recorder.map(|it| it.lock().clone()).unwrap_or_default();
         recording.registers = real.registers.get().cloned().unwrap_or_default();
         (recording.changes, recording.failure) = (changes, ended.err());
         recording
+    }
+}
+
+/// Handles the simulator's events, such as the end of the faults, until the time limit.
+async fn handle_events(sim: &Sim) -> HaltReason {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let mut state = sim.shared.lock();
+        if state.liveness_deadline_passed() {
+            return HaltReason::Timeout;
+        }
+        let now = state.now;
+        while state.queue.next_time().is_some_and(|at| at <= now) && state.step() {}
     }
 }
 

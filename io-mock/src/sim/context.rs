@@ -48,6 +48,8 @@ pub struct Sim {
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) survivors: super::survivors::Survivors,
     #[cfg(any(test, feature = "workloads"))]
+    pub(crate) shared_clients: super::shared_clients::SharedClients,
+    #[cfg(any(test, feature = "workloads"))]
     pub(super) settlements: Arc<Mutex<check::settled::Settlements>>,
 }
 
@@ -109,6 +111,8 @@ impl Sim {
             rng: Arc::new(Mutex::new(SimRng::stream(seed, "application"))),
             #[cfg(any(test, feature = "workloads"))]
             survivors: super::survivors::Survivors::default(),
+            #[cfg(any(test, feature = "workloads"))]
+            shared_clients: super::shared_clients::SharedClients::default(),
         }
     }
 

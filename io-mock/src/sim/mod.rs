@@ -60,6 +60,8 @@ mod report;
 mod rng;
 pub(crate) mod runtime;
 mod seeded_run;
+#[cfg(any(test, feature = "workloads"))]
+mod shared_clients;
 mod shrink;
 mod simulation;
 pub(crate) mod state;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tikv_core::Key;
-use tikv_core::driver::Driver;
+use tikv_core::driver::{Driver, Instant};
 
 use crate::check::GroundTruth;
 use crate::check::linearizable::Call;
@@ -77,6 +77,10 @@ pub trait RealCluster: Send + Sync {
 /// [`History`]: crate::history::History
 pub(crate) struct OnRealCluster {
     pub(crate) cluster: Arc<dyn RealCluster>,
+    /// Runs the tasks and the timers of the workload.
+    pub(crate) application: Arc<RealDriver>,
+    /// The time since the start of the run.
+    pub(crate) clock: Box<dyn Fn() -> Instant + Send + Sync>,
     /// These replace the sizes that the workload draws, which suit runs of a few seconds.
     pub(crate) clients: u32,
     pub(crate) operations: u64,

@@ -18,6 +18,7 @@ use super::errors::{Called, Given};
 use super::refusals::{self, Servers};
 use crate::check::Violation;
 use crate::cluster::version::Feature;
+use crate::sim::runtime::driver::FAILURES_ON_THREAD;
 use crate::sim::state::faults::etcd;
 use crate::sim::{ClientId, CoveragePoint, Sim, SimDriver};
 
@@ -112,7 +113,7 @@ impl Caller {
             let (began, called) = (self.sim.now(), Called::new(method, self.given));
             let servers = refusals::may_be_refused(called).then(|| servers(&self.sim));
             let mut counted = 0;
-            // A run has one thread, so what is counted during a poll belongs to this call.
+            // What this thread counts during a poll belongs to this call.
             let result = poll_fn(|cx| {
                 let before = self.failures();
                 let polled = call.as_mut().poll(cx);
@@ -133,8 +134,12 @@ impl Caller {
     }
 
     fn failures(&self) -> u64 {
-        let failures = self.failures.as_ref();
-        failures.map_or(0, |failures| failures.load(Ordering::Relaxed))
+        match &self.failures {
+            None => 0,
+            // Other threads use the same client.
+            Some(_) if self.sim.on_real_cluster().is_some() => FAILURES_ON_THREAD.get(),
+            Some(failures) => failures.load(Ordering::Relaxed),
+        }
     }
 
     fn check_error(&self, call: Called, error: &Error, servers: Option<Servers>) {

@@ -122,6 +122,10 @@ impl RecordedClient {
             let (shared, pd) = (self.sim.share(&driver), self.sim.pd_endpoints());
             match TransactionClient::connect_on(shared, pd, config.clone()).await {
                 Ok(client) => {
+                    let (driver, client) = match self.pair() {
+                        Some(pair) => self.sim.shared_clients.open_or(pair, (driver, client)),
+                        None => (driver, client),
+                    };
                     let survivor = AnyClient::Transactional(client.clone());
                     self.sim.offer_survivor(survivor, &driver, &config);
                     self.latest = Some(client.snapshot_at(Timestamp::MAX));
@@ -131,6 +135,18 @@ impl RecordedClient {
                 Err(_) => self.sim.sleep(RECONNECT).await,
             }
         }
+    }
+
+    /// The number of the pair of tasks that share this client, on a real cluster.
+    fn pair(&self) -> Option<u32> {
+        let tasks = self.sim.on_real_cluster()?.clients;
+        (1..=tasks)
+            .contains(&self.number)
+            .then(|| self.number % tasks.div_ceil(2))
+    }
+
+    fn is_closed(&self) -> bool {
+        self.client.as_ref().is_some_and(|it| !it.0.is_open())
     }
 
     /// Connects if necessary and returns the client with its timeout, for calls that are not
@@ -288,6 +304,8 @@ impl RecordedClient {
             let began = self.sim.now();
             match work(self).await {
                 Ok(()) => return Ok(()),
+                // The other task has completed a crash that it began during the faults.
+                Err(_) if self.pair().is_some() && self.is_closed() => conflicts += 1,
                 // A pessimistic transaction may wait for a short time only.
                 Err(Error::Locked(lock)) if lock.waited <= LOCK_TIMEOUT_MAX * 2 => {
                     self.think().await

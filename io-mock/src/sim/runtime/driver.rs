@@ -1,5 +1,6 @@
 //! The driver of a client in virtual time.
 
+use std::cell::Cell;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -35,6 +36,8 @@ struct Client {
     seed: u64,
     /// Executes the actions in place of the simulator, and has a clock of its own.
     real: Option<Arc<RealDriver>>,
+    /// Whether `real` also runs the tasks, on any thread, and gets the metric events.
+    is_on_real_cluster: bool,
     /// The number of calls that metrics have counted as failed, once a workload has turned them on.
     failures: OnceLock<Arc<AtomicU64>>,
     /// The most memory that a change feed has reported in its metrics.
@@ -52,6 +55,11 @@ impl Drop for Client {
 /// The id under which the application itself sleeps.
 pub(crate) const APPLICATION: ClientId = ClientId(u32::MAX);
 
+thread_local! {
+    /// The calls of all clients that metrics have counted as failed on this thread.
+    pub(crate) static FAILURES_ON_THREAD: Cell<u64> = const { Cell::new(0) };
+}
+
 impl SimDriver {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let (id, seed) = shared.lock().open_client();
@@ -68,16 +76,23 @@ impl SimDriver {
 
     /// The driver of the application's own sleeps.
     pub(crate) fn of_application(shared: Arc<Shared>) -> Self {
-        SimDriver::of(shared, (APPLICATION, 0), None)
+        let real = shared.lock().network.real_cluster.clone();
+        SimDriver::of(
+            shared,
+            (APPLICATION, 0),
+            real.map(|it| it.application.clone()),
+        )
     }
 
     fn of(shared: Arc<Shared>, (id, seed): (ClientId, u64), real: Option<Arc<RealDriver>>) -> Self {
+        let is_on_real_cluster = real.is_some() && shared.lock().network.real_cluster.is_some();
         SimDriver {
             client: Arc::new(Client {
                 shared,
                 id,
                 seed,
                 real,
+                is_on_real_cluster,
                 failures: OnceLock::new(),
                 feed_bytes_max: AtomicUsize::new(0),
                 tally: Mutex::default(),
@@ -87,6 +102,10 @@ impl SimDriver {
 
     fn real(&self) -> Option<&dyn Driver> {
         self.client.real.as_ref().map(|real| &*real.driver)
+    }
+
+    fn on_real_cluster(&self) -> Option<&dyn Driver> {
+        self.real().filter(|_| self.client.is_on_real_cluster)
     }
 
     /// Turns metrics on, for clients that connect from now on.
@@ -208,6 +227,9 @@ impl Driver for SimDriver {
     }
 
     fn spawn(&self, task: Task) {
+        if let Some(real) = self.on_real_cluster() {
+            return real.spawn(task);
+        }
         let refused = match self.client.id {
             APPLICATION => {
                 self.client.shared.lock().spawn_task(task);
@@ -243,14 +265,18 @@ impl Driver for SimDriver {
     }
 
     fn measures(&self) -> bool {
-        self.client.failures.get().is_some()
+        self.client.failures.get().is_some() || self.on_real_cluster().is_some_and(Driver::measures)
     }
 
     fn measure(&self, measure: &Measure<'_>) {
+        if let Some(real) = self.on_real_cluster() {
+            real.measure(measure);
+        }
         if let (Measure::CallEnded(ended), Some(failures)) = (measure, self.client.failures.get())
             && !matches!(ended.result, CallResult::Ok | CallResult::Dropped)
         {
             failures.fetch_add(1, Ordering::Relaxed);
+            FAILURES_ON_THREAD.set(FAILURES_ON_THREAD.get() + 1);
         }
         if let Measure::Feed(FeedMeasure::Reading { held_bytes, .. }) = measure {
             let most = &self.client.feed_bytes_max;

@@ -736,6 +736,10 @@ impl Shared {
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, SimState> {
         let mut state = self.lock_without_hook();
+        // With several threads, an older reading could put a response before its cause.
+        if let Some(real) = &state.network.real_cluster {
+            state.now = (real.clock)();
+        }
         if let Some(hook) = state.on_access.take() {
             hook(&mut state);
         }
