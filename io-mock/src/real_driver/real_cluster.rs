@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join;
 use tikv_core::driver::Instant;
-use tikv_core::{ChangeFeed, Key, KeyRange, Timestamp, TransactionClient, codec};
+use tikv_core::{ChangeFeed, Error, Key, KeyRange, Timestamp, TransactionClient, codec};
 use tokio::runtime::Runtime;
 
 use super::TIME_LIMIT;
@@ -162,23 +162,14 @@ async fn work(workload: Workload, sim: Sim, changes: &mut usize) -> CheckResult 
     let client = RecordedClient::without_timeout(&sim, WATCHER)
         .client()
         .await;
-    let mut record = FeedRecord {
-        name: "the feed".into(),
-        // Without a keyspace, keys that begin with `r` can't be watched.
-        range: KeyRange::from("a".."r"),
-        start: client.current_timestamp().await?,
-        old_values: true,
-        max_bytes: usize::MAX,
-        batches: Vec::new(),
-        too_large: None,
-    };
+    let mut records = vec![new_record(client.current_timestamp().await?)];
     let last = OnceLock::new();
     let writes = async {
         workload.work(sim.clone()).await?;
         // An async commit can be one above the last timestamp.
         let end = client.current_timestamp().await?.next();
         last.get_or_init(|| (end, sim.now()));
-        Ok(())
+        CheckResult::Ok(())
     };
     let is_done = |checkpoint: Timestamp| match last.get() {
         Some((end, _)) if checkpoint >= *end => Ok(true),
@@ -188,25 +179,59 @@ async fn work(workload: Workload, sim: Sim, changes: &mut usize) -> CheckResult 
         }
         _ => Ok(false),
     };
-    let feed = follow(&sim, &client, &mut record, changes, is_done);
+    let feed = async {
+        // The feed has no barrier, which would keep the safe point below all locks.
+        while let Some(record) = records.last_mut()
+            && let Some(safe_point) = follow(&sim, &client, record, changes, &is_done).await?
+        {
+            sim.count("feeds below the safe point");
+            records.push(new_record(safe_point));
+        }
+        Ok(())
+    };
     pin!(try_join(writes, feed)).await?;
-    exact_batches(&record, &sim.ground_truth())
+    let (truth, safe_point) = (sim.ground_truth(), client.gc().safe_point().await?);
+    if let Some(record) = records[1..].iter().find(|it| it.start > safe_point) {
+        let detail = format!(
+            "a feed has reported {}, and PD has {safe_point}",
+            record.start
+        );
+        return Err(Violation::new("wrong safe point", detail));
+    }
+    records.iter().try_for_each(|it| exact_batches(it, &truth))
 }
 
-/// Records the batches of one feed after the other, each from the checkpoint of the last.
+fn new_record(start: Timestamp) -> FeedRecord {
+    FeedRecord {
+        name: "the feed".into(),
+        // Without a keyspace, keys that begin with `r` can't be watched.
+        range: KeyRange::from("a".."r"),
+        start,
+        old_values: true,
+        max_bytes: usize::MAX,
+        batches: Vec::new(),
+        too_large: None,
+    }
+}
+
+/// Records the batches of one feed after the other, each from the checkpoint of the last. Returns
+/// the safe point if that has passed the checkpoint.
 async fn follow(
     sim: &Sim,
     client: &TransactionClient,
     record: &mut FeedRecord,
     changes: &mut usize,
     is_done: impl Fn(Timestamp) -> Result<bool, Violation>,
-) -> CheckResult {
+) -> Result<Option<Timestamp>, Violation> {
     let (mut rng, mut checkpoint) = (sim.rng("feed"), record.start);
     let mut feed: Option<ChangeFeed> = None;
     while !is_done(checkpoint)? {
         let Some(open) = &mut feed else {
             let watch = client.watch(record.range.clone()).after(checkpoint);
             match watch.old_values().await {
+                Err(Error::SnapshotTooOld { safe_point, .. }) if safe_point > checkpoint => {
+                    return Ok(Some(safe_point));
+                }
                 Err(error) if error.is_temporary() => sim.sleep(RESTART).await,
                 started => feed = Some(started?),
             }
@@ -214,6 +239,9 @@ async fn follow(
         };
         let batch = match sim.within(CATCH_UP_MAX, open.try_next()).await {
             None => continue,
+            Some(Err(Error::SnapshotTooOld { safe_point, .. })) if safe_point > checkpoint => {
+                return Ok(Some(safe_point));
+            }
             Some(Err(error)) if error.is_temporary() => continue,
             Some(next) => next?.ok_or(Violation::new("feed ended", "its client is open"))?,
         };
@@ -221,5 +249,5 @@ async fn follow(
         record.batches.push(batch.into());
         feed.take_if(|_| rng.below(BATCHES_PER_FEED) == 0);
     }
-    Ok(())
+    Ok(None)
 }

@@ -68,8 +68,11 @@ pub trait RealCluster: Send + Sync {
     fn is_recovered(&self) -> bool;
 
     /// Reads the versions and locks of the workload's keys. This blocks the run, so it is only
-    /// called after the faults.
+    /// called after the faults. It must include the versions that GC has removed.
     fn ground_truth(&self) -> GroundTruth;
+
+    /// Counts a result that the history lacks, for the report of the run.
+    fn count(&self, _kind: &'static str) {}
 }
 
 /// The settings of a run on a real cluster, and the part of its history that [`History`] lacks.

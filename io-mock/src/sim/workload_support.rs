@@ -179,6 +179,13 @@ impl Sim {
         state.in_flight_until().since(state.now)
     }
 
+    /// Counts a result for the report of a run on a real cluster.
+    pub(crate) fn count(&self, kind: &'static str) {
+        if let Some(real) = self.on_real_cluster() {
+            real.cluster.count(kind);
+        }
+    }
+
     /// Whether clients have real drivers and connections.
     pub(crate) fn has_real_drivers(&self) -> bool {
         self.shared.lock().network.real_drivers.is_some()

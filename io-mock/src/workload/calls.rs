@@ -143,6 +143,9 @@ impl Caller {
     }
 
     fn check_error(&self, call: Called, error: &Error, servers: Option<Servers>) {
+        if let Error::SnapshotTooOld { .. } = error {
+            self.sim.count("calls below the safe point");
+        }
         let rule = match error {
             Error::Unsupported(lack) => {
                 if servers.is_some_and(|it| refusals::is_documented(call, lack.feature, it)) {

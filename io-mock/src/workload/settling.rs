@@ -31,9 +31,18 @@ pub(super) async fn settle(
         .expect("the text of a token is valid");
     let outcome = call!(caller, client.settle(&token)).await?;
     sim.log(|| format!("transaction {start_ts} is settled: {outcome:?}"));
-    let safe_point = sim
-        .with_cluster(|cluster, _| cluster.pd().gc().txn_safe_point)
-        .into();
+    let safe_point = match outcome {
+        // The check of the other outcomes needs no safe point.
+        Outcome::TooOld if sim.on_real_cluster().is_some() => client.gc().safe_point().await?,
+        _ => sim
+            .with_cluster(|cluster, _| cluster.pd().gc().txn_safe_point)
+            .into(),
+    };
+    sim.count(match outcome {
+        Outcome::Committed(_) => "settled (committed)",
+        Outcome::NotCommitted => "settled (not committed)",
+        Outcome::TooOld => "settled (too old)",
+    });
     sim.settlements().results.push(Settlement {
         start_ts,
         outcome,

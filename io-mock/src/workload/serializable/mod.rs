@@ -1,13 +1,14 @@
 //! Serializable transactions on few keys, beside writers of every other mode. Some commits are
 //! settled while they run. `check::serial` and `check::settled` have the rules.
 
+mod old_transactions;
 mod steps;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::{join, try_join};
 use tikv_core::error::ConflictReason;
 use tikv_core::{
     CommitToken, Error, KeyRange, Mode, ReplicaRead, Result, Timestamp, Transaction,
@@ -58,7 +59,15 @@ async fn run_with(sim: Sim, serializable: TransactionOptions) -> CheckResult {
         (0..run.keys).step_by(2).map(|it| (key(it), "1".into())),
     )
     .await?;
-    under_faults(&sim, clients, |number| run.clone().work(number, rounds)).await?;
+    let work = under_faults(&sim, clients, |number| run.clone().work(number, rounds));
+    match sim.on_real_cluster() {
+        Some(_) => {
+            try_join(work, old_transactions::run(&run, clients + 2))
+                .await?
+                .0
+        }
+        None => work.await?,
+    }
 
     let mut auditor = RecordedClient::without_timeout(&sim, clients + 1);
     resolve_all_locks(&sim, &mut auditor, &KeyRange::all()).await?;
@@ -120,7 +129,9 @@ impl Run {
             config.txn.read_set_max_bytes = 256 * KEYS_MAX as usize;
             client.tune(config);
         }
-        for _ in 0..rounds {
+        // On a real cluster, the load must last for a round of GC, or for an upgrade.
+        let needs_load = || self.sim.on_real_cluster().is_some() && self.sim.faults_active();
+        for _ in (0..).take_while(|round| *round < rounds || needs_load()) {
             let round = async |client: &mut RecordedClient| {
                 let to = client.with_own_timeout().await;
                 // A call may fail; the next one tries something else.
