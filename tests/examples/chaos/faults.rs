@@ -1,9 +1,10 @@
 //! The faults of the servers. At most one store and one member of PD are down at a time, while
-//! regions are split and merged and their leaders move.
+//! regions are split and merged and their leaders move. One link to a server has a fault at a time.
 
 use std::cell::RefCell;
 use std::fs::File;
 use std::io::Write;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -14,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::Result;
+use crate::links::{LinkState, Links};
 use crate::servers::{NODES, Server, Servers, until_ok};
 use crate::tally::Tally;
 
@@ -22,23 +24,45 @@ const PD_FAULTS: [&str; 2] = ["PD kills", "PD pauses"];
 const SPLITS: &str = "splits";
 const MERGES: &str = "merges";
 const TRANSFERS: &str = "leader transfers";
+/// The faults of links, with their names for a store and for a member of PD.
+const LINK_FAULTS: [(LinkState, [&str; 2]); 4] = [
+    (LinkState::Cut, ["store links cut", "PD links cut"]),
+    (
+        LinkState::Silent,
+        ["store links silenced", "PD links silenced"],
+    ),
+    (
+        LinkState::NoRequests,
+        ["store links without requests", "PD links without requests"],
+    ),
+    (
+        LinkState::NoResponses,
+        [
+            "store links without responses",
+            "PD links without responses",
+        ],
+    ),
+];
+
+/// The number of faults of links in all rounds. The kinds take turns, so that a run has them all.
+static LINK_TURN: AtomicUsize = AtomicUsize::new(0);
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A kind of fault that has not happened, if there is one.
-pub(crate) fn missing_kind(tally: &Tally) -> Option<&'static str> {
-    let mut kinds = STORE_FAULTS
-        .into_iter()
-        .chain(PD_FAULTS)
-        .chain([SPLITS, MERGES, TRANSFERS]);
-    kinds.find(|kind| !tally.has(kind))
+/// The names of all kinds of faults.
+pub(crate) fn kinds() -> impl Iterator<Item = &'static str> {
+    let of_links = LINK_FAULTS.into_iter().flat_map(|(_, names)| names);
+    let of_servers = STORE_FAULTS.into_iter().chain(PD_FAULTS);
+    of_servers
+        .chain([SPLITS, MERGES, TRANSFERS])
+        .chain(of_links)
 }
 
 /// The faults of one round.
 pub(crate) struct Faults<'a> {
     pub(crate) seed: u64,
-    /// A client with a short timeout.
+    /// A client with a short timeout, whose links have no faults.
     pub(crate) admin: TransactionClient,
     /// The keys of the workload.
     pub(crate) keys: &'a [Key],
@@ -53,11 +77,69 @@ pub(crate) struct Faults<'a> {
 impl Faults<'_> {
     /// Causes faults while they are wanted. Afterwards all processes run.
     pub(crate) async fn run(&self, servers: &mut Servers) -> Result {
+        let others = self.disturb_links_and_regions(servers);
+        tokio::try_join!(others, self.disturb_processes(servers)).map(drop)
+    }
+
+    /// Causes the faults that leave the processes alone. Afterwards all links are open.
+    pub(crate) fn disturb_links_and_regions<'s>(
+        &'s self,
+        servers: &Servers,
+    ) -> impl Future<Output = Result> + use<'s> {
+        let (links, pd) = (servers.links.clone(), servers.pd_endpoints());
+        let stores = Vec::from_iter(servers.stores.iter().map(Server::address));
+        let this: &'s Faults<'s> = self;
+        async move {
+            let links = this.disturb_links(&links, &stores, &pd);
+            tokio::try_join!(links, this.change_regions()).map(drop)
+        }
+    }
+
+    async fn disturb_links(&self, links: &Links, stores: &[String], pd: &[String]) -> Result {
+        let rng = &mut SimRng::stream(self.seed, "links");
+        while self.wait(rng.duration(3 * SECOND..=12 * SECOND)).await {
+            let turn = LINK_TURN.load(Ordering::Relaxed);
+            let (state, [of_store, of_pd]) = LINK_FAULTS[turn / 2 % LINK_FAULTS.len()];
+            let (kind, address) = match turn % 2 {
+                0 => (of_store, &stores[rng.index(NODES)]),
+                _ => {
+                    let urls = self.pd_leader().await.unwrap_or_default().client_urls;
+                    let leader = pd
+                        .iter()
+                        .find(|it| urls.iter().any(|url| url.ends_with(*it)));
+                    (
+                        of_pd,
+                        leader
+                            .filter(|_| rng.below(4) > 0)
+                            .unwrap_or(&pd[rng.index(NODES)]),
+                    )
+                }
+            };
+            // The longer ones exceed the time in which keepalive finds a silent connection.
+            let time = MILLISECOND * rng.log_uniform(1_500..=20_000) as u32;
+            // A fault of a link without connections would test nothing.
+            if links.set(address, state) {
+                LINK_TURN.store(turn + 1, Ordering::Relaxed);
+                self.note(kind, &format!("{address} for {time:?}"))?;
+                self.wait(time).await;
+            }
+            links.set(address, LinkState::Open);
+        }
+        Ok(())
+    }
+
+    async fn pd_leader(&self) -> Option<Box<pdpb::Member>> {
+        let request = pdpb::GetMembersRequest::default();
+        self.admin.pd().send(request).await.ok()?.leader
+    }
+
+    /// Kills and pauses servers.
+    pub(crate) async fn disturb_processes(&self, servers: &mut Servers) -> Result {
         // TiKV exits if PD has no leader while it starts. So a start and a fault of PD take turns.
         let pd_turn = &Mutex::new(());
         let stores = self.disturb_stores(&mut servers.stores, pd_turn);
         let pd = self.disturb_pd(&mut servers.pd, pd_turn);
-        tokio::try_join!(stores, pd, self.change_regions()).map(drop)
+        tokio::try_join!(stores, pd).map(drop)
     }
 
     async fn disturb_stores(&self, stores: &mut [Server], pd_turn: &Mutex<()>) -> Result {
@@ -78,12 +160,7 @@ impl Faults<'_> {
         let rng = &mut SimRng::stream(self.seed, "PD");
         while self.wait(rng.duration(5 * SECOND..=30 * SECOND)).await {
             let _turn = pd_turn.lock().await;
-            let listed = self
-                .admin
-                .pd()
-                .send(pdpb::GetMembersRequest::default())
-                .await;
-            let leader = listed.ok().and_then(|it| it.leader).map(|it| it.name);
+            let leader = self.pd_leader().await.map(|it| it.name);
             let leader = members
                 .iter()
                 .position(|it| Some(&it.name) == leader.as_ref());
@@ -181,7 +258,7 @@ impl Faults<'_> {
     }
 
     /// Sleeps while faults are wanted. Returns whether they still are.
-    async fn wait(&self, time: Duration) -> bool {
+    pub(crate) async fn wait(&self, time: Duration) -> bool {
         let until = Instant::now() + time;
         while (self.should_continue)() && Instant::now() < until {
             sleep(50 * MILLISECOND).await;
@@ -189,7 +266,8 @@ impl Faults<'_> {
         (self.should_continue)()
     }
 
-    fn note(&self, kind: &'static str, detail: &str) -> Result {
+    /// Counts and logs an event.
+    pub(crate) fn note(&self, kind: &'static str, detail: &str) -> Result {
         self.tally.borrow_mut().add(kind, 1);
         self.write_line(&format!("{kind}: {detail}"))
     }

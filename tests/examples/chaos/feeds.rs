@@ -18,7 +18,7 @@ use tikv_mock::sim::SimRng;
 use tokio::time::{sleep, timeout};
 
 use crate::faults::Faults;
-use crate::round::ADMIN_TIMEOUT;
+use crate::health::ADMIN_TIMEOUT;
 use crate::servers::Servers;
 use crate::tally::Tally;
 use crate::{Args, Result};
@@ -50,6 +50,8 @@ pub(crate) async fn run(
     (dir, seed): (&Path, u64),
 ) -> Result<Tally> {
     let pd = servers.pd_endpoints();
+    let admin = config.clone().connect(pd.clone()).await?;
+    let config = config.clone().with_connector(servers.links.connector());
     let connect = || config.clone().connect(pd.clone());
     let (writer, shared, away) = tokio::try_join!(connect(), connect(), connect())?;
     let writer = writer.with_timeout(30 * SECOND);
@@ -64,7 +66,7 @@ pub(crate) async fn run(
     };
     let faults = Faults {
         seed,
-        admin: writer.with_timeout(ADMIN_TIMEOUT),
+        admin: admin.with_timeout(ADMIN_TIMEOUT),
         keys: &Vec::from_iter((1..8).map(|part| key(part * KEYS / 8))),
         should_continue: &|| round.began.elapsed() < round.duration,
         log: &File::create(dir.join("faults.log"))?,

@@ -1,13 +1,13 @@
 //! One round: empties the cluster, runs a workload beside the faults, and writes its history.
 //!
-//! The workload has a thread of its own, which is the only one with a planted bug.
+//! The workload has threads of its own, which are the only ones with a planted bug.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::BufWriter;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, mpsc};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -24,20 +24,27 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use crate::driver::CountingDriver;
 use crate::faults::{Faults, STORE_FAULTS};
-use crate::servers::{NODES, RECOVERY_MAX, Servers, until_ok};
-use crate::tally::Tally;
-use crate::{Args, Result, groups, registers, truth};
+use crate::gc::{self, Archive};
+use crate::health::{ADMIN_TIMEOUT, check_health, once_healthy};
+use crate::servers::{Programs, RECOVERY_MAX, Servers};
+use crate::tally::{SharedTally, Tally};
+use crate::{Args, Result, groups, registers, truth, upgrade};
 
-/// The timeout of a call that causes a fault, or looks at the cluster's health.
-pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The threads that run the calls of the workload, and the tasks of its clients.
+const THREADS: usize = 4;
+/// The futures of unoptimized workloads are large.
+const STACK_BYTES: usize = 64 << 20;
+/// The longest time for which faults continue after their shortest duration. On a slow machine, the
+/// workload makes its remaining calls without them.
+const OVERTIME_MAX: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(100);
 
 /// The running cluster.
 pub(crate) struct Target {
     admin: TransactionClient,
     pd: Vec<String>,
-    pub(crate) version: ServerVersion,
 }
 
 impl Target {
@@ -50,52 +57,79 @@ impl Target {
             .await?
             .with_timeout(RECOVERY_MAX);
         once_healthy(servers, async || check_health(&admin).await).await?;
-        let stores = admin
+        Ok(Target { admin, pd })
+    }
+
+    /// The version of the stores.
+    pub(crate) async fn version(&self) -> Result<ServerVersion> {
+        let stores = self
+            .admin
             .pd()
             .send(tikv_proto::pdpb::GetAllStoresRequest::default())
             .await?;
         let reported = &stores.stores.first().ok_or("PD has no store")?.version;
         // Builds of the development branch report the next major version.
-        let version = reported.parse().unwrap_or(ServerVersion::MASTER);
-        Ok(Target { admin, pd, version })
+        Ok(reported.parse().unwrap_or(ServerVersion::MASTER))
     }
 
     /// Runs a round, and all its checks. Its files replace those of the round before.
     pub(crate) async fn run(
         &self,
         round: &Round,
+        upgrade_to: Option<&Programs>,
         servers: &mut Servers,
         args: &Args,
         dir: &Path,
     ) -> Result<Tally> {
         self.admin.gc().delete_range(KeyRange::all()).await?;
-        let link = Arc::new(Link {
+        let view = Arc::new(ClusterView {
             admin: self.admin.clone(),
             runtime: Handle::current(),
             pd: self.pd.clone(),
             keys: round.keys(),
+            config: Config::default().with_connector(servers.links.connector()),
+            has_metrics: args.forwarding,
+            archive: Archive::default(),
+            tally: SharedTally::default(),
+            requests: Mutex::default(),
             wants_faults: AtomicBool::new(false),
             is_repaired: AtomicBool::new(false),
         });
         let (tally, log) = (RefCell::default(), File::create(dir.join("faults.log"))?);
+        let end = Instant::now() + round.fault_duration + OVERTIME_MAX;
         let faults = Faults {
             seed: round.seed,
             admin: self.admin.with_timeout(ADMIN_TIMEOUT),
-            keys: &link.keys,
-            should_continue: &|| link.wants_faults.load(SeqCst),
+            keys: &view.keys,
+            should_continue: &|| view.wants_faults.load(SeqCst) && Instant::now() < end,
             log: &log,
             began: Instant::now(),
             tally: &tally,
         };
         let events = File::create(dir.join("events.log"))?;
-        let recording = start(round.clone(), link.clone(), args.mutate, events)?;
+        let recording = start(round.clone(), view.clone(), args.mutate, events)?;
         let disturb = async {
-            while !link.wants_faults.load(SeqCst) {
+            while !view.wants_faults.load(SeqCst) {
                 sleep(POLL).await;
             }
-            faults.run(servers).await?;
+            let others = faults.disturb_links_and_regions(servers);
+            let processes = async {
+                match upgrade_to {
+                    Some(programs) => {
+                        upgrade_under_clients(&faults, servers, programs, (round, &view)).await
+                    }
+                    None => faults.disturb_processes(servers).await,
+                }
+            };
+            let gc = async {
+                match round.workload {
+                    Workload::Serializable => gc::run(&faults, &view.archive).await,
+                    _ => Ok(()),
+                }
+            };
+            tokio::try_join!(others, processes, gc)?;
             once_healthy(servers, async || check_health(&self.admin).await).await?;
-            link.is_repaired.store(true, SeqCst);
+            view.is_repaired.store(true, SeqCst);
             std::future::pending().await
         };
         let recording = tokio::select! {
@@ -106,7 +140,7 @@ impl Target {
         let lines: String = lines.map(|txn| format!("{txn:?}\n")).collect();
         fs::write(dir.join("transactions.log"), lines)?;
         if let Some(failure) = &recording.failure {
-            let second = self.keep_evidence(&recording, &link, args, dir).await?;
+            let second = self.keep_evidence(&recording, &view, args, dir).await?;
             return Err(format!("{}{second}", failure.kind).into());
         }
         if !recording.registers.is_empty() {
@@ -114,12 +148,14 @@ impl Target {
         }
         servers.are_listening()?;
         let mut tally = tally.into_inner();
-        if !STORE_FAULTS.iter().any(|kind| tally.has(kind)) {
+        if upgrade_to.is_none() && !STORE_FAULTS.iter().any(|kind| tally.has(kind)) {
             return Err("no store was killed or paused".into());
         }
         tally.add_calls(&recording);
+        tally.add_all(&view.tally.lock());
+        let mut truth = truth::read(&self.admin, &view.keys).await?;
+        tally.add(gc::REMOVED, view.archive.complete(&mut truth));
         if round.workload == Workload::GroupCommit {
-            let truth = truth::read(&self.admin, &link.keys).await?;
             groups::count(&recording.registers, &truth, &mut tally)?;
         }
         match recording.changes {
@@ -132,11 +168,14 @@ impl Target {
     async fn keep_evidence(
         &self,
         recording: &Recording,
-        link: &Link,
+        view: &ClusterView,
         args: &Args,
         dir: &Path,
     ) -> Result<String> {
-        let truth = truth::read(&self.admin.with_timeout(ADMIN_TIMEOUT), &link.keys).await;
+        let mut truth = truth::read(&self.admin.with_timeout(ADMIN_TIMEOUT), &view.keys).await;
+        if let Ok(truth) = &mut truth {
+            view.archive.complete(truth);
+        }
         fs::write(dir.join("versions.log"), format!("{truth:#?}"))?;
         let file = dir.join("registers.jsonl");
         fs::write(&file, registers::to_lines(&recording.registers))?;
@@ -148,66 +187,97 @@ impl Target {
     }
 }
 
-/// Starts the thread of the workload.
+/// Upgrades the servers, and then kills and pauses them. Fails unless the clients of the round send
+/// requests both before and after the upgrade.
+async fn upgrade_under_clients(
+    faults: &Faults<'_>,
+    servers: &mut Servers,
+    programs: &Programs,
+    (round, view): (&Round, &ClusterView),
+) -> Result {
+    // The clients connect in this time.
+    sleep(ADMIN_TIMEOUT).await;
+    let old_clients = view.requests().len();
+    upgrade::run(faults, servers, programs).await?;
+    let after_upgrade = view.requests();
+    faults.disturb_processes(servers).await?;
+    let counts = after_upgrade
+        .into_iter()
+        .zip(view.requests())
+        .take(old_clients);
+    let active = counts.filter(|(earlier, now)| now > earlier).count();
+    view.tally.lock().add("clients across the upgrade", active);
+    // Two tasks share a client. The feed and the late transactions have one each.
+    match active >= round.clients as usize / 2 + 2 {
+        true => Ok(()),
+        false => Err(format!("only {active} clients have lived across the upgrade").into()),
+    }
+}
+
+/// Starts the threads of the workload.
 fn start(
     round: Round,
-    link: Arc<Link>,
+    view: Arc<ClusterView>,
     bug: Option<Bug>,
     events: File,
 ) -> Result<oneshot::Receiver<Recording>> {
     let (sender, recording) = oneshot::channel();
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    // The futures of unoptimized workloads are large.
-    let thread = thread::Builder::new().stack_size(64 << 20);
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(THREADS)
+        .thread_stack_size(STACK_BYTES)
+        .on_thread_start(move || planted_bug::set(bug))
+        .enable_all()
+        .build()?;
+    let thread = thread::Builder::new().stack_size(STACK_BYTES);
     thread.spawn(move || {
         planted_bug::set(bug);
-        _ = sender.send(round.run(link, runtime, BufWriter::new(events)));
+        _ = sender.send(round.run(view, runtime, BufWriter::new(events)));
     })?;
     Ok(recording)
 }
 
-/// Repeats a call until it succeeds while all servers listen.
-async fn once_healthy<T>(servers: &mut Servers, call: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let attempt = async || match servers.are_listening()? {
-        true => Ok(call().await),
-        false => Ok(Err("a server does not listen".into())),
-    };
-    until_ok(attempt).await
-}
-
-/// Succeeds if PD and all stores respond, and each region has all its replicas.
-async fn check_health(admin: &TransactionClient) -> Result {
-    admin.ready(ADMIN_TIMEOUT).await?;
-    let regions = admin.with_timeout(ADMIN_TIMEOUT).regions();
-    regions.reload(..).await?;
-    for region in regions.locate_range(..).await? {
-        let voters = region.peers.iter().filter(|peer| !peer.is_learner);
-        if voters.count() < NODES || region.leader.is_none() {
-            return Err(format!("a region is not complete: {region:?}").into());
-        }
-    }
-    Ok(())
-}
-
-/// The cluster as the workload's thread sees it.
-struct Link {
+/// The cluster as the workload's threads see it.
+struct ClusterView {
     admin: TransactionClient,
     runtime: Handle,
     pd: Vec<String>,
     keys: Vec<Key>,
+    /// The options of the drivers.
+    config: Config,
+    has_metrics: bool,
+    archive: Archive,
+    tally: SharedTally,
+    /// The number of requests of each driver, oldest first.
+    requests: Mutex<Vec<Arc<AtomicUsize>>>,
     wants_faults: AtomicBool,
     is_repaired: AtomicBool,
 }
 
-impl RealCluster for Link {
+impl ClusterView {
+    fn requests(&self) -> Vec<usize> {
+        let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        requests.iter().map(|it| it.load(SeqCst)).collect()
+    }
+}
+
+impl RealCluster for ClusterView {
     fn pd_endpoints(&self) -> Vec<String> {
         self.pd.clone()
     }
 
     fn new_driver(&self) -> RealDriver {
-        let driver = TokioDriver::new(&Config::default()).expect("the defaults are valid");
+        let driver = TokioDriver::new(&self.config).expect("the defaults are valid");
+        let counting = CountingDriver {
+            inner: driver.clone(),
+            tally: self.tally.clone(),
+            has_metrics: self.has_metrics,
+            starting: AtomicUsize::new(0),
+            requests: Arc::default(),
+        };
+        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        requests.push(counting.requests.clone());
         // The first poll closes it.
-        RealDriver::new(driver.clone(), move || {
+        RealDriver::new(counting, move || {
             driver.close().now_or_never();
         })
     }
@@ -230,6 +300,12 @@ impl RealCluster for Link {
         self.runtime
             .spawn(async move { sender.send(truth::read(&admin, &keys).await).ok() });
         let truth = truth.recv().expect("the main thread runs");
-        truth.expect("a healthy cluster lists its versions")
+        let mut truth = truth.expect("a healthy cluster lists its versions");
+        self.archive.complete(&mut truth);
+        truth
+    }
+
+    fn count(&self, kind: &'static str) {
+        self.tally.lock().add(kind, 1);
     }
 }

@@ -1,6 +1,7 @@
 //! The processes of three members of PD and three stores, on loopback. They are children of this
 //! one, so their ids can't pass to another process before they are awaited.
 
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -9,11 +10,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::Result;
+use crate::links::Links;
 
 /// The number of members of PD, and that of stores.
 pub(crate) const NODES: usize = 3;
 /// The time in which the servers start, or recover from the last fault.
 pub(crate) const RECOVERY_MAX: Duration = Duration::from_secs(180);
+/// The time in which a server ends when it is asked to. After that it is killed.
+const STOP_MAX: Duration = Duration::from_secs(15);
 
 const PD_CONFIG: &str = r#"
 lease = 2
@@ -33,6 +37,10 @@ capacity = "10GB"
 raft-base-tick-interval = "200ms"
 raft-store-max-leader-lease = "1500ms"
 pd-heartbeat-tick-interval = "5s"
+[gc]
+# Removes old versions at once, instead of during a later compaction.
+enable-compaction-filter = false
+ratio-threshold = 0.5
 [rocksdb]
 max-open-files = 256
 [raftdb]
@@ -42,10 +50,31 @@ reserve-space = "0MB"
 block-cache.capacity = "128MB"
 "#;
 
+/// The programs of one version.
+#[derive(Clone)]
+pub(crate) struct Programs {
+    pub(crate) pd: PathBuf,
+    pub(crate) tikv: PathBuf,
+}
+
+impl Programs {
+    pub(crate) fn find(folder: &Path) -> Result<Self> {
+        let find = |name: &str| {
+            let path = folder.join(name);
+            fs::canonicalize(&path).map_err(|error| format!("{}: {error}", path.display()))
+        };
+        Ok(Programs {
+            pd: find("pd-server")?,
+            tikv: find("tikv-server")?,
+        })
+    }
+}
+
 /// All servers. Dropping them kills their processes.
 pub(crate) struct Servers {
     pub(crate) pd: Vec<Server>,
     pub(crate) stores: Vec<Server>,
+    pub(crate) links: Links,
 }
 
 /// One server, which can be started again with its data.
@@ -53,7 +82,10 @@ pub(crate) struct Server {
     pub(crate) name: String,
     /// The port for clients. The next one is for its peers, or for its status.
     port: u16,
-    command: Command,
+    /// The program of the next start.
+    pub(crate) program: PathBuf,
+    args: Vec<OsString>,
+    dir: PathBuf,
     log: PathBuf,
     /// `None` while it is killed.
     process: Option<Child>,
@@ -67,11 +99,7 @@ impl Servers {
         first_port: u16,
         keyspace: Option<&str>,
     ) -> Result<Self> {
-        let find = |name: &str| {
-            let path = programs.join(name);
-            fs::canonicalize(&path).map_err(|error| format!("{}: {error}", path.display()))
-        };
-        let (pd_program, tikv_program) = (find("pd-server")?, find("tikv-server")?);
+        let programs = Programs::find(programs)?;
         let port = |index: usize| first_port + 2 * index as u16;
         for port in first_port..port(2 * NODES) {
             // Otherwise the clients could reach a server that is not of this run.
@@ -85,10 +113,11 @@ impl Servers {
         let mut servers = Servers {
             pd: Vec::new(),
             stores: Vec::new(),
+            links: Links::to((0..2 * NODES).map(port).map(address)),
         };
         for index in 0..NODES {
             let (name, own) = (format!("pd{index}"), port(index));
-            let mut command = Command::new(&pd_program);
+            let mut command = Command::new(&programs.pd);
             command.args(["--name", &name, "--config", "pd.toml"]);
             command.args(["--client-urls", &format!("http://{}", address(own))]);
             command.args(["--peer-urls", &format!("http://{}", address(own + 1))]);
@@ -97,7 +126,7 @@ impl Servers {
         }
         for index in 0..NODES {
             let (name, own) = (format!("store{index}"), port(NODES + index));
-            let mut command = Command::new(&tikv_program);
+            let mut command = Command::new(&programs.tikv);
             command.args(["--config", "tikv.toml", "--pd", &members]);
             command.args(["--addr", &address(own), "--status-addr", &address(own + 1)]);
             servers.stores.push(Server::start(name, own, command, dir)?);
@@ -106,7 +135,7 @@ impl Servers {
     }
 
     pub(crate) fn pd_endpoints(&self) -> Vec<String> {
-        self.pd.iter().map(|member| address(member.port)).collect()
+        self.pd.iter().map(Server::address).collect()
     }
 
     /// Whether all servers accept connections. Fails if one has ended by itself.
@@ -152,24 +181,49 @@ fn address(port: u16) -> String {
 
 impl Server {
     fn start(name: String, port: u16, mut command: Command, dir: &Path) -> Result<Self> {
-        command.args(["--data-dir", &name]).current_dir(dir);
+        command.args(["--data-dir", &name]);
         let mut server = Server {
             log: dir.join(format!("{name}.log")),
             name,
             port,
-            command,
+            program: command.get_program().into(),
+            args: command.get_args().map(Into::into).collect(),
+            dir: dir.to_owned(),
             process: None,
         };
         server.restart()?;
         Ok(server)
     }
 
+    /// The address for clients.
+    pub(crate) fn address(&self) -> String {
+        address(self.port)
+    }
+
+    /// The version that its program prints.
+    pub(crate) fn program_version(&self) -> Result<String> {
+        let output = self.command().arg("--version").output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let version = text
+            .lines()
+            .find_map(|it| it.strip_prefix("Release Version:"));
+        let version = version.ok_or(format!("{} prints no version", self.program.display()))?;
+        Ok(version.trim().trim_start_matches('v').to_owned())
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        command.current_dir(&self.dir).stdin(Stdio::null());
+        command
+    }
+
     /// Starts the process after [`kill`](Self::kill).
     pub(crate) fn restart(&mut self) -> Result {
         let log = File::options().create(true).append(true).open(&self.log)?;
-        let command = self.command.stdin(Stdio::null());
+        let mut command = self.command();
+        command.args(&self.args);
         let started = command.stdout(log.try_clone()?).stderr(log).spawn();
-        let program = self.command.get_program().display();
+        let program = self.program.display();
         self.process = Some(started.map_err(|error| format!("{program}: {error}"))?);
         Ok(())
     }
@@ -182,11 +236,25 @@ impl Server {
         }
     }
 
+    /// Stops the process as a service manager does.
+    pub(crate) async fn stop(&mut self) -> Result {
+        self.signal("TERM")?;
+        let began = Instant::now();
+        while self.check_running().is_ok() && began.elapsed() < STOP_MAX {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        self.kill();
+        Ok(())
+    }
+
     /// Pauses the process, or lets it continue.
     pub(crate) fn set_paused(&mut self, is_paused: bool) -> Result {
+        self.signal(if is_paused { "STOP" } else { "CONT" })
+    }
+
+    fn signal(&mut self, signal: &str) -> Result {
         self.check_running()?;
         let id = self.process.as_ref().ok_or("the server is killed")?.id();
-        let signal = if is_paused { "STOP" } else { "CONT" };
         // The shell's own `kill`: a system may lack the program.
         let script = format!("kill -s {signal} {id}");
         match Command::new("sh").args(["-c", &script]).status()?.success() {

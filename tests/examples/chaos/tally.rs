@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tikv_mock::history::Outcome;
 use tikv_mock::real_driver::real_cluster::Recording;
@@ -9,6 +10,16 @@ use tikv_mock::real_driver::real_cluster::Recording;
 /// The numbers of calls and faults, by kind.
 #[derive(Default)]
 pub(crate) struct Tally(BTreeMap<&'static str, usize>);
+
+/// A tally for several threads.
+#[derive(Clone, Default)]
+pub(crate) struct SharedTally(Arc<Mutex<Tally>>);
+
+impl SharedTally {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Tally> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 impl Tally {
     pub(crate) fn add(&mut self, kind: &'static str, count: usize) {
