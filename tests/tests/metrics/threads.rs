@@ -24,7 +24,7 @@ impl WaitingRecorder {
         let (sender, ended) = mpsc::channel();
         thread::spawn(move || sender.send(client.put("other", "v").wait()));
         let put = ended.recv_timeout(Duration::from_secs(20));
-        put.expect(key.name()).unwrap();
+        assert!(matches!(put, Ok(Ok(_))), "{key}: {put:?}");
     }
 }
 
