@@ -139,6 +139,11 @@ impl Executor {
         self.ready.lock().outer = Some(waker.clone());
     }
 
+    #[cfg(feature = "tokio")]
+    pub(crate) fn has_ready_tasks(&self) -> bool {
+        !self.ready.lock().tasks.is_empty()
+    }
+
     /// Drops all tasks.
     pub(crate) fn clear(&mut self) {
         // Dropping a task may close a client or spawn another task, so this repeats until none is

@@ -111,6 +111,10 @@ impl PausedTokio {
                     let until = next_wake(now, next, self.has_tasks());
                     idle_since = next.is_none().then_some(now);
                     executor.notify_on_wake(cx.waker());
+                    // Another thread may have woken a task before that.
+                    if executor.has_ready_tasks() {
+                        continue;
+                    }
                     ready!(self.wait(timer.as_mut(), until, cx));
                 }
             })
