@@ -69,7 +69,7 @@ impl Interruption {
     }
 }
 
-/// The time without another `region_not_found` after which a feed that advances forgets them. A
+/// The time without another `region_not_found` after which progress resets their count. A
 /// store sends that error for other causes too.
 const NOT_FOUND_TTL: Duration = Duration::from_secs(30);
 

@@ -1,4 +1,4 @@
-//! A firewall or a NAT forgets the open connections to a store, and new ones work.
+//! A firewall or a NAT silently drops the open connections to a store, and new ones work.
 
 use super::*;
 

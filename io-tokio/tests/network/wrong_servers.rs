@@ -136,7 +136,7 @@ mod slow {
     }
 }
 
-/// Each seed lets random names lead to random servers, and lets a firewall forget connections.
+/// Each seed lets random names lead to random servers, and lets a firewall drop connections.
 async fn run_with_random_faults(seeds: std::ops::Range<u64>) {
     for seed in seeds {
         let (mut rng, network) = (oorandom::Rand32::new(seed), Network::new());

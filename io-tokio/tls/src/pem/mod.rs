@@ -220,7 +220,7 @@ pub fn identity(
 /// Whether a field of the certificate is the public part of the key. The comparison of rustls
 /// refuses certificates that real servers accept, such as those of X.509 version 1.
 fn may_belong_to(key: &dyn SigningKey, certificate: &[u8]) -> bool {
-    // Not every provider can tell the public key.
+    // Not every provider exposes the public key.
     let Some(public) = key.public_key() else {
         return true;
     };
