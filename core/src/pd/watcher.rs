@@ -81,7 +81,9 @@ impl<P: WatchPosition> Watcher<P> {
         loop {
             self.has_failed = true;
             // As after a failure of the timestamp stream: the leader's name may lead to a follower.
-            if let Some((member, _)) = self.open.take() {
+            if let Some((member, _)) = self.open.take()
+                && !matches!(error, Error::Compacted { .. })
+            {
                 io.reconnect(&Endpoint::pd(member));
             }
             let may_resume = match error {
