@@ -9,6 +9,9 @@ use crate::base::{Instant, Timestamp};
 
 /// After this time without rows, no more are on their way. Drivers report a large message sooner.
 const ROWS_GAP: Duration = Duration::from_secs(4);
+/// A call whose server has denied leading any region for this long may lead to another store.
+/// Unlike other requests, a registration gets no `StoreNotMatch` there.
+const REFUSING_MAX: Duration = Duration::from_secs(5);
 
 /// The times of the last messages. Each begins at the start of the call.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +24,8 @@ pub(super) struct CallActivity {
     pub(super) scanned_at: Instant,
     /// The highest timestamp in a message.
     newest: Timestamp,
+    /// The start of the call, as long as all its messages have denied the leadership of regions.
+    unconfirmed_since: Option<Instant>,
 }
 
 impl CallActivity {
@@ -30,6 +35,7 @@ impl CallActivity {
             rows_at: now,
             scanned_at: now,
             newest: Timestamp::ZERO,
+            unconfirmed_since: Some(now),
         }
     }
 
@@ -37,6 +43,9 @@ impl CallActivity {
         match message.resolved_ts {
             Some(_) => self.resolved_at = now,
             None => self.rows_at = now,
+        }
+        if !denies_leadership(message) {
+            self.unconfirmed_since = None;
         }
         if rows_of(message).any(|row| row.r#type() == LogType::Initialized) {
             self.scanned_at = now;
@@ -51,6 +60,12 @@ impl CallActivity {
         now.since(self.resolved_at.max(self.rows_at))
     }
 
+    /// Whether the server has been refusing registrations for so long that it may be another store.
+    pub(super) fn may_be_misdirected(&self) -> bool {
+        self.unconfirmed_since
+            .is_some_and(|start| self.rows_at.since(start) >= REFUSING_MAX)
+    }
+
     /// Whether rows are arriving, behind which the resolved timestamps are queued.
     pub(super) fn is_saturated(&self, now: Instant) -> bool {
         now.since(self.rows_at) < ROWS_GAP && now.since(self.resolved_at) >= ROWS_GAP
@@ -60,6 +75,15 @@ impl CallActivity {
     pub(super) fn has_passed(&self, ts: Timestamp, now: Instant) -> bool {
         self.newest >= ts || now.since(self.rows_at) >= ROWS_GAP
     }
+}
+
+fn denies_leadership(message: &ChangeDataEvent) -> bool {
+    let mut events = message.events.iter().map(|it| &it.event);
+    !message.events.is_empty()
+        && events.all(|event| match event {
+            Some(Event::Error(it)) => it.not_leader.is_some() || it.region_not_found.is_some(),
+            Some(Event::Entries(_)) | None => false,
+        })
 }
 
 pub(super) fn rows_of(message: &ChangeDataEvent) -> impl Iterator<Item = &Row> {

@@ -135,10 +135,12 @@ impl SharedCall {
     /// The number of a new subscription, if the call takes one.
     fn join(&self, now: Instant) -> Option<u32> {
         let mut state = self.state.lock();
-        let is_alive = state.end.is_none() && state.activity.silence(now) < SILENCE_MAX;
+        let is_usable = state.end.is_none()
+            && state.activity.silence(now) < SILENCE_MAX
+            && !state.activity.may_be_misdirected();
         let number = state
             .next_number
-            .filter(|_| is_alive && !state.inboxes.is_empty())?;
+            .filter(|_| is_usable && !state.inboxes.is_empty())?;
         state.next_number = number.checked_add(1);
         state.inboxes.insert(number, Inbox::default());
         Some(number)

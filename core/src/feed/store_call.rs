@@ -25,7 +25,8 @@ pub(super) struct StoreCall {
     pub(super) endpoint: Arc<Endpoint>,
     queued: BTreeSet<Key>,
     registered: BTreeMap<RegistrationId, Key>,
-    scanning: BTreeSet<RegistrationId>,
+    /// Each with the time of its registration.
+    scanning: BTreeMap<RegistrationId, Instant>,
     /// The number of registrations of each region so far, which is its last request id. A store
     /// batches resolved timestamps by request id, so most regions should have the same.
     counts: BTreeMap<u64, u64>,
@@ -44,7 +45,7 @@ impl StoreCall {
             endpoint,
             queued: BTreeSet::new(),
             registered: BTreeMap::new(),
-            scanning: BTreeSet::new(),
+            scanning: BTreeMap::new(),
             counts: BTreeMap::new(),
             unique_count: 0,
             activity: CallActivity::new(now),
@@ -86,7 +87,7 @@ impl StoreCall {
         if self.scanning.is_empty() {
             self.last_scan_row_at = now;
         }
-        self.scanning.insert((region, request_id));
+        self.scanning.insert((region, request_id), now);
         self.registered.insert((region, request_id), start);
         request_id
     }
@@ -111,6 +112,12 @@ impl StoreCall {
 
     pub(super) fn pieces(&self) -> impl Iterator<Item = &Key> {
         self.registered.values().chain(&self.queued)
+    }
+
+    /// The age of the oldest registration that has not finished its scan.
+    pub(super) fn longest_scan(&self, now: Instant) -> Duration {
+        let oldest = self.scanning.values().min();
+        oldest.map_or(Duration::ZERO, |at| now.since(*at))
     }
 
     /// The time for which scans have been waiting for a row, or for the scan of another feed to

@@ -16,7 +16,7 @@ use tikv_core::driver::{
     Endpoint, HttpCall, Payload, Received, Reply, RequestStream, Responder, ResponseStream, Rpc,
     SlowCallWatch, Ticket, TransportError, TsoGroup, TsoRequest,
 };
-use tikv_core::wire::{Command, Response, ServingStatus, encode_request};
+use tikv_core::wire::{Command, Response, encode_request};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
@@ -29,7 +29,7 @@ use crate::grpc::pd_http::HttpClient;
 use crate::grpc::tso::TsoStream;
 use crate::grpc::unary::{UnaryChannel, UnaryRequest};
 use crate::grpc::unbatched::{SendClaim, UnaryPool};
-use crate::grpc::{duplex, read_limit};
+use crate::grpc::{duplex, read_limit, wrong_store};
 use crate::net::status;
 use crate::runtime::clock::Clock;
 use crate::runtime::sync::{lock, read, write};
@@ -199,7 +199,7 @@ impl DriverInner {
         };
         let (mut request, deadline) = (request(rpc), self.clock.to_tokio(rpc.deadline));
         request.read_limit = read_limit::of(rpc.command, self.dialer.config());
-        let (command, priority) = (rpc.command.clone(), rpc.priority);
+        let (command, priority, store) = (rpc.command.clone(), rpc.priority, rpc.to.store_id());
         let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
         self.run_call(claim, watch, async move {
@@ -210,11 +210,8 @@ impl DriverInner {
             };
             reply.complete(Reply::Response(called.and_then(|(body, queued)| {
                 let response = Box::new(decode(&command, body, &address)?);
-                // A store that is down gets only health checks, and its name may lead to its
-                // successor by now.
-                if let (Response::HealthCheck(health), Either::Right(channel)) =
-                    (&*response, &route)
-                    && health.status() != ServingStatus::Serving
+                if let Either::Right(channel) = &route
+                    && wrong_store::is_suspected(&response, store)
                 {
                     channel.reconnect();
                 }
@@ -272,6 +269,7 @@ impl DriverInner {
             }
         };
         let (command, address) = (rpc.command.clone(), channel.address().clone());
+        let (mut unchecked, store) = (Some(channel.clone()), rpc.to.store_id());
         let opened = open(channel, request(rpc), self.clock.to_tokio(rpc.deadline));
         let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Stream(Err(error)));
@@ -279,6 +277,13 @@ impl DriverInner {
         self.run_call(None, watch, async move {
             let responses = opened.await.map(|messages| {
                 let responses = messages.map(move |body| decode(&command, body?, &address));
+                let responses = responses.inspect_ok(move |response| {
+                    if let Some(channel) = unchecked.take()
+                        && wrong_store::is_suspected(response, store)
+                    {
+                        channel.reconnect();
+                    }
+                });
                 let closed = Err(TransportError::Closed { sent: true });
                 ResponseStream::new(io.until_stopped(responses, closed))
             });

@@ -92,11 +92,9 @@ pub(crate) async fn open(
 
 async fn usable_connection(channel: &Arc<UnaryChannel>) -> Result<Connection, TransportError> {
     let mut connection = channel.connection().await?;
-    // Its calls may have ended because it leads to another store, whose errors do not say so.
-    let is_unused = connection.open_calls() == 0 && connection.age() >= SILENCE_MAX;
     // Only once: the time to connect counts as silence.
-    let mut is_suspect = is_unused || connection.silence() >= SILENCE_MAX;
-    while std::mem::take(&mut is_suspect) || connection.open_calls() >= CALLS_MAX {
+    let mut is_silent = connection.silence() >= SILENCE_MAX;
+    while std::mem::take(&mut is_silent) || connection.open_calls() >= CALLS_MAX {
         channel.discard(&connection);
         connection = channel.connection().await?;
     }

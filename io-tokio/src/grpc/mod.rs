@@ -10,3 +10,4 @@ pub(crate) mod read_limit;
 pub(crate) mod tso;
 pub(crate) mod unary;
 pub(crate) mod unbatched;
+pub(crate) mod wrong_store;

@@ -1,6 +1,8 @@
 //! For some time, the name of a server leads to another one, which accepts connections and responds.
 
+use futures_util::future::join_all;
 use tikv::request::proto::meta_storagepb::PutRequest;
+use tikv_mock::network::Link;
 use tokio::time::timeout;
 
 use super::*;
@@ -100,27 +102,38 @@ async fn requests_for_a_store_leave_a_server_of_another_kind() {
     }
 }
 
-/// Its ordinary requests reach the right store, so none of them gets `StoreNotMatch`.
+/// Their ordinary requests reach the right store, so none of them gets `StoreNotMatch`. Several
+/// feeds, or one with many regions, always have a registration on their call.
 #[tokio::test(start_paused = true)]
-async fn a_change_feed_leaves_another_store() {
-    let network = Network::new();
-    let cluster = GrpcCluster::builder().stores(3).network(&network);
-    let cluster = cluster.start().await.unwrap();
-    let stores = Vec::from_iter(cluster.stores().map(|(_, address)| address));
-    network.alias(STORE, stores[0]);
-    cluster.advertise_store(1, STORE);
-    let client = config_on(&network).connect(cluster.pd_endpoints()).await;
-    let client = client.unwrap();
-    client.put("a", "v").await.unwrap();
-    network.alias(STORE, stores[1]);
-    let mut feed = client.watch("b".."c").await.unwrap();
-    client.put("b", "v").await.unwrap();
-    assert!(timeout(secs(3), next_keys(&mut feed)).await.is_err());
-    network.alias(STORE, stores[0]);
-    assert_eq!(
-        timeout(secs(10), next_keys(&mut feed)).await.unwrap(),
-        ["b"]
-    );
+async fn change_feeds_leave_another_store() {
+    for (count, regions) in [(1, 1), (8, 1), (1, 60)] {
+        let network = Network::new();
+        let cluster = GrpcCluster::builder().stores(3).network(&network);
+        let cluster = cluster.regions((1..regions).map(|index| format!("b{index:02}")));
+        let cluster = cluster.start().await.unwrap();
+        let stores = Vec::from_iter(cluster.stores().map(|(_, address)| address));
+        network.alias(STORE, stores[0]);
+        network.set_link(STORE, Link::default().latency(Duration::from_millis(100)));
+        cluster.advertise_store(1, STORE);
+        let client = config_on(&network).connect(cluster.pd_endpoints()).await;
+        let client = client.unwrap();
+        // This opens all connections for ordinary requests.
+        for _ in 0..8 {
+            client.put("a", "v").await.unwrap();
+        }
+        network.alias(STORE, stores[1]);
+        let mut feeds = Vec::new();
+        for _ in 0..count {
+            feeds.push(client.watch("b".."c").await.unwrap());
+            sleep(Duration::from_millis(130)).await;
+        }
+        client.put("b", "v").await.unwrap();
+        assert!(timeout(secs(3), next_keys(&mut feeds[0])).await.is_err());
+        network.alias(STORE, stores[0]);
+        let keys = timeout(secs(15), join_all(feeds.iter_mut().map(next_keys))).await;
+        let keys = keys.unwrap_or_else(|_| panic!("{count} feeds of {regions} regions are stuck"));
+        assert_eq!(keys, vec![["b"]; count]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -58,15 +58,17 @@ impl FeedMachine {
 
     /// Registers again at a store, after the feed has left a call that it shared with others.
     pub(in crate::feed) fn on_call_left(&mut self, store: u64) {
+        self.leave_call(store, FeedCause::LeftSharedCall, "");
+    }
+
+    /// Like [`Self::drop_call`], with an error that names one of the call's regions.
+    pub(super) fn leave_call(&mut self, store: u64, cause: FeedCause, message: &str) {
         let leader = self
             .pieces
             .iter()
             .find_map(|piece| piece.state.leader().filter(|it| it.store == store));
         match leader.cloned() {
-            Some(leader) => self.drop_call(
-                store,
-                &Interruption::at(&leader, FeedCause::LeftSharedCall, ""),
-            ),
+            Some(leader) => self.drop_call(store, &Interruption::at(&leader, cause, message)),
             None => drop(self.calls.remove(&store)),
         }
     }

@@ -143,6 +143,13 @@ impl Script {
                     self.feed.on_message(STORE, message, self.now);
                 }
                 "error" => self.send(id, event::Event::Error(Default::default())),
+                "not-leader" => {
+                    let error = cdcpb::Error {
+                        not_leader: Some(Default::default()),
+                        ..Default::default()
+                    };
+                    self.send(id, event::Event::Error(error));
+                }
                 "located" => {
                     for job in std::mem::take(&mut self.lookups) {
                         let leaders = self.regions.clone();
@@ -303,6 +310,17 @@ fn silence_ends_a_registration_or_its_call() {
          "live; wait 10; located; live; wait 10; located; live; wait 19", "close Unavailable close"),
         ("a scan has a minute for each row", "wait 59; committed c=1 11 12; wait 59", ""),
         ("and twice as long each time", "wait 60; located; wait 119", "Unavailable close"),
+    ]);
+}
+
+#[test]
+fn a_call_is_left_if_it_only_refuses() {
+    #[rustfmt::skip]
+    check(1 << 20, &[
+        ("after 5 s", "wait 5; not-leader; located; wait 0", "close"),
+        ("not before", "wait 4; not-leader; located; wait 0", ""),
+        ("not while a scan may be queued", "wait 5; not-leader; located; wait 1", ""),
+        ("not once it has served", "live; wait 5; not-leader; located; wait 0", ""),
     ]);
 }
 

@@ -41,6 +41,7 @@ impl FeedMachine {
             self.calls.remove(&store);
             self.steps.push_back(FeedStep::Close(store));
         }
+        self.leave_misdirected_calls();
         self.check_lag();
         match self.held.has_backpressure() {
             // The calls are not read, so they seem silent.
@@ -49,6 +50,17 @@ impl FeedMachine {
         }
         self.check_stalls();
         self.settle();
+    }
+
+    /// A registration that was not refused within a tick is probably queued at the right store. It
+    /// would lose its turn on a new call.
+    fn leave_misdirected_calls(&mut self) {
+        let misdirected = self.calls.iter().filter(|(_, call)| {
+            call.activity.may_be_misdirected() && call.longest_scan(self.now) < TICK
+        });
+        for store in Vec::from_iter(misdirected.map(|(store, _)| *store)) {
+            self.leave_call(store, FeedCause::NotLeader, "it refuses all registrations");
+        }
     }
 
     fn check_silence(&mut self) {
