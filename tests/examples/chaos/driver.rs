@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use tikv::driver::TokioDriver;
-use tikv_core::driver::{Action, Driver, Endpoint, Instant, Measure, Responder, Task, Ticket};
+use tikv_core::driver::{Action, Measure};
+use tikv_tests::kit::Wrapper;
 
 use crate::tally::SharedTally;
 
@@ -14,76 +15,41 @@ pub(crate) const FORWARDED: [&str; 2] = [
 ];
 pub(crate) const PARALLEL: &str = "parallel requests of one client";
 
-pub(crate) struct CountingDriver {
-    pub(crate) inner: TokioDriver,
-    pub(crate) tally: SharedTally,
-    /// Whether the client reports metrics, which show the responses to forwarded requests.
-    pub(crate) has_metrics: bool,
-    /// The number of threads in [`Driver::start`].
-    pub(crate) starting: AtomicUsize,
-    /// The number of requests so far.
-    pub(crate) requests: Arc<AtomicUsize>,
-}
-
-impl Driver for CountingDriver {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        let is_forwarded_to_pd = match &action {
-            Action::Sleep { .. } => return self.inner.start(action, reply),
-            Action::Send(rpc) => rpc.via.is_some() && rpc.to.store_id().is_none(),
-            other => matches!(other, Action::ForwardedTimestamp { .. }),
-        };
-        if is_forwarded_to_pd {
-            self.tally.lock().add(FORWARDED[1], 1);
-        }
-        self.requests.fetch_add(1, SeqCst);
-        let others = self.starting.fetch_add(1, SeqCst);
-        let ticket = self.inner.start(action, reply);
-        self.starting.fetch_sub(1, SeqCst);
-        if others > 0 {
-            self.tally.lock().add(PARALLEL, 1);
-        }
-        ticket
-    }
-
-    fn measures(&self) -> bool {
-        self.has_metrics
-    }
-
-    fn measure(&self, measure: &Measure<'_>) {
-        if let Measure::Request(ended) = measure
+/// Wraps a driver, which adds the number of its requests to `requests`. The responses to forwarded
+/// requests are counted only if it has metrics.
+pub(crate) fn counting(
+    inner: TokioDriver,
+    tally: &SharedTally,
+    requests: Arc<AtomicUsize>,
+) -> Wrapper {
+    let (tally, response_tally) = (tally.clone(), tally.clone());
+    let threads_in_start = AtomicUsize::new(0);
+    Wrapper::new(Arc::new(inner))
+        .on_start(move |inner, action, reply| {
+            let is_forwarded_to_pd = match &action {
+                Action::Sleep { .. } => return inner.start(action, reply),
+                Action::Send(rpc) => rpc.via.is_some() && rpc.to.store_id().is_none(),
+                other => matches!(other, Action::ForwardedTimestamp { .. }),
+            };
+            if is_forwarded_to_pd {
+                tally.lock().add(FORWARDED[1], 1);
+            }
+            requests.fetch_add(1, SeqCst);
+            let others = threads_in_start.fetch_add(1, SeqCst);
+            let ticket = inner.start(action, reply);
+            threads_in_start.fetch_sub(1, SeqCst);
+            if others > 0 {
+                tally.lock().add(PARALLEL, 1);
+            }
+            ticket
+        })
+        .on_measure(move |measure| {
+            if let Measure::Request(ended) = measure
             // PD counts as store 0.
             && ended.via.is_some_and(|store| store != 0)
             && ended.response.is_some_and(|it| it.region_error.is_none())
-        {
-            self.tally.lock().add(FORWARDED[0], 1);
-        }
-    }
-
-    fn cancel(&self, ticket: Ticket) {
-        self.inner.cancel(ticket);
-    }
-
-    fn withdraw(&self, ticket: Ticket) -> bool {
-        self.inner.withdraw(ticket)
-    }
-
-    fn spawn(&self, task: Task) {
-        self.inner.spawn(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn seed(&self) -> u64 {
-        self.inner.seed()
-    }
-
-    fn spaces_timestamps(&self) -> bool {
-        self.inner.spaces_timestamps()
-    }
-
-    fn reconnect(&self, server: &Endpoint) {
-        self.inner.reconnect(server);
-    }
+            {
+                response_tally.lock().add(FORWARDED[0], 1);
+            }
+        })
 }

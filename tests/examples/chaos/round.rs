@@ -24,7 +24,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::driver::CountingDriver;
+use crate::driver::counting;
 use crate::faults::{Faults, STORE_FAULTS};
 use crate::gc::{self, Archive};
 use crate::health::{ADMIN_TIMEOUT, check_health, once_healthy};
@@ -267,15 +267,14 @@ impl RealCluster for ClusterView {
 
     fn new_driver(&self) -> RealDriver {
         let driver = TokioDriver::new(&self.config).expect("the defaults are valid");
-        let counting = CountingDriver {
-            inner: driver.clone(),
-            tally: self.tally.clone(),
-            has_metrics: self.has_metrics,
-            starting: AtomicUsize::new(0),
-            requests: Arc::default(),
+        let count = Arc::new(AtomicUsize::new(0));
+        let counting = counting(driver.clone(), &self.tally, count.clone());
+        let counting = match self.has_metrics {
+            true => counting.with_metrics(),
+            false => counting.without_metrics(),
         };
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-        requests.push(counting.requests.clone());
+        requests.push(count);
         // The first poll closes it.
         RealDriver::new(counting, move || {
             driver.close().now_or_never();

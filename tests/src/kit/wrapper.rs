@@ -16,7 +16,7 @@ pub struct Wrapper {
     start: StartHook,
     report: Box<dyn Fn(&Event) + Send + Sync>,
     measure: MeasureHook,
-    has_metrics: bool,
+    has_metrics: Option<bool>,
     seed: Option<u64>,
     traces: Mutex<Option<TraceCategories>>,
     spawned: AtomicUsize,
@@ -40,7 +40,7 @@ impl Wrapper {
             start: Box::new(|inner, action, reply| inner.start(action, reply)),
             report: Box::new(|_| {}),
             measure: Box::new(|_| {}),
-            has_metrics: false,
+            has_metrics: None,
             seed: None,
             traces: Mutex::default(),
             spawned: AtomicUsize::new(0),
@@ -73,7 +73,13 @@ impl Wrapper {
 
     /// Turns metrics on.
     pub fn with_metrics(mut self) -> Self {
-        self.has_metrics = true;
+        self.has_metrics = Some(true);
+        self
+    }
+
+    /// Turns metrics off, even if the inner driver has them.
+    pub fn without_metrics(mut self) -> Self {
+        self.has_metrics = Some(false);
         self
     }
 
@@ -159,7 +165,7 @@ impl Driver for Wrapper {
     }
 
     fn measures(&self) -> bool {
-        self.has_metrics || self.inner.measures()
+        self.has_metrics.unwrap_or_else(|| self.inner.measures())
     }
 
     fn measure(&self, measure: &Measure<'_>) {
