@@ -212,14 +212,10 @@ impl TsoStream {
                 (Some(connection), TransportError::Deadline { .. }) => {
                     self.channel.on_timeout(&connection, self.batch_timeout);
                 }
-                // The name in the address may belong to another server by now: the next stream
-                // resolves it anew.
-                (Some(connection), _) => {
-                    if matches!(error, TransportError::Status { .. }) {
-                        connection.path().skip_address();
-                    }
-                    self.channel.discard(&connection);
-                }
+                // The name in the address may belong to another server by now. The interval does
+                // not grow, because all transactions wait for this stream.
+                (Some(_), TransportError::Status { .. }) => self.channel.reconnect(),
+                (Some(connection), _) => self.channel.discard(&connection),
             }
             let message = status::reason(&error);
             let waiting = {

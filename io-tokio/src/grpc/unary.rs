@@ -107,7 +107,7 @@ impl UnaryChannel {
         &self.dialer
     }
 
-    /// Leaves a server that may not be the wanted store. The next request opens a new connection,
+    /// Leaves a server that may not be the wanted one. The next request opens a new connection,
     /// first to another address of the host. Does nothing if that has just been done: many requests
     /// find out at the same time.
     pub(crate) fn reconnect(&self) {
@@ -123,7 +123,7 @@ impl UnaryChannel {
     fn reconnect_with_backoff(&self, interval_max: Duration) {
         let (now, mut state) = (Instant::now(), lock(&self.state));
         let interval = match state.reconnected {
-            Some((at, interval)) if now < at + interval => return,
+            Some((at, interval)) if now < at + interval.min(interval_max) => return,
             Some((at, interval)) if now < at + 2 * interval_max => (3 * interval).min(interval_max),
             _ => RECONNECT_INTERVAL,
         };

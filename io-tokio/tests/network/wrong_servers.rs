@@ -206,3 +206,15 @@ async fn a_pd_without_a_leader_gets_few_new_connections() {
     let connections = setup.network.connections_made(&setup.pd);
     assert!(connections <= 10, "{connections}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_callers_of_timestamps_open_one_connection_a_second() {
+    let setup = Setup::new().await;
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    let client = client.with_timeout(secs(10));
+    setup.cluster.set_pd_leader(None);
+    let results = join_all((0..50).map(|_| client.current_timestamp())).await;
+    assert!(results.iter().all(Result::is_err));
+    let connections = setup.network.connections_made(&setup.pd);
+    assert!(connections <= 12, "{connections}");
+}
