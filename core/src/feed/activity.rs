@@ -9,8 +9,8 @@ use crate::base::{Instant, Timestamp};
 
 /// After this time without rows, no more are on their way. Drivers report a large message sooner.
 const ROWS_GAP: Duration = Duration::from_secs(4);
-/// A call whose server has denied leading any region for this long may lead to another store.
-/// Unlike other requests, a registration gets no `StoreNotMatch` there.
+/// A call that has had only errors for this long may lead to another store. Unlike other requests,
+/// a registration gets no `StoreNotMatch` there. The driver decides about a new connection.
 const REFUSING_MAX: Duration = Duration::from_secs(5);
 
 /// The times of the last messages. Each begins at the start of the call.
@@ -18,14 +18,14 @@ const REFUSING_MAX: Duration = Duration::from_secs(5);
 pub(super) struct CallActivity {
     /// The arrival of the last resolved timestamp.
     pub(super) resolved_at: Instant,
-    /// The arrival of any other message, or a part of one.
+    /// The arrival of any other message, such as an error, or of a part of one.
     rows_at: Instant,
     /// The end of the last scan.
     pub(super) scanned_at: Instant,
     /// The highest timestamp in a message.
     newest: Timestamp,
-    /// The start of the call, as long as all its messages have denied the leadership of regions.
-    unconfirmed_since: Option<Instant>,
+    /// The start of the call, as long as all its messages are errors.
+    refusing_since: Option<Instant>,
 }
 
 impl CallActivity {
@@ -35,7 +35,7 @@ impl CallActivity {
             rows_at: now,
             scanned_at: now,
             newest: Timestamp::ZERO,
-            unconfirmed_since: Some(now),
+            refusing_since: Some(now),
         }
     }
 
@@ -44,8 +44,8 @@ impl CallActivity {
             Some(_) => self.resolved_at = now,
             None => self.rows_at = now,
         }
-        if !denies_leadership(message) {
-            self.unconfirmed_since = None;
+        if !has_only_errors(message) {
+            self.refusing_since = None;
         }
         if rows_of(message).any(|row| row.r#type() == LogType::Initialized) {
             self.scanned_at = now;
@@ -61,8 +61,8 @@ impl CallActivity {
     }
 
     /// Whether the server has been refusing registrations for so long that it may be another store.
-    pub(super) fn may_be_misdirected(&self) -> bool {
-        self.unconfirmed_since
+    pub(super) fn keeps_refusing(&self) -> bool {
+        self.refusing_since
             .is_some_and(|start| self.rows_at.since(start) >= REFUSING_MAX)
     }
 
@@ -77,13 +77,9 @@ impl CallActivity {
     }
 }
 
-fn denies_leadership(message: &ChangeDataEvent) -> bool {
-    let mut events = message.events.iter().map(|it| &it.event);
-    !message.events.is_empty()
-        && events.all(|event| match event {
-            Some(Event::Error(it)) => it.not_leader.is_some() || it.region_not_found.is_some(),
-            Some(Event::Entries(_)) | None => false,
-        })
+fn has_only_errors(message: &ChangeDataEvent) -> bool {
+    let mut events = message.events.iter();
+    !message.events.is_empty() && events.all(|it| matches!(it.event, Some(Event::Error(_))))
 }
 
 pub(super) fn rows_of(message: &ChangeDataEvent) -> impl Iterator<Item = &Row> {

@@ -137,7 +137,7 @@ impl SharedCall {
         let mut state = self.state.lock();
         let is_usable = state.end.is_none()
             && state.activity.silence(now) < SILENCE_MAX
-            && !state.activity.may_be_misdirected();
+            && !state.activity.keeps_refusing();
         let number = state
             .next_number
             .filter(|_| is_usable && !state.inboxes.is_empty())?;

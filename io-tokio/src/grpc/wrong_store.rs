@@ -1,4 +1,7 @@
 //! Recognizes a connection to the wrong store in calls that never get `StoreNotMatch`.
+//!
+//! Open calls continue on that connection. The core ends the call of a change feed that gets only
+//! errors.
 
 use tikv_core::wire::{Response, ServingStatus};
 use tikv_proto::cdcpb::{self, event::Event};

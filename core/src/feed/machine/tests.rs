@@ -143,13 +143,6 @@ impl Script {
                     self.feed.on_message(STORE, message, self.now);
                 }
                 "error" => self.send(id, event::Event::Error(Default::default())),
-                "not-leader" => {
-                    let error = cdcpb::Error {
-                        not_leader: Some(Default::default()),
-                        ..Default::default()
-                    };
-                    self.send(id, event::Event::Error(error));
-                }
                 "located" => {
                     for job in std::mem::take(&mut self.lookups) {
                         let leaders = self.regions.clone();
@@ -317,10 +310,10 @@ fn silence_ends_a_registration_or_its_call() {
 fn a_call_is_left_if_it_only_refuses() {
     #[rustfmt::skip]
     check(1 << 20, &[
-        ("after 5 s", "wait 5; not-leader; located; wait 0", "close"),
-        ("not before", "wait 4; not-leader; located; wait 0", ""),
-        ("not while a scan may be queued", "wait 5; not-leader; located; wait 1", ""),
-        ("not once it has served", "live; wait 5; not-leader; located; wait 0", ""),
+        ("after 5 s", "wait 5; error; located; wait 0", "close"),
+        ("not before", "wait 4; error; located; wait 0", ""),
+        ("not while a scan may be queued", "wait 5; error; located; wait 1", ""),
+        ("not once it has served", "live; wait 5; error; located; wait 0", ""),
     ]);
 }
 

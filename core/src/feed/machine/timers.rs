@@ -41,7 +41,7 @@ impl FeedMachine {
             self.calls.remove(&store);
             self.steps.push_back(FeedStep::Close(store));
         }
-        self.leave_misdirected_calls();
+        self.leave_refusing_calls();
         self.check_lag();
         match self.held.has_backpressure() {
             // The calls are not read, so they seem silent.
@@ -52,14 +52,14 @@ impl FeedMachine {
         self.settle();
     }
 
-    /// A registration that was not refused within a tick is probably queued at the right store. It
-    /// would lose its turn on a new call.
-    fn leave_misdirected_calls(&mut self) {
-        let misdirected = self.calls.iter().filter(|(_, call)| {
-            call.activity.may_be_misdirected() && call.longest_scan(self.now) < TICK
+    /// Leaves the calls that get only errors, unless a registration has lasted for a tick. That one
+    /// is probably queued at the right store, and would lose its turn on a new call.
+    fn leave_refusing_calls(&mut self) {
+        let refusing = self.calls.iter().filter(|(_, call)| {
+            call.activity.keeps_refusing() && call.longest_scan(self.now) < TICK
         });
-        for store in Vec::from_iter(misdirected.map(|(store, _)| *store)) {
-            self.leave_call(store, FeedCause::NotLeader, "it refuses all registrations");
+        for store in Vec::from_iter(refusing.map(|(store, _)| *store)) {
+            self.leave_call(store, FeedCause::CallEnded, "it refuses all registrations");
         }
     }
 
