@@ -125,7 +125,7 @@ pub(super) async fn export<F: Future<Output = ()>>(
     meter.finish();
     // An empty file was deleted. On Windows, it may keep its name while it is open.
     let is_empty = |file: &Handle| file.as_file().metadata().is_ok_and(|it| it.len() == 0);
-    let can_resume = !own_file.as_ref().is_none_or(is_empty) && identity() == own_file;
+    let can_resume = own_file.as_ref().is_some_and(|it| !is_empty(it)) && identity() == own_file;
     if let Some(partial) = partial.as_ref().filter(|_| can_resume) {
         let (name, ttl) = (
             Escaped::new(partial.display()),

@@ -142,7 +142,10 @@ impl Partial {
             && kept.readonly()
         {
             let mut writable = kept.clone();
-            #[allow(clippy::permissions_set_readonly_false, reason = "it is about Unix")]
+            #[allow(
+                clippy::permissions_set_readonly_false,
+                reason = "this lint applies only to Unix"
+            )]
             writable.set_readonly(false);
             let _ = fs::set_permissions(&self.path, writable.clone());
             let _ = fs::set_permissions(&self.final_path, writable);
