@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -119,6 +120,7 @@ impl Round {
             clients: self.clients,
             operations: self.operations,
             registers: OnceLock::new(),
+            reported_safe_point: AtomicU64::new(0),
         });
         let (mut recording, mut changes) = (Recording::default(), 0);
         let mut recorder = None;
@@ -131,7 +133,7 @@ impl Round {
             recorder = Some(sim.history().clone());
             runtime.block_on(async {
                 tokio::select! {
-                    checked = work(self.workload, sim.clone(), &mut changes) => Ok(checked),
+                    checked = work(self.workload, sim.clone(), &real, &mut changes) => Ok(checked),
                     halt = handle_events(&sim) => Err(halt),
                 }
             })
@@ -158,7 +160,12 @@ async fn handle_events(sim: &Sim) -> HaltReason {
     }
 }
 
-async fn work(workload: Workload, sim: Sim, changes: &mut usize) -> CheckResult {
+async fn work(
+    workload: Workload,
+    sim: Sim,
+    real: &OnRealCluster,
+    changes: &mut usize,
+) -> CheckResult {
     let client = RecordedClient::without_timeout(&sim, WATCHER)
         .client()
         .await;
@@ -185,17 +192,16 @@ async fn work(workload: Workload, sim: Sim, changes: &mut usize) -> CheckResult 
             && let Some(safe_point) = follow(&sim, &client, record, changes, &is_done).await?
         {
             sim.count("feeds below the safe point");
+            real.on_too_old(safe_point);
             records.push(new_record(safe_point));
         }
         Ok(())
     };
     pin!(try_join(writes, feed)).await?;
     let (truth, safe_point) = (sim.ground_truth(), client.gc().safe_point().await?);
-    if let Some(record) = records[1..].iter().find(|it| it.start > safe_point) {
-        let detail = format!(
-            "a feed has reported {}, and PD has {safe_point}",
-            record.start
-        );
+    let reported = Timestamp::from(real.reported_safe_point.load(Ordering::Relaxed));
+    if reported > safe_point {
+        let detail = format!("an error has reported {reported}, and PD has {safe_point}");
         return Err(Violation::new("wrong safe point", detail));
     }
     records.iter().try_for_each(|it| exact_batches(it, &truth))

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use tikv_core::Key;
 use tikv_core::driver::{Driver, Instant};
+use tikv_core::{Key, Timestamp};
 
 use crate::check::GroundTruth;
 use crate::check::linearizable::Call;
@@ -89,4 +89,13 @@ pub(crate) struct OnRealCluster {
     pub(crate) operations: u64,
     /// The calls on each key, once the workload `txn-register` or `group-commit` has ended.
     pub(crate) registers: OnceLock<BTreeMap<Key, Vec<Call>>>,
+    /// The highest timestamp that GC has reached according to an error. PD must confirm it.
+    pub(crate) reported_safe_point: AtomicU64,
+}
+
+impl OnRealCluster {
+    pub(crate) fn on_too_old(&self, safe_point: Timestamp) {
+        self.reported_safe_point
+            .fetch_max(safe_point.into(), Ordering::Relaxed);
+    }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tikv_core::{Error, Result};
+use tikv_core::{Error, ErrorKind, Result};
 
 use super::errors::{Called, Given};
 use super::refusals::{self, Servers};
@@ -143,7 +143,16 @@ impl Caller {
     }
 
     fn check_error(&self, call: Called, error: &Error, servers: Option<Servers>) {
-        if let Error::SnapshotTooOld { .. } = error {
+        let real = self.sim.on_real_cluster();
+        if let (
+            Error::SnapshotTooOld {
+                start_ts,
+                safe_point,
+            },
+            Some(real),
+        ) = (error, &real)
+        {
+            real.on_too_old(*start_ts.max(safe_point));
             self.sim.count("calls below the safe point");
         }
         let rule = match error {
@@ -164,6 +173,10 @@ impl Caller {
                 None => "undetermined commit without a token",
             },
             _ if is_passing_but_final(error) => "passing fault reported as final",
+            // The simulator injects such errors, but all faults of a real cluster are temporary.
+            _ if real.is_some() && error.kind() == ErrorKind::Server && !error.is_temporary() => {
+                "permanent error of a server"
+            }
             _ if call.may_fail_with(error) => return,
             _ => "unexpected error",
         };

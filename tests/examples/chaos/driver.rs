@@ -9,10 +9,9 @@ use tikv_tests::kit::Wrapper;
 
 use crate::tally::SharedTally;
 
-pub(crate) const FORWARDED: [&str; 2] = [
-    "responses through another store",
-    "requests through another PD member",
-];
+const THROUGH_STORE: &str = "responses through another store";
+const THROUGH_MEMBER: &str = "requests through another PD member";
+pub(crate) const FORWARDED: [&str; 2] = [THROUGH_STORE, THROUGH_MEMBER];
 pub(crate) const PARALLEL: &str = "parallel requests of one client";
 
 /// Wraps a driver, which adds the number of its requests to `requests`. The responses to forwarded
@@ -32,7 +31,7 @@ pub(crate) fn counting(
                 other => matches!(other, Action::ForwardedTimestamp { .. }),
             };
             if is_forwarded_to_pd {
-                tally.lock().add(FORWARDED[1], 1);
+                tally.lock().add(THROUGH_MEMBER, 1);
             }
             requests.fetch_add(1, SeqCst);
             let others = threads_in_start.fetch_add(1, SeqCst);
@@ -49,7 +48,7 @@ pub(crate) fn counting(
             && ended.via.is_some_and(|store| store != 0)
             && ended.response.is_some_and(|it| it.region_error.is_none())
             {
-                response_tally.lock().add(FORWARDED[0], 1);
+                response_tally.lock().add(THROUGH_STORE, 1);
             }
         })
 }

@@ -2,7 +2,7 @@
 //!
 //! The workload has threads of its own, which are the only ones with a planted bug.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
 use std::io::BufWriter;
 use std::path::Path;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use tikv::driver::TokioDriver;
-use tikv::{Config, Key, KeyRange, TransactionClient};
+use tikv::{Config, Key, KeyRange, Timestamp, TransactionClient};
 use tikv_core::planted_bug::{self, Bug};
 use tikv_mock::ServerVersion;
 use tikv_mock::check::GroundTruth;
@@ -108,10 +108,19 @@ impl Target {
         };
         let events = File::create(dir.join("events.log"))?;
         let recording = start(round.clone(), view.clone(), args.mutate, events)?;
+        let fault_period = Cell::new(Timestamp::ZERO..Timestamp::ZERO);
         let disturb = async {
             while !view.wants_faults.load(SeqCst) {
                 sleep(POLL).await;
             }
+            let (first, began) = (self.admin.current_timestamp().await?, Instant::now());
+            // PD may be down at the end, so that timestamp is computed.
+            let period = async {
+                while faults.wait(POLL).await {}
+                let last_ms = first.physical_ms() + began.elapsed().as_millis() as u64;
+                fault_period.set(first..Timestamp::new(last_ms, 0));
+                Ok(())
+            };
             let others = faults.disturb_links_and_regions(servers);
             let processes = async {
                 match upgrade_to {
@@ -127,7 +136,7 @@ impl Target {
                     _ => Ok(()),
                 }
             };
-            tokio::try_join!(others, processes, gc)?;
+            tokio::try_join!(others, processes, gc, period)?;
             once_healthy(servers, async || check_health(&self.admin).await).await?;
             view.is_repaired.store(true, SeqCst);
             std::future::pending().await
@@ -158,8 +167,12 @@ impl Target {
         if round.workload == Workload::GroupCommit {
             groups::count(&recording.registers, &truth, &mut tally)?;
         }
-        match recording.changes {
-            0 => Err("nothing was committed".into()),
+        let under_faults = truth::count_writes(&truth, fault_period.take());
+        tally.add("writes", truth::count_writes(&truth, ..));
+        tally.add("writes under faults", under_faults);
+        match (under_faults, recording.changes) {
+            (0, _) => Err("nothing was committed under the faults".into()),
+            (_, 0) => Err("the feed has returned no change".into()),
             _ => Ok(tally),
         }
     }

@@ -1,7 +1,9 @@
 //! Reads the ground truth from the stores: all versions and locks of the keys, as TiKV lists them
 //! for debugging. No transactional read of the client is involved.
 
-use tikv::{Error, Key, Result, TransactionClient};
+use std::ops::RangeBounds;
+
+use tikv::{Error, Key, Result, Timestamp, TransactionClient};
 use tikv_mock::check::{GroundTruth, LeftoverLock, Version, VersionKind};
 use tikv_proto::kvrpcpb::{MvccGetByKeyRequest, MvccInfo, Op};
 
@@ -52,6 +54,14 @@ fn add(truth: &mut GroundTruth, key: &Key, info: MvccInfo) {
     }));
 }
 
+/// The number of puts and deletions with these commit timestamps.
+pub(crate) fn count_writes(truth: &GroundTruth, committed: impl RangeBounds<Timestamp>) -> usize {
+    let versions = truth.keys().flat_map(|(_, versions)| versions);
+    versions
+        .filter(|it| it.what != VersionKind::Lock && committed.contains(&it.commit_ts))
+        .count()
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -82,6 +92,9 @@ mod tests {
             let (found, expected) = (read(&client, &keys).await?, sim.ground_truth());
             assert!(found.keys().eq(expected.keys()), "{found:?}");
             assert_eq!((found.committed(), found.locks.len()), (3, 1));
+            let first = found.keys().next().unwrap().1[0].commit_ts;
+            assert_eq!(count_writes(&found, ..), 4);
+            assert_eq!(count_writes(&found, first.next()..), 2);
             // TiKV does not list the TTL, and no check needs it.
             let lock = LeftoverLock {
                 ttl_ms: 0,

@@ -7,12 +7,12 @@ use tikv::TransactionClient;
 use tikv_proto::pdpb;
 use tokio::time::sleep;
 
-use crate::Result;
 use crate::faults::Faults;
 use crate::health::check_health;
 use crate::servers::{Programs, Server, Servers, until_ok};
+use crate::{Result, truth};
 
-/// The time for which each mix of versions is under load.
+/// The time for which each mix of versions is under load, at least.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Upgrades all servers. Fails if the workload ends before that.
@@ -23,10 +23,25 @@ pub(crate) async fn run(faults: &Faults<'_>, servers: &mut Servers, to: &Program
     for store in &mut servers.stores {
         replace(faults, store, &to.tikv, "store upgrades").await?;
     }
+    wait_for_writes(faults).await?;
     match (faults.should_continue)() {
         true => Ok(()),
         false => Err("the workload has ended before the upgrade".into()),
     }
+}
+
+/// Fails unless the clients commit a write with the present mix of versions.
+async fn wait_for_writes(faults: &Faults<'_>) -> Result {
+    let began = until_ok(async || Ok(faults.admin.current_timestamp().await)).await?;
+    sleep(INTERVAL).await;
+    let has_writes = async || -> Result {
+        let truth = truth::read(&faults.admin, faults.keys).await?;
+        match truth::count_writes(&truth, began..) {
+            0 => Err(format!("nothing was committed since {began}").into()),
+            _ => Ok(()),
+        }
+    };
+    until_ok(async || Ok(has_writes().await)).await
 }
 
 async fn replace(
@@ -35,7 +50,7 @@ async fn replace(
     program: &Path,
     kind: &'static str,
 ) -> Result {
-    sleep(INTERVAL).await;
+    wait_for_writes(faults).await?;
     let admin = &faults.admin;
     let old = until_ok(async || Ok(reported_version(admin, server).await)).await?;
     server.stop().await?;

@@ -302,7 +302,10 @@ impl Run {
     /// Records the result of a commit. Settles half of the undetermined ones at once.
     async fn end(&self, to: &Connection, index: usize, ended: Result<()>) -> Result<()> {
         match &ended {
-            Ok(()) => self.log().executions[index].acknowledged = Some(self.sim.now()),
+            Ok(()) => {
+                self.sim.count("commits (workload `serializable`)");
+                self.log().executions[index].acknowledged = Some(self.sim.now());
+            }
             Err(Error::Undetermined(commit)) => {
                 if let Some(token) = commit.token().filter(|_| self.sim.draw(SimRng::bool)) {
                     let _ = settle(&self.sim, to, commit.start_ts, token).await;
