@@ -10,7 +10,7 @@ quick *args:
     cargo fmt --all
     CARGO_PROFILE_DEV_INCREMENTAL=true cargo test --workspace --no-fail-fast --lib --test house_rules --test book {{ args }}
 
-# The checks that each change must pass: all, or some by name; `just ci --list` names them
+# The checks that each change must pass, or some by name, or `--all`; `just ci --list` names them
 ci *steps:
     .ci/run {{ steps }}
 

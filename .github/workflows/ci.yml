@@ -28,7 +28,7 @@ jobs:
       - id: list
         run: echo "names=$(.ci/run --list | cut -d ' ' -f 1 | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
-  # Everything that `just ci` runs on a developer's machine, with one job for each step.
+  # Everything that `just ci --all` runs on a developer's machine, with one job for each step.
   check:
     needs: plan
     runs-on: ubuntu-latest

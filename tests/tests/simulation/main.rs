@@ -39,7 +39,7 @@ fn a_simulation_is_on_master_unless_it_asks_for_a_version() {
     }
 }
 
-/// `.ci/run` compares more seeds.
+/// `.ci/run simulation` compares more seeds.
 #[test]
 fn one_seed_is_one_run_in_every_process() {
     let run = || {
