@@ -1,7 +1,7 @@
 //! Format 1 of the program `tikv-mock`: the flags, output and exit statuses that scripts depend on.
 //!
-//! All expected values are literals, taken from commit `764d7d0`. If a test here fails, repair the code and keep the
-//! value. New flags do not fail these tests.
+//! All expected values are literals, taken from the releases `764d7d0` to `14fe5e68`. If a test here fails, repair
+//! the code and keep the value. New flags do not fail these tests.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -138,6 +138,14 @@ fn flags_shape_the_cluster() {
 }
 
 #[test]
+fn a_number_that_is_out_of_range_is_adjusted() {
+    let (_mock, admin, _) = Mock::with_admin("--stores 0 --regions 0 --pd-members 0", 1);
+    let status = status_of(admin);
+    assert_eq!(column(&status["regions"], "start"), json!([""]));
+    assert_eq!(status["pd"]["members"].as_array().unwrap().len(), 1);
+}
+
+#[test]
 fn the_admin_commands_of_the_book_succeed() {
     let (_mock, admin, _) = Mock::with_admin("--stores 3 --regions 8", 3);
     let split = send(
@@ -249,6 +257,8 @@ fn help_and_version_have_status_0() {
     for (flag, default) in [
         ("pd-addr", "127.0.0.1:0"),
         ("resolved-ts-interval-ms", "20000"),
+        ("cluster-id", "1"),
+        ("server-version", "master"),
     ] {
         let (_, after) = help.split_once(&format!(" --{flag} <")).expect(flag);
         let entry = after.split("\n      --").next().unwrap();

@@ -1,4 +1,5 @@
-//! Version 1 of commit tokens, as `3f0a4b35` writes them. The checksums are those of zlib's `crc32`.
+//! Version 1 of commit tokens, as `3f0a4b35` and `14fe5e68` write them. The checksums are those of
+//! zlib's `crc32`.
 
 use std::time::Duration;
 

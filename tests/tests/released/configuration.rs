@@ -91,7 +91,7 @@ fn every_option_is_read() {
     assert_eq!(read(include_str!("every_option.toml")), expected);
 }
 
-/// The options that `56714ef7`, `e8eed29c` and `3f0a4b35` have added.
+/// The options that `56714ef7`, `e8eed29c` and `3f0a4b35` have added. `14fe5e68` has added none.
 #[test]
 fn each_later_option_sets_its_own_field() {
     let secs = Duration::from_secs;

@@ -1,4 +1,4 @@
-//! The paths of all public items and re-exports of the releases `764d7d0` to `3f0a4b35`.
+//! The paths of all public items and re-exports of the releases `764d7d0` to `14fe5e68`.
 //!
 //! `.ci/semver` checks an item only in the crate that defines it.
 //!
@@ -434,4 +434,14 @@ mod of_tikv_client {
             TransactionOptions,
         };
     }
+}
+
+/// The items that `14fe5e68` has added. It has no new paths.
+#[test]
+fn methods_and_implementations_exist() {
+    let _: fn(&tikv::TransactionClient) -> tikv::TransactionClient =
+        tikv::TransactionClient::with_group_commit;
+    let key = tikv_client::Key::from(vec![1]);
+    let bytes: &[u8] = &key;
+    assert_eq!(bytes, [1]);
 }

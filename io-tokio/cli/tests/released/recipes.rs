@@ -223,6 +223,30 @@ fn move_and_end() {
 }
 
 #[test]
+fn catch_up_and_end_in_one_command_and_forget_later() {
+    let shop = Shop::new(3);
+    shop.mirror("--once --verify", 0);
+    shop.mirror("--once --status --max-lag 1m", 0);
+    shop.move_with(&format!("{MIRROR} --once --end"));
+    let status = shop.mirror("--status --json", 1);
+    assert!(status.contains(r#""state":"ended""#), "{status}");
+    shop.mirror("--forget", 0);
+    assert_eq!(shop.new.rows(""), shop.new.rows("shop/"));
+}
+
+#[test]
+fn fail_over_and_end() {
+    let shop = Shop::new(3);
+    drop(shop.follow(""));
+    let printed = shop.mirror("--end --source-lost --json", 0);
+    for field in [r#""checkpoint_str":""#, r#""complete":true"#] {
+        assert!(printed.contains(field), "{printed}");
+    }
+    shop.assert_equal();
+    shop.mirror("--once --overwrite", 1);
+}
+
+#[test]
 fn restore_a_part_of_a_backup() {
     let shop = Shop::new(3);
     shop.run("tikv export --prefix shop/ --output shop.jsonl.gz; tikv put shop/cart/2 new; tikv put shop/user/9 new");

@@ -39,8 +39,8 @@ async fn each_released_flag_exists() {
         ),
         (
             "mirror",
-            "--prefix --from --to --overwrite --once --forget --source-lost --verify --status \
-             --max-lag --dry-run --max-deletes --barrier-ttl --max-bytes --spill-dir \
+            "--prefix --from --to --overwrite --once --forget --end --source-lost --verify \
+             --status --max-lag --dry-run --max-deletes --barrier-ttl --max-bytes --spill-dir \
              --spill-max-bytes --no-split --rate --page-size --target --target-keyspace \
              --target-ca --target-cert --target-client-key --target-address-map",
         ),
@@ -50,7 +50,7 @@ async fn each_released_flag_exists() {
         ("gc", "--keep -y --yes --status --remove-barrier"),
         (
             "bench",
-            "--callers --time --reads --keys --value-bytes --workload --distribution",
+            "--callers --time --reads --keys --value-bytes --workload --distribution --group-commit",
         ),
     ] {
         let help = tikv(&cluster, &format!("{name} -h"))
@@ -205,6 +205,10 @@ async fn flags_that_do_not_fit_together_have_status_1() {
         ("get k --ca a --client-key k", both),
         ("locks --raw", raw),
         ("gc --raw", raw),
+        (
+            "bench --group-commit --raw",
+            "raw writes have no commits; leave out `--group-commit` or `--raw`",
+        ),
     ] {
         assert_eq!(tikv(&cluster, line).await.failure(), message, "{line}");
     }

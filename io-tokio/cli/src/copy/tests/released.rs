@@ -1,4 +1,4 @@
-//! Files and records that the programs of `e8eed29c` and `3f0a4b35` have written,
+//! Files and records that the programs of `e8eed29c`, `3f0a4b35` and `14fe5e68` have written,
 //! of the same four rows.
 
 use std::fs;
@@ -12,6 +12,7 @@ use crate::copy::batch::RESERVED;
 /// The timestamps in each `cut.jsonl.partial`, which are shortly before those of the records.
 const AT_E8EED29C: Timestamp = Timestamp::from_u64(471500004467146753);
 const AT_3F0A4B35: Timestamp = Timestamp::from_u64(471521669433786370);
+const AT_14FE5E68: Timestamp = Timestamp::from_u64(471539871394562050);
 const ENDED_KEY: &[u8] = b"\xfftikv-mirror/\xffended/6c019dcae109903f";
 const INCOMPLETE_KEY: &[u8] = b"\xfftikv-mirror/\xffincomplete/6c019dcae109903f";
 const VALUE: &[u8] = b"\xff\0\xc3\xbc";
@@ -60,6 +61,12 @@ async fn a_file_is_imported_and_a_partial_one_resumed() {
             "tikv export 471521669435359234",
             "--base64 --at now",
         ),
+        (
+            "14fe5e68",
+            AT_14FE5E68,
+            "tikv export 471539871395086338",
+            "--base64 --at now",
+        ),
     ] {
         let ((_source, source), folder) = (after(at, 1).await, tempfile::tempdir().unwrap());
         source
@@ -85,7 +92,11 @@ async fn a_file_is_imported_and_a_partial_one_resumed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_checkpoint_is_resumed() {
-    for (release, at) in [("e8eed29c", AT_E8EED29C), ("3f0a4b35", AT_3F0A4B35)] {
+    for (release, at) in [
+        ("e8eed29c", AT_E8EED29C),
+        ("3f0a4b35", AT_3F0A4B35),
+        ("14fe5e68", AT_14FE5E68),
+    ] {
         for (name, copied) in [("copying.json", 2), ("following.json", 4)] {
             let ((_source, source), (cluster, target)) = (after(at, 1).await, site(2).await);
             (0..copied).for_each(|index| cluster.put(format!("k/{index}"), VALUE));
@@ -95,6 +106,53 @@ async fn a_checkpoint_is_resumed() {
             assert_eq!(rows(&target).await.unwrap(), all_rows(&source).await);
             forget(&target).await.unwrap();
             assert_eq!(all_rows(&target).await, all_rows(&source).await);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_copy_keeps_its_consent() {
+    // The second has run with `--overwrite --max-deletes 1`.
+    for (name, extra_keys, refusal) in [
+        ("copying.json", 1, Some("the target holds data")),
+        ("copying-overwrite.json", 1, None),
+        ("copying-overwrite.json", 2, Some("`--max-deletes 1`")),
+    ] {
+        let ((_source, source), (cluster, target)) = (after(AT_14FE5E68, 1).await, site(2).await);
+        (0..2).for_each(|index| cluster.put(format!("k/{index}"), VALUE));
+        (0..extra_keys).for_each(|index| cluster.put(format!("k/extra{index}"), ""));
+        cluster.put([RESERVED, b"k/"].concat(), sample("14fe5e68", name));
+        let before = rows(&target).await;
+        let ended = mirror(&source, &target, "--once").await;
+        if let Some(part) = refusal {
+            assert_fails(ended, part);
+            assert_eq!(rows(&target).await, before);
+        } else {
+            ended.unwrap();
+            assert_eq!(rows(&target).await, rows(&source).await);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_end_refuses_the_mirrors_that_it_names() {
+    for (name, allowed) in [
+        ("ended-nothing.json", [true, true]),
+        ("ended-overwrite.json", [true, false]),
+        ("ended-all.json", [false, false]),
+    ] {
+        for (flags, is_allowed) in ["--once", "--once --overwrite"].into_iter().zip(allowed) {
+            let ((_source, source), (cluster, target)) =
+                (after(AT_14FE5E68, 1).await, site(2).await);
+            cluster.put(ENDED_KEY, sample("14fe5e68", name));
+            let ended = mirror(&source, &target, flags).await;
+            match is_allowed {
+                true => ended.unwrap(),
+                false => assert_fails(ended, "was ended at 2027-01-01T05:37:"),
+            }
+            forget(&target).await.unwrap();
+            let rows = all_rows(&target).await.len();
+            assert_eq!(rows, if is_allowed { 4 } else { 0 }, "{name} {flags}");
         }
     }
 }
