@@ -70,6 +70,15 @@ pub struct Latency {
 }
 
 impl Latency {
+    /// Messages arrive at the instant at which they are sent.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) const NONE: Latency = Latency {
+        min: Duration::ZERO,
+        typical: Duration::ZERO,
+        slow: 0,
+        max: Duration::ZERO,
+    };
+
     pub(crate) fn draw(&self, rng: &mut SimRng) -> Duration {
         if rng.with_probability(self.slow) {
             return rng.duration(self.typical..=self.max);

@@ -30,6 +30,7 @@
 //! | `timing` | the timing and the limits of real servers, for the built-in workloads |
 //! | `digest`, `trace` | digest, coverage, event log, HTML timeline |
 //! | `protocol_checks` | checks of the requests that clients send |
+//! | `repeats` | the check that no call retries without a wait |
 //! | `lock_expiry` | the check that no lock expires in a run without faults |
 //! | `state` | virtual time, the cluster, messages in flight, and the injection of faults |
 //! | `runtime` | the executor of tasks, tokio's runtime around it, and the driver of clients |
@@ -56,6 +57,7 @@ mod protocol_checks;
 )]
 pub(crate) mod real_driver;
 mod recovery;
+mod repeats;
 mod report;
 mod rng;
 pub(crate) mod runtime;

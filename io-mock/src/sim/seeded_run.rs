@@ -295,7 +295,10 @@ impl SeededRun {
                 }
             }
             Ok(Ok(Err(violation))) => Err(FailureKind::Violation(violation)),
-            Ok(Err(halt)) => Err(halt.into()),
+            Ok(Err(halt)) => match shared.lock().repeats.violation() {
+                Some(violation) => Err(FailureKind::Violation(violation.clone())),
+                None => Err(halt.into()),
+            },
             Err(panic) => Err(FailureKind::panicked(panic.as_ref())),
         };
         let replay = self.replay;

@@ -64,6 +64,15 @@ impl Timing {
             pd_start: pick().pd_start,
         }
     }
+
+    /// The same with writes of a few milliseconds at most. TiKV counts waits in whole milliseconds,
+    /// so timeouts near the time of such a write leave waits that it rounds to zero.
+    pub(crate) fn with_fast_disks(self) -> Self {
+        Timing {
+            write: self.write / 10,
+            ..self
+        }
+    }
 }
 
 impl Timing {

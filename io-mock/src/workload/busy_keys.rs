@@ -11,10 +11,11 @@ use tikv_core::{
 
 use super::calls::{Caller, call};
 use super::recorded_client::RecordedClient;
+use super::tuning::work_without_latency;
 use super::{resolve_all_locks, under_faults};
 use crate::check::CheckResult;
 use crate::check::attempts::{Attempt, snapshot_isolation};
-use crate::sim::Sim;
+use crate::sim::{Latency, Sim};
 
 const KEYS_MAX: u64 = 4;
 
@@ -78,11 +79,22 @@ impl Log {
 
 impl Run {
     async fn work(self, mut client: RecordedClient, rounds: u64) -> CheckResult {
+        // Without latency, calls are so short that it takes more of them to keep a key busy.
+        let has_latency = self.sim.config().latency != Latency::NONE;
+        let (rounds, calls_max) = if has_latency {
+            (rounds, 4)
+        } else {
+            (rounds * 4, 12)
+        };
         for _ in 0..rounds {
             let round = async |client: &mut RecordedClient| {
                 let (caller, direct) = client.with_own_timeout().await;
-                let calls = (0..client.rng.range(1..=4))
-                    .map(|_| self.sim.maybe_cancel(self.transact(&caller, &direct)));
+                let call = async || {
+                    work_without_latency(&self.sim).await;
+                    self.transact(&caller, &direct).await
+                };
+                let count = client.rng.range(1..=calls_max);
+                let calls = (0..count).map(|_| self.sim.maybe_cancel(call()));
                 join_all(Vec::from_iter(calls)).await;
             };
             client.run_or_crash(round).await;
@@ -128,6 +140,7 @@ impl Run {
         self.log().end_last_attempt(call, false);
         let all = Vec::from_iter((0..self.keys).map(key));
         let values = txn.batch_get(all.clone()).await?;
+        work_without_latency(&self.sim).await;
         let writes = match self.sim.draw(|rng| rng.below(3)) {
             0 => self.draw_keys(),
             _ => usual.to_vec(),

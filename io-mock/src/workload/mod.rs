@@ -40,6 +40,12 @@
 //! only a call that uses a feature, and only while a server lacks that. It
 //! draws the timing and the limits of real servers, too (`sim::timing`).
 //!
+//! # Runs without latency
+//!
+//! In seeds whose last digit is 6, messages take no time, and most clients have a timeout near the
+//! time of a commit. A loop of retries without a wait then stops the clock, which is the violation
+//! "retry without a wait". `progress` and runs with `--server-timing false` keep their latency.
+//!
 //! # Runs without faults
 //!
 //! Seeds whose last digit is 2 run without faults and upgrades; so does every seed with `--faults
@@ -106,7 +112,8 @@ use crate::check::{CheckResult, Violation};
 use crate::cluster::version::ServerVersion;
 use crate::sim::timing::Timing;
 use crate::sim::{
-    Failure, Fault, Faults, Report, RunLimits, SeededRun, Sim, SimConfig, SimRng, Simulation,
+    Failure, Fault, Faults, Latency, Report, RunLimits, SeededRun, Sim, SimConfig, SimRng,
+    Simulation,
 };
 
 macro_rules! workloads {
@@ -292,10 +299,15 @@ impl Workload {
             Workload::Progress => run.fault_free().configure(progress::configure),
             _ => run,
         };
-        let timing = match (self, server_timing) {
-            (_, Some(false)) => Timing::default(),
-            (Workload::Progress, _) => Timing::full(run.config()),
-            _ => Timing::draw(run.config()),
+        let (timing, run) = match (self, server_timing) {
+            (_, Some(false)) => (Timing::default(), run),
+            // The bounds of that workload are multiples of the latency.
+            (Workload::Progress, _) => (Timing::full(run.config()), run),
+            _ if seed % 10 == 6 => (
+                Timing::draw(run.config()).with_fast_disks(),
+                run.configure(|config| config.latency = Latency::NONE),
+            ),
+            _ => (Timing::draw(run.config()), run),
         };
         let run = run
             .timing(timing)

@@ -12,6 +12,7 @@ use tikv_core::{
 
 use super::calls::{Caller, call, set, start};
 use super::errors::Given;
+use super::tuning::draw_timeout;
 use crate::check::{CheckResult, Violation};
 use crate::cluster::key::encode;
 use crate::cluster::version::Feature;
@@ -52,8 +53,6 @@ const CONFLICTS_MAX: u32 = 100;
 const READS_MAX: usize = 64;
 /// The time in which a lock is resolved after a read has found it.
 const PUT_RIGHT: Duration = Duration::from_secs(5);
-/// Some clients have a timeout.
-const TIMEOUT_MS: RangeInclusive<u64> = 10..=10_000;
 /// How long pessimistic transactions wait for locks.
 const LOCK_TIMEOUT_MS: RangeInclusive<u64> = 1..=5_000;
 const LOCK_TIMEOUT_MAX: Duration = Duration::from_millis(*LOCK_TIMEOUT_MS.end());
@@ -66,8 +65,7 @@ impl RecordedClient {
     /// Creates the client with this number.
     pub fn new(sim: &Sim, number: u32) -> Self {
         let mut rng = sim.rng(&format!("client {number}"));
-        let millis = rng.log_uniform(TIMEOUT_MS);
-        let timeout = rng.bool().then_some(Duration::from_millis(millis));
+        let timeout = draw_timeout(sim, &mut rng);
         RecordedClient {
             sim: sim.clone(),
             number,

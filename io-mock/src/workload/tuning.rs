@@ -1,12 +1,40 @@
 //! Draws the options of a client that may change its requests and its speed, but no result. The
-//! checks of a workload hold with all of them.
+//! checks of a workload hold with all of them. It also draws the timeouts of calls.
 
 use std::time::Duration;
 
 use tikv_core::config::PageSizing;
 use tikv_core::{CircuitBreaker, ProtocolConfig};
 
-use crate::sim::SimRng;
+use crate::sim::{Latency, Sim, SimRng};
+
+/// The timeout of a client's calls, if it has one.
+pub(super) fn draw_timeout(sim: &Sim, rng: &mut SimRng) -> Option<Duration> {
+    if sim.config().latency != Latency::NONE {
+        let millis = rng.log_uniform(10..=10_000);
+        return rng.bool().then_some(Duration::from_millis(millis));
+    }
+    // Calls then spend much of their time in the last moments before their deadlines, where waits
+    // are cut short.
+    let commit = commit_time(sim);
+    let timeout = rng.duration(commit / 4..=commit * 5);
+    (rng.below(4) > 0).then_some(timeout)
+}
+
+/// Spends up to the time of a commit, in a run without latency. Otherwise calls would begin at the
+/// same instant there, and their closures would end before another call could meet their locks.
+pub(super) async fn work_without_latency(sim: &Sim) {
+    if sim.config().latency == Latency::NONE {
+        let longest = commit_time(sim);
+        let time = sim.draw(|rng| rng.duration(Duration::ZERO..=longest));
+        sim.sleep(time).await;
+    }
+}
+
+/// The typical time of a commit in a run without latency, but at least a millisecond.
+fn commit_time(sim: &Sim) -> Duration {
+    sim.timing().write.max(Duration::from_millis(1))
+}
 
 /// Whether the clients of a run have options other than the defaults.
 pub(super) fn is_tuned(seed: u64) -> bool {

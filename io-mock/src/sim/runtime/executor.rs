@@ -22,7 +22,7 @@ pub(crate) enum HaltReason {
     Deadlock,
     /// Calls are pending long after faults have ended.
     Timeout,
-    /// Tasks wake each other while no time passes.
+    /// Tasks wake each other, or a call repeats a request, while no time passes.
     Livelock,
     /// tokio's tasks never all wait.
     #[cfg(feature = "tokio")]
@@ -109,6 +109,9 @@ impl Executor {
             let kind = self.kind(index);
             {
                 let mut state = self.shared.lock();
+                if state.repeats.violation().is_some() {
+                    return Err(HaltReason::Livelock);
+                }
                 state.recorder.polled(id);
                 state.running = (id, kind);
                 if state.now != self.instant {

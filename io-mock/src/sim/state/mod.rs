@@ -33,6 +33,7 @@ use crate::address_book::{AddressBook, Node};
 use crate::check::{GroundTruth, RawWrite};
 use crate::cluster::ClusterState;
 use crate::cluster::lock_wait::{CommandReply, WaiterId};
+use crate::cluster::request_hook;
 use crate::cluster::store::CrashPoint;
 use crate::request;
 use crate::sim::client_id::ClientId;
@@ -42,6 +43,7 @@ use crate::sim::fault_plan::list::Fault;
 use crate::sim::lock_expiry::LockExpiry;
 use crate::sim::operations::{Kind, RunningOperations, StreamSlot, WaitReason, Waiter};
 use crate::sim::protocol_checks::ProtocolChecks;
+use crate::sim::repeats::Repeats;
 use crate::sim::rng::SimRng;
 use crate::sim::state::event_queue::EventQueue;
 use crate::sim::state::faults::effect::FaultEffect;
@@ -87,6 +89,7 @@ pub(crate) struct SimState {
     pub(crate) rng: SimRng,
     pub(crate) recorder: TraceRecorder,
     pub(crate) protocol_checks: ProtocolChecks,
+    pub(crate) repeats: Repeats,
     /// `None` unless a workload runs without faults.
     pub(crate) lock_expiry: Option<LockExpiry>,
     pub(crate) client_history: ClientHistory,
@@ -192,6 +195,7 @@ impl SimState {
             rng: SimRng::stream(config.seed, "cluster"),
             recorder,
             protocol_checks: ProtocolChecks::default(),
+            repeats: Repeats::default(),
             lock_expiry: None,
             client_history: ClientHistory::default(),
             fault_events: FaultEvents::new(
@@ -355,9 +359,23 @@ impl SimState {
             let label = reply.label();
             self.protocol_checks.count_request(client, requests, label);
         }
+        let request = match action {
+            Action::Send(rpc) => {
+                let key = request_hook::keys(rpc.command).into_iter().next();
+                Some((rpc.command.label(), key))
+            }
+            Action::Timestamp(_) | Action::ForwardedTimestamp { .. } => Some(("Tso", None)),
+            Action::Http(_) => Some(("HTTP", None)),
+            _ => None,
+        };
         let wait = |state: &mut SimState, reason| {
-            let (running, reply) = ((task, kind), reply);
-            state.operations.wait(running, client, reason, reply)
+            let call = reply.label();
+            let waiter = state.operations.wait((task, kind), client, reason, reply);
+            if let Some((label, key)) = request {
+                let repeats = &mut state.repeats;
+                repeats.on_request(state.now, (call, waiter), label, key);
+            }
+            waiter
         };
         let waiter = match action {
             Action::Send(rpc) => {
@@ -535,6 +553,7 @@ impl SimState {
         if let Some(timeline) = &mut self.recorder.timeline {
             timeline.on_reply(self.now, waiter, &reply);
         }
+        self.repeats.on_reply(self.now, waiter);
         if let Some(responder) = self.operations.end(waiter) {
             self.replies.push((responder, reply));
         }
