@@ -18,6 +18,7 @@ mod one_application;
 mod option_coverage;
 mod own_rustls;
 mod patch;
+mod playground;
 mod released;
 mod runtimes;
 mod store_liveness_probe;
