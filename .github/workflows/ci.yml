@@ -10,8 +10,9 @@ on:
 permissions:
   contents: read
 
+# The nightly run has the same ref as a push to the main branch, and neither may cancel the other.
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 env:
@@ -161,13 +162,11 @@ jobs:
       - run: |
           export PATH="$HOME/.tiup/bin:$PATH"
           .ci/playground ${{ matrix.version }} ${{ matrix.api }} > playground.log 2>&1 &
-          for _ in $(seq 180); do
-            if grep -q 'PD answers' playground.log; then break; fi
-            sleep 1
-          done
+          # Only the job has a time limit, since TiUP first downloads the servers.
+          while kill -0 $! 2>/dev/null && ! grep -qs 'stores are up' playground.log; do sleep 1; done
           # It names the version that TiUP has chosen, or the reason why no cluster has started.
           cat playground.log
-          grep -q 'PD answers' playground.log
+          grep -q 'stores are up' playground.log
           cargo test --locked -p tikv-tests --test real_cluster -- --test-threads=1 --nocapture ${{ matrix.disposable && '--include-ignored' || '' }} ${{ matrix.tests }}
         env:
           TEST_PD_ADDRS: 127.0.0.1:2379
