@@ -86,7 +86,7 @@ impl Config {
     /// As [`connect`](Self::connect); or this is inside of a tokio runtime.
     pub fn connect_blocking(self, pd: impl Into<Endpoints>) -> Result<TransactionClient> {
         check_thread()?;
-        runtime()?.block_on(self.connect(pd))
+        pollster::block_on(self.connect_on(runtime()?.handle().clone(), pd.into()))
     }
 
     /// As [`connect_raw`](Self::connect_raw), for programs without a runtime.
@@ -103,7 +103,7 @@ impl Config {
     /// As [`connect_blocking`](Self::connect_blocking).
     pub fn connect_raw_blocking(self, pd: impl Into<Endpoints>) -> Result<RawClient> {
         check_thread()?;
-        runtime()?.block_on(self.connect_raw(pd))
+        pollster::block_on(self.connect_raw_on(runtime()?.handle().clone(), pd.into()))
     }
 }
 
@@ -191,6 +191,8 @@ pub fn batches(feed: ChangeFeed) -> impl Iterator<Item = Result<ChangeBatch>> {
 }
 
 /// The runtime of sockets, timers and background work. It lives as long as the process.
+///
+/// Callers never enter it, since the destructor of a thread-local may not be able to.
 fn runtime() -> Result<&'static Runtime> {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     if let Some(runtime) = RUNTIME.get() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tikv_core::{Endpoints, RawClient, Result, TransactionClient};
+use tokio::runtime::Handle;
 
 use crate::config::Config;
 use crate::driver::TokioDriver;
@@ -96,8 +97,7 @@ impl Config {
     /// No client is left behind.
     #[doc(alias = "NewKVStore")]
     pub async fn connect(self, pd: impl Into<Endpoints>) -> Result<TransactionClient> {
-        let (driver, pd) = (TokioDriver::new(&self)?, self.endpoints(pd.into()));
-        TransactionClient::connect_on(Arc::new(driver), pd, self.protocol()).await
+        self.connect_on(Handle::current(), pd.into()).await
     }
 
     /// Connects a raw client with these options.
@@ -124,7 +124,20 @@ impl Config {
     /// No client is left behind.
     #[doc(alias = "NewClientWithOpts")]
     pub async fn connect_raw(self, pd: impl Into<Endpoints>) -> Result<RawClient> {
-        let (driver, pd) = (TokioDriver::new(&self)?, self.endpoints(pd.into()));
+        self.connect_raw_on(Handle::current(), pd.into()).await
+    }
+
+    pub(crate) async fn connect_on(
+        self,
+        runtime: Handle,
+        pd: Endpoints,
+    ) -> Result<TransactionClient> {
+        let (driver, pd) = (TokioDriver::on(runtime, &self)?, self.endpoints(pd));
+        TransactionClient::connect_on(Arc::new(driver), pd, self.protocol()).await
+    }
+
+    pub(crate) async fn connect_raw_on(self, runtime: Handle, pd: Endpoints) -> Result<RawClient> {
+        let (driver, pd) = (TokioDriver::on(runtime, &self)?, self.endpoints(pd));
         RawClient::connect_on(Arc::new(driver), pd, self.protocol()).await
     }
 

@@ -32,6 +32,7 @@ use crate::grpc::unbatched::{SendClaim, UnaryPool};
 use crate::grpc::{duplex, read_limit, wrong_store};
 use crate::net::status;
 use crate::runtime::clock::Clock;
+use crate::runtime::drop_guarded::DropGuarded;
 use crate::runtime::sync::{lock, read, write};
 use crate::runtime::tasks::Tasks;
 use crate::runtime::timers::Timers;
@@ -285,7 +286,7 @@ impl DriverInner {
                     }
                 });
                 let closed = Err(TransportError::Closed { sent: true });
-                ResponseStream::new(io.until_stopped(responses, closed))
+                ResponseStream::new(DropGuarded::new(io.until_stopped(responses, closed)))
             });
             reply.complete(Reply::Stream(responses));
         })

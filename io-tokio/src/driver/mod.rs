@@ -37,6 +37,7 @@ pub use tikv_core::driver::TraceCategories;
 use self::inner::{DriverInner, random_seed};
 use self::ticket::Started;
 use crate::config::Config;
+use crate::runtime::thread_end::{self, Library};
 use crate::telemetry::log;
 use crate::telemetry::stats::IoStats;
 
@@ -165,15 +166,15 @@ impl Driver for TokioDriver {
     }
 
     fn cancel(&self, ticket: Ticket) {
-        self.handle.inner.cancel(ticket.into());
+        thread_end::in_destructor(|| self.handle.inner.cancel(ticket.into()));
     }
 
     fn withdraw(&self, ticket: Ticket) -> bool {
-        self.handle.inner.withdraw(ticket.into())
+        thread_end::in_destructor(|| self.handle.inner.withdraw(ticket.into()))
     }
 
     fn spawn(&self, task: Task) {
-        self.handle.inner.background.spawn(task);
+        self.handle.inner.background.spawn_unguarded(task);
     }
 
     fn now(&self) -> Instant {
@@ -194,7 +195,7 @@ impl Driver for TokioDriver {
 
     fn report(&self, event: &Event) {
         let is_repeated = self.handle.inner.warnings.is_repeated(event, || self.now());
-        log::write(event, is_repeated);
+        Library::Events.call(|| log::write(event, is_repeated));
         #[cfg(feature = "metrics")]
         self.handle.inner.metrics.on_event(event);
     }
@@ -222,6 +223,6 @@ impl Driver for TokioDriver {
 
 impl Drop for DriverHandle {
     fn drop(&mut self) {
-        self.inner.close();
+        thread_end::in_destructor(|| self.inner.close());
     }
 }

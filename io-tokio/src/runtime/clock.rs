@@ -5,6 +5,8 @@ use std::time::Duration;
 use tikv_core::driver::Instant;
 use tokio::sync::Notify;
 
+use super::thread_end;
+
 /// Measures the time since its creation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
@@ -13,13 +15,11 @@ pub(crate) struct Clock {
 
 impl Clock {
     pub(crate) fn start() -> Self {
-        Clock {
-            start: tokio::time::Instant::now(),
-        }
+        Clock { start: tokio_now() }
     }
 
     pub(crate) fn now(&self) -> Instant {
-        Instant::ZERO + self.start.elapsed()
+        Instant::ZERO + tokio_now().saturating_duration_since(self.start)
     }
 
     /// The instant on tokio's clock; one that this can't represent is far away.
@@ -36,5 +36,13 @@ impl Clock {
             () = earlier.notified() => {}
             () = tokio::time::sleep_until(self.to_tokio(wake_at)) => {}
         }
+    }
+}
+
+/// Once a test has paused a clock, tokio looks for one in a thread-local, and panics without it.
+fn tokio_now() -> tokio::time::Instant {
+    match thread_end::has_tokio_context() {
+        true => tokio::time::Instant::now(),
+        false => std::time::Instant::now().into(),
     }
 }

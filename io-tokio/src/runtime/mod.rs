@@ -4,8 +4,10 @@
 // The private modules are the time, locks and tasks of this crate, on tokio.
 pub(crate) mod clock;
 pub(crate) mod deadlines;
+pub(crate) mod drop_guarded;
 pub(crate) mod sync;
 pub(crate) mod tasks;
+pub(crate) mod thread_end;
 pub(crate) mod timers;
 pub(crate) mod writer;
 

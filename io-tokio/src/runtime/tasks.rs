@@ -10,6 +10,8 @@ use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::drop_guarded::DropGuarded;
+
 /// A set of tasks.
 #[derive(Clone, Debug)]
 pub(crate) struct Tasks {
@@ -48,6 +50,15 @@ impl Tasks {
 
     /// Runs a future until it ends or the set is stopped.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        // The application may drop the runtime, and so the task, when its thread ends.
+        self.spawn_unguarded(DropGuarded::new(future))
+    }
+
+    /// The same without an allocation, for a future that owns no part of a connection.
+    pub(crate) fn spawn_unguarded(
+        &self,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortHandle {
         let task = self.stoppable(future);
         self.running.spawn_on(task, &self.runtime).abort_handle()
     }

@@ -4,6 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tikv_core::driver::{Event, Instant};
 
+#[cfg(feature = "tracing")]
+use crate::runtime::thread_end::{self, Library};
+
 /// Allows one warning per second of a kind that an outage causes for each transaction, or for each
 /// change feed.
 #[derive(Debug, Default)]
@@ -36,16 +39,31 @@ pub(crate) struct CallSpan(tracing::Span);
 impl CallSpan {
     /// A child of the caller's span; `None` if the subscriber does not want it.
     pub(crate) fn begin(call: &'static str) -> Option<Self> {
-        let span =
-            tracing::debug_span!(target: "tikv", "tikv", otel.name = call, otel.kind = "client");
-        (!span.is_disabled()).then_some(CallSpan(span))
+        use tracing::debug_span;
+
+        let begin = || debug_span!(target: "tikv", "tikv", otel.name = call, otel.kind = "client");
+        let span = Library::Spans.call(begin)?;
+        (!span.is_disabled()).then(|| CallSpan(span))
+    }
+}
+
+#[cfg(feature = "tracing")]
+impl Drop for CallSpan {
+    fn drop(&mut self) {
+        let span = std::mem::replace(&mut self.0, tracing::Span::none());
+        match Library::Spans.is_intact() || thread_end::is_in_runtime() {
+            true => _ = thread_end::catch(|| drop(span)),
+            false => thread_end::drop_on_new_thread(span),
+        }
     }
 }
 
 #[cfg(feature = "tracing")]
 impl tikv_core::driver::Span for CallSpan {
     fn in_scope(&self, report: &dyn Fn()) {
-        self.0.in_scope(report);
+        let entered = Library::Spans.call(|| self.0.enter());
+        report();
+        thread_end::catch(|| drop(entered));
     }
 }
 

@@ -7,6 +7,8 @@ use tracing::field::{debug, display};
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, event_enabled, trace};
 
+use crate::runtime::thread_end::{catch, is_ending};
+
 const COMMIT: &str = "tikv::commit";
 const LOCK_RESOLUTION: &str = "tikv::lock_resolution";
 const REQUEST: &str = "tikv::request";
@@ -18,6 +20,13 @@ pub(crate) fn wanted() -> TraceCategories {
     if LevelFilter::current() < LevelFilter::TRACE {
         return TraceCategories::NONE;
     }
+    match is_ending() {
+        true => TraceCategories::NONE,
+        false => catch(enabled).unwrap_or_default(),
+    }
+}
+
+fn enabled() -> TraceCategories {
     macro_rules! if_enabled {
         ($name:ident) => {
             match event_enabled!(target: $name, Level::TRACE) {

@@ -13,6 +13,8 @@ use tikv_mock::server::GrpcCluster;
 struct WaitingRecorder {
     client: TransactionClient,
     waits: Mutex<usize>,
+    /// The client would catch a panic of the recorder.
+    failures: Mutex<Vec<String>>,
 }
 
 impl WaitingRecorder {
@@ -24,7 +26,12 @@ impl WaitingRecorder {
         let (sender, ended) = mpsc::channel();
         thread::spawn(move || sender.send(client.put("other", "v").wait()));
         let put = ended.recv_timeout(Duration::from_secs(20));
-        assert!(matches!(put, Ok(Ok(_))), "{key}: {put:?}");
+        if !matches!(put, Ok(Ok(_))) {
+            self.failures
+                .lock()
+                .unwrap()
+                .push(format!("{key}: {put:?}"));
+        }
     }
 }
 
@@ -61,6 +68,7 @@ fn no_lock_of_the_calls_is_held_inside_the_recorder() {
     let recorder = WaitingRecorder {
         client: client.clone(),
         waits: Mutex::default(),
+        failures: Mutex::default(),
     };
     metrics::with_local_recorder(&recorder, || {
         // The second time, the series are cached.
@@ -69,5 +77,6 @@ fn no_lock_of_the_calls_is_held_inside_the_recorder() {
             client.put("k", "v").wait().unwrap();
         }
     });
+    assert_eq!(*recorder.failures.lock().unwrap(), [""; 0]);
     assert!(*recorder.waits.lock().unwrap() > 10);
 }

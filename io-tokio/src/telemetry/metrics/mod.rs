@@ -1,7 +1,8 @@
 //! Passes metric events to the `metrics` facade, and so to the recorder that the application has
 //! installed. Names and labels are those of client-go, so that its dashboards work.
 //!
-//! `series` writes to the facade. Each other file defines and records the metrics of one subject.
+//! `series` writes to the facade, with the keys of `key_cache`. Each other file defines and records
+//! the metrics of one subject.
 
 #[macro_use]
 mod series;
@@ -11,13 +12,14 @@ mod calls;
 mod cluster;
 mod connections;
 mod feeds;
+mod key_cache;
 mod requests;
 mod routing;
 mod txn;
 
 use std::sync::Arc;
 
-use tikv_core::driver::{AdminMeasure, Event, Measure, RoutingMeasure};
+use tikv_core::driver::{AdminMeasure, CallResult, Event, Measure, RoutingMeasure};
 
 pub(crate) use self::connections::PoolMeter;
 pub(crate) use self::series::Series;
@@ -25,6 +27,7 @@ pub(crate) use self::series::Series;
 use self::series::Description;
 use super::stats::IoStats;
 use crate::config::MetricsConfig;
+use crate::runtime::thread_end;
 
 /// The metrics of a driver.
 #[derive(Debug)]
@@ -54,6 +57,12 @@ impl Metrics {
     pub(crate) fn record(&self, measure: &Measure<'_>) {
         let series = &*self.series;
         match *measure {
+            // The results of a call whose future is being dropped.
+            Measure::CallEnded(ended)
+                if matches!(ended.result, CallResult::Dropped | CallResult::Timeout) =>
+            {
+                thread_end::in_destructor(|| self.calls.record(series, ended))
+            }
             Measure::CallEnded(ended) => self.calls.record(series, ended),
             Measure::Request(ended) => {
                 requests::record(series, ended);
@@ -97,6 +106,7 @@ impl Metrics {
         self.calls.keep_alive(&self.series);
         admin::keep_alive(&self.series);
         self.series.rewrite_kept();
+        self.series.record_postponed();
     }
 
     /// Resets the gauges after the driver has closed.
@@ -106,6 +116,7 @@ impl Metrics {
         self.feeds.clear(&self.series);
         let nothing = IoStats::default();
         connections::record_driver(&self.series, &nothing, &nothing);
+        self.series.record_postponed();
     }
 }
 

@@ -1,24 +1,22 @@
 //! Writes to the series of the `metrics` facade, with the prefix and the labels of a client.
 //!
-//! Keys are cached, so that a known series costs no allocation and no lock. Handles are not: a
-//! recorder with an idle timeout drops the series behind them.
+//! Keys are cached. Handles are not: a recorder with an idle timeout drops the series behind them.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::marker::PhantomData;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
-use hashbrown::HashTable;
-use metrics::{Key, Label, Level, Metadata, Unit, with_recorder};
-use thread_local::ThreadLocal;
+use metrics::{Key, Label, Level, Metadata, Recorder, Unit};
 use tikv_core::error::Escaped;
 
+use super::key_cache::{CachedKey, KeyCache};
 use crate::config::MetricsConfig;
 use crate::runtime::sync::lock;
+use crate::runtime::thread_end::{self, Library};
 
 /// Defines metrics, and `TABLE` with their descriptions.
 macro_rules! metrics {
@@ -68,29 +66,20 @@ impl<K, const N: usize> Metric<K, N> {
 #[derive(Debug)]
 pub(crate) struct Series {
     pub(super) config: MetricsConfig,
-    /// Owns one copy of each key for all threads, since a large cluster has thousands of series.
-    keys: Mutex<KeyCache>,
-    keys_of_thread: ThreadLocal<RefCell<KeyCache>>,
+    keys: KeyCache,
     /// The gauges that are rewritten periodically, so that no idle timeout removes them.
     kept: Mutex<BTreeMap<Key, f64>>,
-}
-
-type KeyCache = HashTable<Arc<CachedKey>>;
-
-#[derive(Debug)]
-struct CachedKey {
-    hash: u64,
-    name: &'static str,
-    key: Key,
+    /// The samples of histograms that an ending thread has left to the driver's task.
+    postponed: Mutex<Vec<(Key, f64)>>,
 }
 
 impl Series {
     pub(crate) fn new(config: &MetricsConfig) -> Self {
         Series {
             config: config.clone(),
-            keys: Mutex::default(),
-            keys_of_thread: ThreadLocal::new(),
+            keys: KeyCache::default(),
             kept: Mutex::default(),
+            postponed: Mutex::default(),
         }
     }
 
@@ -125,7 +114,13 @@ impl Series {
         value: f64,
     ) {
         self.with_key(&metric.0, &labels, &|key| {
-            with_recorder(|recorder| recorder.register_histogram(key, &METADATA).record(value));
+            if !thread_end::is_ending() {
+                return record(key, value);
+            }
+            let mut postponed = lock(&self.postponed);
+            if postponed.len() < POSTPONED_MAX {
+                postponed.push((key.clone(), value));
+            }
         });
     }
 
@@ -208,15 +203,21 @@ impl Series {
             .for_each(|(key, value)| rewrite(key, *value));
     }
 
+    pub(super) fn record_postponed(&self) {
+        let postponed = std::mem::take(&mut *lock(&self.postponed));
+        for (key, value) in postponed {
+            record(&key, value);
+        }
+    }
+
     fn with_key(&self, metric: &Description, values: &[&str], act: &dyn Fn(&Key)) {
         let hash = FixedState::default().hash_one((metric.name, values));
-        let is_same = |cached: &Arc<CachedKey>| {
+        let is_same = |cached: &CachedKey| {
             let labels = cached.key.labels().take(values.len());
             cached.name == metric.name && labels.map(Label::value).eq(values.iter().copied())
         };
-        let of_thread = self.keys_of_thread.get_or_default();
-        if let Some(cached) = of_thread.borrow().find(hash, is_same) {
-            return act(&cached.key);
+        if self.keys.with(hash, is_same, act) {
+            return;
         }
         // Only escaped values are cached, so a known series needs no check.
         let escape = |value: &str| Escaped::new(value).to_string();
@@ -236,22 +237,8 @@ impl Series {
         let constant = constant.map(|(name, value)| Label::new(name.clone(), escape(value)));
         let key = Key::from_parts(self.name(metric), own.chain(constant).collect::<Vec<_>>());
         act(&key);
-        let insert = |keys: &mut KeyCache, new| {
-            if keys.len() >= KEYS_MAX {
-                keys.clear();
-            }
-            let entry = keys.entry(hash, is_same, |cached| cached.hash);
-            entry.or_insert(new).get().clone()
-        };
         let name = metric.name;
-        let cached = insert(
-            &mut lock(&self.keys),
-            Arc::new(CachedKey { hash, name, key }),
-        );
-        // It is borrowed if the recorder itself has called the client.
-        if let Ok(mut keys) = of_thread.try_borrow_mut() {
-            insert(&mut keys, cached);
-        }
+        self.keys.insert(CachedKey { hash, name, key }, is_same);
     }
 
     fn name(&self, metric: &Description) -> String {
@@ -263,6 +250,16 @@ impl Series {
         let namespace = namespace.filter(|_| metric.name.starts_with("sli_"));
         format!("{}{}", namespace.unwrap_or(prefix), metric.name)
     }
+}
+
+fn with_recorder(act: impl FnOnce(&dyn Recorder)) {
+    thread_end::catch(|| metrics::with_recorder(act));
+}
+
+fn record(key: &Key, value: f64) {
+    Library::Histograms.call(|| {
+        metrics::with_recorder(|recorder| recorder.register_histogram(key, &METADATA).record(value))
+    });
 }
 
 fn set(key: &Key, value: f64) {
@@ -313,8 +310,8 @@ pub(super) fn ok_or_err(is_ok: bool) -> &'static str {
     if is_ok { "ok" } else { "err" }
 }
 
-/// Bounds the cache: the application chooses request sources, and stores come and go.
-const KEYS_MAX: usize = 50_000;
+/// Bounds the postponed samples, which no task takes while the runtime does not run.
+const POSTPONED_MAX: usize = 10_000;
 
 static METADATA: Metadata<'static> = Metadata::new("tikv", Level::INFO, Some(module_path!()));
 
