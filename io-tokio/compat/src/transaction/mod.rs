@@ -2,6 +2,7 @@
 
 mod blocking;
 mod client;
+mod drop_check;
 mod options;
 mod reads;
 mod txn;

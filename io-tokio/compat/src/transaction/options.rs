@@ -27,7 +27,7 @@ pub struct TransactionOptions {
 /// in any case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckLevel {
-    /// A panic, unless the thread is panicking already. The default.
+    /// A panic, unless the thread is panicking already or ending. The default.
     Panic,
     /// A warning through `tracing`.
     Warn,

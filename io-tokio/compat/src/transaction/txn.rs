@@ -9,7 +9,8 @@ use tikv::ErrorKind;
 use tikv::buffer::merge::Overlay;
 use tikv::error::Undetermined;
 
-use super::options::{CheckLevel, TransactionOptions};
+use super::drop_check;
+use super::options::TransactionOptions;
 use super::reads::reads;
 use crate::error::{Call, Error, Result, pd_error};
 use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned};
@@ -38,9 +39,9 @@ impl Mutation {
 /// A transaction, over a [`tikv::Transaction`]. Reads see its own writes.
 ///
 /// It must end with [`commit`](Self::commit) or [`rollback`](Self::rollback), unless it is
-/// read-only: by default, [dropping](CheckLevel) it earlier panics. Calls after its end fail with
-/// [`Error::OperationAfterCommitError`]. In a pessimistic one, each write first locks its key, and
-/// fails with [`Error::PessimisticLockError`] if it cannot. A call on several keys releases the
+/// read-only: by default, [dropping](crate::CheckLevel) it earlier panics. Calls after its end fail
+/// with [`Error::OperationAfterCommitError`]. In a pessimistic one, each write first locks its key,
+/// and fails with [`Error::PessimisticLockError`] if it cannot. A call on several keys releases the
 /// others before it fails; if they span regions, the error for a key is not wrapped.
 #[derive(Debug)]
 pub struct Transaction {
@@ -73,6 +74,7 @@ impl Transaction {
         options: TransactionOptions,
         request_timeout: Duration,
     ) -> Self {
+        drop_check::on_begin();
         Self {
             native,
             client,
@@ -351,19 +353,9 @@ fn is_about_key(error: &tikv::Error) -> bool {
 }
 
 impl Drop for Transaction {
-    #[allow(
-        clippy::panic,
-        reason = "`CheckLevel::Panic` is the default of `tikv-client`"
-    )]
     fn drop(&mut self) {
-        const MESSAGE: &str = "an open transaction was dropped; commit it or roll it back";
-        if self.ensure_open().is_err() || self.options.is_read_only || std::thread::panicking() {
-            return;
-        }
-        match self.options.on_drop {
-            CheckLevel::Panic => panic!("{MESSAGE}"),
-            CheckLevel::Warn => tracing::warn!("{MESSAGE}"),
-            CheckLevel::None => {}
+        if self.ensure_open().is_ok() && !self.options.is_read_only {
+            drop_check::on_drop(&self.options.on_drop);
         }
     }
 }
