@@ -52,6 +52,8 @@ pub mod sim;
 #[cfg(feature = "sim")]
 mod simulate;
 mod start_versions;
+#[cfg(feature = "serve")]
+mod tokio_time;
 #[cfg(any(feature = "workloads", all(test, feature = "sim")))]
 pub mod workload;
 

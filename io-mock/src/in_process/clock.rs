@@ -43,7 +43,7 @@ impl Clock {
         match self {
             Clock::System(started) => started.elapsed(),
             #[cfg(feature = "serve")]
-            Clock::Tokio(started) => started.elapsed(),
+            Clock::Tokio(started) => crate::tokio_time::now().saturating_duration_since(*started),
             #[cfg(feature = "tokio")]
             Clock::Paused(paused) => paused.elapsed(),
         }

@@ -130,7 +130,7 @@ impl Connection {
 
     /// Changes the state at the present time, and wakes all tasks that wait for it.
     pub(super) fn change(&self, change: impl FnOnce(&mut State, Instant)) {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (self.lock(), crate::tokio_time::now());
         state.advance(now);
         change(&mut state, now);
         state.wake_all();

@@ -118,7 +118,8 @@ impl Sim {
 
     /// Returns the simulation that this thread runs, for code that is not handed its clients.
     pub fn current() -> Option<Sim> {
-        CURRENT.with_borrow(Clone::clone)
+        // The variable is gone if the thread is ending.
+        CURRENT.try_with(|it| it.borrow().clone()).ok()?
     }
 
     /// Makes this the current simulation.
