@@ -8,6 +8,7 @@ mod book_migration;
 mod book_testing;
 mod compat;
 mod configuration;
+mod drops;
 mod foreign_text;
 mod golden;
 mod golden_change_data;

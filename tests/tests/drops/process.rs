@@ -1,0 +1,78 @@
+//! Child processes in which any panic is a failure, also one that is caught.
+
+use std::process::{self, Command};
+use std::time::Duration;
+use std::{env, io, panic, thread};
+
+use metrics_exporter_prometheus::PrometheusBuilder;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::FmtSpan;
+use tracing_subscriber::prelude::*;
+
+use super::stage::Kind;
+
+/// Runs the current test for each kind of cluster, in the processes of [`in_child`].
+pub(super) fn in_children(test: impl Fn(Kind)) {
+    in_child(|| {
+        for kind in Kind::ALL {
+            eprintln!("{kind:?}");
+            test(kind);
+        }
+    });
+}
+
+/// Runs the current test in two new processes. One of them has a recorder and a subscriber.
+pub(super) fn in_child(test: impl FnOnce()) {
+    const VARIABLE: &str = "TIKV_TEST_TELEMETRY";
+    if let Ok(telemetry) = env::var(VARIABLE) {
+        prepare(telemetry == "on");
+        return test();
+    }
+    let failures = ["off", "on"].map(|telemetry| {
+        let ended = Command::new(env::current_exe().unwrap())
+            .args(["--nocapture", "--exact", thread::current().name().unwrap()])
+            .env(VARIABLE, telemetry)
+            .output()
+            .unwrap();
+        let has_passed = String::from_utf8_lossy(&ended.stdout).contains("ok. 1 passed");
+        let printed = String::from_utf8_lossy(&ended.stderr);
+        match has_passed && ended.status.success() {
+            true => String::new(),
+            false => format!("with telemetry {telemetry}: {}\n{printed}", ended.status),
+        }
+    });
+    assert!(failures.concat().is_empty(), "{}", failures.concat());
+}
+
+fn prepare(has_telemetry: bool) {
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        print(info);
+        process::abort();
+    }));
+    thread::spawn(|| {
+        thread::sleep(Duration::from_secs(300));
+        panic!("the test hangs");
+    });
+    if has_telemetry {
+        metrics::set_global_recorder(PrometheusBuilder::new().build_recorder()).unwrap();
+        let format = tracing_subscriber::fmt::layer().with_writer(io::sink);
+        let format = format.without_time().with_span_events(FmtSpan::CLOSE);
+        let all = Targets::new().with_default(Level::TRACE);
+        let subscriber = tracing_subscriber::registry().with(format).with(all);
+        tracing::subscriber::set_global_default(subscriber).unwrap();
+    }
+}
+
+/// Lets the panics of the application's recorder and subscriber pass.
+pub(super) fn allow_caught_panics() {
+    drop(panic::take_hook());
+}
+
+/// Initializes the thread-locals of tokio, the recorder and the subscriber, as an application does.
+pub(super) fn use_libraries() {
+    _ = tokio::runtime::Handle::try_current();
+    metrics::histogram!("application_seconds").record(1.0);
+    tracing::info_span!("application").in_scope(|| tracing::info!("running"));
+}
