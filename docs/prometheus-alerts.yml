@@ -2,6 +2,10 @@
 # prefix. Add the file to `rule_files`, and scrape at least every 30 seconds.
 #
 # Conflicts between transactions are normal, and raise no alert.
+#
+# `increase()` misses the events in the first sample of a series. So the rules for which one event
+# is enough also look for a sample in the five minutes before their window. If there is none, the
+# series is new, and its whole value counts.
 groups:
   - name: tikv-client
     rules:
@@ -37,9 +41,19 @@ groups:
       - alert: TikvCallsFailing
         # Fires when more than 5 % of the calls have timed out or failed, for 30 s.
         expr: |
-          sum by (job) (rate(tikv_client_calls_total{result=~"timeout|unavailable|undetermined|error"}[1m]))
+          sum by (job) (
+            tikv_client_calls_total{result=~"timeout|unavailable|undetermined|error"}
+              unless last_over_time(tikv_client_calls_total{result=~"timeout|unavailable|undetermined|error"}[5m] offset 1m)
+              or
+            increase(tikv_client_calls_total{result=~"timeout|unavailable|undetermined|error"}[1m])
+          )
             /
-          sum by (job) (rate(tikv_client_calls_total[1m]))
+          sum by (job) (
+            tikv_client_calls_total
+              unless last_over_time(tikv_client_calls_total[5m] offset 1m)
+              or
+            increase(tikv_client_calls_total[1m])
+          )
             > 0.05
         for: 30s
         labels:
@@ -56,9 +70,21 @@ groups:
         # Contention alone can leave a write undetermined, when the caller's timeout passes during
         # its commit. So this also needs a lost connection. `transact` repeats its commit's result.
         expr: |
-          sum by (job) (increase(tikv_client_calls_total{result="undetermined", type!="transact"}[2m])) > 0
+          sum by (job) (
+            increase(tikv_client_calls_total{result="undetermined", type!="transact"}[2m]) > 0
+              or
+            tikv_client_calls_total{result="undetermined", type!="transact"} > 0
+              unless tikv_client_calls_total{result="undetermined", type!="transact"}
+                == last_over_time(tikv_client_calls_total{result="undetermined", type!="transact"}[5m] offset 2m)
+          )
             and
-          sum by (job) (increase(tikv_client_rpc_err_total{type=~"broken|connect", store!="0"}[2m])) > 0
+          sum by (job) (
+            increase(tikv_client_rpc_err_total{type=~"broken|connect", store!="0"}[2m]) > 0
+              or
+            tikv_client_rpc_err_total{type=~"broken|connect", store!="0"} > 0
+              unless tikv_client_rpc_err_total{type=~"broken|connect", store!="0"}
+                == last_over_time(tikv_client_rpc_err_total{type=~"broken|connect", store!="0"}[5m] offset 2m)
+          )
         labels:
           severity: warning
         annotations:
@@ -103,7 +129,14 @@ groups:
       - alert: TikvChangeFeedFailed
         # Fires when a change feed has ended with an error in the last ten minutes.
         # A feed that has ended has no lag.
-        expr: sum by (job) (increase(tikv_client_feed_errors_total{type="final"}[10m])) > 0
+        expr: |
+          sum by (job) (
+            increase(tikv_client_feed_errors_total{type="final"}[10m]) > 0
+              or
+            tikv_client_feed_errors_total{type="final"} > 0
+              unless tikv_client_feed_errors_total{type="final"}
+                == last_over_time(tikv_client_feed_errors_total{type="final"}[5m] offset 10m)
+          )
         labels:
           severity: warning
         annotations:

@@ -5,6 +5,7 @@
 pub(crate) mod scene;
 
 mod admin;
+mod alerts;
 mod calls;
 mod client_go;
 mod commits;

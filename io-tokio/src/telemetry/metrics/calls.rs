@@ -65,6 +65,9 @@ impl CallTypes {
                 series.count(&CALLS, [call, result.name()], 0);
             }
         }
+        for call in OTHER_WRITES {
+            series.count(&CALLS, [call, CallResult::Undetermined.name()], 0);
+        }
     }
 }
 
@@ -112,4 +115,20 @@ const COMMON_CALLS: [&str; 11] = [
     "raw_put",
     "raw_delete",
     "raw_scan",
+];
+
+/// The other calls that may write. Their series of `undetermined` exist before their first use.
+const OTHER_WRITES: [&str; 12] = [
+    "put",
+    "insert",
+    "delete",
+    "batch_put",
+    "update",
+    "delete_batch",
+    "raw_batch_put",
+    "raw_batch_delete",
+    "raw_delete_range",
+    "raw_compare_and_swap",
+    "send",
+    "pd_http",
 ];

@@ -91,6 +91,16 @@ impl Stores {
         lock(&self.flows).retain(|store, _| known.contains_key(&GaugeId::Liveness(*store)));
     }
 
+    /// The stores that a client knows.
+    pub(super) fn ids(&self) -> Vec<u64> {
+        let id = |gauge: &GaugeId| match gauge {
+            GaugeId::Liveness(store) => Some(*store),
+            _ => None,
+        };
+        let readings = lock(&self.readings);
+        readings.of_gauges.keys().filter_map(id).collect()
+    }
+
     pub(super) fn count_flow(&self, store: u64, is_leader: bool) {
         lock(&self.flows).entry(store).or_default()[usize::from(is_leader)] += 1;
     }

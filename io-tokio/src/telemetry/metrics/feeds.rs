@@ -94,7 +94,7 @@ impl Feeds {
     }
 
     pub(super) fn clear(&self, series: &Series) {
-        // A program without feeds has none of these series.
+        // A program without feeds has none of these gauges.
         if !lock(&self.0).by_feed.is_empty() {
             self.update(series, |feeds| *feeds = FeedReadings::default());
         }
@@ -107,7 +107,10 @@ impl Feeds {
         series.set(&LAG, [], lag.unwrap_or_default().as_secs_f64());
         series.set(&HELD, [], feeds.held_bytes as f64);
         series.set(&SPILLED, [], feeds.spilled_bytes as f64);
-        // `increase` misses the first error of a series that does not exist before it.
-        series.count(&ERRORS, ["final"], 0);
     }
+}
+
+/// Keeps the counter of final errors, also without a feed: one may fail before its first reading.
+pub(super) fn keep_alive(series: &Series) {
+    series.count(&ERRORS, ["final"], 0);
 }

@@ -105,6 +105,10 @@ impl Metrics {
         connections::record_driver(&self.series, now, before);
         self.calls.keep_alive(&self.series);
         admin::keep_alive(&self.series);
+        feeds::keep_alive(&self.series);
+        for store in self.stores.ids() {
+            requests::keep_alive(&self.series, store);
+        }
         self.series.rewrite_kept();
         self.series.record_postponed();
     }

@@ -83,6 +83,18 @@ pub(super) fn record(series: &Series, ended: &EndedRequest<'_>) {
     }
 }
 
+/// Keeps the counters of a store that alerts use: `increase()` misses the first error unless its
+/// series exists before it.
+pub(super) fn keep_alive(series: &Series, store: u64) {
+    let store = &*decimal(store);
+    for error in ["broken", "connect"] {
+        series.count(&RPC_ERRORS, [error, store], 0);
+    }
+    for error in ["disk_full", "server_is_busy"] {
+        series.count(&REGION_ERRORS, [error, store], 0);
+    }
+}
+
 fn record_traffic(series: &Series, ended: &EndedRequest<'_>) {
     let zone = if ended.is_cross_zone {
         "cross-zone"
