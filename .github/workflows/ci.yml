@@ -105,6 +105,8 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks
+      # .ci/install takes promtool from these lists.
+      - run: sudo apt-get update
       - run: .ci/release-check
       - run: .ci/semver ${{ github.event.pull_request.base.sha }}
 
