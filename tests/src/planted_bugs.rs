@@ -151,13 +151,16 @@ impl Mistake {
     }
 
     /// A run of this workload and seed with the mistake made, if it fails. As in all runs of the
-    /// table, servers take no time.
+    /// table, servers take no time unless the mistake needs that.
     pub fn try_run(self, workload: Workload, seed: u64) -> Option<Found> {
         self.try_run_with(false, workload, seed)
     }
 
     fn try_run_with(self, server_timing: bool, workload: Workload, seed: u64) -> Option<Found> {
         let limits = RunLimits::faults(self.faults());
+        // Only the runs with the timing of servers include those without latency.
+        let server_timing =
+            server_timing || matches!(self.0, Place::Client(client::Bug::LockAgainAtOnce));
         let run =
             workload.simulation_with(Some(server_timing), self.server_version(), seed, &limits);
         let result = Mistake::with(Some(self), || workload.try_run(run));

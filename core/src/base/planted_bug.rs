@@ -287,6 +287,8 @@ planted_bugs! {
     SettleTrustsUnlockedKeys = "settle-trusts-unlocked-keys",
     /// Keeps the locks of a blocked commit although another transaction waits for them.
     IgnoreWaiters = "ignore-waiters",
+    /// Repeats an attempt that locks without a backoff, although it has not waited in TiKV.
+    LockAgainAtOnce = "lock-again-at-once",
     /// Gives each closure of a group the stored value, without the writes of the others.
     GroupHidesWrites = "group-hides-writes",
     /// Returns `Keep` or a closure's error before the value that it has seen is committed.

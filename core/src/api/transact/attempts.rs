@@ -325,7 +325,7 @@ impl<'a> TxnAttempts<'a> {
         };
         contender
             .retries
-            .note_loss(loss, now.since(self.began), now);
+            .note_loss(self.approach, loss, now.since(self.began), now);
         contender.has_several_busy_keys |= matches!(
             (self.approach, loss),
             (Approach::Locking(_), LossReason::Locked)

@@ -6,6 +6,7 @@ use super::queue::HOLD_MIN;
 use super::schedule::Schedule;
 use super::turns::{CallKind, Lane};
 use crate::base::{Instant, Random};
+use crate::plant;
 
 /// Shorter than the time for which a write without a timeout waits for a lock.
 const HOLD_MAX: Duration = Duration::from_secs(60);
@@ -77,6 +78,8 @@ pub(crate) struct Retries {
     losses: u32,
     /// The number of the latest losses that were to a lock.
     locks_met: u32,
+    /// The number of its losses in attempts that lock.
+    locking_losses: u32,
     /// The time of its first loss in TiKV.
     first_loss: Option<Instant>,
     longest: Duration,
@@ -94,6 +97,7 @@ impl Retries {
             has_stopped_sharing: false,
             losses: 0,
             locks_met: 0,
+            locking_losses: 0,
             first_loss: None,
             longest: Duration::ZERO,
             has_run: false,
@@ -148,8 +152,17 @@ impl Retries {
     }
 
     /// Counts an attempt that has lasted `took`, and did not commit.
-    pub(crate) fn note_loss(&mut self, loss: LossReason, took: Duration, now: Instant) {
+    pub(crate) fn note_loss(
+        &mut self,
+        last: Approach,
+        loss: LossReason,
+        took: Duration,
+        now: Instant,
+    ) {
         self.longest = self.longest.max(took);
+        if matches!(last, Approach::Locking(_)) {
+            self.locking_losses = self.locking_losses.saturating_add(1);
+        }
         if loss != LossReason::Yielded {
             self.first_loss.get_or_insert(now);
         }
@@ -219,6 +232,14 @@ impl Retries {
         }
     }
 
+    /// Whether the call has lost more than once although it locks. The wait in TiKV then replaces no
+    /// backoff, since there may be none: the call's own limit may be zero, and TiKV does not wait
+    /// for the last millisecond of a limit.
+    fn has_locked_in_vain(&self) -> bool {
+        plant!(LockAgainAtOnce => false);
+        self.locking_losses > 1
+    }
+
     /// The longest backoff; `None` if the next attempt waits in a queue instead.
     fn window(
         &self,
@@ -237,6 +258,11 @@ impl Retries {
         let slowly_growing =
             base.min(BASE_MAX / 5) * (1 << (self.losses.saturating_sub(7) / 2).min(6));
         let window = match (loss, last, self.approach(now)) {
+            (LossReason::Locked | LossReason::Stalled, Locking(_), _)
+                if self.has_locked_in_vain() =>
+            {
+                slowly_growing
+            }
             (LossReason::Yielded | LossReason::Stalled, ..) => return None,
             (LossReason::Other, ..) | (LossReason::Conflict, Locking(_), _) => slowly_growing,
             (LossReason::ReadChanged, Locking(_), _) => growing(CONSTANT_BACKOFFS),
@@ -263,7 +289,7 @@ impl Retries {
 mod tests {
     use super::Approach::{First, Locking, Racing};
     use super::Lane::{Exclusive, LockRequest, Shared};
-    use super::LossReason::{Conflict, Locked, Other, ReadChanged, Yielded};
+    use super::LossReason::{Conflict, Locked, Other, ReadChanged, Stalled, Yielded};
     use super::*;
 
     /// A call that began at time zero. If it is `limited`, its timeout is 400 ms.
@@ -279,10 +305,10 @@ mod tests {
             (call.contains("wide"), call.contains("range"));
         retries.note_run(HOLD_MAX * u32::from(call.contains("endless")));
         if call.contains("slow") {
-            retries.note_loss(Conflict, Duration::ZERO, Instant::ZERO);
+            retries.note_loss(First, Conflict, Duration::ZERO, Instant::ZERO);
         }
         for loss in losses {
-            retries.note_loss(*loss, Duration::ZERO, now);
+            retries.note_loss(First, *loss, Duration::ZERO, now);
         }
         retries
     }
@@ -354,6 +380,18 @@ mod tests {
                 expected_ms.map(ms),
                 "{call}, {count} times {loss:?}"
             );
+        }
+    }
+
+    #[test]
+    fn only_the_first_loss_of_an_attempt_that_locks_has_no_backoff() {
+        let (now, took, last) = (Instant::ZERO, Duration::ZERO, Locking(Exclusive));
+        for loss in [Locked, Stalled] {
+            let mut retries = after("wide transact", &[Locked; 3], now);
+            for expected in [None, Some(BASE_MIN), Some(BASE_MIN)] {
+                retries.note_loss(last, loss, took, now);
+                assert_eq!(retries.window(last, loss, took, now), expected, "{loss:?}");
+            }
         }
     }
 

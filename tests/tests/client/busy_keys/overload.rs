@@ -154,3 +154,29 @@ fn a_call_that_has_not_queued_commits_in_the_last_tenth_of_its_timeout() {
         Ok(())
     });
 }
+
+/// TiKV does not wait for less than a millisecond, so lock requests near a deadline return at once.
+#[test]
+fn attempts_that_lock_are_not_repeated_without_a_wait() {
+    for seed in 0..4 {
+        let run = crate::uneven(seed).configure(|config| {
+            let (latency, way) = (&mut config.latency, Duration::ZERO);
+            (latency.min, latency.typical, latency.max) = (way, way, way);
+        });
+        run.run(async |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            slow_writes(&sim, ms(5));
+            let requests = Requests::record(&sim);
+            let call = async |number: u64| {
+                sim.sleep(ms(number)).await;
+                let hasty = client.with_timeout(ms(1 + number % 23));
+                Write::Update.run(&hasty).await
+            };
+            let results = join_all((0..250).map(call)).await;
+            assert!(results.iter().any(Result::is_ok));
+            let locks = requests.count("PessimisticLock");
+            assert!((1..500).contains(&locks), "{locks} lock requests");
+            Ok(())
+        });
+    }
+}
