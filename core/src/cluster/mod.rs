@@ -15,6 +15,7 @@
 //! | `oracle` | timestamps, and estimates of PD's clock |
 //! | `safe_timestamps` | the timestamp up to which all replicas are complete |
 //! | `resource_control` | the request units of resource groups |
+//! | `lock_waiters` | the transactions that wait for locks, as the stores list them |
 //! | `background` | the work that closing waits for, and its limits |
 //!
 //! Concurrent callers that need the same data share one load. (client-go: `KVStore`)
@@ -22,6 +23,7 @@
 mod background;
 mod causes;
 mod features;
+mod lock_waiters;
 mod oracle;
 mod periodic;
 mod preflight;
@@ -46,6 +48,7 @@ use crate::pd::PdClient;
 
 pub(crate) use background::{Background, BackgroundTask};
 pub(crate) use causes::OVERDUE;
+pub(crate) use lock_waiters::LockWaiters;
 pub(crate) use oracle::TimestampSource;
 pub(crate) use region_listing::RegionListing;
 pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
@@ -63,6 +66,7 @@ pub(crate) struct Cluster {
     pub(crate) stores: Arc<StoreMonitor>,
     pub(crate) regions: Arc<RegionLoader>,
     pub(crate) resource_groups: Arc<ResourceGroups>,
+    pub(crate) lock_waiters: Arc<LockWaiters>,
     pub(crate) background: Arc<Background>,
     /// The lock requests that are kept open after they have timed out.
     pub(crate) late_requests: Gauge,
@@ -86,6 +90,7 @@ impl Cluster {
             )),
             resource_groups: Arc::new(ResourceGroups::new(pd.clone(), call_options.clone())),
             background: Arc::new(Background::new(&call_options.config)),
+            lock_waiters: Arc::default(),
             late_requests: Gauge::default(),
             supports_ttl: AtomicBool::new(false),
             activity: periodic::Activity::default(),

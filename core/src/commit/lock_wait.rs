@@ -140,15 +140,16 @@ impl LockWaits {
         is_allowed
     }
 
-    /// Whether a batch that `lock` blocks looks for the commit's waiters now. If so, the other
-    /// batches do not.
+    /// Decides whether a batch that `lock` blocks looks for the commit's waiters now. If so, the
+    /// other batches do not, and it returns the interval of these checks: the commit has not seen a
+    /// list that is younger.
     pub(super) fn begin_check_for_waiters(
         &mut self,
         commit: WaitingCommit,
         lock: LockKind,
         since: Instant,
         now: Instant,
-    ) -> bool {
+    ) -> Option<Duration> {
         let waited = now.since(since);
         let interval = match lock {
             LockKind::Pessimistic => WAITERS_INTERVAL,
@@ -161,7 +162,7 @@ impl LockWaits {
         if is_due {
             self.checked_at = now;
         }
-        is_due
+        is_due.then_some(interval)
     }
 
     /// Applies the [`Rule`] to a batch that `lock` blocks. Its wait began at `since`.
@@ -237,7 +238,9 @@ mod tests {
             };
             let checks = [0, 5, 6, 10, 100, 120, 200].into_iter().filter(|now| {
                 let now = Instant::from_millis(*now);
-                waits.begin_check_for_waiters(commit, lock, Instant::ZERO, now)
+                waits
+                    .begin_check_for_waiters(commit, lock, Instant::ZERO, now)
+                    .is_some()
             });
             assert_eq!(Vec::from_iter(checks), expected, "{lock:?}");
         }

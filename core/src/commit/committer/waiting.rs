@@ -4,25 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_proto::kvrpcpb::GetLockWaitInfoRequest;
-
 use super::Committer;
 use crate::backoff::budget;
 use crate::base::{Instant, Key, Result};
 use crate::call::Call;
 use crate::commit::lock_wait::WaitingCommit;
 use crate::commit::mode::AllowedModes;
-use crate::driver::{Endpoint, Rpc};
+use crate::driver::Endpoint;
 use crate::plant;
 use crate::task::join_all;
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::unattended;
-use crate::wire::{Command, Response};
-
-/// The time limit for a store's list of waiters. The blocked batch is not resent meanwhile.
-const WAITERS_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Committer {
     pub(super) fn waiter(&self, call: &Call<'_>, modes: AllowedModes) -> WaitingCommit {
@@ -71,10 +65,12 @@ impl Committer {
         since: Instant,
     ) -> Result<()> {
         let (commit, waits) = (self.waiter(call, modes), &self.lock_waits);
-        let is_due = waits
+        let due = waits
             .lock()
             .begin_check_for_waiters(commit, lock.kind, since, call.now());
-        if is_due && self.has_waiters(call).await {
+        if let Some(interval) = due
+            && self.has_waiters(call, interval).await
+        {
             waits.lock().may_be_in_cycle = true;
         }
         waits.lock().on_blocked(commit, lock, since, call.now())
@@ -82,19 +78,11 @@ impl Committer {
 
     /// Whether a store lists a transaction that waits for one of this commit's locks. Failures are
     /// ignored: the next check repeats the request, and at worst the locks expire.
-    async fn has_waiters(&self, call: &Call<'_>) -> bool {
+    async fn has_waiters(&self, call: &Call<'_>, age_max: Duration) -> bool {
         plant!(IgnoreWaiters => false);
-        let Ok(deadline) = call.request_deadline(call.now(), WAITERS_TIMEOUT) else {
-            return false;
-        };
-        let command = &Command::from(GetLockWaitInfoRequest::default());
-        let has_waiter = |store: Arc<Endpoint>| async move {
-            let mut call = call.step(budget::PREWRITE_MS);
-            let response = call.send(Rpc::new(&store, command, deadline)).await;
-            matches!(response, Ok(Response::GetLockWaitInfo(list))
-                if list.entries.iter().any(|it| it.wait_for_txn == self.start_ts.as_u64()))
-        };
-        join_all(self.leaders().into_values().map(has_waiter))
+        let waiters = &self.input.cluster.lock_waiters;
+        let has_waiter = |store| waiters.exist(call, store, self.start_ts, age_max);
+        join_all(self.leaders().into_iter().map(has_waiter))
             .await
             .contains(&true)
     }

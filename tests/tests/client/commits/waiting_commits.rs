@@ -250,3 +250,35 @@ fn an_undetermined_one_that_never_gets_its_lock_is_rolled_back() {
         Ok(())
     });
 }
+
+#[test]
+fn blocked_commits_share_the_list_of_waiters_and_each_finds_its_own() {
+    calm(&["m"]).run(async |sim| {
+        let (client, other) = (sim.client().await?, sim.client().await?);
+        let holder = other.begin_pessimistic().await?;
+        holder.lock_keys((0..50).map(|it| format!("z{it}"))).await?;
+        let requests = crate::Requests::record(&sim);
+        let mut commits = Vec::new();
+        for number in 0..50 {
+            let txn = client.begin().await?;
+            txn.put(format!("a{number}"), "1").await?;
+            txn.put(format!("z{number}"), "1").await?;
+            commits.push(txn);
+        }
+        let commits = Vec::from_iter(commits.into_iter().map(|txn| sim.spawn(txn.commit())));
+        sim.sleep(SECOND / 2).await;
+        // At most one in flight to each of two stores.
+        let lists = requests.count("GetLockWaitInfo");
+        assert!((1..=50).contains(&lists), "{lists} lists");
+
+        // This closes a cycle with one of the commits, which gives up before its locks expire.
+        let began = sim.now();
+        holder.lock_keys(["a7"]).await?;
+        assert!(sim.now() - began < SECOND, "{:?}", sim.now() - began);
+        holder.rollback().await?;
+        for (number, commit) in commits.into_iter().enumerate() {
+            assert_eq!(commit.await.is_ok(), number != 7, "commit {number}");
+        }
+        Ok(())
+    });
+}
