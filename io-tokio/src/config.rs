@@ -212,11 +212,11 @@ impl Default for MetricsConfig {
 )]
 #[doc(alias = "DefaultTiKVClient")]
 pub struct GrpcConfig {
-    /// The number of connections to each store. Default 4
-    /// (client-go: `grpc-connection-count`).
+    /// The most connections to each store. Default 4 (client-go: `grpc-connection-count`).
     ///
-    /// They share one queue: while a connection is stalled or broken, requests use the others.
-    /// The limit is 64.
+    /// The first request opens one. The client opens another for every 8 requests in flight, and
+    /// when those that are open do not respond. They share one queue: while a connection is stalled
+    /// or broken, requests use the others. The limit is 64.
     #[doc(alias = "GrpcConnectionCount")]
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).

@@ -105,9 +105,9 @@ async fn check_lives_of_connections(setup: Setup) {
     let (network, grpc) = (&setup.network, Config::default().grpc);
     let store = Endpoint::store(1, setup.address.clone());
     for life in 1..=3 {
-        // Requests share the connections of their address.
-        for _ in 0..10 {
-            setup.ask(1_000).await.unwrap();
+        // Requests share the connections of their address, which all open under load.
+        for asked in join_all((0..100).map(|_| setup.ask(1_000))).await {
+            asked.unwrap();
         }
         if life == 2 {
             // A late request to close the old connections leaves the new ones open.

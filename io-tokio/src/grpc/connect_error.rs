@@ -123,6 +123,10 @@ impl ConnectFailure {
                 "the server requires a valid client certificate; check `Tls::identity_files`: it must be unexpired, \
                  from the server's CA, have clientAuth if it has an extendedKeyUsage, and match `cert-allowed-cn`",
             ),
+            _ if is_out_of_files(&self.error) => (
+                ConnectVerdict::Temporary,
+                "the limit on open files is reached; raise it, as with `ulimit -n`, since a client needs at least one for each store",
+            ),
             _ if is_other_protocol => (
                 ConnectVerdict::Permanent,
                 "the port does not speak plain gRPC: it may belong to a web server, be a status port, or require TLS",
@@ -138,6 +142,17 @@ impl ConnectFailure {
         };
         (verdict, Some(hint))
     }
+}
+
+/// Whether the process or the system has no file descriptor left. The standard library has no kind
+/// for that, and the layers that add context keep only the text of the system's error.
+fn is_out_of_files(error: &io::Error) -> bool {
+    // WSAEMFILE; or ENFILE and EMFILE.
+    let codes: &[i32] = if cfg!(windows) { &[10_024] } else { &[23, 24] };
+    let text = error.to_string();
+    codes
+        .iter()
+        .any(|code| text.contains(&io::Error::from_raw_os_error(*code).to_string()))
 }
 
 #[cfg(all(test, feature = "tls"))]

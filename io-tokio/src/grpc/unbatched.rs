@@ -16,11 +16,16 @@ use super::connect::Dialer;
 use super::unary::{UnaryChannel, UnaryRequest};
 use crate::runtime::tasks::Tasks;
 
+/// The requests that one connection carries before another is opened, as with batching.
+const REQUESTS_PER_CONNECTION: usize = 8;
+
 /// The connections to one address. There is at least one.
 #[derive(Debug)]
 pub(crate) struct UnaryPool {
     /// Each connection, and its free slots for requests in flight.
     channels: Box<[(Arc<UnaryChannel>, Semaphore)]>,
+    /// The number of slots of each connection.
+    slots: usize,
     turn: AtomicUsize,
 }
 
@@ -39,15 +44,14 @@ impl UnaryPool {
     pub(crate) fn new(address: &Arc<str>, dialer: &Arc<Dialer>, tasks: &Tasks) -> Self {
         let config = dialer.config();
         let slots = config.max_in_flight.unwrap_or(usize::MAX);
+        let slots = slots.min(Semaphore::MAX_PERMITS);
         let channel = |_| {
             let channel = UnaryChannel::new(address.clone(), dialer.clone(), tasks.clone());
-            (
-                Arc::new(channel),
-                Semaphore::new(slots.min(Semaphore::MAX_PERMITS)),
-            )
+            (Arc::new(channel), Semaphore::new(slots))
         };
         UnaryPool {
             channels: (0..config.connections).map(channel).collect(),
+            slots,
             turn: AtomicUsize::new(0),
         }
     }
@@ -61,7 +65,7 @@ impl UnaryPool {
         deadline: Instant,
         claim: &SendClaim,
     ) -> Result<(Bytes, Duration), TransportError> {
-        let (began, (channel, slots)) = (Instant::now(), self.least_loaded());
+        let (began, (channel, slots)) = (Instant::now(), self.choose());
         let ready = async {
             let slot = match priority < PRIORITY_HIGH {
                 true => slots.acquire().await.ok(),
@@ -80,6 +84,14 @@ impl UnaryPool {
         }
         let queued = began.elapsed();
         Ok((channel.call(request, deadline).await?, queued))
+    }
+
+    /// The first connection with few requests, so that the others open only under load.
+    fn choose(&self) -> &(Arc<UnaryChannel>, Semaphore) {
+        let few = REQUESTS_PER_CONNECTION.min(self.slots);
+        let mut channels = self.channels.iter();
+        let first = channels.find(|(_, free)| self.slots - free.available_permits() < few);
+        first.unwrap_or_else(|| self.least_loaded())
     }
 
     /// The connection with the most free slots. Equal ones take turns.

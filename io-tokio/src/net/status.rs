@@ -50,7 +50,22 @@ pub(crate) fn broken(address: &Arc<str>, message: Arc<str>) -> TransportError {
     }
 }
 
-/// The error for all requests in flight on a stream that has ended.
+/// The error for the requests that were sent on a stream that has ended for this
+/// [reason](end_reason).
+pub(crate) fn stream_ended(address: &Arc<str>, reason: Arc<str>) -> TransportError {
+    let code = Code::Unauthenticated as u32;
+    let status = reason.strip_prefix(&format!("gRPC status {code}: "));
+    let status = status.map(|message| TransportError::Status {
+        address: address.clone(),
+        code,
+        message: message.into(),
+    });
+    // The core knows the refusals after which a store has read none of the stream's requests.
+    let refusal = status.filter(|status| !status.may_have_been_sent());
+    refusal.unwrap_or_else(|| broken(address, reason))
+}
+
+/// The reason for which a stream has ended with this status.
 pub(crate) fn end_reason(status: &Status) -> Arc<str> {
     match status.code() {
         _ if is_local_error(status) => text(status),

@@ -1,5 +1,6 @@
 //! The driver on a simulated network with faults, in virtual time.
 
+mod connection_count;
 mod connections;
 mod connector;
 mod endpoints;
@@ -71,6 +72,8 @@ impl Setup {
     /// A client that has used each of its connections to the store.
     async fn raw(&self, config: Config) -> RawClient {
         let raw = config.connect_raw(&self.pd).await.unwrap();
+        let loaded = futures_util::future::join_all((0..32).map(|_| failed_gets(&raw, 1))).await;
+        assert_eq!(loaded, [0; 32]);
         assert_eq!(failed_gets(&raw, 16).await, 0);
         raw
     }

@@ -55,7 +55,8 @@ async fn without_batching_each_request_is_a_call_of_its_own() {
             .all(|it| methods.contains(*it))
     );
     assert!(!methods.contains("BatchCommands"), "{methods:?}");
-    assert!(setup.store_connections().len() >= 4);
+    // `ready` checks the health of the store on a connection of its own.
+    assert_eq!(setup.store_connections().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]

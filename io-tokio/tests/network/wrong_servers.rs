@@ -118,8 +118,8 @@ async fn change_feeds_leave_another_store() {
         let client = config_on(&network).connect(cluster.pd_endpoints()).await;
         let client = client.unwrap();
         // This opens all connections for ordinary requests.
-        for _ in 0..8 {
-            client.put("a", "v").await.unwrap();
+        for read in join_all((0..100).map(|_| client.get("a"))).await {
+            read.unwrap();
         }
         network.alias(STORE, stores[1]);
         let mut feeds = Vec::new();

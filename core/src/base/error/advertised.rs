@@ -46,11 +46,18 @@ impl Error {
         if let Error::Transport(failure) = &mut self
             && let TransportError::Connect { .. } | TransportError::Deadline { sent: false, .. } =
                 failure.error
+            && !is_local(&failure.error)
         {
             failure.advertiser = advertiser();
         }
         self
     }
+}
+
+/// Whether this process has run out of file descriptors, which says nothing about the address. The
+/// text is that of the operating system, or of the driver's advice.
+fn is_local(error: &TransportError) -> bool {
+    matches!(error, TransportError::Connect { message, .. } if message.contains("open files"))
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ const PATH: &str = "/tikvpb.Tikv/BatchCommands";
 /// Runs one connection until it breaks. Its tasks belong to `tasks`.
 pub(crate) async fn run(pool: Arc<Pool>, link: Link, tasks: Tasks) {
     let error = match catch_panic(run_stream(&pool, link, &tasks)).await {
-        Ok(Ok(reason)) => status::broken(&pool.address, reason),
+        Ok(Ok(reason)) => status::stream_ended(&pool.address, reason),
         Ok(Err(error)) => return pool.on_connect_failed(link, &status::reason(&error)),
         Err(panic) => {
             pool.note(pool.metrics_now(), PoolEvent::Panicked);

@@ -85,6 +85,12 @@ impl MuxConnection {
         self.failures = self.failures.saturating_add(1);
     }
 
+    /// Whether it is open, and has had a request in flight for `time` without receiving a frame.
+    pub(super) fn is_silent_for(&self, time: Duration, now: Instant) -> bool {
+        matches!(self.state, ConnectionState::Up(_))
+            && self.silent_since.is_some_and(|since| now >= since + time)
+    }
+
     pub(super) fn must_wait(&self, now: Instant) -> bool {
         matches!(self.state, ConnectionState::Down { retry_at } if retry_at > now)
     }

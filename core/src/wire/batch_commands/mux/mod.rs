@@ -25,6 +25,18 @@
 //! attempt fails and no other connection is up. A broken connection fails only the requests that
 //! were sent on it.
 //!
+//! # The number of connections
+//!
+//! The first request opens one connection, since a client of a large cluster would otherwise run
+//! out of file descriptors. The multiplexer uses a further one, up to [`MuxConfig::connections`]:
+//!
+//! - for every 8 requests that are queued or in flight, or fewer if [`MuxConfig::in_flight_max`]
+//!   is lower;
+//! - if all that it uses have been silent for 250 ms, and a request is queued or was cancelled on
+//!   them. A dead stream or a slow transfer then does not hold up the next requests.
+//!
+//! It returns to one connection when the driver has closed all.
+//!
 //! # The contract
 //!
 //! After **any** call, the driver does these in any order: it wakes the tasks in `done` (after
@@ -76,6 +88,8 @@ pub struct Mux<T> {
     requests: Slab<QueuedRequest<T>>,
     queue: SendQueue,
     connections: Vec<MuxConnection>,
+    /// The number of connections in use. Those after them stay closed.
+    used: usize,
     /// All requests in flight, including cancelled ones.
     by_id: HashMap<u64, u32, FixedState>,
     /// Starts at 1, since 0 is the id of probes.
@@ -117,6 +131,7 @@ impl<T> Mux<T> {
             requests: Slab::new(),
             queue: SendQueue::new(),
             connections,
+            used: 1,
             by_id: HashMap::with_hasher(FixedState::default()),
             next_id: 1,
             last_woken: 0,
@@ -137,7 +152,7 @@ impl<T> Mux<T> {
         if self.closed {
             return Err(Rejected(entry, TransportError::Closed { sent: false }));
         }
-        if self.connections.iter().all(|c| c.must_wait(now)) {
+        if self.in_use().iter().all(|c| c.must_wait(now)) {
             return Err(Rejected(entry, self.connect_error()));
         }
         self.last_used = now;
@@ -209,16 +224,36 @@ impl<T> Mux<T> {
         matches!(request, Some(QueuedRequest::Queued { .. }))
     }
 
-    /// Returns a connection to open, at most once per attempt. Connections are opened and reopened
-    /// only when a request is queued.
+    /// Returns a connection to open, at most once per attempt. A further connection is opened under
+    /// load. One that has closed is opened again only when a request is queued.
     pub fn poll_connect(&mut self, now: Instant) -> Option<Link> {
-        if self.queue.len == 0 {
+        if self.needs_another_connection(now) {
+            self.used += 1;
+        } else if self.queue.len == 0 {
             return None;
         }
         let is_due = |c: &MuxConnection| matches!(c.state, ConnectionState::Down { retry_at } if retry_at <= now);
-        let connection = self.connections.iter().position(is_due)?;
+        let connection = self.in_use().iter().position(is_due)?;
         let life = self.connections[connection].begin();
         Some(Link { connection, life })
+    }
+
+    fn in_use(&self) -> &[MuxConnection] {
+        &self.connections[..self.used]
+    }
+
+    /// The rule for the number of connections, which the module's comment describes.
+    fn needs_another_connection(&self, now: Instant) -> bool {
+        if self.used == self.connections.len() {
+            return false;
+        }
+        let has_queued = self.queue.len > 0;
+        let share = self.config.in_flight_max.clamp(1, REQUESTS_PER_CONNECTION);
+        let is_loaded = has_queued && self.queue.len + self.by_id.len() > self.used * share;
+        let is_stalled = |connection: &MuxConnection| {
+            connection.is_silent_for(STALL, now) && (has_queued || !connection.abandoned.is_empty())
+        };
+        is_loaded || self.in_use().iter().all(is_stalled)
     }
 
     /// Records that the transport has opened the connection. Do not wait for headers: a server may
@@ -414,7 +449,7 @@ impl<T> Mux<T> {
     /// The time at which to call [`Mux::tick`], unless something else happens first.
     pub fn next_deadline(&self) -> Option<Instant> {
         let waiting = self.queue.len > 0;
-        let deadlines = self.connections.iter().filter_map(|c| match c.state {
+        let deadlines = self.in_use().iter().filter_map(|c| match c.state {
             ConnectionState::Down { retry_at } if waiting => Some(retry_at),
             _ => self.abandoned_until(c),
         });
@@ -462,6 +497,7 @@ impl<T> Mux<T> {
     /// open again with the next request. Tickets stay unique, so a late [`cancel`](Self::cancel)
     /// has no effect.
     pub fn on_idle_closed(&mut self) {
+        self.used = 1;
         for connection in &mut self.connections {
             // No link has this generation, so later events are ignored.
             connection.begin();
@@ -739,6 +775,10 @@ fn as_sent(error: &TransportError) -> TransportError {
     error
 }
 
+/// The requests that one connection carries before another is opened.
+const REQUESTS_PER_CONNECTION: usize = 8;
+/// The time without a response after which a connection may be holding up requests.
+const STALL: Duration = Duration::from_millis(250);
 const SLOW: Duration = Duration::from_secs(30);
 const HANGING: Duration = Duration::from_secs(90);
 

@@ -1,5 +1,6 @@
 //! The multiplexer case by case; against a model in [`model`].
 
+mod connection_count;
 mod model;
 
 use std::num::NonZeroU8;
@@ -55,8 +56,11 @@ fn connect_failed(message: &str) -> TransportError {
     }
 }
 
+/// A multiplexer that uses all its connections, as after a time of load.
 fn mux(config: MuxConfig) -> Mux<u32> {
-    Mux::new("a".into(), config)
+    let mut mux = Mux::new("a".into(), config);
+    mux.used = mux.connections.len();
+    mux
 }
 
 fn one_connection() -> MuxConfig {

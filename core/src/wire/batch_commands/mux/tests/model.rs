@@ -90,7 +90,7 @@ struct World {
 impl World {
     fn new(config: MuxConfig) -> Self {
         World {
-            mux: mux(config.clone()),
+            mux: Mux::new("a".into(), config.clone()),
             config,
             now: NOW,
             known: Vec::new(),

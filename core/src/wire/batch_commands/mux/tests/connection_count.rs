@@ -1,0 +1,61 @@
+//! The rule for the number of connections.
+
+use super::*;
+
+#[test]
+fn each_connection_opens_for_its_share_of_the_requests() {
+    for (in_flight_max, requests, expected) in [
+        (usize::MAX, 0, 0),
+        (usize::MAX, 1, 1),
+        (usize::MAX, 8, 1),
+        (usize::MAX, 9, 2),
+        (usize::MAX, 25, 4),
+        (usize::MAX, 1_000, 4),
+        (1, 1, 1),
+        (1, 3, 3),
+        (2, 3, 2),
+    ] {
+        let config = MuxConfig {
+            in_flight_max,
+            ..Default::default()
+        };
+        let mut mux = Mux::new("a".into(), config);
+        push(&mut mux, 0..requests);
+        let opened = connect(&mut mux, NOW).len();
+        assert_eq!(opened, expected, "{requests} of {in_flight_max}");
+        assert_eq!(mux.next_deadline(), None, "no other connection is due");
+    }
+}
+
+#[test]
+fn a_silent_connection_gets_a_second_one_if_it_holds_up_a_request() {
+    for (event, silent_ms, expected) in [
+        ("none", 10_000, 0),
+        ("another request", 249, 0),
+        ("another request", 250, 1),
+        ("cancellation", 249, 0),
+        ("cancellation", 250, 1),
+    ] {
+        let (mut mux, now) = (Mux::new("a".into(), Default::default()), after(silent_ms));
+        let ticket = push(&mut mux, 0..1)[0];
+        let link = connect(&mut mux, NOW)[0];
+        assert_eq!(tags(&mut mux, NOW, link), [0]);
+        match event {
+            "another request" => _ = mux.push(now, entry(1, 0)),
+            "cancellation" => _ = mux.cancel(now, ticket),
+            _ => {}
+        }
+        let opened = connect(&mut mux, now).len();
+        assert_eq!(opened, expected, "{event} after {silent_ms} ms");
+    }
+}
+
+#[test]
+fn a_failed_attempt_to_connect_is_not_repeated_on_an_unused_connection() {
+    let mut mux = Mux::new("a".into(), Default::default());
+    push(&mut mux, 0..1);
+    let link = mux.poll_connect(NOW).unwrap();
+    mux.on_connect_failed(NOW, link, &"refused".into(), &mut Vec::new());
+    assert!(mux.push(NOW, entry(1, 0)).is_err());
+    assert_eq!(mux.poll_connect(NOW), None);
+}
