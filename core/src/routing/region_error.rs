@@ -16,9 +16,9 @@ use tikv_proto::{errorpb, metapb};
 use self::RetryDecision::{Backoff, Close, Fail, Postpone, Probe, Relocate, Retry};
 use super::store::Liveness;
 use super::{InvalidReason, RegionVerId};
-use crate::base::error::ENTRY_TOO_LARGE;
 use crate::base::error::refusal::summary;
-use crate::base::error::server_text::ServerText;
+use crate::base::error::server_text::{INCOMPATIBLE_PROTOCOL, ServerText};
+use crate::base::error::{ENTRY_TOO_LARGE, INCOMPATIBLE_REQUEST};
 use crate::base::{BackoffKind, Error, Key, KeyRange, RegionRefusal, TransportError, grpc_code};
 use crate::plant;
 
@@ -29,6 +29,10 @@ pub(crate) enum RegionError {
     UndeterminedResult {
         message: Arc<str>,
     },
+    /// The store does not accept this client's version of the transaction protocol. The client
+    /// declares none, which means version 0. A store rejects that with the field
+    /// `incompatible_request`, and with a fixed reason in `server_is_busy`, which is read here.
+    IncompatibleRequest,
     NotLeader {
         leader: Option<metapb::Peer>,
     },
@@ -91,7 +95,7 @@ pub(crate) enum RegionError {
 }
 
 impl RegionError {
-    /// Decodes an error. Three errors have no field of their own and are recognized by their text;
+    /// Decodes an error. Four errors have no field of their own and are recognized by their text;
     /// no other code inspects the text.
     pub(crate) fn classify(error: errorpb::Error) -> Self {
         let message: Arc<str> = error.message.into();
@@ -141,6 +145,9 @@ impl RegionError {
             return RegionError::BucketVersionNotMatch { version, keys };
         }
         if let Some(busy) = error.server_is_busy {
+            if ServerText::IncompatibleProtocol.is_in(&busy.reason) {
+                return RegionError::IncompatibleRequest;
+            }
             let wait_ms = busy.estimated_wait_ms;
             return RegionError::ServerIsBusy {
                 estimated_wait: (wait_ms != 0).then(|| Duration::from_millis(wait_ms.into())),
@@ -202,7 +209,8 @@ impl RegionError {
             | RegionError::RegionNotFound
             | RegionError::UndeterminedResult { .. }
             | RegionError::Unknown { .. } => true,
-            RegionError::NotLeader { .. }
+            RegionError::IncompatibleRequest
+            | RegionError::NotLeader { .. }
             | RegionError::DiskFull { .. }
             | RegionError::RecoveryInProgress
             | RegionError::IsWitness
@@ -240,6 +248,7 @@ impl RegionError {
     pub(crate) const fn label(&self) -> &'static str {
         match self {
             RegionError::UndeterminedResult { .. } => "undetermined_result",
+            RegionError::IncompatibleRequest => INCOMPATIBLE_REQUEST,
             RegionError::NotLeader { .. } => "not_leader",
             RegionError::DiskFull { .. } => "disk_full",
             RegionError::RecoveryInProgress => "recovery_in_progress",
@@ -287,6 +296,7 @@ impl RegionError {
             RegionError::NotLeader { leader: Some(peer) } => {
                 format!("the leader is peer {} on store {}", peer.id, peer.store_id).into()
             }
+            RegionError::IncompatibleRequest => INCOMPATIBLE_PROTOCOL.into(),
             RegionError::NotLeader { leader: None } => "no leader is known".into(),
             RegionError::FlashbackInProgress { start_ts } => {
                 format!("region {region} is in flashback progress, FlashbackStartTS is {start_ts}")
@@ -481,7 +491,9 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
             Relocate,
             &[Effect::NeedCheck, Effect::Reconnect, Invalidate(Other)],
         ),
-        E::RaftEntryTooLarge { .. } | E::InvalidMaxTsUpdate { .. } => verdict(Fail, &[]),
+        E::IncompatibleRequest | E::RaftEntryTooLarge { .. } | E::InvalidMaxTsUpdate { .. } => {
+            verdict(Fail, &[])
+        }
         E::MaxTimestampNotSynced => verdict(Backoff(BackoffKind::MaxTsNotSynced), &[]),
         E::RegionNotInitialized => verdict(Backoff(BackoffKind::RegionNotInitialized), &[]),
         E::ReadIndexNotReady | E::ProposalInMergingMode => {

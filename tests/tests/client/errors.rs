@@ -310,3 +310,39 @@ fn a_commit_that_would_wait_too_long_for_pds_clock_says_how_long() {
         Ok(())
     });
 }
+
+/// A store that rejects a client without a declared protocol version also reports that it is busy.
+#[test]
+fn a_rejected_protocol_version_fails_each_kind_of_call_at_once() {
+    let busy = errorpb::ServerIsBusy {
+        reason: "txn_protocol_incompatible".into(),
+        ..Default::default()
+    };
+    let rejection = errorpb::Error {
+        server_is_busy: Some(busy),
+        ..Default::default()
+    };
+    for command in ["Get", "Scan", "Prewrite", "Commit", "PessimisticLock"] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            refuse(&sim, command, rejection.clone());
+            let (requests, began) = (crate::Requests::record(&sim), sim.now());
+            let error = match command {
+                "Get" => client.get("k").await.unwrap_err(),
+                "Scan" => client.snapshot().await?.scan(..).count().await.unwrap_err(),
+                "Prewrite" => client.put("k", "v").await.unwrap_err(),
+                "Commit" => writing(&client, &["k"]).await?.commit().await.unwrap_err(),
+                _ => {
+                    let txn = client.begin_pessimistic().await?;
+                    txn.put("k", "v").await.unwrap_err()
+                }
+            };
+            assert_eq!(error.kind(), ErrorKind::Server, "{error}");
+            let text = error.to_string();
+            assert!(text.contains("transaction protocol"), "{text}");
+            assert_eq!(requests.count(command), 1, "{command}");
+            assert!(sim.now() - began <= WAY * 20, "{command}");
+            Ok(())
+        });
+    }
+}

@@ -367,3 +367,23 @@ fn a_client_with_only_background_requests_notices_a_changed_group() {
         Ok(())
     });
 }
+
+/// An idle group does not collect more than its burst limit, so a later retry would fail alike.
+#[test]
+fn a_write_that_costs_too_much_for_its_timeout_succeeds_as_its_error_advises() {
+    for keys in [1, 300] {
+        calm(&[]).run(async |sim| {
+            let client = member(&sim).await?;
+            put_group(&client, 100).await?;
+            let pairs = || (0..keys).map(|key| (format!("k{key}"), vec![7; 400_000 / keys]));
+            let hasty = client.with_timeout(SECOND * 5);
+            let error = hasty.batch_put(pairs()).await.unwrap_err();
+            assert!(matches!(error, Error::Throttled { .. }), "{error}");
+            let text = error.to_string();
+            assert!(text.contains("raise the timeout"), "{text}");
+            assert!(!text.contains("retry"), "{text}");
+            client.with_timeout(SECOND * 60).batch_put(pairs()).await?;
+            Ok(())
+        });
+    }
+}

@@ -165,7 +165,10 @@ fn ms_between(earlier: &Timestamp, later: &Timestamp) -> u64 {
 
 fn next_units(wait: &Option<Duration>) -> String {
     match wait {
-        Some(wait) => format!("retry in {wait:.1?}"),
+        Some(wait) => format!(
+            "the request would have to wait {wait:.1?}, which is too long for the call; raise the \
+             timeout or the fill rate of the group, or reduce the load"
+        ),
         None => "PD grants no request units; check the fill rate of the group".into(),
     }
 }

@@ -32,8 +32,10 @@ pub use self::conflict::{
 pub(crate) use self::disabled_keyspace::IN_STATE;
 pub use self::escaped::{Escaped, needs_escape};
 pub(crate) use self::last_cause::LastCause;
+use self::server_text::ServerText;
 pub use self::undetermined::Undetermined;
 pub use self::unsupported::{Feature, Unsupported};
+use super::grpc_code::{DEADLINE_EXCEEDED, UNAUTHENTICATED, UNIMPLEMENTED};
 use super::key::Key;
 use super::time::Timestamp;
 pub use super::wait_reason::{BackoffKind, Why};
@@ -118,15 +120,20 @@ pub enum Error {
         /// The limit in requests, tasks or bytes; `u32::MAX` if it is larger.
         limit: u32,
     },
-    /// The resource group of the call has too few request units left. The request was not sent.
+    /// A request would have to wait for the request units of its resource group beyond the call's
+    /// timeout, or for more than 30 s without one. The request was not sent.
+    ///
+    /// A later call can succeed if other calls have used up the units. But an idle group keeps only
+    /// its burst limit, so a call that costs much more needs a longer timeout or a higher rate.
     Throttled {
         /// The group.
         resource_group: Arc<str>,
-        /// The time until the group has enough units; `None` if PD grants none.
+        /// The time for which the request would have had to wait; `None` if PD grants none.
         wait: Option<Duration>,
     },
     /// TiKV returned a region error that the client does not retry: the request is too large, the
-    /// region is in a flashback, or the caller has pinned the request to an outdated region epoch.
+    /// region is in a flashback, the store requires a newer version of the transaction protocol, or
+    /// the caller has pinned the request to an outdated region epoch.
     /// As the cause of another error, it can be any of TiKV's region errors. After
     /// `flashback_in_progress`, retry when the flashback has ended.
     #[doc(alias = "ErrRegionFlashbackInProgress")]
@@ -641,13 +648,27 @@ impl TransportError {
             TransportError::Deadline { sent, .. }
             | TransportError::Broken { sent, .. }
             | TransportError::Closed { sent } => *sent,
-            TransportError::Status { .. } | TransportError::Decode { .. } => true,
+            TransportError::Status { code, message, .. } => {
+                *code != UNAUTHENTICATED || !ServerText::CommonNameRefused.is_in(message)
+            }
+            TransportError::Decode { .. } => true,
         }
+    }
+
+    /// Whether the request was sent, and its time ran out here or at the server.
+    pub(crate) fn is_response_timeout(&self) -> bool {
+        matches!(
+            self,
+            TransportError::Deadline { sent: true, .. }
+                | TransportError::Status {
+                    code: DEADLINE_EXCEEDED,
+                    ..
+                }
+        )
     }
 
     /// Whether the server does not implement the method.
     pub(crate) fn is_unimplemented(&self) -> bool {
-        use crate::base::grpc_code::UNIMPLEMENTED;
         matches!(self, TransportError::Status { code, .. } if *code == UNIMPLEMENTED)
     }
 
@@ -673,6 +694,8 @@ impl TransportError {
 
 /// The name of the region error for a request that is too large.
 pub(crate) const ENTRY_TOO_LARGE: &str = "raft_entry_too_large";
+/// The name of the region error for a version of the transaction protocol that a store rejects.
+pub(crate) const INCOMPATIBLE_REQUEST: &str = "incompatible_request";
 
 /// A region error returned by TiKV.
 #[derive(Clone, Debug, PartialEq, Eq)]

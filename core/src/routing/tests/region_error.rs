@@ -159,6 +159,7 @@ fn every_region_error_has_its_verdict() {
         error(|e| e.flashback_not_prepared = set()),
         error(|e| e.raft_entry_too_large = set()),
         text("invalid max_ts update: 7"),
+        busy(0, "txn_protocol_incompatible"),
     ] {
         check(&error, leader, Fail, &[]);
     }

@@ -7,7 +7,7 @@ use crate::backoff::budget;
 use crate::base::error::{ErrorKind, RegionRefusal};
 use crate::base::{BackoffKind, Error, Result};
 use crate::call::{Call, CallOptions};
-use crate::routing::RegionVerId;
+use crate::routing::{RegionError, RegionVerId};
 use crate::wire::Response;
 
 impl Sender {
@@ -33,6 +33,10 @@ impl Sender {
                         (reply.region, reply.attempts) = (Some(region.id), attempts);
                         return Ok(reply);
                     };
+                    let error = RegionError::classify((**busy).clone());
+                    if error == RegionError::IncompatibleRequest {
+                        return Err(error.to_error(region.id, peer.store_id));
+                    }
                     let cause = Error::Region(Box::new(RegionRefusal {
                         region: region.id,
                         store: peer.store_id,

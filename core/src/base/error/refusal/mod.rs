@@ -6,7 +6,7 @@
 //! refusal repeats nothing but numbers, and an unknown one honours
 //! [`redact_keys`](crate::redact_keys). The table test is the specification.
 
-use super::{ENTRY_TOO_LARGE, Error};
+use super::{ENTRY_TOO_LARGE, Error, INCOMPATIBLE_REQUEST};
 use crate::base::key::are_redacted;
 
 /// The reason for which TiKV refused a request.
@@ -217,6 +217,10 @@ pub(super) fn step_after_region_error(name: &str) -> Option<&'static str> {
     Some(match name {
         ENTRY_TOO_LARGE => {
             "the limit is TiKV's raftstore.raft-entry-max-size; write less in one request"
+        }
+        INCOMPATIBLE_REQUEST => {
+            "the store requires a newer version of the transaction protocol for this request, and \
+             this client has version 0; upgrade the client"
         }
         "flashback_in_progress" => "retry when the flashback has ended",
         "flashback_not_prepared" => "send `PrepareFlashbackToVersion` first",

@@ -43,6 +43,11 @@ pub(crate) enum ServerText {
     RedirectFailed,
     /// The reason of a busy store that has dropped the request at its deadline.
     BusyDeadline,
+    /// The reason of a store that is not busy, but rejects the version of the transaction protocol.
+    IncompatibleProtocol,
+    /// The message of a gRPC status with which a store refuses the name in a client's certificate,
+    /// before it reads the request.
+    CommonNameRefused,
     /// A region error that has no other sign of that.
     CommandDeadline,
     /// A store takes the timestamp of the request to be in the future.
@@ -172,6 +177,8 @@ impl ServerText {
             ),
             Self::RedirectFailed => (Start, &["[PD:apiutil:ErrRedirect]"]),
             Self::BusyDeadline => (Anywhere, &["deadline is exceeded"]),
+            Self::IncompatibleProtocol => (Whole, &[INCOMPATIBLE_PROTOCOL]),
+            Self::CommonNameRefused => (Start, &["Common name check fail"]),
             Self::CommandDeadline => (Anywhere, &["Deadline is exceeded"]),
             Self::InvalidMaxTs => (Anywhere, &["invalid max_ts update"]),
             Self::SnapshotTimeout => (Start, &["timeout after "]),
@@ -205,6 +212,7 @@ const TRANSIENT: [ServerText; 5] = [
 
 /// This client's words for PD's error "cluster is not bootstrapped".
 pub(crate) const NO_STORE: &str = "no TiKV store has joined the cluster yet";
+pub(crate) const INCOMPATIBLE_PROTOCOL: &str = "txn_protocol_incompatible";
 pub(crate) const RATE_LIMIT: &str = "rate limit exceeded";
 /// A follower appends this to an HTTP body when it loses the leader in the middle of it.
 pub(crate) const REDIRECT_FAILED: &[u8] = b"[PD:apiutil:ErrRedirect]redirect failed\n";
