@@ -9,6 +9,7 @@
 //! | `observe` | interceptors, statistics, metrics and trace events of requests |
 //! | `measure` | metric events that statistics do not include |
 //! | `late` | lock requests that are still in flight after their timeout |
+//! | `row_limit` | the rows of a read after a request has timed out |
 //! | `source`, `trace` | the request source and the trace context |
 
 mod counted;
@@ -17,6 +18,7 @@ mod limits;
 mod measure;
 mod observe;
 mod options;
+mod row_limit;
 mod source;
 mod trace;
 
@@ -43,6 +45,7 @@ pub(crate) use self::late::LateRequests;
 pub use self::observe::{InterceptedRequest, Interceptor};
 pub(crate) use self::observe::{Observers, TxnStage};
 pub(crate) use self::options::{CallOptions, SharedDeadline, SharedOptions};
+pub(crate) use self::row_limit::RowLimit;
 pub use self::source::RequestSource;
 pub(crate) use self::source::{ReadTarget, is_exempt, label_of_read};
 pub use self::trace::{TraceContext, TraceFlags};
@@ -67,6 +70,10 @@ pub(crate) struct Call<'a> {
     ended_at: Instant,
     /// The store that got the last request; `None` for PD, or before the first request.
     last_store: Option<u64>,
+    /// Applies to the requests that are divisible.
+    pub(crate) row_limit: RowLimit,
+    /// The rows that the last of those requests has asked for.
+    pub(crate) rows_requested: u32,
     /// Takes the lock requests that time out.
     late: Option<&'a LateRequests>,
     /// Dropped when the call ends.
@@ -97,6 +104,8 @@ impl<'a> Call<'a> {
             },
             ended_at: io.began(),
             last_store: None,
+            row_limit: RowLimit::NONE,
+            rows_requested: 0,
             late: None,
             guard: None,
         }

@@ -185,19 +185,49 @@ async fn send_batch<W: BatchWork>(
         };
         batch.is_retry |= sent.sends > 1 || sent.may_be_applied;
         batch.may_be_applied |= sent.may_be_applied;
+        let rows = if options.is_divisible {
+            call.rows_requested as usize
+        } else {
+            usize::MAX
+        };
         match sent.outcome? {
-            SendOutcome::Response(response) => match work.on_response(batch, response)? {
-                BatchOutcome::Done => {
+            SendOutcome::Response(response) => match on_response(work, batch, response, rows)? {
+                Some(BatchOutcome::Done) => {
                     call.io().advance();
                     return Ok(None);
                 }
-                BatchOutcome::Blocked(blocker) => {
+                Some(BatchOutcome::Blocked(blocker)) => {
                     work.wait_for_blocker(call, &mut batch.state, blocker)
                         .await?;
                     *served_at.lock() = call.now();
                 }
+                None => *served_at.lock() = call.now(),
             },
             SendOutcome::Relocate(relocate) => return Ok(Some(relocate)),
+        }
+    }
+}
+
+/// Handles the response to a request for the first `rows` items of a batch. The others stay in the
+/// batch. Returns `None` if only they are left.
+fn on_response<W: BatchWork>(
+    work: &W,
+    batch: &mut Batch<W::State>,
+    response: <W::Request as TikvRequest>::Response,
+    rows: usize,
+) -> Result<Option<BatchOutcome<W::Blocker>>> {
+    if rows >= batch.items.len() {
+        return work.on_response(batch, response).map(Some);
+    }
+    let others = batch.items.split_off(rows);
+    match work.on_response(batch, response)? {
+        BatchOutcome::Done => {
+            batch.items = others;
+            Ok(None)
+        }
+        blocked @ BatchOutcome::Blocked(_) => {
+            batch.items.extend(others);
+            Ok(Some(blocked))
         }
     }
 }

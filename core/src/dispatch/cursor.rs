@@ -3,7 +3,7 @@
 use super::page::Page;
 use crate::backoff::budget;
 use crate::base::{Instant, Key, KeyRange, Result};
-use crate::call::Call;
+use crate::call::{Call, RowLimit};
 use crate::cluster::{Cluster, LookupKey, RegionListing};
 use crate::plant;
 
@@ -22,6 +22,8 @@ pub(crate) struct ScanCursor {
     /// Whether the whole range has been read.
     pub(crate) done: bool,
     pub(crate) listing: RegionListing,
+    /// Kept from page to page, or each would begin with a request that times out.
+    pub(crate) row_limit: RowLimit,
 }
 
 impl ScanCursor {
@@ -34,6 +36,7 @@ impl ScanCursor {
             sample_step: 0,
             done,
             listing: RegionListing::default(),
+            row_limit: RowLimit::NONE,
         }
     }
 

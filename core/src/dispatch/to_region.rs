@@ -61,6 +61,9 @@ pub(crate) struct SendOptions {
     pub(crate) met_lock: bool,
     /// Whether it carries the coprocessor tasks of several regions.
     pub(crate) is_batched: bool,
+    /// Whether a retry after a timeout may read fewer rows. The call's `rows_requested` then says
+    /// how many the response covers.
+    pub(crate) is_divisible: bool,
     /// Transactions whose locks it ignores.
     pub(crate) resolved_locks: Vec<u64>,
     /// Committed transactions whose locks hold the values to read.
@@ -103,6 +106,7 @@ impl SendOptions {
             keys: 1,
             met_lock: false,
             is_batched: false,
+            is_divisible: false,
             resolved_locks: Vec::new(),
             committed_locks: Vec::new(),
             commits: None,
@@ -196,7 +200,7 @@ where
     command.add_prefixes(cluster.regions.codec());
     async move {
         let mut attempts = Attempts::new(cluster, call, region, options);
-        let outcome = attempts.run(call, &command).await;
+        let outcome = attempts.run(call, &mut command).await;
         if !call.may_back_off() && !matches!(outcome, Ok(SendOutcome::Response(_))) {
             attempts.give_up();
         }
@@ -309,7 +313,7 @@ impl<'a> Attempts<'a> {
     async fn run(
         &mut self,
         call: &mut Call<'_>,
-        command: &Command,
+        command: &mut Command,
     ) -> Result<SendOutcome<Response>> {
         let is_read = self.options.kind.is_read() || matches!(command, Command::BufferBatchGet(_));
         // A scan that is not polled keeps its requests.
@@ -406,9 +410,12 @@ impl<'a> Attempts<'a> {
         &mut self,
         call: &mut Call<'_>,
         target: &SelectedReplica<'_>,
-        command: &Command,
+        command: &mut Command,
         mut now: Instant,
     ) -> Result<Result<Response, TransportError>> {
+        if self.options.is_divisible {
+            call.rows_requested = command.limit_rows(call.row_limit.rows());
+        }
         let mut units = None;
         if call.options().resource_group.is_some() {
             let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
@@ -480,6 +487,16 @@ impl<'a> Attempts<'a> {
         let time = call.ended_at().since(now);
         self.selector.spent(time);
         self.selector.record_latency(time);
+        // An attempt timeout is short on purpose, and leads to another replica instead.
+        if self.options.is_divisible && call.attempt_timeout().is_none() {
+            match &sent {
+                Ok(_) => call.row_limit.on_response(time, timeout),
+                Err(error) if error.is_response_timeout() => {
+                    call.row_limit.on_timeout(call.rows_requested);
+                }
+                Err(_) => {}
+            }
+        }
         Ok(sent)
     }
 

@@ -154,6 +154,10 @@ impl From<Native> for Error {
     }
 }
 
+/// The end of the text of a call whose last request got no response.
+const TIMEOUT_ADVICE: &str =
+    "; if the store is healthy, this request or its response needs more than `Config::timeout`";
+
 /// The kind of a call, which decides how `tikv-client` wraps its errors.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Call {
@@ -243,6 +247,9 @@ impl Call {
                 }
                 TransportError::Status { code, .. } => {
                     Status::new(Code::from(code as i32), text).into()
+                }
+                TransportError::Deadline { sent: true, .. } => {
+                    Status::deadline_exceeded(text + TIMEOUT_ADVICE).into()
                 }
                 TransportError::Deadline { .. } => Status::deadline_exceeded(text).into(),
                 _ => Status::unavailable(text).into(),

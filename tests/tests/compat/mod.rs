@@ -6,6 +6,7 @@ mod faults;
 mod locks;
 mod raw;
 mod simulated;
+mod slow_links;
 mod transactions;
 mod types;
 

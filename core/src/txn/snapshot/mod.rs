@@ -377,12 +377,14 @@ impl SnapshotReader {
             !cursor.reverse && self.shared.cluster.regions.codec().keyspace().is_none();
         let (mut omits_end, mut checks) = (false, 0);
         call.keep_rows_encoded();
+        call.row_limit = cursor.row_limit;
         while limit > 0
             && let Some(position) = cursor.lookup_key()
         {
             let request =
                 |region: &CachedRegion| self.scan_request(cursor, region, limit, omits_end);
-            let options = self.options(&mut met, RequestKind::Scan, limit);
+            let mut options = self.options(&mut met, RequestKind::Scan, limit);
+            options.is_divisible = true;
             let sent = send_to(&self.shared.cluster, call, position, &options, request).await;
             let (region, reply) = sent?;
             let (mut page, mut locked) = match reply {
@@ -413,7 +415,8 @@ impl SnapshotReader {
                 }
             }
             self.check_safe_point(call, call.ended_at()).await?;
-            cursor.accept(&page, region.range(), limit)?;
+            cursor.row_limit = call.row_limit;
+            cursor.accept(&page, region.range(), call.rows_requested)?;
             if locked_rows == LockedRows::Wait && !locked.is_empty() {
                 let locked = locked.into_iter().map(|(key, _)| key).collect();
                 // The batch get meets the same locks, and resolves them together.
@@ -549,8 +552,13 @@ impl BatchWork for BatchGet<'_> {
     fn options(&self, batch: &mut Batch<EncounteredLocks>) -> SendOptions {
         // A batch has no more than `BATCH_GET_SIZE`.
         let keys = u32::try_from(batch.items.len()).unwrap_or(u32::MAX);
-        self.reads
-            .options(&mut batch.state, RequestKind::Scan, keys)
+        SendOptions {
+            // Only at a timestamp do several requests read the same as one.
+            is_divisible: !self.reads.is_latest(),
+            ..self
+                .reads
+                .options(&mut batch.state, RequestKind::Scan, keys)
+        }
     }
 
     fn on_response(

@@ -556,6 +556,24 @@ impl Command {
         known.max().map(|ts| Timestamp::from_u64(*ts))
     }
 
+    /// Lowers the row limit of a scan to `most`, or keeps only so many keys of a batch get. Returns
+    /// the number of rows that the request may then read; `u32::MAX` for other requests.
+    pub(crate) fn limit_rows(&mut self, most: u32) -> u32 {
+        match self {
+            Command::Scan(kvrpcpb::ScanRequest { limit, .. })
+            | Command::RawScan(kvrpcpb::RawScanRequest { limit, .. }) => {
+                *limit = most.min(*limit);
+                *limit
+            }
+            Command::BatchGet(kvrpcpb::BatchGetRequest { keys, .. })
+            | Command::RawBatchGet(kvrpcpb::RawBatchGetRequest { keys, .. }) => {
+                keys.truncate(most as usize);
+                keys.len() as u32
+            }
+            _ => u32::MAX,
+        }
+    }
+
     /// Whether the request is read-only.
     pub(crate) const fn is_read(&self) -> bool {
         matches!(

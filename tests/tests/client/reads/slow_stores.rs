@@ -144,3 +144,33 @@ fn get_health_feedback() {
         Ok(())
     });
 }
+
+/// The quick refusal raises the limit again, but the retry after it still has the lowered one.
+#[test]
+fn a_read_that_was_divided_after_a_timeout_returns_every_row() {
+    use tikv_mock::Failure;
+
+    for command in ["Scan", "BatchGet"] {
+        crate::calm(&[]).run(async |sim| {
+            let keys = Vec::from_iter((0..100).map(|it| format!("k{it:02}")));
+            keys.iter().for_each(|key| sim.cluster().put(&**key, "v"));
+            let snapshot = sim.client().await?.snapshot().await?;
+            let requests = crate::Requests::record(&sim);
+            let late = Failure::Delay(std::time::Duration::from_secs(600));
+            let mut failures = vec![Failure::ServerIsBusy, late];
+            crate::add_rule(&sim, move |it| it.is(command).then(|| failures.pop())?);
+            let found = match command {
+                "Scan" => snapshot.scan(..).limit(100).into_vec().await?.len(),
+                _ => snapshot.batch_get(keys).await?.iter().flatten().count(),
+            };
+            assert_eq!(found, 100, "{command}");
+            let mut rows = requests.select(|request| match &request.message {
+                tikv_core::wire::Command::Scan(scan) => Some(scan.limit as usize),
+                _ => request.is("BatchGet").then_some(request.keys.len()),
+            });
+            rows.dedup();
+            assert_eq!(rows, [100, 25, 75], "{command}");
+            Ok(())
+        });
+    }
+}
