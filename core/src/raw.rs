@@ -35,6 +35,9 @@ const BATCH_KEYS: usize = 512;
 const BATCH_BYTES: usize = 16 * 1024;
 /// The size in bytes at which a large batch of keys is full.
 const LARGE_BATCH_BYTES: usize = 1 << 20;
+/// The least weight of a key in a large deletion in a keyspace. Keys of 4 to 11 bytes all take 37
+/// bytes of the Raft entry there, which by default must not exceed 8 MiB.
+const DELETED_KEY_BYTES_MIN: usize = 6;
 /// The maximum number of rows in one scan request (client-go: `MaxRawKVScanLimit`).
 const PAGE_MAX: u32 = 10_240;
 
@@ -342,7 +345,11 @@ impl Raw<'_> {
             items: keys,
             key: key_of,
             weight,
-            options: SendOptions::new(RequestKind::Scan),
+            options: SendOptions {
+                // A large batch promises to read its keys at one point in time.
+                is_divisible: !self.options.has_large_batches,
+                ..SendOptions::new(RequestKind::Scan)
+            },
             request: |keys: Vec<&Key>| kvrpcpb::RawBatchGetRequest {
                 keys: to_bytes(keys),
                 cf: self.cf(),
@@ -395,7 +402,10 @@ impl Raw<'_> {
     pub(crate) async fn batch_delete(&self, call: &mut Call<'_>, keys: Vec<Key>) -> Result<()> {
         keys.iter()
             .try_for_each(|key| check_key(call.config(), key))?;
-        let (keys, (weight, limit)) = (sorted_keys(keys), self.key_batches());
+        let (keys, (mut weight, limit)) = (sorted_keys(keys), self.key_batches());
+        if self.options.has_large_batches && self.cluster.regions.codec().keyspace().is_some() {
+            weight = |key| key.len().max(DELETED_KEY_BYTES_MIN);
+        }
         let work = KeyWork {
             items: &keys,
             key: key_of,
@@ -464,7 +474,9 @@ impl Raw<'_> {
                 ..Default::default()
             })
         };
-        let options = SendOptions::new(RequestKind::Scan);
+        let mut options = SendOptions::new(RequestKind::Scan);
+        options.is_divisible = true;
+        call.row_limit = cursor.row_limit;
         let (region, response) = send_to(self.cluster, call, lookup, &options, request).await?;
         let page = match response {
             Response::RawScanPage(rows) => Page::encoded(rows),
@@ -477,7 +489,8 @@ impl Raw<'_> {
                 Page::owned(pairs.into_iter().map(row).collect::<Result<_>>()?)
             }
         };
-        cursor.accept(&page, region.range(), limit)?;
+        cursor.row_limit = call.row_limit;
+        cursor.accept(&page, region.range(), call.rows_requested)?;
         Ok(page)
     }
 }

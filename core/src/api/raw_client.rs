@@ -121,6 +121,9 @@ impl RawClient {
     /// Returns a client whose [`batch_get`](Self::batch_get) and
     /// [`batch_delete`](Self::batch_delete) send up to 1 MiB of keys in one request, instead of 512
     /// keys. TiKV reads or deletes the keys of one request at one point in time.
+    ///
+    /// In a keyspace, a key to delete counts as at least 6 bytes, so that the request fits TiKV's
+    /// `raft-entry-max-size`.
     pub fn with_large_batches(&self) -> Self {
         let mut client = self.clone();
         client.options.has_large_batches = true;

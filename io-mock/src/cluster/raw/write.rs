@@ -21,6 +21,10 @@ use crate::cluster::types::StoreId;
 use crate::cluster::types::{Access, RegionError};
 use crate::cluster::write_options::cleanup_context;
 
+/// The bytes that a change of API v2 adds to its encoded key and its value in a Raft entry: a
+/// timestamp, a byte of flags, and the framing. A deletion is a change with an empty value.
+const V2_CHANGE_OVERHEAD: usize = 8 + 1 + 10;
+
 /// The parameters of a raw write. Raw writes are allowed on an almost full disk.
 struct RawWrite<'a> {
     command: &'static str,
@@ -189,9 +193,13 @@ impl ClusterState {
         if keys.is_empty() && !write.atomic {
             return Err(self.nothing_to_write(store, &context));
         }
-        let len = |value: &Option<NewValue>| value.as_ref().map_or(0, |(value, _)| value.len());
-        let sizes = keys.iter();
-        let size = sizes.map(|(key, value)| pair_size(key.len(), len(value)));
+        let size = keys.iter().map(|(key, value)| {
+            let value = value.as_ref().map_or(0, |(value, _)| value.len());
+            match self.config().api_version {
+                ApiVersion::V2 => format.encode_key(key).len() + value + V2_CHANGE_OVERHEAD,
+                ApiVersion::V1 | ApiVersion::V1ttl | ApiVersion::V3 => pair_size(key.len(), value),
+            }
+        });
         let region = self.raw_written_region(store, &context, size.sum())?;
         for (key, _) in &keys {
             check_applied_key(region, &format.encode_key(key))?;

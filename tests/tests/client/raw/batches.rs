@@ -44,3 +44,14 @@ fn an_atomic_batch_is_undetermined_if_it_fails_while_a_part_is_under_way() {
         Ok(())
     });
 }
+
+/// In a keyspace, a deletion writes a tombstone under a longer key.
+#[tokio::test(start_paused = true)]
+async fn a_large_batch_of_short_keys_fits_into_a_raft_entry() {
+    let cluster = tikv_mock::Cluster::builder().keyspace("shop").start();
+    let raw = cluster.raw_client().await.unwrap();
+    let requests = crate::Requests::record(&cluster);
+    let keys = (0..230_000_u32).map(|id| id.to_be_bytes().to_vec());
+    raw.with_large_batches().batch_delete(keys).await.unwrap();
+    assert_eq!(requests.count("RawBatchDelete"), 2);
+}
