@@ -4,6 +4,7 @@ mod bank;
 mod export;
 mod import;
 mod mirror;
+mod repetitions;
 mod safeguards;
 mod streams;
 mod unattended;

@@ -31,26 +31,45 @@ async fn find(
     target: &TransactionClient,
     range: &KeyRange,
 ) -> Result<(MirrorState, bool), Failure> {
-    let records = records::current(target, &KeyRange::all())
+    let records = all_records(target).await?;
+    find_in(&records, range)?.ok_or_else(|| not_found(&records).into())
+}
+
+async fn all_records(target: &TransactionClient) -> Result<Vec<Record>, Failure> {
+    records::current(target, &KeyRange::all())
         .await
-        .map_err(of_target)?;
+        .map_err(of_target)
+}
+
+fn find_in(records: &[Record], range: &KeyRange) -> Result<Option<(MirrorState, bool)>, Failure> {
     let at = |key| records.iter().find(|record| record.key() == key);
     match (
         at(records::checkpoint_key(range)),
         at(records::ended_key(range)),
     ) {
         (Some(Record::Mirror(mirror)), _) if mirror.bounds.range() == *range => {
-            return Ok((mirror.clone(), false));
+            Ok(Some((mirror.clone(), false)))
         }
-        (Some(Record::Unreadable(key)), _) => return Err(records::unreadable(key)),
-        (_, Some(Record::Ended(Ended { mirror, .. }))) => return Ok((mirror.clone(), true)),
-        _ => {}
+        (Some(Record::Unreadable(key)), _) | (_, Some(Record::Unreadable(key))) => {
+            Err(records::unreadable(key))
+        }
+        (_, Some(Record::Ended(Ended { mirror, .. }))) => Ok(Some((mirror.clone(), true))),
+        _ => Ok(None),
     }
-    let others = records::mirrors(&records).take(5);
+}
+
+/// Names the target's other mirrors, which reveal a mistyped range.
+fn not_found(records: &[Record]) -> String {
+    let others = records.iter().filter_map(|record| match record {
+        Record::Mirror(mirror) => Some(("writes", mirror)),
+        Record::Ended(ended) => Some(("has ended in", &ended.mirror)),
+        _ => None,
+    });
     let others: String = others
-        .map(|it| format!("; another mirror writes {}", Escaped::new(&it.bounds)))
+        .take(5)
+        .map(|(verb, it)| format!("; another mirror {verb} {}", Escaped::new(&it.bounds)))
         .collect();
-    Err(format!("the target has no mirror of exactly this range{others}").into())
+    format!("the target has no mirror of exactly this range{others}")
 }
 
 fn check_following(state: &MirrorState, has_ended: bool) -> Result<(), &'static str> {
@@ -160,7 +179,18 @@ pub(super) async fn end(
     target: &TransactionClient,
     options: &MirrorArgs,
 ) -> Result<(), Failure> {
-    let (state, _) = find(target, &options.range.nonempty_range()?).await?;
+    let (range, records) = (options.range.nonempty_range()?, all_records(target).await?);
+    let Some((state, _)) = find_in(&records, &range)? else {
+        // `--forget` leaves nothing, so this is also what its repetition finds.
+        let overlaps = |it: &MirrorState| !it.bounds.range().intersect(&range).is_empty();
+        if !options.forget || records::mirrors(&records).any(overlaps) {
+            return Err(not_found(&records).into());
+        }
+        warn(not_found(&records));
+        background::flush();
+        let json = json!({ "checkpoint": null, "checkpoint_str": null, "complete": null });
+        return Ok(out.line("forgotten", "there is nothing to remove", &json)?);
+    };
     if options.end && !options.source_lost {
         check_following(&state, false)
             .map_err(|cause| format!("{cause}; finish it, or give it up with `--forget`"))?;

@@ -1,4 +1,4 @@
-//! Decides whether the record of an ended mirror refuses a new one. Writes nothing.
+//! Decides what the record of an ended mirror means for a later command. Writes nothing.
 
 use humantime::format_rfc3339_seconds;
 use tikv::error::Escaped;
@@ -8,10 +8,11 @@ use super::link::Link;
 use super::survey::survey;
 use crate::args::MirrorArgs;
 use crate::copy::client::Client;
-use crate::copy::records::{Ended, Location, Refuses};
+use crate::copy::records::{self, Ended, Location, Record, Refuses};
 use crate::copy::tally::NoConsent;
 use crate::failure::{Failure, cause, of_target};
 
+/// Fails if the record refuses a new mirror.
 pub(super) async fn check(
     link: &Link<'_>,
     options: &MirrorArgs,
@@ -40,22 +41,54 @@ pub(super) async fn check(
     .into())
 }
 
-/// Whether only the source has changed since the end, and still has rows.
+/// Whether `--end` has finished this very mirror, and the source has nothing more to copy. Then a
+/// repeated `--once --end` has done its work.
+pub(super) async fn is_finished(link: &Link<'_>) -> Result<bool, Failure> {
+    let (range, source) = (&link.range, Location::of(link.source));
+    let records = records::current(link.target, range)
+        .await
+        .map_err(of_target)?;
+    let mirror = records.iter().find_map(|record| match record {
+        Record::Ended(Ended {
+            mirror,
+            refuses: Refuses::All,
+            ..
+        }) if record.range() == *range && mirror.source == source => Some(mirror),
+        _ => None,
+    });
+    let Some(mirror) = mirror.filter(|it| it.is_complete()) else {
+        return Ok(false);
+    };
+    // The application may write to the target by now, and GC may have passed the checkpoint.
+    let copied = link.source.snapshot_at(mirror.timestamp());
+    let present = link.source.snapshot().await?;
+    Ok(is_known_equal(link, range, &copied, &present).await?
+        || has_equal_sides(link, range).await?)
+}
+
+/// Whether a new copy destroys nothing that the target has received since the end, and does not
+/// empty it.
 ///
 /// The `--forget` of the release `3f0a4b35` leaves a record that allows such a copy. So a job that
 /// copies and forgets every night meets that record once after its upgrade.
 async fn is_refresh(link: &Link<'_>, ended: &Ended) -> Result<bool, Failure> {
-    let keys = link.range.intersect(&ended.mirror.bounds.range());
-    let source = Client::Transactional(link.source.clone());
-    if ended.mirror.source != Location::of(link.source) || source.is_empty(keys.clone()).await? {
+    if ended.mirror.source != Location::of(link.source) {
         return Ok(false);
     }
+    let keys = link.range.intersect(&ended.mirror.bounds.range());
+    let source = Client::Transactional(link.source.clone());
     let present = link.target.snapshot().await.map_err(of_target)?;
     let at_end = link.target.snapshot_at(ended.at.0.into());
-    Ok(is_known_equal(link, &keys, &at_end, &present)
-        .await
-        .map_err(of_target)?
-        && !is_known_equal(link, &link.range, &link.source.snapshot().await?, &present).await?)
+    let is_update = !source.is_empty(keys.clone()).await?
+        && is_known_equal(link, &keys, &at_end, &present)
+            .await
+            .map_err(of_target)?;
+    Ok(is_update || has_equal_sides(link, &keys).await?)
+}
+
+async fn has_equal_sides(link: &Link<'_>, range: &KeyRange) -> Result<bool, Failure> {
+    let target = link.target.snapshot().await.map_err(of_target)?;
+    is_known_equal(link, range, &link.source.snapshot().await?, &target).await
 }
 
 /// Whether two snapshots have the same rows; `false` if GC has passed one.

@@ -99,6 +99,10 @@ async fn with_source(
             )
             .await;
         }
+        if options.end && ended::is_finished(&link).await? {
+            note("the mirror has ended before, and the source has nothing more to copy".into());
+            return Ok(());
+        }
         warn_at_start(&link, options).await;
         match options.guard.dry_run {
             true => dry_run(&link, out, options).await,

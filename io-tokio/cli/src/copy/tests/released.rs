@@ -165,7 +165,9 @@ async fn the_end_of_a_mirror_protects_its_target_but_allows_a_refresh() {
         ("ended.json", "--once", 3, "source", false),
         ("ended.json", "--once", 1, "target", false),
         ("ended.json", "--once", 1, "cleared", false),
-        ("ended.json", "--once", 1, "none", false),
+        ("ended.json", "--once", 1, "none", true),
+        ("ended.json", "--once", 1, "both cleared", true),
+        ("ended.json", "", 1, "none", false),
         ("ended-source-lost.json", "--once", 1, "source", false),
     ] {
         let ((_source, source), (_target, target)) = (
@@ -184,6 +186,13 @@ async fn the_end_of_a_mirror_protects_its_target_but_allows_a_refresh() {
                     .delete_range_in_batches(range(), |_, _| {})
                     .await
                     .unwrap()
+            }
+            "both cleared" => {
+                for side in [&source, &target] {
+                    side.delete_range_in_batches(range(), |_, _| {})
+                        .await
+                        .unwrap();
+                }
             }
             _ => {}
         }
