@@ -89,13 +89,7 @@ async fn run(args: Args) -> Result<(), Failure> {
         Command::Gc(GcArgs {
             remove_barrier: Some(name),
             ..
-        }) => match gc::remove_barrier(args.client().await?, name).await? {
-            true => Ok(()),
-            false => Err(format!(
-                "there is no barrier {name:?}; pass a name of `gc --status`, without `--keyspace`"
-            )
-            .into()),
-        },
+        }) => gc::remove_named(&args, name).await,
         Command::Gc(gc) if gc.status => gc::status(&args, out).await,
         Command::Gc(gc) => gc::run(&args, out, gc).await,
         Command::Bench(bench) => bench::run(&args, out, bench).await,
