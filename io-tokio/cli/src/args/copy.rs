@@ -56,7 +56,7 @@ pub(crate) struct ImportArgs {
     pub(crate) verify: bool,
     /// Read rows of `tikv scan --json`, or a part of an export. They have no range, so no other key is compared or deleted, and missing rows are not noticed.
     ///
-    /// The rows may be in any order, but each key should occur once. Raw data needs --raw, and the
+    /// The rows may be in any order, and the last row of a key wins. Raw data needs --raw, and the
     /// rows of `scan` have no TTLs. If you edit a row, remove its `crc`.
     #[arg(long)]
     pub(crate) no_header: bool,

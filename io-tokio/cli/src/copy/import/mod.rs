@@ -4,6 +4,7 @@
 //! A pipe that is not saved for the second pass is written as it arrives, and only its deletions
 //! wait for its end.
 
+mod conflicts;
 mod deletions;
 mod guard;
 mod pass;
@@ -174,6 +175,8 @@ struct Prepared {
     input: Input,
     /// The checksums of the batches that the first pass has read.
     checksums: Vec<u32>,
+    /// Whether the first pass has read all of it.
+    is_checked: bool,
     /// `None` if keys can be deleted at once.
     deletions: Option<Deletions>,
 }
@@ -221,6 +224,7 @@ impl Importer<'_> {
             Source::Unsaved => Prepared {
                 input,
                 checksums: Vec::new(),
+                is_checked: false,
                 deletions: range.as_ref().map(|_| Deletions::new(deletions::BYTES_MAX)),
             },
             source => self.check_first(input, source, is_empty).await?,
@@ -275,6 +279,7 @@ impl Importer<'_> {
         Ok(Prepared {
             input,
             checksums: first.into_checksums(),
+            is_checked: replay.overflow.is_none(),
             deletions: replay
                 .overflow
                 .map(|_| Deletions::new(deletions::BYTES_MAX)),
@@ -310,9 +315,10 @@ impl Importer<'_> {
     ) -> Result<Imported, Failure> {
         let pass = self.pass("importing", may_have_rows, Some(prepared.checksums));
         let guard = RefCell::new(self.guard(&prepared.input.range));
+        guard.borrow_mut().is_checked = prepared.is_checked;
         let deletions = RefCell::new(prepared.deletions);
         let write = async |mut differences: Vec<Difference>| {
-            guard.borrow_mut().admit(&differences)?;
+            guard.borrow_mut().admit(&mut differences)?;
             if let Some(deletions) = &mut *deletions.borrow_mut() {
                 deletions.take_from(&mut differences)?;
             }
@@ -321,7 +327,9 @@ impl Importer<'_> {
                 false => writer.write(differences).await,
             }
         };
-        let mut ended = pass.run(prepared.input, write).await;
+        let on_rows = |rows: &[Row]| guard.borrow_mut().on_rows(rows);
+        let ended = pass.run(prepared.input, on_rows, write).await;
+        let mut ended = ended.and_then(|()| guard.borrow_mut().check_conflicts());
         if let Some(deletions) = deletions.into_inner().filter(|_| ended.is_ok()) {
             ended = self.delete(deletions, writer).await;
         }
@@ -333,8 +341,13 @@ impl Importer<'_> {
             if writer.is_exact() { "" } else { "at least " },
             counts(written, deleted),
         );
-        let advice = format!("the import is incomplete: {bound}{counts}; it can be repeated");
-        ended.inspect_err(|_| note(advice))?;
+        ended.inspect_err(|failure| {
+            let advice = match failure.is::<NoConsent>() {
+                true => "",
+                false => "; it can be repeated",
+            };
+            note(format!("the import is incomplete: {bound}{counts}{advice}"));
+        })?;
         Ok(Imported {
             rows: pass.meter.rows(),
             written,
@@ -439,6 +452,7 @@ impl Importer<'_> {
             checksums: RefCell::new(checksums.unwrap_or_default()),
             expired: Cell::new(0),
             only_missing: self.options.only_missing,
+            overwrite: self.options.overwrite,
             limits: self.limits,
             page_size: self.options.limit.page_size,
             timeout: self.timeout,

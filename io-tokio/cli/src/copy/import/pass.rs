@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures_util::future::{LocalBoxFuture, Shared};
 use futures_util::{FutureExt, StreamExt, stream};
 
+use super::conflicts::Conflicts;
 use crate::copy::CLEAN_UP_TIME;
-use crate::copy::batch::{Batch, unix_time};
+use crate::copy::batch::{Batch, Row, unix_time};
 use crate::copy::client::Client;
 use crate::copy::comparison::{Comparison, Difference};
 use crate::copy::file::input::{Input, Limits};
@@ -34,6 +35,8 @@ pub(super) struct Pass<'a> {
     pub(super) expired: Cell<u64>,
     /// Whether the keys that the cluster has are no differences.
     pub(super) only_missing: bool,
+    /// Whether each row that differs is written, even if its key occurs again.
+    pub(super) overwrite: bool,
     pub(super) limits: Limits,
     pub(super) page_size: Option<u32>,
     pub(super) timeout: Duration,
@@ -52,21 +55,30 @@ impl Pass<'_> {
         counts: fn(&Difference) -> bool,
     ) -> (Tally, Result<(), Failure>) {
         let tally = RefCell::new(Tally::default());
-        let add = async |differences: Vec<Difference>| {
+        let conflicts = RefCell::new(Conflicts::default());
+        let may_be_superseded = input.range.is_none() && !self.overwrite;
+        let add = async |mut differences: Vec<Difference>| {
+            conflicts
+                .borrow_mut()
+                .take_from(&mut differences, |_| may_be_superseded);
             tally
                 .borrow_mut()
                 .add(differences.iter().filter(|it| counts(it)));
             Ok(())
         };
-        let ended = self.run(input, add).await;
-        tally.borrow_mut().is_partial = ended.is_err();
-        (tally.into_inner(), ended)
+        let on_rows = |rows: &[Row]| conflicts.borrow_mut().supersede(rows);
+        let ended = self.run(input, on_rows, add).await;
+        let mut tally = tally.into_inner();
+        tally.add(&conflicts.into_inner().finish());
+        tally.is_partial = ended.is_err();
+        (tally, ended)
     }
 
-    /// Passes the differences of all batches to `handle`.
+    /// Passes the rows of each batch to `on_rows`, and then its differences to `handle`.
     pub(super) async fn run(
         &self,
         input: Input,
+        on_rows: impl Fn(&[Row]),
         handle: impl AsyncFn(Vec<Difference>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let compare = async |batch: Batch| {
@@ -77,6 +89,7 @@ impl Pass<'_> {
                 Some(client) => client.current_rows(&batch).await?,
                 None => stream::empty().boxed_local(),
             };
+            on_rows(&batch.rows);
             let mut comparison = Comparison::new(batch.rows, found);
             while let Some(mut differences) = comparison.next_chunk().await? {
                 differences.retain(|it| !(self.only_missing && it.destroys()));
