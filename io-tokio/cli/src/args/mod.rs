@@ -153,7 +153,8 @@ pub(crate) enum Command {
     ///
     /// A pipe is saved in --spill-dir for the check. One that does not fit is written as it
     /// arrives, and keys are deleted only after its checksum; --max-deletes then fails after rows
-    /// were written. With --no-header, a pipe is always written as it arrives.
+    /// were written. With --no-header, a pipe is checked first only if it has at most 8 MiB, and
+    /// ends within a second of its first bytes.
     ///
     /// The header says whether the data is raw. A raw value expires at its original time, by the
     /// clocks of the machines that ran the export and the import. An expired value is not written.

@@ -319,3 +319,24 @@ fn an_expired_row_of_an_unchecked_pipe_neither_counts_as_imported_nor_deletes_ea
         .input(&cut)
         .ends(1, "2 rows written, 0 deleted");
 }
+
+#[test]
+fn a_short_pipe_without_a_header_is_checked_before_anything_is_written() {
+    let site = Site::new();
+    let row = |key: &str| format!("{{\"key\":\"{key}\",\"value\":\"new\"}}\n");
+    // More than one batch.
+    let rows: String = (0..5000).map(|index| row(&format!("k/{index}"))).collect();
+    for raw in ["", "--raw"] {
+        site.run(&format!("put z old {raw}"));
+        for (flags, last, part) in [
+            ("--overwrite", r#"{"key":"x","val"#.into(), "line 5001"),
+            ("--only-missing", row(&"k".repeat(9000)), "line 5001"),
+            ("", row("z"), "holds other data, such as key z"),
+        ] {
+            site.start(&format!("import --no-header - {flags} {raw}"))
+                .input(rows.clone() + &last)
+                .ends(1, part);
+            assert_eq!(site.run(&format!("scan {raw}")), "z  old\n", "{flags}");
+        }
+    }
+}

@@ -23,7 +23,9 @@ pub(super) const SYNTAX_BYTES: usize = 1 << 20;
 /// The longest spelling of one byte: `\u003c`.
 const ESCAPE_BYTES: usize = 6;
 /// The longest time for which rows without a header wait for more rows of their producer.
-const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+/// The time to parse the rows that have already waited for that interval.
+const OVERDUE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The rows that a cluster accepts.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +48,8 @@ pub(crate) struct Input {
     has_selected_row: bool,
     /// The next row, if it has been read already.
     peeked: Option<Row>,
+    /// The longest time for which the first batch waits for more rows.
+    first_interval: Duration,
     /// The cluster's keys that the selected rows describe completely; `None` without a header.
     pub(crate) range: Option<KeyRange>,
 }
@@ -67,6 +71,7 @@ impl Input {
             range: None,
             has_selected_row: false,
             peeked: None,
+            first_interval: FLUSH_INTERVAL,
         };
         if has_header {
             let state = match input.next_line(0) {
@@ -94,6 +99,12 @@ impl Input {
             self.range = Some(selection.range(&bounds.range()).ok_or_else(outside)?);
         }
         Ok(Input { selection, ..self })
+    }
+
+    /// Makes the first batch come soon, since its rows have waited for the end of their pipe.
+    pub(crate) fn overdue(mut self) -> Self {
+        self.first_interval = OVERDUE_INTERVAL;
+        self
     }
 
     pub(crate) fn header(&self) -> Option<&Header> {
@@ -133,21 +144,22 @@ impl Input {
             });
             (Box::pin(reading), batcher)
         };
-        stream::try_unfold(Some(read(self, batcher)), move |next| async move {
+        let first = (self.first_interval, Some(read(self, batcher)));
+        stream::try_unfold(first, move |(interval, next)| async move {
             let Some((mut reading, batcher)) = next else {
                 return Ok(None);
             };
             let (batch, input) = tokio::select! {
                 biased;
                 read = &mut reading => read?,
-                () = tokio::time::sleep(FLUSH_INTERVAL), if may_flush => {
+                () = tokio::time::sleep(interval), if may_flush => {
                     let batch = lock(&batcher).flush();
-                    return Ok(Some(((batch, 0), Some((reading, batcher)))));
+                    return Ok(Some(((batch, 0), (FLUSH_INTERVAL, Some((reading, batcher))))));
                 }
             };
             let checksum = input.state.as_ref().map_or(0, |state| state.checksum);
             let next = (!batch.is_last).then(|| read(input, batcher));
-            Ok(Some(((batch, checksum), next)))
+            Ok(Some(((batch, checksum), (FLUSH_INTERVAL, next))))
         })
     }
 

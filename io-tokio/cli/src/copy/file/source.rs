@@ -1,6 +1,7 @@
 //! The bytes of an import, which it reads twice: to check them, and to write them.
 //!
-//! The first read of a pipe saves it in a temporary file, which has no name.
+//! The first read of a pipe saves it in a temporary file, which has no name. A pipe without a
+//! header is saved only if it is short.
 
 use std::fs::File;
 use std::io::{self, Cursor, IsTerminal, Read, Seek, SeekFrom, Write};
@@ -9,7 +10,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use tempfile::SpooledTempFile;
 use tikv::error::Escaped;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
+use super::input::FLUSH_INTERVAL;
+use super::read_ahead;
 use crate::failure::{Failure, note};
 use crate::stream::is_regular;
 
@@ -19,11 +24,24 @@ const NOT_SAVED: &str = "the pipe was not saved";
 
 pub(crate) type Reader = Box<dyn Read + Send>;
 
+/// The part of a pipe that is saved for a second read.
+pub(crate) enum Saving {
+    Nothing,
+    /// All of it if it fits into memory and [ends soon](Source::wait_for_end), and else nothing.
+    IfShort,
+    /// As much as fits into this folder and this limit.
+    Spill(PathBuf, u64),
+}
+
 /// The means to read an input again.
 pub(crate) enum Source {
     /// A file, and the position at which the input begins.
     File(File, u64),
     Pipe(Receiver<Replay>),
+    /// A pipe that may turn out to be short.
+    Pending(oneshot::Receiver<Vec<u8>>),
+    /// All bytes of a short pipe.
+    Short(Vec<u8>),
     /// A pipe that is read only once.
     Unsaved,
 }
@@ -36,19 +54,15 @@ pub(crate) struct Replay {
 }
 
 impl Source {
-    /// Returns the name for messages, and the first reader. `spill` is the folder and the limit for
-    /// a pipe that is read again.
-    pub(crate) fn open(
-        path: &Path,
-        spill: Option<(PathBuf, u64)>,
-    ) -> Result<(String, Reader, Self), Failure> {
+    /// Returns the name for messages, and the first reader.
+    pub(crate) fn open(path: &Path, saving: Saving) -> Result<(String, Reader, Self), Failure> {
         let (name, file) = match path == Path::new("-") {
             true => ("standard input".into(), standard_input()),
             false => (Escaped::new(path.display()).to_string(), File::open(path)),
         };
         let opened = file.and_then(|mut file| -> io::Result<(Reader, _)> {
             if !is_regular(&file)? {
-                return Ok(Source::of_pipe(Box::new(file), spill));
+                return Source::of_pipe(Box::new(file), saving);
             }
             let start = file.stream_position()?;
             Ok((Box::new(file.try_clone()?), Source::File(file, start)))
@@ -57,9 +71,14 @@ impl Source {
         Ok((name, reader, source))
     }
 
-    pub(crate) fn of_pipe(pipe: Reader, spill: Option<(PathBuf, u64)>) -> (Reader, Self) {
-        let Some((folder, limit)) = spill else {
-            return (pipe, Source::Unsaved);
+    pub(crate) fn of_pipe(pipe: Reader, saving: Saving) -> io::Result<(Reader, Self)> {
+        let (folder, limit) = match saving {
+            Saving::Nothing => return Ok((pipe, Source::Unsaved)),
+            Saving::IfShort => {
+                let (reader, copy) = read_ahead::start(pipe, MEMORY_BYTES as usize)?;
+                return Ok((reader, Source::Pending(copy)));
+            }
+            Saving::Spill(folder, limit) => (folder, limit),
         };
         let (replay, receiver) = channel();
         let recorder = Recorder {
@@ -72,7 +91,18 @@ impl Source {
             folder,
             replay,
         };
-        (Box::new(recorder), Source::Pipe(receiver))
+        Ok((Box::new(recorder), Source::Pipe(receiver)))
+    }
+
+    /// Decides whether a pending pipe is short. That takes no longer than its rows may wait.
+    pub(crate) async fn wait_for_end(self) -> Self {
+        match self {
+            Source::Pending(copy) => match timeout(FLUSH_INTERVAL, copy).await {
+                Ok(Ok(bytes)) => Source::Short(bytes),
+                _ => Source::Unsaved,
+            },
+            other => other,
+        }
     }
 
     /// Starts again, after the first reader has ended or overflowed.
@@ -86,7 +116,11 @@ impl Source {
                 })
             }
             Source::Pipe(saved) => Ok(saved.try_recv().map_err(|_| NOT_SAVED)?),
-            Source::Unsaved => Err(NOT_SAVED.into()),
+            Source::Short(bytes) => Ok(Replay {
+                reader: Box::new(Cursor::new(bytes)),
+                overflow: None,
+            }),
+            Source::Pending(_) | Source::Unsaved => Err(NOT_SAVED.into()),
         }
     }
 }

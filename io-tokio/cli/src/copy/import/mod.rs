@@ -30,7 +30,7 @@ use super::comparison::{DIFFERENCES_PER_CHUNK, Difference, EXPIRY_TOLERANCE};
 use super::file::format::Kind;
 use super::file::input::{Input, Limits};
 use super::file::selection::Selection;
-use super::file::source::{Reader, Source};
+use super::file::source::{Reader, Saving, Source};
 use super::meter::Meter;
 use super::records::Record;
 use super::tally::{Consent, NoConsent};
@@ -44,9 +44,13 @@ use crate::value_limit::RAW_BYTES_MAX;
 
 pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Result<(), Failure> {
     let writes = !(options.check || options.verify || options.guard.dry_run);
-    // Rows without a header have no checksum to wait for, and their producer may never end.
-    let spill = (writes && !options.no_header).then(|| options.spill.folder_and_limit());
-    let (name, reader, source) = Source::open(&options.file, spill)?;
+    let saving = match options.spill.folder_and_limit() {
+        _ if !writes => Saving::Nothing,
+        // Rows without a header have no checksum to wait for, and their producer may never end.
+        _ if options.no_header => Saving::IfShort,
+        (folder, limit) => Saving::Spill(folder, limit),
+    };
+    let (name, reader, source) = Source::open(&options.file, saving)?;
     let input = open(&name, reader, options)?;
     let kind = match (input.header().map(|header| header.kind), args.raw) {
         (Some(Kind::Transactional), true) => {
@@ -220,9 +224,9 @@ impl Importer<'_> {
         let range = input.range.clone();
         let records = self.read_records(&range).await?;
         let is_empty = self.is_empty(&range).await?;
-        let prepared = match source {
+        let prepared = match source.wait_for_end().await {
             Source::Unsaved => Prepared {
-                input,
+                input: input.overdue(),
                 checksums: Vec::new(),
                 is_checked: false,
                 deletions: range.as_ref().map(|_| Deletions::new(deletions::BYTES_MAX)),

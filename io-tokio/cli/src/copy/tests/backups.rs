@@ -133,8 +133,8 @@ async fn a_pipe_that_does_not_fit_is_written_as_it_arrives_and_deletes_at_its_en
     target.put("k/00/extra", "").await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let pipe = |text: &str, name| {
-        let spill = Some((folder.path().join(name), 1 << 30));
-        Source::of_pipe(Box::new(Cursor::new(text.to_owned())), spill)
+        let spill = Saving::Spill(folder.path().join(name), 1 << 30);
+        Source::of_pipe(Box::new(Cursor::new(text.to_owned())), spill).unwrap()
     };
     for (name, is_checked_first) in [(".", true), ("missing", false)] {
         let cut = pipe(&file[..file.len() - 1000], name);

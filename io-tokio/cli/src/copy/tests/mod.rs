@@ -21,7 +21,7 @@ use tikv_mock::{Cluster, ClusterBuilder};
 use super::batch::Row;
 use super::client::Client;
 use super::file::format::Kind;
-use super::file::source::{Reader, Source};
+use super::file::source::{Reader, Saving, Source};
 use super::import::Importer;
 use super::meter::Meter;
 use super::mirror::link::Link;
@@ -162,10 +162,10 @@ async fn import(
     input: impl Into<Vec<u8>>,
     flags: &str,
 ) -> Result<(), Failure> {
-    let spill = Some((std::env::temp_dir(), 0));
+    let spill = Saving::Spill(std::env::temp_dir(), 0);
     import_from(
         client,
-        Source::of_pipe(Box::new(Cursor::new(input.into())), spill),
+        Source::of_pipe(Box::new(Cursor::new(input.into())), spill)?,
         flags,
     )
     .await

@@ -418,10 +418,13 @@ fn imports_lose_no_key_of_their_file_and_stop_no_backup() {
                 ]),
             };
             let import = async |text: String, flags| {
-                let spill = (world.draw(2) == 0).then(|| (std::env::temp_dir(), 0));
+                let saving = match world.draw(2) {
+                    0 => Saving::Spill(std::env::temp_dir(), 0),
+                    _ => Saving::Nothing,
+                };
                 import_from(
                     target,
-                    Source::of_pipe(Box::new(Cursor::new(text)), spill),
+                    Source::of_pipe(Box::new(Cursor::new(text)), saving)?,
                     flags,
                 )
                 .await
