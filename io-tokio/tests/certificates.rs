@@ -221,6 +221,36 @@ async fn a_bundle_that_is_damaged_during_a_renewal_is_named_until_it_is_repaired
     version().await.unwrap();
 }
 
+/// The runtime has one thread, which also writes the FIFO.
+#[cfg(unix)]
+#[tokio::test]
+async fn a_pipe_is_read_once_for_all_clients_and_connections() {
+    let (network, directory) = (Network::new(), tempdir().unwrap());
+    let ca = authority("ours");
+    let identity = issue(&ca, "tikv", 4000);
+    let cluster = start(&network, &ca.pem(), &identity).await;
+    let path = directory.path().join("pipe");
+    let made = std::process::Command::new("mkfifo").arg(&path).status();
+    assert!(made.unwrap().success());
+    let connect = async || {
+        let tls = Tls::ca_file(&path).identity_files(&path, &path);
+        let config = config_on(&network).with_tls(tls.server_name("tikv"));
+        config.connect_raw(cluster.pd_endpoints()).await.unwrap()
+    };
+    let bundle = identity.0.clone() + &identity.1 + &ca.pem();
+    let write = async { std::fs::write(&path, bundle).unwrap() };
+    let (first, ()) = tokio::join!(biased; connect(), write);
+    let second = connect().await;
+    std::fs::remove_file(&path).unwrap();
+    let third = connect().await;
+    save(&directory, "pipe", "another file");
+    for raw in [first, second, third] {
+        // This request has a connection of its own.
+        let request = tikv::HttpRequest::get("/pd/api/v1/version");
+        raw.pd().http(request).await.unwrap();
+    }
+}
+
 /// The servers' guide makes such certificates for clients, and real servers accept them.
 const VERSION_1: &str = include_str!("data/version_1.pem");
 

@@ -685,6 +685,9 @@ impl Args {
         &self,
         target: &TargetArgs,
     ) -> tikv::Result<TransactionClient> {
+        // This begins to read the source's pipes, which one program may write before the target's.
+        // Its errors are reported when the source is needed.
+        let _ = self.config().validate();
         let config = target.config(self.config());
         warning_client(config, &target.address, "--target", AT_TARGET).await
     }

@@ -2,6 +2,8 @@
 //! probably a mistake.
 
 mod inputs;
+#[cfg(unix)]
+mod pipes;
 mod prefixes;
 #[cfg(target_os = "linux")]
 mod terminal;

@@ -15,9 +15,12 @@ use crate::net::connector::BoxStream;
 const ALPN_HTTP2: &[u8] = b"h2";
 
 impl Tls {
-    /// Reads all files, and names the first part that is wrong.
+    /// Reads all files, and names the first part that is wrong. While a pipe has not ended, the
+    /// files are left to [`connect`](Self::connect).
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.load()?;
+        if !self.awaits_pipe() {
+            self.load()?;
+        }
         match self.server_name.as_deref().map(ServerName::try_from) {
             Some(Err(_)) => Err("`server_name` must be a host, without a scheme or port".into()),
             _ => Ok(()),
@@ -31,7 +34,7 @@ impl Tls {
         version: HttpVersion,
         stream: BoxStream,
     ) -> io::Result<BoxStream> {
-        // It was possible when the client was made, so after an error a file is being replaced.
+        // An error may pass: a file is being replaced, or a pipe has not ended yet.
         let (mut config, skipped) = self.load().map_err(io::Error::other)?;
         // Without ALPN, a server speaks HTTP/1.1.
         let alpn = (version == HttpVersion::Two).then_some(ALPN_HTTP2);

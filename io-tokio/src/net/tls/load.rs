@@ -1,6 +1,7 @@
 //! Builds the configuration of rustls from the options. An error names the file that is wrong.
 
 use std::borrow::Cow;
+use std::io;
 use std::sync::Arc;
 
 use tikv_tls::pem::{self, IdentityProblem, Peer, Problem, Skipped};
@@ -8,7 +9,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use super::{Pem, Tls, is_contents};
+use super::{Pem, PemFile, Tls, is_contents};
 
 /// The purpose of a file.
 #[derive(Clone, Copy)]
@@ -19,6 +20,17 @@ pub(super) enum Role {
 }
 
 impl Tls {
+    /// Whether a file is a pipe that has not ended yet. Begins to read each pipe, since one program
+    /// may write them in any order.
+    pub(super) fn awaits_pipe(&self) -> bool {
+        let identity = self.identity.iter().flat_map(|(chain, key)| [chain, key]);
+        identity
+            .chain([&self.ca])
+            .filter(|it| it.awaits_pipe())
+            .count()
+            > 0
+    }
+
     /// Reads all files. Also returns the certificates that can't be authorities.
     pub(super) fn load(&self) -> Result<(ClientConfig, Vec<Skipped>), String> {
         let authorities = pem::authorities(&self.ca.read(Role::Ca)?, Peer::Server);
@@ -61,10 +73,18 @@ fn identity(chain: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<Certifi
 }
 
 impl Pem {
+    fn awaits_pipe(&self) -> bool {
+        let Pem::File(PemFile { path, pipe }) = self else {
+            return false;
+        };
+        pipe.read(path)
+            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
     fn read(&self, role: Role) -> Result<Cow<'_, [u8]>, String> {
         match self {
             Pem::Bytes(bytes) => Ok(bytes.into()),
-            Pem::File(path) => match pem::read_file(path) {
+            Pem::File(PemFile { path, pipe }) => match pipe.read(path) {
                 Ok(bytes) => Ok(bytes.into()),
                 Err(_) if is_contents(path) => Err(format!(
                     "{} is given as its contents instead of a path; pass the path of a file, or use `Tls::ca_pem` and \

@@ -1,6 +1,8 @@
 //! The TLS options: trusted authorities and the client certificate.
 
 #[cfg(feature = "tls-no-provider")]
+mod file;
+#[cfg(feature = "tls-no-provider")]
 mod handshake;
 #[cfg(feature = "tls-no-provider")]
 mod load;
@@ -21,6 +23,11 @@ use super::connector::BoxStream;
 /// bundle are used, and a damaged one is an error that gives its line. An intact one that can't be
 /// an authority is skipped, and named if a server's issuer is unknown. The client's certificate
 /// comes first, before its issuers; of several keys, the one that fits it is used.
+///
+/// A file may be a pipe, such as a FIFO or `/dev/stdin`. The process reads it once, and keeps its
+/// contents for all clients and for all options that name it. That read blocks for at most 0.2 s.
+/// If the pipe takes longer, connecting waits for it until its timeout, and only then are the
+/// contents checked.
 ///
 /// The client uses the default `CryptoProvider` of rustls if the process has one, and otherwise
 /// ring. It installs no provider, and turns on none in the application's rustls.
@@ -55,7 +62,32 @@ pub struct Tls {
 #[derive(Clone, PartialEq, Eq)]
 enum Pem {
     Bytes(Vec<u8>),
-    File(PathBuf),
+    File(PemFile),
+}
+
+#[derive(Clone)]
+struct PemFile {
+    path: PathBuf,
+    #[cfg(feature = "tls-no-provider")]
+    pipe: file::KeptPipe,
+}
+
+impl PartialEq for PemFile {
+    fn eq(&self, other: &Self) -> bool {
+        self.path == other.path
+    }
+}
+
+impl Eq for PemFile {}
+
+impl Pem {
+    fn file(path: impl Into<PathBuf>) -> Self {
+        Pem::File(PemFile {
+            path: path.into(),
+            #[cfg(feature = "tls-no-provider")]
+            pipe: Default::default(),
+        })
+    }
 }
 
 /// Whether a supposed path is probably the contents of a file: PEM, its Base64 encoding, or its
@@ -81,7 +113,7 @@ impl Tls {
     /// Trusts servers whose certificate was signed by one of the authorities in this file.
     #[doc(alias("ClusterSSLCA", "NewSecurity"))]
     pub fn ca_file(path: impl Into<PathBuf>) -> Self {
-        Tls::new(Pem::File(path.into()))
+        Tls::new(Pem::file(path))
     }
 
     /// Trusts servers whose certificate was signed by one of these authorities.
@@ -97,7 +129,7 @@ impl Tls {
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Self {
-        self.identity = Some((Pem::File(certificate.into()), Pem::File(key.into())));
+        self.identity = Some((Pem::file(certificate), Pem::file(key)));
         self
     }
 
@@ -171,8 +203,8 @@ impl fmt::Debug for Pem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Pem::Bytes(bytes) => write!(f, "{} bytes", bytes.len()),
-            Pem::File(path) if is_contents(path) => f.write_str("not shown"),
-            Pem::File(path) => write!(f, "{}", path.display()),
+            Pem::File(file) if is_contents(&file.path) => f.write_str("not shown"),
+            Pem::File(file) => write!(f, "{}", file.path.display()),
         }
     }
 }
@@ -194,7 +226,7 @@ impl TryFrom<Files> for Tls {
 
     fn try_from(files: Files) -> Result<Self, &'static str> {
         let identity = match (files.cert, files.key) {
-            (Some(cert), Some(key)) => Some((Pem::File(cert), Pem::File(key))),
+            (Some(cert), Some(key)) => Some((Pem::file(cert), Pem::file(key))),
             (None, None) => None,
             _ => return Err("set both `cert` and `key`, or neither"),
         };

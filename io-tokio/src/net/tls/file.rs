@@ -1,0 +1,148 @@
+//! Reads a PEM file: a regular one each time, and a pipe once.
+//!
+//! A thread reads the pipe, since its writer may be slow or absent. Until the pipe has ended,
+//! connections fail and are retried, so the client's timeouts bound the wait.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, SystemTime};
+use std::{io, thread};
+
+use tikv_tls::pem;
+
+/// The time for which the first read blocks. It lets a program such as `cat` finish, so that wrong
+/// contents are reported at once.
+const FIRST_WAIT: Duration = Duration::from_millis(200);
+const RECENT_MAX: usize = 64;
+
+/// The pipes that were opened last. A pipe belongs to the process and gives its bytes only once, so
+/// all options that name it must share them.
+static RECENT: Mutex<VecDeque<Arc<Pipe>>> = Mutex::new(VecDeque::new());
+
+/// The pipe that a path has named, if any. The path may later be removed, or name another file.
+#[derive(Clone, Default)]
+pub(super) struct KeptPipe(Arc<OnceLock<Arc<Pipe>>>);
+
+impl KeptPipe {
+    /// Reads the file, or returns the bytes of the pipe. Fails with [`io::ErrorKind::WouldBlock`]
+    /// if that has not ended yet.
+    pub(super) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        if let Some(pipe) = self.0.get() {
+            return pipe.contents();
+        }
+        match Pipe::at(path)? {
+            Some(pipe) => self.0.get_or_init(|| pipe).contents(),
+            None => pem::read_file(path),
+        }
+    }
+}
+
+struct Pipe {
+    path: PathBuf,
+    id: PipeId,
+    /// `None` until the pipe has ended.
+    read: Mutex<Option<io::Result<Vec<u8>>>>,
+    has_ended: Condvar,
+}
+
+/// Identifies a pipe under all its paths, such as `/dev/stdin` and `/dev/fd/0`.
+#[derive(PartialEq, Eq)]
+enum PipeId {
+    /// The device, the inode, and the time of creation, since inodes are used again.
+    #[cfg_attr(not(unix), expect(dead_code))]
+    Inode(u64, u64, Option<SystemTime>),
+    #[cfg_attr(unix, expect(dead_code))]
+    Name(String),
+}
+
+impl Pipe {
+    /// The pipe that a path names. Begins to read it if it is new.
+    fn at(path: &Path) -> io::Result<Option<Arc<Pipe>>> {
+        let (id, mut recent) = (PipeId::of(path), lock(&RECENT));
+        let mut usable = recent.iter().rev().filter(|pipe| !pipe.has_failed());
+        let id = match id {
+            Ok(Some(id)) => id,
+            Ok(None) => return Ok(None),
+            // A writer often removes its FIFO once that has been read.
+            Err(_) => return Ok(usable.find(|pipe| pipe.path == path).cloned()),
+        };
+        if let Some(known) = usable.find(|pipe| pipe.id == id) {
+            return Ok(Some(known.clone()));
+        }
+        let pipe = Pipe::start(path, id)?;
+        recent.push_back(pipe.clone());
+        if recent.len() > RECENT_MAX {
+            recent.pop_front();
+        }
+        drop(recent);
+        let is_pending = |read: &mut Option<_>| read.is_none();
+        drop((pipe.has_ended).wait_timeout_while(lock(&pipe.read), FIRST_WAIT, is_pending));
+        Ok(Some(pipe))
+    }
+
+    fn start(path: &Path, id: PipeId) -> io::Result<Arc<Pipe>> {
+        let pipe = Arc::new(Pipe {
+            path: path.to_owned(),
+            id,
+            read: Mutex::new(None),
+            has_ended: Condvar::new(),
+        });
+        let shared = pipe.clone();
+        // Not one of tokio's threads, for which the runtime would wait at its end.
+        let thread = thread::Builder::new().name("tikv-pem".into());
+        thread.spawn(move || {
+            let read = pem::read_file(&shared.path);
+            *lock(&shared.read) = Some(read);
+            shared.has_ended.notify_all();
+        })?;
+        Ok(pipe)
+    }
+
+    /// Whether it has ended without any contents. New options then try the next writer.
+    fn has_failed(&self) -> bool {
+        let read = lock(&self.read);
+        read.as_ref()
+            .is_some_and(|read| read.as_ref().map_or(true, Vec::is_empty))
+    }
+
+    fn contents(&self) -> io::Result<Vec<u8>> {
+        match &*lock(&self.read) {
+            Some(Ok(bytes)) if bytes.is_empty() => Err(io::Error::other(
+                "the pipe is empty; check the program that writes it",
+            )),
+            Some(Ok(bytes)) => Ok(bytes.clone()),
+            Some(Err(error)) => Err(io::Error::other(error.to_string())),
+            None => Err(io::Error::new(
+                io::ErrorKind::WouldBlock,
+                "the pipe has not ended; check that a program writes it, and closes it",
+            )),
+        }
+    }
+}
+
+impl PipeId {
+    /// Returns `None` for a file that can be read again. A terminal counts as a pipe.
+    #[cfg(unix)]
+    fn of(path: &Path) -> io::Result<Option<Self>> {
+        use std::io::IsTerminal;
+        use std::os::unix::fs::{FileTypeExt, MetadataExt};
+
+        let file = path.metadata()?;
+        let kind = file.file_type();
+        let is_pipe =
+            kind.is_fifo() || kind.is_char_device() && std::fs::File::open(path)?.is_terminal();
+        Ok(is_pipe.then(|| PipeId::Inode(file.dev(), file.ino(), file.created().ok())))
+    }
+
+    /// Reading the metadata of a named pipe would connect to it, so only the name counts.
+    #[cfg(not(unix))]
+    fn of(path: &Path) -> io::Result<Option<Self>> {
+        let name = path.to_string_lossy().to_lowercase().replace('/', r"\");
+        Ok(name.starts_with(r"\\.\pipe\").then_some(PipeId::Name(name)))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
