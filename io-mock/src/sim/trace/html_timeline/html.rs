@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, Write};
 
+use tikv_core::error::needs_escape;
+
 use super::{HtmlTimeline, RpcSpan};
 use crate::address_book::Node;
 use crate::sim::client_id::ClientId;
@@ -102,7 +104,7 @@ fn y(row: usize) -> usize {
     (row + 1) * ROW
 }
 
-/// Escapes text for HTML.
+/// Escapes markup, and the characters that would hide or reorder text.
 struct Escaped<'a>(&'a str);
 
 impl fmt::Display for Escaped<'_> {
@@ -113,11 +115,25 @@ impl fmt::Display for Escaped<'_> {
                 '<' => f.write_str("&lt;")?,
                 '>' => f.write_str("&gt;")?,
                 '"' => f.write_str("&quot;")?,
-                other => write!(f, "{other}")?,
+                '\n' | '\t' => write!(f, "{letter}")?,
+                _ if is_invisible(letter) => write!(f, "{}", letter.escape_unicode())?,
+                _ => write!(f, "{letter}")?,
             }
         }
         Ok(())
     }
+}
+
+/// Whether a browser shows nothing for a character, or XML does not allow it.
+fn is_invisible(letter: char) -> bool {
+    // Unicode's default ignorable code points, with the annotation marks and two noncharacters.
+    needs_escape(letter)
+        || matches!(letter,
+            '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}'
+            | '\u{180b}'..='\u{180f}' | '\u{200b}'..='\u{200f}' | '\u{2060}'..='\u{206f}'
+            | '\u{3164}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{ffa0}'
+            | '\u{fff0}'..='\u{fffb}' | '\u{fffe}' | '\u{ffff}' | '\u{1bca0}'..='\u{1bca3}'
+            | '\u{1d173}'..='\u{1d17a}' | '\u{e0000}'..='\u{e0fff}')
 }
 
 fn short(text: &str) -> String {

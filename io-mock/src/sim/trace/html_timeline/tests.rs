@@ -84,6 +84,21 @@ fn html_is_escaped() {
 }
 
 #[test]
+fn invisible_characters_are_escaped() {
+    const INVISIBLE: &str = "\u{202e}\u{2066}\u{200f}\u{61c}\u{200b}\u{feff}\u{e0041}\u{1b}\u{9b}";
+    let page = Page::default();
+    let simulation = Simulation::seed(1).html_timeline(page.clone());
+    simulation.run(async |sim| {
+        sim.log(|| format!("note ü{INVISIBLE}"));
+        sim.client().await?.put(format!("k{INVISIBLE}"), "").await?;
+        Ok(())
+    });
+    let text = page.text();
+    assert!(!text.contains(|letter| INVISIBLE.contains(letter)));
+    assert!(text.contains(r"note ü\u{202e}") && text.contains(r"k\u{202e}"));
+}
+
+#[test]
 fn image_has_the_drawing_of_the_page() {
     let draw = |page: &Page, is_svg: bool| {
         let run = Simulation::seed(1);
