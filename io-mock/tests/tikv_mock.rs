@@ -207,3 +207,47 @@ async fn the_cluster_id_can_be_chosen() {
     let members = members.unwrap().into_inner();
     assert_eq!(members.header.unwrap().cluster_id, 7);
 }
+
+/// Runs the program after a command of the shell, until it listens. Returns its standard error.
+fn started_after(prelude: &str, flags: &str) -> String {
+    let script = format!("{prelude} && exec \"$0\" {flags}");
+    let mut child = Command::new("sh")
+        .args(["-c", &script, env!("CARGO_BIN_EXE_tikv-mock")])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let first = line(&mut BufReader::new(child.stdout.take().unwrap()));
+    child.kill().unwrap();
+    let error = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+    assert!(first.starts_with("listening pd="), "{flags}: {error}");
+    error
+}
+
+#[test]
+fn a_flag_that_is_adjusted_causes_a_warning() {
+    assert_eq!(started_after("true", "--stores 1 --keyspace a"), "");
+    for (flags, warning) in [
+        ("--stores 0", "`--stores 0` is out of range; using 1"),
+        (
+            "--pd-members 0",
+            "`--pd-members 0` is out of range; using 1",
+        ),
+        ("--regions 0", "`--regions 0` is out of range; using 1"),
+        (
+            "--regions 65537 --stores 1",
+            "`--regions 65537` is out of range; using 65536",
+        ),
+        (
+            "--keyspace a --keyspace a",
+            "`--keyspace a` is repeated; creating it once",
+        ),
+        (
+            "--keyspace a --api-version v1",
+            "clients can use `--keyspace` only with `--api-version v2`",
+        ),
+    ] {
+        let expected = format!("tikv-mock: warning: {warning}\n");
+        assert_eq!(started_after("true", flags), expected);
+    }
+}

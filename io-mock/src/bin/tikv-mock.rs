@@ -1,5 +1,6 @@
 //! The program `tikv-mock`: serves a simulated cluster on loopback until Ctrl-C.
 
+use std::collections::HashSet;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,7 +24,7 @@ struct Args {
     /// Number of stores. Each has its own port.
     #[arg(long, default_value_t = 3, value_parser = servers())]
     stores: u64,
-    /// Number of regions. They split the key space evenly by the first two bytes.
+    /// Number of regions, at most 65536. They split the key space evenly by the first two bytes.
     #[arg(long, default_value_t = 1)]
     regions: usize,
     /// Address of PD's first member. Other members and the stores get free ports of the same host.
@@ -61,6 +62,36 @@ struct Args {
     server_version: ServerVersion,
 }
 
+impl Args {
+    /// The warnings about flags that do not have the effect which they name. Released scripts pass
+    /// them, so they are not errors.
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (flag, given, max) in [
+            ("stores", self.stores, u64::MAX),
+            ("pd-members", self.pd_members, u64::MAX),
+            ("regions", self.regions as u64, REGIONS_MAX),
+        ] {
+            let used = given.clamp(1, max);
+            if used != given {
+                warnings.push(format!("`--{flag} {given}` is out of range; using {used}"));
+            }
+        }
+        let mut names = HashSet::new();
+        for name in self.keyspace.iter().filter(|name| !names.insert(*name)) {
+            let name = Escaped::new(name);
+            warnings.push(format!("`--keyspace {name}` is repeated; creating it once"));
+        }
+        if !self.keyspace.is_empty() && self.api_version.is_some_and(|it| it != Api::V2) {
+            warnings.push("clients can use `--keyspace` only with `--api-version v2`".into());
+        }
+        warnings
+    }
+}
+
+/// The limit of [`GrpcClusterBuilder::even_regions`].
+const REGIONS_MAX: u64 = 1 << 16;
+
 /// Parses a number of servers. Each needs a port, which is bound only after all have been created.
 fn servers() -> RangedU64ValueParser {
     RangedU64ValueParser::new().range(..=u64::from(u16::MAX))
@@ -84,6 +115,10 @@ async fn main() -> ExitCode {
         let escaped = std::env::args_os().map(|arg| Escaped::new(arg.display()).to_string());
         Args::try_parse_from(escaped).err().unwrap_or(error).exit()
     });
+    for warning in args.warnings() {
+        // A closed standard error must not stop the servers.
+        let _ = writeln!(io::stderr(), "tikv-mock: warning: {warning}");
+    }
     match serve(args).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
