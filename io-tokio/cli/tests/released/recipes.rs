@@ -161,6 +161,22 @@ fn back_up_and_restore_with_limits() {
 }
 
 #[test]
+fn back_up_to_dated_files_during_a_restore() {
+    let shop = Shop::new(1200);
+    let job = r#"umask 077
+        backup=shop-$(date -u +%Y-%m-%dT%H%M%SZ).jsonl.gz
+        tikv export --prefix shop/ --output "$backup" --min-rows 1000
+        tikv import --check "$backup"
+        echo "$backup" >> backups"#;
+    shop.run(job);
+    // An unfinished restore leaves such a part of the rows.
+    shop.run("tikv delete --prefix shop/user/9 --yes; sleep 1");
+    shop.run(job);
+    shop.run(r#"tikv import "$(head -n 1 backups)""#);
+    assert_eq!(shop.old.rows("shop/").len(), 1201);
+}
+
+#[test]
 fn undo_a_mistake() {
     let shop = Shop::new(1000);
     shop.old.cluster().advance_time(Duration::from_secs(600));
