@@ -56,8 +56,9 @@ pub(crate) struct ImportArgs {
     pub(crate) verify: bool,
     /// Read rows of `tikv scan --json`, or a part of an export. They have no range, so no other key is compared or deleted, and missing rows are not noticed.
     ///
-    /// The rows may be in any order, and the last row of a key wins. Raw data needs --raw, and the
-    /// rows of `scan` have no TTLs. If you edit a row, remove its `crc`.
+    /// The rows may be in any order, and the last row of a key wins, except with --only-missing. Raw data needs --raw, and the
+    /// rows of `scan` have no TTLs. If you edit a row, remove its `crc`. Keys and values have escapes
+    /// besides those of JSON, so double each backslash before you encode them.
     #[arg(long)]
     pub(crate) no_header: bool,
     /// Write only the keys that the cluster lacks, and keep its other data. The application may be running.

@@ -158,6 +158,10 @@ pub(crate) enum Command {
     ///
     /// The header says whether the data is raw. A raw value expires at its original time, by the
     /// clocks of the machines that ran the export and the import. An expired value is not written.
+    ///
+    /// After JSON is decoded, keys and values still have the escapes below. So in JSON that you
+    /// type or generate, write each backslash four times: `"C:\\\\temp"` stores `C:\temp`, but `"C:\\temp"` a tab.
+    #[command(after_long_help = ESCAPES)]
     Import(ImportArgs),
     /// Copy a range to another cluster or keyspace, and then its changes. The source must not be an API v1 cluster that
     /// takes raw writes.

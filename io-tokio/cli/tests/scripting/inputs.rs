@@ -146,3 +146,11 @@ async fn durations_and_sizes_are_read_as_in_files() {
         assert!(error.contains(expected), "{line}: {error}");
     }
 }
+
+#[tokio::test]
+async fn the_help_of_import_explains_the_escapes() {
+    let help = tikv(&start().await, "help import").await.ok();
+    for part in [r#"`"C:\\\\temp"` stores `C:\temp`"#, r"\xNN"] {
+        assert!(help.contains(part), "{help}");
+    }
+}
