@@ -251,3 +251,8 @@ fn a_flag_that_is_adjusted_causes_a_warning() {
         assert_eq!(started_after("true", flags), expected);
     }
 }
+
+#[test]
+fn the_soft_limit_on_open_files_does_not_limit_the_stores() {
+    assert_eq!(started_after("ulimit -Sn 32", "--stores 40"), "");
+}

@@ -119,6 +119,8 @@ async fn main() -> ExitCode {
         // A closed standard error must not stop the servers.
         let _ = writeln!(io::stderr(), "tikv-mock: warning: {warning}");
     }
+    #[cfg(unix)]
+    raise_open_files_limit();
     match serve(args).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -178,6 +180,21 @@ async fn serve(args: Args) -> io::Result<()> {
     shutdown.await?;
     cluster.stop().await;
     Ok(())
+}
+
+/// Raises the soft limit to the hard one, since each store needs a port and its connections. If
+/// that fails, a small cluster still has enough.
+#[cfg(unix)]
+fn raise_open_files_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    /// The highest soft limit that macOS accepts in all its versions, whatever the hard limit is.
+    const OPEN_MAX: u64 = 10_240;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    if set(maximum).is_err() && current.is_some_and(|it| it < OPEN_MAX) {
+        let _ = set(Some(OPEN_MAX));
+    }
 }
 
 /// Listens for SIGINT and SIGTERM.

@@ -9,6 +9,7 @@
 //! | `failure` | messages on standard error, and exit statuses |
 //! | `background` | warnings and progress that must not block |
 //! | `signal` | Ctrl-C |
+//! | `open_files` | the limit on open files |
 //! | `stream` | the difference between files and streams |
 //! | `question` | confirmations |
 //! | `value_limit` | the largest value of a write |
@@ -37,6 +38,8 @@ mod gc;
 mod health;
 mod key;
 mod lease;
+#[cfg(unix)]
+mod open_files;
 mod output;
 mod question;
 mod scans;
@@ -56,6 +59,8 @@ use output::Output;
 
 #[tokio::main]
 async fn main() -> ExitCode {
+    #[cfg(unix)]
+    open_files::raise_limit();
     let result = run(Args::from_command_line()).await;
     background::flush();
     failure::report(result)

@@ -154,3 +154,16 @@ async fn the_help_of_import_explains_the_escapes() {
         assert!(help.contains(part), "{help}");
     }
 }
+
+#[cfg(unix)]
+#[tokio::test]
+async fn the_soft_limit_on_open_files_does_not_limit_the_connections() {
+    let builder = crate::descriptors::cluster_builder().stores(12);
+    let cluster = builder.start().await.unwrap();
+    let mut shell = std::process::Command::new("sh");
+    let script = r#"ulimit -Sn 16 && exec "$0" stores --check"#;
+    shell
+        .args(["-c", script, crate::program::PROGRAM])
+        .env("PD_ADDRS", cluster.pd_address().to_string());
+    run(shell).await.ok();
+}
