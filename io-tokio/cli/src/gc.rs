@@ -9,7 +9,7 @@ use tikv::gc::{BarrierInfo, GcStatus};
 use tikv::{Timestamp, TransactionClient};
 
 use crate::args::{Args, GcArgs};
-use crate::failure::{Failure, warn};
+use crate::failure::Failure;
 use crate::output::{Output, with_strings};
 use crate::question::{can_ask, is_confirmed};
 
@@ -69,23 +69,6 @@ async fn confirm(client: &TransactionClient) -> Result<Duration, Failure> {
     let now_ms = client.current_timestamp().await?.physical_ms();
     let keep_ms = now_ms.saturating_sub(safe_point.physical_ms());
     Ok(Duration::from_millis(keep_ms))
-}
-
-/// `--remove-barrier`. A repetition finds no barrier, so that is only a warning.
-pub(crate) async fn remove_named(args: &Args, name: &str) -> Result<(), Failure> {
-    let client = args.client().await?;
-    if remove_barrier(client.clone(), name).await? {
-        return Ok(());
-    }
-    let message =
-        format!("there is no barrier {name:?}; pass a name of `gc --status`, without `--keyspace`");
-    // A barrier that is global, or of another keyspace, still holds back GC.
-    let barriers = client.gc().status().await?.barriers;
-    if name.is_empty() || barriers.iter().any(|it| it.name == name) {
-        return Err(message.into());
-    }
-    warn(message);
-    Ok(())
 }
 
 /// Removes a barrier that another process has left, and closes the client. Returns whether there

@@ -94,7 +94,13 @@ async fn run(args: Args) -> Result<(), Failure> {
         Command::Gc(GcArgs {
             remove_barrier: Some(name),
             ..
-        }) => gc::remove_named(&args, name).await,
+        }) => match gc::remove_barrier(args.client().await?, name).await? {
+            true => Ok(()),
+            false => Err(format!(
+                "there is no barrier {name:?}; pass a name of `gc --status`, without `--keyspace`"
+            )
+            .into()),
+        },
         Command::Gc(gc) if gc.status => gc::status(&args, out).await,
         Command::Gc(gc) => gc::run(&args, out, gc).await,
         Command::Bench(bench) => bench::run(&args, out, bench).await,

@@ -281,7 +281,7 @@ pub(crate) struct GcArgs {
     /// Print the safe points and barriers, and change nothing.
     #[arg(long, conflicts_with_all = ["keep", "yes"])]
     pub(crate) status: bool,
-    /// Only remove the barrier of this name, which --status shows. Its owner may then be unable to resume. If there is none, it only warns.
+    /// Only remove the barrier of this name, which --status shows. Its owner may then be unable to resume.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["keep", "yes", "status"])]
     pub(crate) remove_barrier: Option<String>,
 }

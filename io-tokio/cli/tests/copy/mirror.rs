@@ -242,14 +242,10 @@ fn a_barrier_that_forgetting_missed_can_be_removed() {
             lost.local_addr().unwrap()
         ))
         .ends(1, &format!("`tikv gc --remove-barrier '{listed}'`"));
-        site.fails("gc --remove-barrier=", "there is no barrier");
-        let mut elsewhere = site.command("gc --keyspace b --remove-barrier");
-        elsewhere.arg(&listed);
-        Process::start(elsewhere).ends(1, "without `--keyspace`");
-        for part in ["", "warning: there is no barrier"] {
+        for (status, part) in [(0, ""), (1, "there is no barrier")] {
             let mut remove = site.command(&format!("gc {keyspace} --remove-barrier"));
             remove.arg(if is_listed { &listed } else { name });
-            Process::start(remove).ends(0, part);
+            Process::start(remove).ends(status, part);
         }
     }
     assert_eq!(site.barriers(), [""; 0]);
