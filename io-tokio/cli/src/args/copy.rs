@@ -98,7 +98,7 @@ pub(crate) struct MirrorArgs {
     /// Remove the mirror: its checkpoint or the record of its end from the target, and its barrier from the source. The data stays.
     ///
     /// A new mirror can then start, so finish a move with --end instead. If the source does not respond within --timeout, the
-    /// mirror ends, but the command fails; repeat it to remove the barrier. If no mirror writes any key of the range, it only warns.
+    /// mirror ends, but the command fails; repeat it to remove the barrier.
     #[arg(long, group = "ending", conflicts_with = "dry_run")]
     pub(crate) forget: bool,
     /// Finish a move: as --forget, but leave a record in the target that refuses every mirror into the range until --forget.

@@ -44,7 +44,7 @@ fn a_refused_mirror_writes_nothing() {
             "the target holds data in this range; `--overwrite`",
         ),
         (line(&target, "--raw"), "raw data has no change feed"),
-        (line(&target, "--end"), "no mirror of exactly this range"),
+        (line(&target, "--forget"), "no mirror of exactly this range"),
         (
             line(&target, "--target-keyspace none"),
             "error: at the target: ",

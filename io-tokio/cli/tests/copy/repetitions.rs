@@ -38,18 +38,13 @@ fn each_end_of_a_mirror_is_repeated() {
 }
 
 #[test]
-fn forgetting_another_range_fails_only_if_a_mirror_writes_it() {
+fn forgetting_a_mistyped_range_fails_and_names_the_mirror() {
     let (source, target) = (Site::new(), Site::new());
     source.run(&line(&target, "--once"));
-    for (range, status) in [
-        ("--prefix k", 1),
-        ("--prefix k/a", 1),
-        ("", 1),
-        ("--prefix j/", 0),
-    ] {
+    for range in ["--prefix k", "--prefix k/a", "", "--prefix j/"] {
         source
             .start(&format!("mirror {range} --target {} --forget", target.pd))
-            .ends(status, "another mirror writes the keys `--from 'k/'");
+            .ends(1, "another mirror writes the keys `--from 'k/'");
     }
     assert_eq!((source.barriers().len(), target.rows("").len()), (1, 1));
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use humantime::{format_duration, format_rfc3339_seconds};
 use serde_json::json;
 use tikv::error::Escaped;
+use tikv::request::proto::kvrpcpb::MvccGetByKeyRequest;
 use tikv::{KeyRange, TransactionClient};
 use tokio::time::timeout;
 
@@ -181,12 +182,14 @@ pub(super) async fn end(
 ) -> Result<(), Failure> {
     let (range, records) = (options.range.nonempty_range()?, all_records(target).await?);
     let Some((state, _)) = find_in(&records, &range)? else {
-        // `--forget` leaves nothing, so this is also what its repetition finds.
         let overlaps = |it: &MirrorState| !it.bounds.range().intersect(&range).is_empty();
-        if !options.forget || records::mirrors(&records).any(overlaps) {
+        let is_repeated = options.forget
+            && !records::mirrors(&records).any(overlaps)
+            && has_had_mirror(target, &range).await.map_err(of_target)?;
+        if !is_repeated {
             return Err(not_found(&records).into());
         }
-        warn(not_found(&records));
+        note("the mirror was forgotten before".into());
         background::flush();
         let json = json!({ "checkpoint": null, "checkpoint_str": null, "complete": null });
         return Ok(out.line("forgotten", "there is nothing to remove", &json)?);
@@ -243,6 +246,18 @@ pub(super) async fn end(
         }
     }
     Ok(printed?)
+}
+
+/// Whether the target still has old versions of this range's checkpoint. `--forget` leaves no
+/// record, so only they tell its repetition from a mistyped range or target.
+async fn has_had_mirror(target: &TransactionClient, range: &KeyRange) -> tikv::Result<bool> {
+    let key = records::checkpoint_key(range);
+    let request = MvccGetByKeyRequest {
+        key: key.as_bytes().clone(),
+        ..Default::default()
+    };
+    let versions = target.send(request).to_key(key).await?.message.info;
+    Ok(versions.is_some_and(|it| !it.writes.is_empty()))
 }
 
 fn print_end(out: Output, label: &str, state: &MirrorState) -> std::io::Result<()> {
