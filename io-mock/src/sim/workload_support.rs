@@ -15,6 +15,7 @@ use crate::sim::fault_plan::list::Faults;
 use crate::sim::lock_expiry::LockExpiry;
 use crate::sim::runtime::driver::SimDriver;
 use crate::sim::state::Phase;
+use crate::sim::state::transport::batch_stream::WRITER;
 use crate::sim::survivors::{AnyClient, Connected};
 use crate::sim::timing::Timing;
 
@@ -38,9 +39,15 @@ impl Sim {
         self.shared.lock().service.timing
     }
 
+    /// The longest time of a message, without faults. Even without latency, a request waits for the
+    /// writer of its stream. Every latency that a seed draws covers that wait.
+    pub(crate) fn latency_max(&self) -> Duration {
+        self.config().latency.max.max(*WRITER.end())
+    }
+
     /// The longest time of a message and the write that it causes, without faults and queues.
     pub(crate) fn message_time_max(&self) -> Duration {
-        self.config().latency.max + self.timing().write_max()
+        self.latency_max() + self.timing().write_max()
     }
 
     /// Whether the seed has drawn the versions of the servers.

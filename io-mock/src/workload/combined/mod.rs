@@ -175,7 +175,7 @@ async fn skip_locked_finds_free_rows(
 impl Run {
     /// The time that the messages of one call may take if none is lost or delayed by a fault.
     fn message_time(&self) -> Duration {
-        self.mix.latency.typical * 60 + self.mix.latency.max * 8
+        self.mix.latency.typical * 60 + self.sim.latency_max() * 8
     }
 
     /// Whether clients have to remove all their locks now. They give up a late request after the

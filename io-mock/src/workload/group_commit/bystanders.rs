@@ -47,7 +47,7 @@ pub(super) async fn run(sim: &Sim, number: u32) -> CheckResult {
     // A call that is not polled must not even delay those on its own key.
     let keys = u64::from(holder.is_some())..=rng.range(1..=3);
     let others = (0..CALLS).map(|_| write(client, rng.range(keys.clone()), rng.bool()));
-    let round_trip = sim.config().latency.max + sim.message_time_max();
+    let round_trip = sim.latency_max() + sim.message_time_max();
     let limit = round_trip * ROUND_TRIPS_MAX + CLOSURE_WAIT;
     let others = pin!(sim.within(limit, try_join_all(others)));
     let (rule, ended) = match &holder {

@@ -21,7 +21,7 @@ pub(super) async fn run(sim: &Sim, number: u32) -> CheckResult {
     let (client, cluster) = (&client.with_group_commit(), sim.cluster());
     // This loads the region and opens the connections.
     client.put("slow/first", "1").await?;
-    let round_trip = sim.config().latency.max + sim.message_time_max();
+    let round_trip = sim.latency_max() + sim.message_time_max();
     let limit = PREWRITE_TIME + round_trip * ROUND_TRIPS_MAX + SLOT_TIME;
     let put = |index: u32| async move {
         sim.sleep(Duration::from_millis(2) * index).await;
