@@ -214,9 +214,9 @@ impl Default for MetricsConfig {
 pub struct GrpcConfig {
     /// The most connections to each store. Default 4 (client-go: `grpc-connection-count`).
     ///
-    /// The first request opens one. The client opens another for every 8 requests in flight, and
-    /// when those that are open do not respond. They share one queue: while a connection is stalled
-    /// or broken, requests use the others. The limit is 64.
+    /// The first request opens one. The client opens further ones for many or large requests in
+    /// flight, and when those that are open do not respond. They share one queue: while a
+    /// connection is stalled or broken, requests prefer the others. The limit is 64.
     #[doc(alias = "GrpcConnectionCount")]
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).

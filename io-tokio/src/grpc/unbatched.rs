@@ -18,6 +18,8 @@ use crate::runtime::tasks::Tasks;
 
 /// The requests that one connection carries before another is opened, as with batching.
 const REQUESTS_PER_CONNECTION: usize = 8;
+/// After a message of this size, each concurrent request gets a connection, as with batching.
+const LARGE_BYTES: usize = 64 << 10;
 
 /// The connections to one address. There is at least one.
 #[derive(Debug)]
@@ -26,6 +28,7 @@ pub(crate) struct UnaryPool {
     channels: Box<[(Arc<UnaryChannel>, Semaphore)]>,
     /// The number of slots of each connection.
     slots: usize,
+    has_large_messages: AtomicBool,
     turn: AtomicUsize,
 }
 
@@ -52,6 +55,7 @@ impl UnaryPool {
         UnaryPool {
             channels: (0..config.connections).map(channel).collect(),
             slots,
+            has_large_messages: AtomicBool::new(false),
             turn: AtomicUsize::new(0),
         }
     }
@@ -65,6 +69,7 @@ impl UnaryPool {
         deadline: Instant,
         claim: &SendClaim,
     ) -> Result<(Bytes, Duration), TransportError> {
+        self.note_size(&request.body);
         let (began, (channel, slots)) = (Instant::now(), self.choose());
         let ready = async {
             let slot = match priority < PRIORITY_HIGH {
@@ -83,12 +88,24 @@ impl UnaryPool {
             return Err(unsent());
         }
         let queued = began.elapsed();
-        Ok((channel.call(request, deadline).await?, queued))
+        let response = channel.call(request, deadline).await?;
+        self.note_size(&response);
+        Ok((response, queued))
+    }
+
+    fn note_size(&self, message: &Bytes) {
+        if message.len() >= LARGE_BYTES {
+            self.has_large_messages.store(true, Ordering::Relaxed);
+        }
     }
 
     /// The first connection with few requests, so that the others open only under load.
     fn choose(&self) -> &(Arc<UnaryChannel>, Semaphore) {
-        let few = REQUESTS_PER_CONNECTION.min(self.slots);
+        let few = if self.has_large_messages.load(Ordering::Relaxed) {
+            1
+        } else {
+            REQUESTS_PER_CONNECTION.min(self.slots)
+        };
         let mut channels = self.channels.iter();
         let first = channels.find(|(_, free)| self.slots - free.available_permits() < few);
         first.unwrap_or_else(|| self.least_loaded())

@@ -49,6 +49,21 @@ async fn further_connections_open_under_load_and_do_not_return_after_an_idle_tim
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_few_readers_of_large_values_use_all_connections() {
+    for batch_size in BATCH_SIZES {
+        let setup = Setup::new().await;
+        let mut config = setup.config();
+        config.grpc.max_batch_size = batch_size;
+        let writer = setup.config().connect_raw(&setup.pd).await.unwrap();
+        writer.put("k", vec![7; 100_000]).await.unwrap();
+        let raw = config.connect_raw(&setup.pd).await.unwrap();
+        let failed = join_all((0..4).map(|_| failed_gets(&raw, 5))).await;
+        assert_eq!(failed, [0; 4]);
+        assert_eq!(setup.store_connections().len(), 1 + 4, "{batch_size}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_retry_of_a_request_does_not_wait_on_the_same_silent_stream() {
     let setup = Setup::new().await;
     let mut config = setup.config();

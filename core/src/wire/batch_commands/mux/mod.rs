@@ -25,17 +25,7 @@
 //! attempt fails and no other connection is up. A broken connection fails only the requests that
 //! were sent on it.
 //!
-//! # The number of connections
-//!
-//! The first request opens one connection, since a client of a large cluster would otherwise run
-//! out of file descriptors. The multiplexer uses a further one, up to [`MuxConfig::connections`]:
-//!
-//! - for every 8 requests that are queued or in flight, or fewer if [`MuxConfig::in_flight_max`]
-//!   is lower;
-//! - if all that it uses have been silent for 250 ms, and a request is queued or was cancelled on
-//!   them. A dead stream or a slow transfer then does not hold up the next requests.
-//!
-//! It returns to one connection when the driver has closed all.
+//! The first request opens one connection. The others open under load, as `load` decides.
 //!
 //! # The contract
 //!
@@ -52,6 +42,7 @@
 
 mod config;
 mod connection;
+mod load;
 mod queue;
 mod readings;
 mod request;
@@ -73,6 +64,7 @@ pub use self::request::{Cancelled, Done, Entry, PRIORITY_HIGH, Rejected, Ticket}
 pub use self::stats::{MuxStats, Pending, Silence};
 
 use self::connection::{ConnectionState, MuxConnection, WriterState};
+use self::load::{LARGE_BYTES, STALL};
 use self::queue::{SendQueue, level};
 use self::request::QueuedRequest;
 use self::slab::Slab;
@@ -90,6 +82,8 @@ pub struct Mux<T> {
     connections: Vec<MuxConnection>,
     /// The number of connections in use. Those after them stay closed.
     used: usize,
+    /// Whether a request or a response was large, since all connections were last closed.
+    has_large_messages: bool,
     /// All requests in flight, including cancelled ones.
     by_id: HashMap<u64, u32, FixedState>,
     /// Starts at 1, since 0 is the id of probes.
@@ -132,6 +126,7 @@ impl<T> Mux<T> {
             queue: SendQueue::new(),
             connections,
             used: 1,
+            has_large_messages: false,
             by_id: HashMap::with_hasher(FixedState::default()),
             next_id: 1,
             last_woken: 0,
@@ -156,6 +151,7 @@ impl<T> Mux<T> {
             return Err(Rejected(entry, self.connect_error()));
         }
         self.last_used = now;
+        self.has_large_messages |= entry.part.len() >= LARGE_BYTES;
         let level = level(entry.priority);
         let handle = self.requests.insert(QueuedRequest::Queued {
             completion: entry.completion,
@@ -238,24 +234,6 @@ impl<T> Mux<T> {
         Some(Link { connection, life })
     }
 
-    fn in_use(&self) -> &[MuxConnection] {
-        &self.connections[..self.used]
-    }
-
-    /// The rule for the number of connections, which the module's comment describes.
-    fn needs_another_connection(&self, now: Instant) -> bool {
-        if self.used == self.connections.len() {
-            return false;
-        }
-        let has_queued = self.queue.len > 0;
-        let share = self.config.in_flight_max.clamp(1, REQUESTS_PER_CONNECTION);
-        let is_loaded = has_queued && self.queue.len + self.by_id.len() > self.used * share;
-        let is_stalled = |connection: &MuxConnection| {
-            connection.is_silent_for(STALL, now) && (has_queued || !connection.abandoned.is_empty())
-        };
-        is_loaded || self.in_use().iter().all(is_stalled)
-    }
-
     /// Records that the transport has opened the connection. Do not wait for headers: a server may
     /// send them only with its first response.
     ///
@@ -321,7 +299,8 @@ impl<T> Mux<T> {
     }
 
     /// Returns a writer to wake, because it has requests to send. Successive calls return
-    /// successive connections, but no more than the queued requests need.
+    /// successive connections, but no more than the queued requests need. A silent connection
+    /// comes last.
     pub fn poll_wake(&mut self) -> Option<Link> {
         let highest = self.queue.highest()?;
         let is_woken =
@@ -330,23 +309,27 @@ impl<T> Mux<T> {
         if self.queue.len <= woken.saturating_mul(self.config.frame_entries_max) {
             return None;
         }
-        let count = self.connections.len();
-        for step in 1..=count {
-            let index = (self.last_woken + step) % count;
-            let in_flight_max = self.config.in_flight_max;
-            let connection = &mut self.connections[index];
-            if matches!(connection.state, ConnectionState::Up(WriterState::Parked))
+        let (count, in_flight_max) = (self.used, self.config.in_flight_max);
+        let in_turn = (1..=count).map(|step| (self.last_woken + step) % count);
+        let mut ready = in_turn.filter(|index| {
+            let connection = &self.connections[*index];
+            matches!(connection.state, ConnectionState::Up(WriterState::Parked))
                 && (highest >= level(PRIORITY_HIGH) || connection.available(in_flight_max) > 0)
-            {
-                connection.state = ConnectionState::Up(WriterState::Woken);
-                self.last_woken = index;
-                return Some(Link {
-                    connection: index,
-                    life: connection.life,
-                });
-            }
-        }
-        None
+        });
+        let first = ready.next()?;
+        // `last_used` is no earlier than the time at which the newest request was queued.
+        let responds =
+            |index: &usize| !self.connections[*index].is_silent_for(STALL, self.last_used);
+        let index = Some(first)
+            .filter(responds)
+            .or_else(|| ready.find(responds));
+        self.last_woken = index.unwrap_or(first);
+        let connection = &mut self.connections[self.last_woken];
+        connection.state = ConnectionState::Up(WriterState::Woken);
+        Some(Link {
+            connection: self.last_woken,
+            life: connection.life,
+        })
     }
 
     /// Returns the next frame for the connection's writer: highest priority first, then in the
@@ -402,6 +385,7 @@ impl<T> Mux<T> {
             self.slow_score = feedback.valid_score();
         }
         for item in frame.items.drain(..) {
+            self.has_large_messages |= item.body.len() >= LARGE_BYTES;
             let Some(retired) = self.retire(link.connection, item.id) else {
                 self.stats.outdated += 1;
                 continue;
@@ -498,6 +482,7 @@ impl<T> Mux<T> {
     /// has no effect.
     pub fn on_idle_closed(&mut self) {
         self.used = 1;
+        self.has_large_messages = false;
         for connection in &mut self.connections {
             // No link has this generation, so later events are ignored.
             connection.begin();
@@ -775,10 +760,6 @@ fn as_sent(error: &TransportError) -> TransportError {
     error
 }
 
-/// The requests that one connection carries before another is opened.
-const REQUESTS_PER_CONNECTION: usize = 8;
-/// The time without a response after which a connection may be holding up requests.
-const STALL: Duration = Duration::from_millis(250);
 const SLOW: Duration = Duration::from_secs(30);
 const HANGING: Duration = Duration::from_secs(90);
 

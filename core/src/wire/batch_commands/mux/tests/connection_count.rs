@@ -59,3 +59,42 @@ fn a_failed_attempt_to_connect_is_not_repeated_on_an_unused_connection() {
     assert!(mux.push(NOW, entry(1, 0)).is_err());
     assert_eq!(mux.poll_connect(NOW), None);
 }
+
+#[test]
+fn after_a_large_message_each_concurrent_request_gets_a_connection() {
+    for (bytes, expected) in [(LARGE_BYTES / 2, 1), (LARGE_BYTES, 3)] {
+        let mut mux = Mux::new("a".into(), Default::default());
+        let part = part(0, bytes);
+        mux.push(
+            NOW,
+            Entry {
+                part,
+                ..entry(0, 0)
+            },
+        )
+        .unwrap();
+        push(&mut mux, 1..3);
+        assert_eq!(connect(&mut mux, NOW).len(), expected, "{bytes} bytes");
+    }
+}
+
+#[test]
+fn requests_avoid_a_silent_connection() {
+    let mut mux = mux(MuxConfig {
+        connections: 2,
+        ..Default::default()
+    });
+    push(&mut mux, 0..1);
+    let links = connect(&mut mux, NOW);
+    for (link, expected) in [(0, &[0][..]), (0, &[]), (1, &[])] {
+        assert_eq!(tags(&mut mux, NOW, links[link]), expected);
+    }
+    for id in 2..6 {
+        let now = NOW + STALL;
+        mux.push(now, entry(1, 0)).unwrap();
+        assert_eq!(mux.poll_wake(), Some(links[1]));
+        assert_eq!(frame(&mut mux, now, links[1]), [(id, 1)]);
+        assert_eq!(frame(&mut mux, now, links[1]), []);
+        respond(&mut mux, now, links[1], &[id]);
+    }
+}

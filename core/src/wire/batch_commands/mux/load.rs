@@ -1,0 +1,50 @@
+//! Decides how many connections a multiplexer uses.
+//!
+//! The first request opens one connection, since a client of a large cluster would otherwise run
+//! out of file descriptors. The multiplexer uses a further one, up to `MuxConfig::connections`:
+//!
+//! - for every 8 requests that are queued or in flight, or fewer if `MuxConfig::in_flight_max`
+//!   is lower;
+//! - for each of these requests, once a request or a response has had 64 KiB. A few such messages
+//!   can fill a connection, and delay the small ones behind them;
+//! - if all that it uses have been silent for 250 ms, and a request is queued or was cancelled on
+//!   them, as on a dead stream. That request does not wait for the new connection, but later ones
+//!   prefer it to a silent one.
+//!
+//! It returns to one connection when the driver has closed all.
+
+use std::time::Duration;
+
+use super::Mux;
+use super::connection::MuxConnection;
+use crate::base::Instant;
+
+/// The requests that one connection carries before another is opened.
+const REQUESTS_PER_CONNECTION: usize = 8;
+/// The size from which a message counts as load by itself.
+pub(super) const LARGE_BYTES: usize = 64 << 10;
+/// The time without a response after which a connection may be holding up requests.
+pub(super) const STALL: Duration = Duration::from_millis(250);
+
+impl<T> Mux<T> {
+    pub(super) fn in_use(&self) -> &[MuxConnection] {
+        &self.connections[..self.used]
+    }
+
+    pub(super) fn needs_another_connection(&self, now: Instant) -> bool {
+        if self.used == self.connections.len() {
+            return false;
+        }
+        let has_queued = self.queue.len > 0;
+        let share = if self.has_large_messages {
+            1
+        } else {
+            self.config.in_flight_max.clamp(1, REQUESTS_PER_CONNECTION)
+        };
+        let is_loaded = has_queued && self.queue.len + self.by_id.len() > self.used * share;
+        let is_stalled = |connection: &MuxConnection| {
+            connection.is_silent_for(STALL, now) && (has_queued || !connection.abandoned.is_empty())
+        };
+        is_loaded || self.in_use().iter().all(is_stalled)
+    }
+}
