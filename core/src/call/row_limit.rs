@@ -2,30 +2,42 @@
 //!
 //! A response may be too large to arrive within the request timeout, however often it is requested.
 //! The client can't tell that from a store in trouble, so it asks for fewer rows in both cases, and
-//! for more again when responses are quick.
+//! tries more again later. The time of a response would not show whether more rows fit, since a
+//! store under load is slow even for one row.
 
-use std::time::Duration;
+/// The responses after a timeout from which the limit doubles with each. If the rows are the cause,
+/// about one request in this many times out.
+const RESPONSES_BEFORE_GROWTH: u8 = 8;
 
 /// The most rows that the next request of a scan or a batch get may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RowLimit(u32);
+pub(crate) struct RowLimit {
+    rows: u32,
+    /// The responses since the last timeout.
+    responses: u8,
+}
 
 impl RowLimit {
-    pub(crate) const NONE: RowLimit = RowLimit(u32::MAX);
+    pub(crate) const NONE: RowLimit = RowLimit {
+        rows: u32::MAX,
+        responses: RESPONSES_BEFORE_GROWTH,
+    };
 
     pub(crate) fn rows(self) -> u32 {
-        self.0
+        self.rows
     }
 
     /// Notes that a request for so many rows has timed out.
     pub(crate) fn on_timeout(&mut self, rows: u32) {
-        self.0 = (rows / 4).max(1);
+        self.rows = (rows / 4).max(1);
+        self.responses = 0;
     }
 
-    /// Notes a response that `took` this part of its `timeout`.
-    pub(crate) fn on_response(&mut self, took: Duration, timeout: Duration) {
-        if *self != RowLimit::NONE && took <= timeout / 4 {
-            self.0 = self.0.saturating_mul(2);
+    /// Notes that a store has served a request.
+    pub(crate) fn on_response(&mut self) {
+        self.responses = RESPONSES_BEFORE_GROWTH.min(self.responses + 1);
+        if self.responses == RESPONSES_BEFORE_GROWTH {
+            self.rows = self.rows.saturating_mul(2);
         }
     }
 }
@@ -35,26 +47,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_falls_after_a_timeout_and_grows_after_quick_responses() {
-        // The time of each response in ms, or `None` for a timeout after 2 s.
-        for (responses, expected) in [
-            (&[Some(1), Some(1_999)][..], 1_000),
-            (&[None], 250),
-            (&[None, None], 62),
-            (&[None; 9], 1),
-            (&[None, Some(501), Some(1_999)], 250),
-            (&[None, Some(500)], 500),
-            (&[None, Some(1), Some(1), Some(1)], 1_000),
-            (&[None, Some(1), None], 125),
+    fn the_limit_falls_after_a_timeout_and_grows_after_several_responses() {
+        // Each request wants 1,000 rows, and gets a response (.) or times out (x).
+        for (requests, expected) in [
+            ("..", 1_000),
+            ("x", 250),
+            ("xx", 62),
+            ("xxxxxxxxx", 1),
+            ("x.......", 250),
+            ("x........", 500),
+            ("x.........", 1_000),
+            ("x........x.......", 125),
+            ("xxxxx.................", 1_000),
         ] {
             let mut limit = RowLimit::NONE;
-            for response in responses {
-                match response.map(Duration::from_millis) {
-                    Some(took) => limit.on_response(took, Duration::from_secs(2)),
-                    None => limit.on_timeout(limit.rows().min(1_000)),
+            for request in requests.chars() {
+                match request {
+                    'x' => limit.on_timeout(limit.rows().min(1_000)),
+                    _ => limit.on_response(),
                 }
             }
-            assert_eq!(limit.rows().min(1_000), expected, "{responses:?}");
+            assert_eq!(limit.rows().min(1_000), expected, "{requests}");
         }
     }
 }

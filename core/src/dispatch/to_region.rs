@@ -351,6 +351,9 @@ impl<'a> Attempts<'a> {
                 Ok(mut response) => match self.accept(call, &target, command, &mut response) {
                     Ok(()) => {
                         call.on_served();
+                        if self.options.is_divisible {
+                            call.row_limit.on_response();
+                        }
                         return Ok(SendOutcome::Response(response));
                     }
                     Err(failure) => failure,
@@ -488,14 +491,11 @@ impl<'a> Attempts<'a> {
         self.selector.spent(time);
         self.selector.record_latency(time);
         // An attempt timeout is short on purpose, and leads to another replica instead.
-        if self.options.is_divisible && call.attempt_timeout().is_none() {
-            match &sent {
-                Ok(_) => call.row_limit.on_response(time, timeout),
-                Err(error) if error.is_response_timeout() => {
-                    call.row_limit.on_timeout(call.rows_requested);
-                }
-                Err(_) => {}
-            }
+        if self.options.is_divisible
+            && call.attempt_timeout().is_none()
+            && matches!(&sent, Err(error) if error.is_response_timeout())
+        {
+            call.row_limit.on_timeout(call.rows_requested);
         }
         Ok(sent)
     }

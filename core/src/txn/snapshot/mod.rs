@@ -387,6 +387,7 @@ impl SnapshotReader {
             options.is_divisible = true;
             let sent = send_to(&self.shared.cluster, call, position, &options, request).await;
             let (region, reply) = sent?;
+            let requested = call.rows_requested;
             let (mut page, mut locked) = match reply {
                 Response::ScanPage(rows) => (Page::encoded(rows), Vec::new()),
                 reply => {
@@ -416,7 +417,7 @@ impl SnapshotReader {
             }
             self.check_safe_point(call, call.ended_at()).await?;
             cursor.row_limit = call.row_limit;
-            cursor.accept(&page, region.range(), call.rows_requested)?;
+            cursor.accept(&page, region.range(), requested)?;
             if locked_rows == LockedRows::Wait && !locked.is_empty() {
                 let locked = locked.into_iter().map(|(key, _)| key).collect();
                 // The batch get meets the same locks, and resolves them together.

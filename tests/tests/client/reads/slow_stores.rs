@@ -145,7 +145,6 @@ fn get_health_feedback() {
     });
 }
 
-/// The quick refusal raises the limit again, but the retry after it still has the lowered one.
 #[test]
 fn a_read_that_was_divided_after_a_timeout_returns_every_row() {
     use tikv_mock::Failure;
@@ -169,7 +168,7 @@ fn a_read_that_was_divided_after_a_timeout_returns_every_row() {
                 _ => request.is("BatchGet").then_some(request.keys.len()),
             });
             rows.dedup();
-            assert_eq!(rows, [100, 25, 75], "{command}");
+            assert_eq!(rows, [100, 25], "{command}");
             Ok(())
         });
     }
