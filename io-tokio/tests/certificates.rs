@@ -251,6 +251,22 @@ async fn a_pipe_is_read_once_for_all_clients_and_connections() {
     }
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn a_fifo_that_is_written_again_renews_its_contents() {
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("pipe");
+    let made = std::process::Command::new("mkfifo").arg(&path).status();
+    assert!(made.unwrap().success());
+    let config = tikv::Config::default().with_tls(Tls::ca_file(&path));
+    for (contents, is_valid) in [("junk".into(), false), (authority("ours").pem(), true)] {
+        let path = path.clone();
+        std::thread::spawn(move || std::fs::write(path, contents));
+        let is_used = || config.validate().is_ok() == is_valid;
+        crate::common::eventually("the contents are used", is_used).await;
+    }
+}
+
 /// The servers' guide makes such certificates for clients, and real servers accept them.
 const VERSION_1: &str = include_str!("data/version_1.pem");
 

@@ -1,10 +1,12 @@
-//! Reads a PEM file: a regular one each time, and a pipe once.
+//! Reads a PEM file: a regular one each time, and a pipe whenever it is written.
 //!
 //! A thread reads the pipe, since its writer may be slow or absent. Until the pipe has ended,
-//! connections fail and are retried, so the client's timeouts bound the wait.
+//! connections fail and are retried, so the client's timeouts bound the wait. Afterwards they use
+//! its last contents, while the thread waits for a writer that renews them.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 use std::{io, thread};
@@ -29,6 +31,7 @@ impl KeptPipe {
     /// if that has not ended yet.
     pub(super) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         if let Some(pipe) = self.0.get() {
+            pipe.read_again();
             return pipe.contents();
         }
         match Pipe::at(path)? {
@@ -44,6 +47,8 @@ struct Pipe {
     /// `None` until the pipe has ended.
     read: Mutex<Option<io::Result<Vec<u8>>>>,
     has_ended: Condvar,
+    /// Whether a thread reads it, or waits for its next writer.
+    has_reader: AtomicBool,
 }
 
 /// Identifies a pipe under all its paths, such as `/dev/stdin` and `/dev/fd/0`.
@@ -87,16 +92,35 @@ impl Pipe {
             id,
             read: Mutex::new(None),
             has_ended: Condvar::new(),
+            has_reader: AtomicBool::new(true),
         });
-        let shared = pipe.clone();
+        pipe.spawn_reader()?;
+        Ok(pipe)
+    }
+
+    /// Waits in the background for new contents, if the path still names this pipe. Some programs
+    /// serve a FIFO in a loop, and so renew certificates.
+    fn read_again(self: &Arc<Self>) {
+        let is_same = || PipeId::of(&self.path).is_ok_and(|id| id.as_ref() == Some(&self.id));
+        if is_fifo(&self.path) && is_same() && !self.has_reader.swap(true, Ordering::AcqRel) {
+            let is_reading = self.spawn_reader().is_ok();
+            self.has_reader.fetch_and(is_reading, Ordering::AcqRel);
+        }
+    }
+
+    fn spawn_reader(self: &Arc<Self>) -> io::Result<()> {
+        let pipe = self.clone();
         // Not one of tokio's threads, for which the runtime would wait at its end.
         let thread = thread::Builder::new().name("tikv-pem".into());
         thread.spawn(move || {
-            let read = pem::read_file(&shared.path);
-            *lock(&shared.read) = Some(read);
-            shared.has_ended.notify_all();
+            let (new, mut read) = (pem::read_file(&pipe.path), lock(&pipe.read));
+            if read.is_none() || new.as_ref().is_ok_and(|bytes| !bytes.is_empty()) {
+                *read = Some(new);
+            }
+            pipe.has_reader.store(false, Ordering::Release);
+            pipe.has_ended.notify_all();
         })?;
-        Ok(pipe)
+        Ok(())
     }
 
     /// Whether it has ended without any contents. New options then try the next writer.
@@ -141,6 +165,16 @@ impl PipeId {
         let name = path.to_string_lossy().to_lowercase().replace('/', r"\");
         Ok(name.starts_with(r"\\.\pipe\").then_some(PipeId::Name(name)))
     }
+}
+
+/// Whether opening the path again may find another writer. A terminal is read only once.
+fn is_fifo(path: &Path) -> bool {
+    #[cfg(unix)]
+    let is_fifo = |it: std::fs::Metadata| std::os::unix::fs::FileTypeExt::is_fifo(&it.file_type());
+    #[cfg(unix)]
+    return path.metadata().is_ok_and(is_fifo);
+    #[cfg(not(unix))]
+    return PipeId::of(path).is_ok_and(|id| id.is_some());
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -24,10 +24,10 @@ use super::connector::BoxStream;
 /// an authority is skipped, and named if a server's issuer is unknown. The client's certificate
 /// comes first, before its issuers; of several keys, the one that fits it is used.
 ///
-/// A file may be a pipe, such as a FIFO or `/dev/stdin`. The process reads it once, and keeps its
-/// contents for all clients and for all options that name it. That read blocks for at most 0.2 s.
-/// If the pipe takes longer, connecting waits for it until its timeout, and only then are the
-/// contents checked.
+/// A file may be a pipe, such as a FIFO or `/dev/stdin`. The process keeps its contents for all
+/// clients and for all options that name it, until a FIFO is written again. The first read blocks
+/// for at most 0.2 s. If the pipe takes longer, connecting waits for it until its timeout, and only
+/// then are the contents checked.
 ///
 /// The client uses the default `CryptoProvider` of rustls if the process has one, and otherwise
 /// ring. It installs no provider, and turns on none in the application's rustls.
