@@ -36,6 +36,15 @@ pub(crate) async fn stores(
         .iter()
         .try_for_each(|it| print_store(out, it, now, long));
     ignore_closed_pipe(printed.map_err(Into::into))?;
+    #[cfg(unix)]
+    if let Some(limit) = crate::open_files::limit_below(stores.len())
+        && !stores.iter().all(responds)
+    {
+        warn(format_args!(
+            "the limit of {limit} open files may be too low to check {} stores; raise it with `ulimit -n`",
+            stores.len()
+        ));
+    }
     let is_down = |store: &&Store| {
         !responds(store)
             || matches!(

@@ -12,3 +12,11 @@ pub(crate) fn raise_limit() {
         let _ = set(Some(OPEN_MAX));
     }
 }
+
+/// The limit, if it may be too low for a connection to each of so many stores.
+pub(crate) fn limit_below(stores: usize) -> Option<u64> {
+    /// The standard streams, the runtime's own files, and the connections to PD.
+    const OTHER_FILES: u64 = 32;
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    limit.filter(|limit| *limit < stores as u64 + OTHER_FILES)
+}

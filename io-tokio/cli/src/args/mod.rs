@@ -160,7 +160,7 @@ pub(crate) enum Command {
     /// clocks of the machines that ran the export and the import. An expired value is not written.
     ///
     /// After JSON is decoded, keys and values still have the escapes below. So in JSON that you
-    /// type or generate, write each backslash four times: `"C:\\\\temp"` stores `C:\temp`, but `"C:\\temp"` a tab.
+    /// type or generate, write each backslash four times: `"C:\\\\temp"` stores `C:\temp`, but `"C:\\temp"` stores a tab.
     #[command(after_long_help = ESCAPES)]
     Import(ImportArgs),
     /// Copy a range to another cluster or keyspace, and then its changes. The source must not be an API v1 cluster that

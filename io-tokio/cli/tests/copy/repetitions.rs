@@ -20,7 +20,9 @@ fn each_end_of_a_mirror_is_repeated() {
         source.fill(3);
         source.run(&line(&target, "--once --overwrite"));
         let first = source.run(&line(&target, flags));
-        target.put("k/000", "newer");
+        if flags != "--once --end" {
+            target.put("k/000", "newer");
+        }
         let before = (target.rows(""), source.barriers());
         let second = source.run(&line(&target, flags));
         assert_eq!((target.rows(""), source.barriers()), before, "{flags}");
@@ -63,6 +65,15 @@ fn a_finished_move_does_not_hide_later_changes_of_its_source() {
     assert_eq!((target.rows("k/").len(), source.barriers().len()), (3, 0));
 }
 
+#[test]
+fn a_finished_move_is_no_success_once_its_target_was_emptied() {
+    let (source, target) = (Site::new(), Site::new());
+    source.fill(3);
+    source.run(&line(&target, "--once --end"));
+    target.run("delete --prefix k/ --yes");
+    source.fails(&line(&target, "--once --overwrite --end"), "was ended at");
+}
+
 fn rows(pairs: &[(&str, &str)]) -> String {
     let row = |(key, value): &(_, _)| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
     pairs.iter().map(row).collect()
@@ -97,7 +108,7 @@ fn a_slow_pipe_with_a_key_twice_is_imported_again() {
     let site = Site::new();
     site.put("a", "2");
     for (last, status, part) in [
-        (("a", "2"), 0, ""),
+        (("a", "2"), 0, "key a has another value"),
         (("a", "3"), 1, "0 rows written, 0 deleted\n"),
         (("b", "1"), 1, "holds other data, such as key a"),
     ] {

@@ -160,10 +160,16 @@ async fn the_help_of_import_explains_the_escapes() {
 async fn the_soft_limit_on_open_files_does_not_limit_the_connections() {
     let builder = crate::descriptors::cluster_builder().stores(12);
     let cluster = builder.start().await.unwrap();
-    let mut shell = std::process::Command::new("sh");
-    let script = r#"ulimit -Sn 16 && exec "$0" stores --check"#;
-    shell
-        .args(["-c", script, crate::program::PROGRAM])
-        .env("PD_ADDRS", cluster.pd_address().to_string());
-    run(shell).await.ok();
+    let check_with = async |limit: &str| {
+        let mut shell = std::process::Command::new("sh");
+        let script = format!(r#"ulimit {limit} && exec "$0" stores --check"#);
+        shell
+            .args(["-c", &script, crate::program::PROGRAM])
+            .env("PD_ADDRS", cluster.pd_address().to_string());
+        run(shell).await
+    };
+    check_with("-Sn 16").await.ok();
+    check_with("-n 16")
+        .await
+        .reports(1, "raise it with `ulimit -n`");
 }

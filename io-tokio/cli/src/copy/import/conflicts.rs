@@ -50,6 +50,11 @@ impl Conflicts {
         });
     }
 
+    /// The lowest key with a conflict.
+    pub(super) fn first_key(&self) -> Option<&Key> {
+        self.rows.keys().next()
+    }
+
     /// Returns the conflicts that remain. They are only for counting, and have no values.
     pub(super) fn finish(&mut self) -> Vec<Difference> {
         let changed = |(key, expires_at)| {

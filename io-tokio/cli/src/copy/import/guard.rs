@@ -26,6 +26,7 @@ pub(super) struct Guard {
     /// The hashes of the keys that this import has added.
     own_keys: HashSet<u64>,
     conflicts: Conflicts,
+    has_warned: bool,
     /// Whether a first pass has accepted the whole input.
     pub(super) is_checked: bool,
 }
@@ -38,6 +39,7 @@ impl Guard {
             tally: Tally::partial(),
             own_keys: HashSet::new(),
             conflicts: Conflicts::default(),
+            has_warned: false,
             is_checked: false,
         }
     }
@@ -80,11 +82,23 @@ impl Guard {
         self.conflicts.take_from(differences, is_foreign);
         self.tally
             .add(differences.iter().filter(|it| is_foreign(it.key())));
-        // An import that writes repeats no complete one, so it must not go on beyond a conflict.
+        // The repetition of a complete import adds no key. Once one was added, the conflicts of
+        // unchecked input are therefore real, and nothing more may be written.
         match self.own_keys.is_empty() || self.is_checked {
             true => self.check(&self.tally),
             false => self.check_conflicts(),
         }
+    }
+
+    /// Returns, once, a warning that unchecked input waits for a later row. A pipe may never end.
+    pub(super) fn take_warning(&mut self) -> Option<String> {
+        let key = self.conflicts.first_key().filter(|_| !self.is_checked)?;
+        (!std::mem::replace(&mut self.has_warned, true)).then(|| {
+            format!(
+                "key {key} has another value in the cluster; nothing is written, and the import \
+                 fails unless a later row of that key has this value; `--overwrite` replaces it"
+            )
+        })
     }
 
     /// Fails if a row differs from other data, and no later row has superseded it.

@@ -323,6 +323,9 @@ impl Importer<'_> {
         let deletions = RefCell::new(prepared.deletions);
         let write = async |mut differences: Vec<Difference>| {
             guard.borrow_mut().admit(&mut differences)?;
+            if let Some(warning) = guard.borrow_mut().take_warning() {
+                warn(warning);
+            }
             if let Some(deletions) = &mut *deletions.borrow_mut() {
                 deletions.take_from(&mut differences)?;
             }
@@ -346,9 +349,13 @@ impl Importer<'_> {
             counts(written, deleted),
         );
         ended.inspect_err(|failure| {
-            let advice = match failure.is::<NoConsent>() {
-                true => "",
-                false => "; it can be repeated",
+            let options = self.options;
+            let advice = if failure.is::<NoConsent>() {
+                ""
+            } else if options.no_header && !options.overwrite && !options.only_missing {
+                "; it can be repeated, with `--overwrite` if a key occurs twice"
+            } else {
+                "; it can be repeated"
             };
             note(format!("the import is incomplete: {bound}{counts}{advice}"));
         })?;

@@ -192,7 +192,11 @@ pub(super) async fn end(
         note("the mirror was forgotten before".into());
         background::flush();
         let json = json!({ "checkpoint": null, "checkpoint_str": null, "complete": null });
-        return Ok(out.line("forgotten", "there is nothing to remove", &json)?);
+        return Ok(out.line(
+            "forgotten",
+            "the target has nothing to remove; `tikv gc --status` lists the source's barriers",
+            &json,
+        )?);
     };
     if options.end && !options.source_lost {
         check_following(&state, false)

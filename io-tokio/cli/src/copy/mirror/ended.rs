@@ -41,29 +41,23 @@ pub(super) async fn check(
     .into())
 }
 
-/// Whether `--end` has finished this very mirror, and the source has nothing more to copy. Then a
+/// Whether `--end` has finished this very mirror, and the target still equals the source. Then a
 /// repeated `--once --end` has done its work.
 pub(super) async fn is_finished(link: &Link<'_>) -> Result<bool, Failure> {
     let (range, source) = (&link.range, Location::of(link.source));
     let records = records::current(link.target, range)
         .await
         .map_err(of_target)?;
-    let mirror = records.iter().find_map(|record| match record {
+    let has_ended = records.iter().any(|record| match record {
         Record::Ended(Ended {
             mirror,
             refuses: Refuses::All,
             ..
-        }) if record.range() == *range && mirror.source == source => Some(mirror),
-        _ => None,
+        }) => record.range() == *range && mirror.source == source && mirror.is_complete(),
+        _ => false,
     });
-    let Some(mirror) = mirror.filter(|it| it.is_complete()) else {
-        return Ok(false);
-    };
-    // The application may write to the target by now, and GC may have passed the checkpoint.
-    let copied = link.source.snapshot_at(mirror.timestamp());
-    let present = link.source.snapshot().await?;
-    Ok(is_known_equal(link, range, &copied, &present).await?
-        || has_equal_sides(link, range).await?)
+    // An unchanged source would not do: the target may have been emptied after a rehearsal.
+    Ok(has_ended && has_equal_sides(link, range).await?)
 }
 
 /// Whether a new copy destroys nothing that the target has received since the end, and does not

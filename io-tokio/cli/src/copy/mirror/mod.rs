@@ -100,7 +100,7 @@ async fn with_source(
             .await;
         }
         if options.end && ended::is_finished(&link).await? {
-            note("the mirror has ended before, and the source has nothing more to copy".into());
+            note("the mirror has ended before, and the target equals the source".into());
             return Ok(());
         }
         warn_at_start(&link, options).await;
