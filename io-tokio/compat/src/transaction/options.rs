@@ -28,6 +28,9 @@ pub struct TransactionOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckLevel {
     /// A panic, unless the thread is panicking already or ending. The default.
+    ///
+    /// In a program without symbols, the end of a thread can go unnoticed, and the panic then aborts
+    /// the process. Choose another level for a transaction in a thread-local.
     Panic,
     /// A warning through `tracing`.
     Warn,

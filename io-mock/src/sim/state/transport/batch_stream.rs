@@ -100,7 +100,8 @@ pub(crate) enum StreamEvent {
 /// How often a store reports its health.
 const FEEDBACK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between waking a writer and its run.
-pub(crate) const WRITER: std::ops::RangeInclusive<Duration> = Duration::ZERO..=Duration::from_micros(100);
+pub(crate) const WRITER: std::ops::RangeInclusive<Duration> =
+    Duration::ZERO..=Duration::from_micros(100);
 
 impl Streams {
     pub(crate) fn new(config: &SimConfig) -> Self {
