@@ -1,4 +1,4 @@
-//! Decides how many connections a multiplexer uses.
+//! Decides how many connections a multiplexer uses, and which ones it prefers.
 //!
 //! The first request opens one connection, since a client of a large cluster would otherwise run
 //! out of file descriptors. The multiplexer uses a further one, up to `MuxConfig::connections`:
@@ -46,5 +46,14 @@ impl<T> Mux<T> {
             connection.is_silent_for(STALL, now) && (has_queued || !connection.abandoned.is_empty())
         };
         is_loaded || self.in_use().iter().all(is_stalled)
+    }
+
+    /// Whether a request may have to wait on this connection: because it is silent, and because it
+    /// may be carrying a large message. The first is worse.
+    pub(super) fn may_delay(&self, connection: &MuxConnection) -> (bool, bool) {
+        // `last_used` is no earlier than the time at which the newest request was queued.
+        let is_silent = connection.is_silent_for(STALL, self.last_used);
+        let is_busy = connection.silent_since.is_some();
+        (is_silent, self.has_large_messages && is_busy)
     }
 }

@@ -64,7 +64,7 @@ pub use self::request::{Cancelled, Done, Entry, PRIORITY_HIGH, Rejected, Ticket}
 pub use self::stats::{MuxStats, Pending, Silence};
 
 use self::connection::{ConnectionState, MuxConnection, WriterState};
-use self::load::{LARGE_BYTES, STALL};
+use self::load::LARGE_BYTES;
 use self::queue::{SendQueue, level};
 use self::request::QueuedRequest;
 use self::slab::Slab;
@@ -299,8 +299,8 @@ impl<T> Mux<T> {
     }
 
     /// Returns a writer to wake, because it has requests to send. Successive calls return
-    /// successive connections, but no more than the queued requests need. A silent connection
-    /// comes last.
+    /// successive connections, but no more than the queued requests need. A connection that is
+    /// silent, or busy with large messages, comes last.
     pub fn poll_wake(&mut self) -> Option<Link> {
         let highest = self.queue.highest()?;
         let is_woken =
@@ -311,19 +311,12 @@ impl<T> Mux<T> {
         }
         let (count, in_flight_max) = (self.used, self.config.in_flight_max);
         let in_turn = (1..=count).map(|step| (self.last_woken + step) % count);
-        let mut ready = in_turn.filter(|index| {
+        let ready = in_turn.filter(|index| {
             let connection = &self.connections[*index];
             matches!(connection.state, ConnectionState::Up(WriterState::Parked))
                 && (highest >= level(PRIORITY_HIGH) || connection.available(in_flight_max) > 0)
         });
-        let first = ready.next()?;
-        // `last_used` is no earlier than the time at which the newest request was queued.
-        let responds =
-            |index: &usize| !self.connections[*index].is_silent_for(STALL, self.last_used);
-        let index = Some(first)
-            .filter(responds)
-            .or_else(|| ready.find(responds));
-        self.last_woken = index.unwrap_or(first);
+        self.last_woken = ready.min_by_key(|index| self.may_delay(&self.connections[*index]))?;
         let connection = &mut self.connections[self.last_woken];
         connection.state = ConnectionState::Up(WriterState::Woken);
         Some(Link {

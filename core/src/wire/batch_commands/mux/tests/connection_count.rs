@@ -1,5 +1,6 @@
 //! The rule for the number of connections.
 
+use super::super::load::STALL;
 use super::*;
 
 #[test]
@@ -79,22 +80,31 @@ fn after_a_large_message_each_concurrent_request_gets_a_connection() {
 }
 
 #[test]
-fn requests_avoid_a_silent_connection() {
-    let mut mux = mux(MuxConfig {
-        connections: 2,
-        ..Default::default()
-    });
-    push(&mut mux, 0..1);
-    let links = connect(&mut mux, NOW);
-    for (link, expected) in [(0, &[0][..]), (0, &[]), (1, &[])] {
-        assert_eq!(tags(&mut mux, NOW, links[link]), expected);
-    }
-    for id in 2..6 {
-        let now = NOW + STALL;
-        mux.push(now, entry(1, 0)).unwrap();
-        assert_eq!(mux.poll_wake(), Some(links[1]));
-        assert_eq!(frame(&mut mux, now, links[1]), [(id, 1)]);
-        assert_eq!(frame(&mut mux, now, links[1]), []);
-        respond(&mut mux, now, links[1], &[id]);
+fn requests_avoid_a_connection_that_is_silent_or_carries_a_large_message() {
+    for (bytes, now) in [(4, NOW + STALL), (LARGE_BYTES, NOW)] {
+        let mut mux = mux(MuxConfig {
+            connections: 2,
+            ..Default::default()
+        });
+        let part = part(0, bytes);
+        mux.push(
+            NOW,
+            Entry {
+                part,
+                ..entry(0, 0)
+            },
+        )
+        .unwrap();
+        let links = connect(&mut mux, NOW);
+        for (link, expected) in [(0, &[0][..]), (0, &[]), (1, &[])] {
+            assert_eq!(tags(&mut mux, NOW, links[link]), expected);
+        }
+        for id in 2..6 {
+            mux.push(now, entry(1, 0)).unwrap();
+            assert_eq!(mux.poll_wake(), Some(links[1]), "{bytes} bytes");
+            assert_eq!(frame(&mut mux, now, links[1]), [(id, 1)]);
+            assert_eq!(frame(&mut mux, now, links[1]), []);
+            respond(&mut mux, now, links[1], &[id]);
+        }
     }
 }
