@@ -9,7 +9,9 @@
 //!   can fill a connection, and delay the small ones behind them;
 //! - if all that it uses have been silent for 250 ms, and a request is queued or was cancelled on
 //!   them, as on a dead stream. That request does not wait for the new connection, but later ones
-//!   prefer it to a silent one.
+//!   prefer it to a silent one;
+//! - when a stream breaks before its first response. That connection has a backoff, which would
+//!   otherwise fail the retries of its requests.
 //!
 //! It returns to one connection when the driver has closed all.
 

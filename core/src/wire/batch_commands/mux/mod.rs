@@ -293,6 +293,7 @@ impl<T> Mux<T> {
             connection.state = ConnectionState::Down { retry_at: now };
         } else {
             connection.fail(now);
+            self.used = self.connections.len().min(self.used + 1);
         }
         self.last_failure = error.to_string().into();
         self.fail_sent(link.connection, &as_sent(error), done);

@@ -108,3 +108,14 @@ fn requests_avoid_a_connection_that_is_silent_or_carries_a_large_message() {
         }
     }
 }
+
+#[test]
+fn a_stream_that_breaks_before_its_first_response_does_not_fail_the_retry() {
+    let mut mux = Mux::new("a".into(), Default::default());
+    push(&mut mux, 0..1);
+    let link = connect(&mut mux, NOW)[0];
+    assert_eq!(tags(&mut mux, NOW, link), [0]);
+    mux.on_broken(NOW, link, &broken(true), &mut Vec::new());
+    push(&mut mux, 1..2);
+    assert_eq!(connect(&mut mux, NOW).len(), 1);
+}
