@@ -41,7 +41,8 @@ fn run_twice(workload: Workload, seed: u64) -> Report {
 
 pub(super) fn every_state_is_reached_under_every_fault() {
     // Only pessimistic transactions wait for locks, and `queues` has them.
-    let coverage = run_all(Workload::Bank, 0..200).union(run_all(Workload::Queues, 0..100));
+    // Few of its runs have a commit that finds its lock gone.
+    let coverage = run_all(Workload::Bank, 0..200).union(run_all(Workload::Queues, 0..300));
     let missing: Vec<CoveragePoint> = coverage.unhit().filter(|it| !it.is_rare()).collect();
     assert_eq!(missing, [], "never reached");
 }
