@@ -409,10 +409,11 @@ impl TransactionClient {
     /// returns how many had not finished. A running [`transact`](Self::transact) fails, and so does a
     /// write that waits for its [group](Self::with_group_commit). So wait for those calls first.
     ///
-    /// Open transactions are neither rolled back nor counted; [`Transaction::rollback`] still
-    /// works. Requests in flight are not interrupted: during an outage they retry until their
-    /// timeout or backoff budget ends, unless they are dropped. Lock waits, scans and `ready` fail
-    /// at their next step.
+    /// Open transactions are neither rolled back nor counted. Their heartbeats stop, so their locks
+    /// expire within [`lock_ttl`](crate::config::TxnConfig::lock_ttl); [`Transaction::rollback`]
+    /// still works, and removes them at once. Requests in flight are not interrupted: during an
+    /// outage they retry until their timeout or backoff budget ends, unless they are dropped. Lock
+    /// waits, scans and `ready` fail at their next step.
     ///
     /// # Dropping the future
     ///

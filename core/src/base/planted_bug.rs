@@ -305,6 +305,14 @@ planted_bugs! {
     GroupWaitsForLocks = "group-waits-for-locks",
     /// Makes a group wait for the closure of a call that is not polled.
     GroupWaitsForPolls = "group-waits-for-polls",
+    /// Sleeps through a backoff although the server that it waits for serves other calls again.
+    SleepThroughRecovery = "sleep-through-recovery",
+    /// Keeps an unsent request at a silent address until the attempt to connect times out.
+    WaitAtSilentAddress = "wait-at-silent-address",
+    /// Waits in TiKV for each lock of an ended transaction.
+    WaitForEachDeadLock = "wait-for-each-dead-lock",
+    /// Extends the locks of open transactions after their client is closed.
+    HeartbeatsAfterClose = "heartbeats-after-close",
 }
 
 /// Whether this bug is enabled on the current thread.

@@ -84,6 +84,10 @@ impl CommitInput {
     pub(crate) fn take_locks(&mut self, locks: HandedOver) {
         self.for_update_ts = locks.for_update_ts;
         self.mutations.set_locked_at(locks.locked_at);
+        locks
+            .heartbeats
+            .iter()
+            .for_each(Heartbeats::keep_for_commit);
         self.heartbeats = Mutex::new(locks.heartbeats);
         self.late_rollback_permit = Mutex::new(locks.late_rollback_permit);
     }

@@ -17,6 +17,7 @@ use crate::call::{Call, CallOptions};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{RequestKind, SendOptions, send_to};
 use crate::driver::Io;
+use crate::plant;
 use crate::routing::CachedRegion;
 use crate::telemetry::metrics::TxnMeasure;
 
@@ -184,7 +185,8 @@ pub(crate) async fn send_one<'a>(
     Ok(is_locked.then(|| Duration::from_millis(reply.lock_ttl)))
 }
 
-/// Heartbeats that are sent in the background until this is dropped.
+/// Heartbeats that are sent in the background until this is dropped, or until the client is closed:
+/// the transaction can't commit any more then, and its locks would only block others.
 pub(crate) struct Heartbeats {
     task: AbortHandle,
     state: Arc<LockState>,
@@ -193,11 +195,19 @@ pub(crate) struct Heartbeats {
 /// The state of a primary lock, as far as its heartbeats know it.
 struct LockState {
     is_lost: AtomicBool,
+    /// Whether the commit has begun. It continues when the client is closed.
+    is_committing: AtomicBool,
     /// An [`Instant`], in nanoseconds.
     expires: AtomicU64,
 }
 
 impl LockState {
+    /// Whether the transaction can still commit.
+    fn is_needed(&self, cluster: &Cluster) -> bool {
+        plant!(HeartbeatsAfterClose => true);
+        !cluster.background.is_closed() || self.is_committing.load(Ordering::Relaxed)
+    }
+
     fn extend_to(&self, until: Instant) {
         self.expires.fetch_max(until.as_nanos(), Ordering::Relaxed);
     }
@@ -218,18 +228,31 @@ impl Heartbeats {
         let expires = due.max(io.now()) + lock.margin;
         let state = Arc::new(LockState {
             is_lost: AtomicBool::new(false),
+            is_committing: AtomicBool::new(false),
             expires: AtomicU64::new(expires.as_nanos()),
         });
-        let noted = state.clone();
+        let (noted, own_task) = (state.clone(), task.clone());
         io.spawn("heartbeat", move |io| async move {
             let call = Call::new(&io, &call_options, budget::UNLIMITED).in_background();
             let extended = |until| noted.extend_to(until);
-            let beats = keep_alive(&call, &cluster, lock, due, || true, extended);
+            let may_send = || {
+                let is_needed = noted.is_needed(&cluster);
+                if !is_needed {
+                    own_task.abort();
+                }
+                is_needed
+            };
+            let beats = keep_alive(&call, &cluster, lock, due, may_send, extended);
             if Abortable::new(beats, registration).await.is_ok() {
                 noted.is_lost.store(true, Ordering::Relaxed);
             }
         });
         Heartbeats { task, state }
+    }
+
+    /// Keeps them going for a commit that has begun, even if the client is closed.
+    pub(crate) fn keep_for_commit(&self) {
+        self.state.is_committing.store(true, Ordering::Relaxed);
     }
 
     /// Records the result of another heartbeat: the new expiry, or `None` if the lock is lost.
