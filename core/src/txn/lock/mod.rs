@@ -5,9 +5,11 @@
 //! |---|---|
 //! | `status` | the status of a lock holder, and its cache |
 //! | `verdict` | the decision about one lock |
+//! | `abandoned` | the decision not to wait for a lock that is probably left behind |
 //! | `ttl`, `heartbeat` | the TTL of prewrite locks, and its extension |
 //! | `broadcast` | the status broadcast of a pipelined transaction |
 
+pub(crate) mod abandoned;
 pub(crate) mod broadcast;
 pub(crate) mod heartbeat;
 mod planted;

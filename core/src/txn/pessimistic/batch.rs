@@ -10,13 +10,14 @@ use tikv_proto::kvrpcpb::{self, PessimisticLockWakeUpMode};
 use super::call::{LockProgress, Wanted};
 use super::locks::{RunningCall, TxnLocks};
 use super::response::{Blocker, LockResponseVerdict, LockedValue, judge};
-use super::wait::LockWait;
+use super::wait::{LockWait, NO_WAIT};
 use crate::base::{BackoffKind, Error, Instant, Key, Mutex, Result, Timestamp, boxed};
 use crate::call::{Call, CallOptions, LateRequests};
 use crate::cluster::OVERDUE;
 use crate::dispatch::{Batch, BatchOutcome, BatchWork, RequestKind, SendOptions, SentItems};
 use crate::driver::Io;
 use crate::txn::lock::TxnLock;
+use crate::txn::lock::abandoned::{AbandonedLocks, RemovedLocks};
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::removals::PendingRemoval;
@@ -137,6 +138,12 @@ pub(super) struct LockAttempts {
     newer: u32,
     /// The locks that were resolved after the last request.
     cleared: Vec<TxnLock>,
+    /// Whether the last request did not wait in TiKV, because it expected an abandoned lock.
+    skips_wait: AtomicBool,
+    /// The number of such requests that have met locks.
+    skipped_waits: usize,
+    /// Whether the last locks that a request has met have a holder that is alive.
+    has_met_live_lock: bool,
 }
 
 impl BatchWork for Locking<'_> {
@@ -188,7 +195,7 @@ impl BatchWork for Locking<'_> {
             lock_ttl: millis(ttl),
             for_update_ts: for_update_ts.as_u64(),
             is_first_lock: call.is_only_lock,
-            wait_timeout: call.wait.on_the_wire(now),
+            wait_timeout: self.wait_timeout(&batch.state, now),
             return_values: options.return_values,
             check_existence: !options.return_values,
             lock_only_if_exists: options.only_if_exists,
@@ -262,6 +269,53 @@ impl BatchWork for Locking<'_> {
 }
 
 impl Locking<'_> {
+    /// The `wait_timeout` of a request that is sent `now`.
+    fn wait_timeout(&self, attempts: &LockAttempts, now: Instant) -> i64 {
+        let abandoned = &self.call.locks.services.resolver.abandoned;
+        let timeout = self.call.wait.on_the_wire(now);
+        // Each key may have an abandoned lock. Locks beyond that are awaited, so that a store can't
+        // cause endless requests without a wait.
+        let skips_wait = abandoned.are_expected(now)
+            && timeout != NO_WAIT
+            && !attempts.has_met_live_lock
+            && attempts.skipped_waits <= self.call.wanted.keys.len();
+        attempts.skips_wait.store(skips_wait, Ordering::Relaxed);
+        if skips_wait { NO_WAIT } else { timeout }
+    }
+
+    /// Removes those of the locks that a request has met whose transactions have ended. Returns
+    /// whether a holder is alive, or taken to be. `locks` keeps those that were checked.
+    async fn resolve(
+        &self,
+        call: &mut Call<'_>,
+        attempts: &LockAttempts,
+        locks: &mut Vec<TxnLock>,
+    ) -> Result<bool> {
+        let (own, now) = (&self.call.locks, call.now());
+        let age = |lock: &TxnLock| own.cluster().oracle.age_of(lock.txn, now);
+        let has_skipped_wait = attempts.skips_wait.load(Ordering::Relaxed);
+        if self.call.wanted.options.skips_held {
+            locks.retain(|lock| !own.is_held(lock, now));
+        } else if has_skipped_wait {
+            locks.retain(|lock| AbandonedLocks::is_worth_a_check(age(lock)));
+        }
+        if locks.is_empty() {
+            return Ok(true);
+        }
+        let resolver = &own.services.resolver;
+        resolver.list_wait(call, own.start_ts, locks);
+        let resolved = resolver.resolve(call, CALLER, locks.clone()).await?;
+        if resolved.wait_ms.is_some() {
+            return Ok(true);
+        }
+        let removed = RemovedLocks {
+            waited: now.since(attempts.sent_at),
+            had_expired: locks.iter().any(|lock| millis(age(lock)) > lock.ttl_ms),
+        };
+        resolver.abandoned.on_removed(removed, call.now());
+        Ok(false)
+    }
+
     fn on_locked(
         &self,
         batch: &Batch<LockAttempts>,
@@ -304,7 +358,10 @@ impl Locking<'_> {
         blocker: Blocker,
     ) -> Result<()> {
         let (locks, wait) = (&self.call.locks, self.call.wait);
-        let is_early = call.now() - attempts.sent_at < EARLY;
+        let has_skipped_wait =
+            *attempts.skips_wait.get_mut() && matches!(blocker, Blocker::Locks { .. });
+        attempts.skipped_waits += usize::from(has_skipped_wait);
+        let is_early = !has_skipped_wait && call.now() - attempts.sent_at < EARLY;
         attempts.early = if is_early { attempts.early + 1 } else { 0 };
         let mut backoff = (attempts.early > 1).then_some(BackoffKind::LockTaken);
         let cause = match blocker {
@@ -328,15 +385,8 @@ impl Locking<'_> {
                 held,
                 mut to_resolve,
             } => {
-                if self.call.wanted.options.skips_held {
-                    to_resolve.retain(|lock| !locks.is_held(lock, call.now()));
-                }
-                let resolver = &locks.services.resolver;
-                resolver.list_wait(call, locks.start_ts, &to_resolve);
-                let is_alive = to_resolve.is_empty() || {
-                    let resolved = resolver.resolve(call, CALLER, to_resolve.clone());
-                    resolved.await?.wait_ms.is_some()
-                };
+                let is_alive = self.resolve(call, attempts, &mut to_resolve).await?;
+                attempts.has_met_live_lock = is_alive;
                 if is_alive {
                     attempts.cleared.clear();
                     let now = call.now();

@@ -8,7 +8,7 @@ use crate::base::Instant;
 /// learns who holds the lock: a tenth of the time left, at most.
 const RESPONSE_TIME: Duration = Duration::from_millis(100);
 /// `wait_timeout` of a request that does not wait.
-const NO_WAIT: i64 = -1;
+pub(super) const NO_WAIT: i64 = -1;
 
 /// The wait of one call.
 #[derive(Clone, Copy, Debug)]

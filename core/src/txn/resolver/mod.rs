@@ -43,6 +43,7 @@ use crate::telemetry::metrics::{Measure, TxnMeasure};
 use crate::telemetry::trace::{TraceCategories, TraceEvent};
 use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::KeyFailure;
+use crate::txn::lock::abandoned::AbandonedLocks;
 use crate::txn::lock::status::{LockHolderStatus, StatusCache};
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::{
@@ -68,6 +69,7 @@ pub(crate) struct LockResolver {
     /// interval. `None`: its primary decides after all.
     secondaries: Arc<SecondaryChecks>,
     waits: Arc<ResolvingCalls>,
+    pub(crate) abandoned: AbandonedLocks,
 }
 
 type RegionsResolved = Loads<(Timestamp, u64, bool), Result<()>>;
@@ -210,6 +212,7 @@ impl LockResolver {
             in_flight: Mutex::default(),
             secondaries: Arc::default(),
             waits: Arc::default(),
+            abandoned: AbandonedLocks::default(),
         }
     }
 
