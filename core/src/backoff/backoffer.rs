@@ -176,6 +176,29 @@ impl Backoffer {
         history.kinds[kind as usize] += delay;
     }
 
+    /// Schedules a backoff from `now` that a recovery may end. Returns its earliest end.
+    ///
+    /// That is the time at which the earlier ones would have ended without recoveries. A service
+    /// may serve other requests and fail this one, which is then only one retry ahead of its
+    /// schedule.
+    pub(crate) fn schedule(&mut self, now: Instant, delay: Duration) -> Instant {
+        let history = self.history.get_or_insert_default();
+        let earliest_end = history.scheduled_until.max(now);
+        history.scheduled_until = earliest_end + delay;
+        earliest_end
+    }
+
+    /// The end of the last backoff; zero before the first.
+    pub(crate) fn resumed_at(&self) -> Instant {
+        self.history
+            .as_ref()
+            .map_or(Instant::ZERO, |h| h.resumed_at)
+    }
+
+    pub(crate) fn on_resumed(&mut self, now: Instant) {
+        self.history.get_or_insert_default().resumed_at = now;
+    }
+
     /// Forks a backoffer for a part of the same work. It inherits the time waited so far, and its
     /// delays keep growing. (client-go: `Backoffer.Fork`, whose delays start at their base again)
     pub(crate) fn split(&self) -> Backoffer {
@@ -226,10 +249,11 @@ impl Backoffer {
         }
     }
 
-    /// Lets the next failure other than a lock set the end of its retry timeout.
-    pub(crate) fn restart_retry_timeout(&mut self) {
+    /// Lets the next failure other than a lock begin a new retry timeout and a new schedule.
+    pub(crate) fn on_served(&mut self) {
         if let Some(history) = &mut self.history {
             history.retries_until = None;
+            history.scheduled_until = Instant::ZERO;
         }
     }
 
@@ -335,6 +359,10 @@ pub(super) struct BackoffHistory {
     retries_until: Option<Instant>,
     /// The same for locks.
     lock_retries_until: Option<Instant>,
+    /// The time at which the backoffs would have ended without recoveries.
+    scheduled_until: Instant,
+    /// The end of the last backoff.
+    resumed_at: Instant,
     /// The most recent failures, oldest first.
     causes: SmallVec<[Cause; CAUSES_KEPT]>,
     /// The last lock that was waited for.

@@ -2,7 +2,8 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `mod` | [`Call`], which sends every request and performs every backoff |
+//! | `mod` | [`Call`], which sends every request |
+//! | `back_off` | its backoffs |
 //! | `options` | [`CallOptions`]: a new option of calls goes here |
 //! | `limits` | the limits that end a call, and its waits for shared work |
 //! | `counted` | the count of calls by their result |
@@ -12,6 +13,7 @@
 //! | `row_limit` | the rows of a read after a request has timed out |
 //! | `source`, `trace` | the request source and the trace context |
 
+mod back_off;
 mod counted;
 mod late;
 mod limits;
@@ -25,16 +27,17 @@ mod trace;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::Either;
 
-use crate::backoff::{Backoffer, is_requested_wait};
+use crate::backoff::Backoffer;
 use crate::base::{
-    BackoffKind, Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError, Why,
-    boxed, earliest,
+    Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError, Why, boxed,
 };
-use crate::driver::io::{Perform, stream_reply, timestamp_reply};
+use crate::driver::connect_wait::{ConnectWait, Server};
+use crate::driver::io::{stream_reply, timestamp_reply};
+use crate::driver::perform::Perform;
 use crate::driver::{Action, Io, Reply, ResponseStream, Rpc, TsoRequest};
-use crate::telemetry::metrics::{Measure, is_lock_wait};
+use crate::telemetry::metrics::Measure;
 use crate::telemetry::trace::TraceCategories;
 use crate::wire::batch_commands::mux::PRIORITY_HIGH;
 use crate::wire::command::Decoding;
@@ -55,6 +58,7 @@ pub(crate) struct Call<'a> {
     io: &'a Io<'a>,
     call_options: &'a CallOptions,
     backoff: Backoffer,
+    connect_wait: ConnectWait,
     /// Whether the attempt timeout of reads is off, so that a slow replica is awaited.
     attempt_timeout_disabled: bool,
     /// Whether it runs without a caller.
@@ -91,6 +95,7 @@ impl<'a> Call<'a> {
             io,
             call_options,
             backoff: backoff.with_deadline(call_options.deadline(io.began())),
+            connect_wait: ConnectWait::default(),
             attempt_timeout_disabled: false,
             is_background: false,
             keeps_budget: false,
@@ -282,16 +287,17 @@ impl<'a> Call<'a> {
     {
         let io: &'r Io<'r> = self.io;
         let (sent, retries) = (&mut self.has_sent_locks, &self.backoff);
+        let wait = &mut self.connect_wait;
         let sent = match (self.late, rpc.command) {
             (Some(late), Command::PessimisticLock(lock)) => {
-                return Either::Left(boxed(late.send(io, rpc, lock, sent, retries)));
+                return Either::Left(boxed(late.send(io, rpc, lock, sent, retries, wait)));
             }
             (_, Command::PessimisticLock(_) | Command::Prewrite(_) | Command::Flush(_)) => {
                 Some(sent)
             }
             _ => None,
         };
-        let sending = io.perform(Action::Send(rpc));
+        let sending = io.perform(Action::Send(rpc)).withdrawn_after(wait);
         Either::Right(sending.noting_sent(sent).watched(retries))
     }
 
@@ -308,6 +314,9 @@ impl<'a> Call<'a> {
         reply: Option<Reply>,
     ) -> Result<Response, TransportError> {
         self.ended_at = self.now();
+        if self.was_withdrawn() {
+            return Err(unsent(rpc.to.address()));
+        }
         if self.io.is_slow(self.ended_at) {
             let (region, store) = (rpc.region(), rpc.to.store_id());
             let cause = match &reply {
@@ -322,6 +331,12 @@ impl<'a> Call<'a> {
             self.io.expect_wait(!locked.errors.is_empty());
         }
         response
+    }
+
+    /// Whether the last request has failed because it was [withdrawn](ConnectWait) unsent, before
+    /// its deadline.
+    pub(crate) fn was_withdrawn(&self) -> bool {
+        self.connect_wait.was_withdrawn()
     }
 
     /// Keeps the execution details in the responses, which the application gets unchanged.
@@ -349,6 +364,7 @@ impl<'a> Call<'a> {
     /// Counts the request as an attempt, and sets its priority.
     fn count<'r>(&mut self, mut rpc: Rpc<'r>) -> Rpc<'r> {
         self.backoff.count_attempt();
+        self.connect_wait.on_request(rpc.server);
         self.last_store = rpc.to.store_id();
         rpc.priority = self.call_options.priority.in_queue().max(rpc.priority);
         if rpc.command.ignores_limit() {
@@ -358,13 +374,17 @@ impl<'a> Call<'a> {
     }
 
     /// Gets a timestamp from a member of PD, once. `via` is the member that forwards the request.
-    /// Fails if PD did not grant one in time.
+    /// Fails if PD did not grant one in time, or if the request [was withdrawn](Self::was_withdrawn).
     pub(crate) async fn timestamp(
         &mut self,
         request: &TsoRequest,
         via: Option<&Arc<str>>,
     ) -> Result<Timestamp, TransportError> {
         self.backoff.count_attempt();
+        self.connect_wait.on_request(match (via, request.group) {
+            (None, None) => Server::PdLeader,
+            _ => Server::Fixed,
+        });
         let timer = self.timer();
         let mut reply = None;
         if let Some(via) = via {
@@ -374,7 +394,12 @@ impl<'a> Call<'a> {
         // A driver that can't forward drops the responder.
         if !matches!(reply, Some(Reply::Timestamp(_))) {
             drop(reply);
-            reply = self.watched(Action::Timestamp(request)).await;
+            let wait = &mut self.connect_wait;
+            let sending = self.io.perform(Action::Timestamp(request));
+            reply = sending.withdrawn_after(wait).watched(&self.backoff).await;
+        }
+        if self.was_withdrawn() {
+            return Err(unsent(&request.url));
         }
         let granted = timestamp_reply(reply, request);
         timer.stop(self, Measure::Timestamp);
@@ -401,98 +426,13 @@ impl<'a> Call<'a> {
         self.io
             .report_slow_wait(&self.backoff, target, queued, cause.as_ref());
     }
+}
 
-    /// Whether a failure is retried after a backoff. Background work has no caller who could retry.
-    pub(crate) fn may_back_off(&self) -> bool {
-        self.call_options.retries || self.is_background
-    }
-
-    /// Backs off before a retry because of `cause`. Fails if the budget is used up, or the deadline
-    /// has passed, or will have passed by the end of the backoff.
-    pub(crate) fn back_off(
-        &mut self,
-        kind: BackoffKind,
-        cause: Error,
-    ) -> BoxFuture<'_, Result<()>> {
-        self.back_off_at_most(None, kind, cause)
-    }
-
-    /// As [`back_off`](Self::back_off), for no longer than `cap` if there is one. Fails as
-    /// [`back_off`](Self::back_off).
-    pub(crate) fn back_off_at_most(
-        &mut self,
-        cap: Option<Duration>,
-        kind: BackoffKind,
-        cause: Error,
-    ) -> BoxFuture<'_, Result<()>> {
-        boxed(async move {
-            let (io, now) = (self.io, self.now());
-            let left = self.retry_time_left(kind, &cause, now);
-            if left == Some(Duration::ZERO) {
-                return Err(self.backoff.give_up(kind, cause, now));
-            }
-            let cap = earliest(cap, left);
-            io.expect_wait(is_lock_wait(kind));
-            let target = cause.region_and_store();
-            let random = self.call_options.random();
-            self.backoff.has_budget = self.uses_default_limits(kind);
-            let delay = self.backoff.next(kind, cause, cap, now, random)?;
-            if let Some(cause) = self.backoff.last_cause() {
-                io.report_retry(kind, delay, cause);
-                let (failures, attempts) = (self.backoff.failures(), self.backoff.attempts());
-                io.report_if_slow(failures, attempts, target, Duration::ZERO, Some(cause));
-            }
-            let timer = self.timer();
-            if !delay.is_zero() {
-                let (until, why) = (now + delay, Why::Backoff(kind));
-                self.watched(Action::Sleep { until, why }).await;
-            }
-            timer.stop(self, |pause| Measure::Backoff { kind, pause });
-            self.backoff.slept(kind, delay);
-            match self.backoff.is_past_deadline(io.now()) {
-                true => Err(self.deadline_exceeded(Why::Backoff(kind), None)),
-                false => Ok(()),
-            }
-        })
-    }
-
-    /// The time for which the options still allow retries after `cause`; `None` for no limit.
-    fn retry_time_left(
-        &mut self,
-        kind: BackoffKind,
-        cause: &Error,
-        now: Instant,
-    ) -> Option<Duration> {
-        if self.is_background || is_requested_wait(kind) {
-            return None;
-        } else if !self.call_options.retries {
-            return Some(Duration::ZERO);
-        }
-        let mut limit = self.call_options.retry_timeout?;
-        if let Error::Transport(failure) = cause
-            && let TransportError::Deadline { .. } = failure.error
-        {
-            // The failure began when the request was sent.
-            limit = limit.saturating_sub(self.config().requests.timeout);
-        }
-        let until = self.backoff.retries_until(is_lock_wait(kind), now + limit);
-        Some(until.since(now))
-    }
-
-    /// Notes that a request was served, so a later failure has the whole retry timeout again. That
-    /// for locks goes on, since each attempt that meets a lock is served.
-    pub(crate) fn on_served(&mut self) {
-        self.backoff.restart_retry_timeout();
-    }
-
-    /// Moves the end of a retry timeout that has begun.
-    pub(crate) fn extend_retry_timeout(&mut self, by: Duration) {
-        self.backoff.extend_retry_timeout(by);
-    }
-
-    /// The time that the call has spent in backoffs of this kind.
-    pub(crate) fn backed_off(&self, kind: BackoffKind) -> Duration {
-        self.backoff.waited_for(kind)
+/// The error of a request that was withdrawn.
+fn unsent(address: &Arc<str>) -> TransportError {
+    TransportError::Deadline {
+        address: address.clone(),
+        sent: false,
     }
 }
 
@@ -501,33 +441,5 @@ fn queued(reply: Option<&Reply>) -> Duration {
     match reply {
         Some(Reply::Response(Ok(received))) => received.queued,
         _ => Duration::ZERO,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::driver::Driver;
-    use crate::driver::test_driver::TestDriver;
-
-    #[test]
-    fn backing_off_is_one_sleep_that_says_why() {
-        let driver = TestDriver::idle();
-        let on: Arc<dyn Driver> = driver.clone();
-        let io = Io::new(&on, "test");
-        let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
-        call_options.timeout = Some(Duration::from_millis(3));
-        let cause = || Error::protocol("test");
-        let mut call = Call::new(&io, &call_options, crate::backoff::budget::UNLIMITED);
-        let none = Some(Duration::ZERO);
-        let late = driver.block_on(async {
-            call.back_off_at_most(none, BackoffKind::TxnLock, cause())
-                .await?;
-            call.back_off(BackoffKind::RegionMiss, cause()).await?;
-            call.back_off(BackoffKind::RegionMiss, cause()).await
-        });
-        assert!(matches!(late, Err(Error::DeadlineExceeded(_))), "{late:?}");
-        let why = Why::Backoff(BackoffKind::RegionMiss);
-        assert_eq!(driver.sleeps(), [(2, why), (3, why)]);
     }
 }

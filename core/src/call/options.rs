@@ -11,6 +11,7 @@ use tikv_proto::kvrpcpb;
 
 use super::observe::Observers;
 use super::source::RequestSource;
+use crate::backoff::Recoveries;
 use crate::base::{Counted, Gauge, Instant, Priority, ProtocolConfig, Random, earliest};
 use crate::driver::Io;
 use crate::replica::ReadOptions;
@@ -23,7 +24,7 @@ use crate::telemetry::stats::StatsReport;
 #[derive(Clone, Debug)]
 pub(crate) struct CallOptions {
     pub(crate) config: Arc<ProtocolConfig>,
-    random: Arc<Random>,
+    client: Arc<ClientState>,
     /// The timeout of each call.
     pub(crate) timeout: Option<Duration>,
     /// A deadline for all calls.
@@ -64,6 +65,13 @@ pub(crate) struct CallOptions {
     pub(super) observers: Option<Arc<Observers>>,
     /// A part of each request's context, encoded.
     context: Bytes,
+}
+
+/// The state that all calls of a client share, whatever their options.
+#[derive(Debug)]
+struct ClientState {
+    random: Random,
+    recoveries: Recoveries,
 }
 
 /// The options of a client that must be equal for its calls to share requests.
@@ -109,7 +117,10 @@ impl CallOptions {
         }
         CallOptions {
             config: Arc::new(config),
-            random: Arc::new(Random::new(seed)),
+            client: Arc::new(ClientState {
+                random: Random::new(seed),
+                recoveries: Recoveries::default(),
+            }),
             timeout: None,
             until: None,
             retries: true,
@@ -240,7 +251,11 @@ impl CallOptions {
     }
 
     pub(crate) fn random(&self) -> &Random {
-        &self.random
+        &self.client.random
+    }
+
+    pub(crate) fn recoveries(&self) -> &Recoveries {
+        &self.client.recoveries
     }
 }
 

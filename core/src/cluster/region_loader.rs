@@ -15,7 +15,7 @@ use crate::base::{
 };
 use crate::call::{Call, CallOptions};
 use crate::driver::Io;
-use crate::pd::{PdClient, PdRegion};
+use crate::pd::{PdClient, PdRegion, wait_briefly};
 use crate::routing::{
     Buckets, CachedRegion, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup,
     RegionCache, RegionData, RegionTtl, RegionVerId, adjoin, merge, remaining,
@@ -241,6 +241,14 @@ impl RegionLoader {
                 old.set_flag(Flag::DelayedPending);
             }
         });
+    }
+
+    /// Reloads a region that stays in use, and waits briefly for that. Concurrent callers share the
+    /// load.
+    pub(crate) async fn reload_briefly(self: &Arc<Self>, call: &Call<'_>, region: &CachedRegion) {
+        let wanted = RegionQuery::Holding(region.start().clone());
+        let load = self.start_load(call.io(), LoadOf::Successor(region.ver_id()), wanted);
+        wait_briefly(call, load).await;
     }
 
     /// Waits for a shared load of the region.

@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::to_region::{Relocate, SendOptions, SendOutcome, send};
+use super::request::{Relocate, SendOptions, SendOutcome};
+use super::to_region::send;
 use crate::base::{Error, Instant, Key, Mutex, Result, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;

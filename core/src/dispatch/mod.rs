@@ -3,6 +3,7 @@
 //! | File | Content |
 //! |---|---|
 //! | `to_region` | one request to the replicas of one region |
+//! | `request` | the options of such a request, and its result |
 //! | `to_key` | one request to the region that holds a key |
 //! | `fan_out` | requests to all regions that hold some keys |
 //! | `batch_work` | the requests and responses of one such operation |
@@ -27,6 +28,7 @@ mod handle;
 mod measure;
 mod over_range;
 mod page;
+mod request;
 mod sent_items;
 pub(crate) mod split;
 mod storage_check;
@@ -47,11 +49,12 @@ pub(crate) use over_range::{
     OnProgress, PartTask, REGIONS_PER_PART, RangeTimeout, RegionPart, for_each_part, run_parts,
 };
 pub use page::{Page, PageIter};
+pub(crate) use request::{
+    CommitGuard, CommitParts, RequestKind, SendOptions, SendOutcome, response_to,
+};
 pub(crate) use sent_items::SentItems;
 pub(crate) use split::{presplit, split_and_scatter};
 pub(crate) use storage_check::{CheckedStore, StoreRequirement, require};
 pub(crate) use store_queues::run_parts_per_store;
 pub(crate) use to_key::{Failed, send_to};
-pub(crate) use to_region::{
-    CommitGuard, CommitParts, RequestKind, SendOptions, SendOutcome, response_to, send,
-};
+pub(crate) use to_region::send;

@@ -10,7 +10,7 @@ use tikv_proto::kvrpcpb;
 use super::batch::cut;
 use super::batch_work::{Batch, BatchOutcome, BatchWork};
 use super::fan_out::{FanOutPolicy, fan_out};
-use super::to_region::{RequestKind, SendOptions};
+use super::request::{RequestKind, SendOptions};
 use crate::backoff::budget;
 use crate::base::error::refusal::summary;
 use crate::base::{BackoffKind, Error, Key, KeyMode, Mutex, Result, boxed};

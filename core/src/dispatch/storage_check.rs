@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 
 use tikv_proto::kvrpcpb;
 
+use super::request::{RequestKind, SendOptions, response_to};
 use super::to_key::send_to;
-use super::to_region::{RequestKind, SendOptions, response_to};
 use crate::base::error::refusal::{Refusal, refused};
 use crate::base::{Error, Key, Result};
 use crate::call::Call;

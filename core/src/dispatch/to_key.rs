@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::to_region::{SendOptions, SendOutcome, send};
+use super::request::{SendOptions, SendOutcome};
+use super::to_region::send;
 use crate::base::{Error, Result};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};

@@ -4,21 +4,21 @@
 //! decisions. If a retry to the same region cannot help, the caller must locate the region again.
 //! (client-go: `RegionRequestSender`)
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use smallvec::SmallVec;
 use tikv_proto::errorpb;
 
 use super::concurrency::feed_slot;
 use super::measure;
+use super::request::{Relocate, RequestKind, SendOptions, SendOutcome, Sent};
+use crate::backoff::Service;
 use crate::base::error::limit;
-use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, TransportError, Why, boxed};
+use crate::base::{BackoffKind, Error, Instant, Result, TransportError, Why, boxed};
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
 use crate::driver::Rpc;
+use crate::driver::connect_wait::Server;
 use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
 use crate::routing::{
@@ -29,157 +29,6 @@ use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::command::RequestEncoder;
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, RegionResponse, Response, TikvRequest};
-
-/// The kind of a request, which decides its timeout and whether it may be repeated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestKind {
-    /// Reads a key.
-    Get,
-    /// Reads many keys.
-    Scan,
-    /// Writes, or may write.
-    Write,
-    /// Writes conditionally. It is not retried once an attempt may have been executed.
-    WriteOnce,
-}
-
-impl RequestKind {
-    fn is_read(self) -> bool {
-        matches!(self, RequestKind::Get | RequestKind::Scan)
-    }
-}
-
-/// The options of one request. Those of the whole call are in its call options.
-#[derive(Clone, Debug)]
-pub(crate) struct SendOptions {
-    pub(crate) kind: RequestKind,
-    /// Whether an earlier request with the same effect may have been executed.
-    pub(crate) is_retry: bool,
-    /// The maximum number of keys that it reads.
-    pub(crate) keys: u32,
-    /// Whether an earlier request for the same read met a lock.
-    pub(crate) met_lock: bool,
-    /// Whether it carries the coprocessor tasks of several regions.
-    pub(crate) is_batched: bool,
-    /// Whether a retry after a timeout may read fewer rows. The call's `rows_requested` then says
-    /// how many the response covers.
-    pub(crate) is_divisible: bool,
-    /// Transactions whose locks it ignores.
-    pub(crate) resolved_locks: Vec<u64>,
-    /// Committed transactions whose locks hold the values to read.
-    pub(crate) committed_locks: Vec<u64>,
-    /// The guard of the commit that the request may complete, and the request's parts of it.
-    pub(crate) commits: Option<(Arc<dyn CommitGuard>, CommitParts)>,
-}
-
-/// Permits and records the attempts of requests that may commit a transaction. All requests of a
-/// commit share one guard.
-pub(crate) trait CommitGuard: Debug + Send + Sync {
-    /// Returns the check that the next attempt must pass, if any.
-    fn before_send<'a>(
-        &'a self,
-        parts: &CommitParts,
-        call: &'a Call<'_>,
-        now: Instant,
-    ) -> Option<BoxFuture<'a, Result<()>>>;
-
-    /// Records an attempt. Returns `false` if it must not be sent.
-    fn try_start(&self, parts: &CommitParts) -> bool;
-
-    /// Records that the last attempt failed or was rejected.
-    fn on_failure(&self, parts: &CommitParts, may_be_applied: bool);
-}
-
-/// The parts of a commit that one request executes. Only the [`CommitGuard`] reads the fields.
-#[derive(Clone, Debug)]
-pub(crate) struct CommitParts {
-    pub(crate) indexes: SmallVec<[usize; 2]>,
-    /// Zero in a prewrite.
-    pub(crate) commit_ts: Timestamp,
-}
-
-impl SendOptions {
-    pub(crate) fn new(kind: RequestKind) -> Self {
-        SendOptions {
-            kind,
-            is_retry: false,
-            keys: 1,
-            met_lock: false,
-            is_batched: false,
-            is_divisible: false,
-            resolved_locks: Vec::new(),
-            committed_locks: Vec::new(),
-            commits: None,
-        }
-    }
-
-    /// Whether it must not be sent again once an attempt may have been executed.
-    pub(crate) fn is_once(&self) -> bool {
-        plant!(RepeatSwaps => false);
-        self.kind == RequestKind::WriteOnce
-    }
-}
-
-/// The result of a request.
-#[derive(Debug)]
-pub(crate) struct Sent<R> {
-    /// The response, or the reason why there is none.
-    pub(crate) outcome: Result<SendOutcome<R>>,
-    /// Whether an attempt without a response may have been executed. The caller decides whether
-    /// that matters: the response to a later attempt often settles it.
-    pub(crate) may_be_applied: bool,
-    /// The number of attempts sent.
-    pub(crate) sends: u32,
-}
-
-/// The outcome of a request that has not failed.
-#[derive(Debug)]
-pub(crate) enum SendOutcome<R> {
-    /// A response without a region error.
-    Response(R),
-    /// The region must be located again: it moved, split, merged, or can't be reached.
-    Relocate(Relocate),
-}
-
-impl SendOutcome<Response> {
-    /// The same outcome, with the type of the response to `C`.
-    fn of<C: TikvRequest>(self) -> Result<SendOutcome<C::Response>> {
-        match self {
-            SendOutcome::Response(response) => {
-                response_to::<C>(response).map(SendOutcome::Response)
-            }
-            SendOutcome::Relocate(relocate) => Ok(SendOutcome::Relocate(relocate)),
-        }
-    }
-}
-
-/// The message in a response to `C`.
-pub(crate) fn response_to<C: TikvRequest>(response: Response) -> Result<C::Response> {
-    C::response(response)
-        .ok_or_else(|| Error::protocol("the response type does not match the request"))
-}
-
-/// The reason why a region must be located again.
-#[derive(Debug)]
-pub(crate) struct Relocate {
-    backoff: Option<BackoffKind>,
-    cause: Error,
-}
-
-impl Relocate {
-    /// The error for a caller that does not retry.
-    pub(crate) fn into_cause(self) -> Error {
-        self.cause
-    }
-
-    /// Backs off, unless the server named the current region.
-    pub(crate) async fn back_off(self, call: &mut Call<'_>) -> Result<()> {
-        match self.backoff {
-            Some(kind) => call.back_off(kind, self.cause).await,
-            None => Ok(()),
-        }
-    }
-}
 
 /// Sends a request to a region.
 ///
@@ -203,6 +52,9 @@ where
         let outcome = attempts.run(call, &mut command).await;
         if !call.may_back_off() && !matches!(outcome, Ok(SendOutcome::Response(_))) {
             attempts.give_up();
+        }
+        if let Err(Error::DeadlineExceeded(_)) = outcome {
+            attempts.probe_silent_stores(call);
         }
         if call.is_measured() && attempts.sends > 0 {
             attempts.measure(call, &command, &outcome);
@@ -330,6 +182,12 @@ impl<'a> Attempts<'a> {
             }
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
+                if self.selector.has_unconnected() {
+                    let regions = &self.cluster.regions;
+                    boxed(regions.reload_briefly(call, self.selector.region())).await;
+                    self.selector.restart();
+                    continue;
+                }
                 call.note(RoutingMeasure::NoReplica(self.selector.failure()));
                 if self.has_sent() {
                     call.end_attempt_timeout();
@@ -351,6 +209,7 @@ impl<'a> Attempts<'a> {
                 Ok(mut response) => match self.accept(call, &target, command, &mut response) {
                     Ok(()) => {
                         call.on_served();
+                        self.report_recovery(call, &target);
                         if self.options.is_divisible {
                             call.row_limit.on_response();
                         }
@@ -358,6 +217,10 @@ impl<'a> Attempts<'a> {
                     }
                     Err(failure) => failure,
                 },
+                Err(error) if call.was_withdrawn() => {
+                    boxed(self.on_withdrawn(call, &target, error)).await?;
+                    continue;
+                }
                 Err(error) => AttemptFailure::Transport(error),
             };
             match failure {
@@ -374,12 +237,34 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Ends the backoffs of the calls that wait for the store or the leader that has responded.
+    fn report_recovery(&self, call: &Call<'_>, target: &SelectedReplica<'_>) {
+        let (recoveries, now) = (call.options().recoveries(), call.ended_at());
+        if recoveries.is_watching(now) {
+            recoveries.on_served(Service::Store(target.contacted().id()), now);
+            if !target.replica_read && !target.stale_read {
+                recoveries.on_served(Service::Leader(self.selector.region().id()), now);
+            }
+        }
+    }
+
     /// Ends a request that may not back off. It has not tried the other replicas, so the next one
     /// would go to the same, which may be a former leader. The region stays usable during the
     /// reload: its leader may only be busy, and PD may be down.
     fn give_up(&self) {
         if self.last_error.is_some() {
             self.selector.region().set_flag(Flag::DelayedReady);
+        }
+    }
+
+    /// Probes the stores from which a request that has timed out may have been withdrawn. Otherwise
+    /// calls with short timeouts would never detect that they are unreachable.
+    fn probe_silent_stores(&self, call: &Call<'_>) {
+        for store in self.selector.region().peers().iter().map(|it| &it.store) {
+            let is_silent = store.endpoint().is_some_and(|it| it.is_silent(call.now()));
+            if is_silent && store.liveness() == Liveness::Reachable {
+                drop(self.cluster.stores.probe(call.io(), store));
+            }
         }
     }
 
@@ -468,6 +353,11 @@ impl<'a> Attempts<'a> {
                 context.attempt.resource_control_context = Some(Box::new(of));
             }
             rpc.via = target.via.as_ref().map(|via| &via.endpoint);
+            rpc.server = match rpc.via {
+                Some(_) => Server::Fixed,
+                None if target.endpoint.is_silent(now) => Server::SilentStore,
+                None => Server::Store,
+            };
             if let Some(progress) = call.io().progress() {
                 progress.on_request(target.store.id(), call.now());
             }
@@ -653,6 +543,39 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Handles an attempt that has waited for its connection in vain. The next one goes to the
+    /// store's new address if PD knows one, and otherwise to another replica.
+    async fn on_withdrawn(
+        &mut self,
+        call: &Call<'_>,
+        target: &SelectedReplica<'_>,
+        error: TransportError,
+    ) -> Result<()> {
+        self.record_failure(false);
+        let error = self.note_transport_error(call, target, error);
+        let stores = &self.cluster.stores;
+        if !stores.has_moved(call, target.store, &target.endpoint).await {
+            self.selector.on_withdrawn();
+        }
+        call.check(&error)
+    }
+
+    /// Records a transport error as the last one. Returns it with its store and its region.
+    fn note_transport_error(
+        &mut self,
+        call: &Call<'_>,
+        target: &SelectedReplica<'_>,
+        error: TransportError,
+    ) -> Error {
+        let mut error = target.contacted().failure(error);
+        if let Error::Transport(failure) = &mut error {
+            failure.region = Some(self.selector.region().id());
+        }
+        self.last_error = Some(error.clone());
+        call.io().progress().inspect(|it| it.on_failure(&error));
+        error
+    }
+
     async fn on_transport_error(
         &mut self,
         call: &mut Call<'_>,
@@ -661,13 +584,8 @@ impl<'a> Attempts<'a> {
     ) -> Result<()> {
         self.record_failure(error.may_have_been_sent());
         let verdict = self.selector.on_transport_error(&error, call.now());
-        let mut error = target.contacted().failure(error);
-        if let Error::Transport(failure) = &mut error {
-            failure.region = Some(self.selector.region().id());
-        }
+        let error = self.note_transport_error(call, target, error);
         let is_last = self.options.is_once() && self.may_be_applied;
-        self.last_error = Some(error.clone());
-        call.io().progress().inspect(|it| it.on_failure(&error));
         match verdict.then {
             // The store is still probed, or the next request would go there too.
             then if is_last && then != RetryDecision::Probe => return Err(error),

@@ -35,8 +35,8 @@ pub trait Driver: Send + Sync + 'static {
     fn cancel(&self, ticket: Ticket);
 
     /// Cancels a request if none of it has left the process, and returns `true`: it will never be
-    /// sent, so it needs no rollback. Otherwise changes nothing, and returns `false`, which is
-    /// always safe.
+    /// sent, so it needs no rollback, and can go to another server. Otherwise changes nothing, and
+    /// returns `false`, which is always safe.
     fn withdraw(&self, ticket: Ticket) -> bool {
         let _ = ticket;
         false

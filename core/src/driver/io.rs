@@ -5,15 +5,14 @@
 
 use std::fmt;
 use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
 use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRequest};
-use super::contract::{Driver, Span, Ticket};
-use super::responder::ReplySlot;
+use super::contract::{Driver, Span};
 use super::task_progress::TaskProgress;
 use crate::backoff::Backoffer;
 use crate::base::error::limit;
@@ -44,7 +43,7 @@ pub struct Io<'d> {
     driver: DriverRef<'d>,
     pub(crate) label: &'static str,
     began: Instant,
-    reported_slow: AtomicBool,
+    pub(super) reported_slow: AtomicBool,
     /// Whether it is a whole call of the application, whose time is measured.
     is_call: AtomicBool,
     result: ResultCell,
@@ -130,7 +129,7 @@ impl<'d> Io<'d> {
         }
     }
 
-    fn with_driver<T>(&self, act: impl FnOnce(&Arc<dyn Driver>) -> T) -> Option<T> {
+    pub(super) fn with_driver<T>(&self, act: impl FnOnce(&Arc<dyn Driver>) -> T) -> Option<T> {
         match &self.driver {
             DriverRef::Borrowed(driver) => Some(act(driver)),
             DriverRef::Owned(driver) => Some(act(driver)),
@@ -441,17 +440,6 @@ impl<'d> Io<'d> {
         let target = (region.or(known.0), store.or(known.1));
         self.report_if_slow(0, retries.attempts(), target, queued, cause);
     }
-
-    /// Starts an action and waits for its reply.
-    pub(crate) fn perform<'a>(&'a self, action: Action<'a>) -> Perform<'a, 'd> {
-        let stage = Stage::New(action);
-        Perform {
-            io: self,
-            stage,
-            sent: None,
-            watched: None,
-        }
-    }
 }
 
 impl Drop for Io<'_> {
@@ -548,139 +536,13 @@ fn no_reply(address: &Arc<str>) -> TransportError {
     }
 }
 
-/// Starts an action when it is first polled, and waits for the reply. `None`: the driver dropped
-/// the responder.
-pub(crate) struct Perform<'a, 'd> {
-    io: &'a Io<'d>,
-    stage: Stage<'a>,
-    /// Set when the request ends or is dropped, if it may have left the process.
-    sent: Option<&'a mut bool>,
-    /// The retries of the call, while this wait is to be reported if it becomes slow.
-    watched: Option<&'a Backoffer>,
-}
-
-enum Stage<'a> {
-    New(Action<'a>),
-    /// With the region and store that it waits for; 0 for none.
-    Started(Arc<ReplySlot>, Ticket, (u64, u64)),
-    Ended,
-}
-
-impl<'a> Perform<'a, '_> {
-    /// Sets `sent` when the request ends or is dropped, unless it is known not to have left the
-    /// process.
-    pub(crate) fn noting_sent(mut self, sent: Option<&'a mut bool>) -> Self {
-        self.sent = sent;
-        self
-    }
-
-    /// Reports the call if the driver finds it slow during this action.
-    pub(crate) fn watched(mut self, retries: &'a Backoffer) -> Self {
-        let is_reported = self.io.reported_slow.load(Ordering::Relaxed);
-        self.watched = Some(retries).filter(|_| !is_reported);
-        self
-    }
-
-    fn note_sent(&mut self) {
-        if let Some(sent) = self.sent.take() {
-            *sent = true;
-        }
-    }
-
-    pub(crate) fn is_in_flight(&self) -> bool {
-        matches!(self.stage, Stage::Started(..))
-    }
-
-    /// Cancels the request if it is still queued. Returns whether it was.
-    pub(crate) fn withdraw(&mut self) -> bool {
-        let Stage::Started(_, ticket, _) = self.stage else {
-            return false;
-        };
-        let is_withdrawn = self.io.with_driver(|driver| driver.withdraw(ticket)) == Some(true);
-        if is_withdrawn {
-            self.stage = Stage::Ended;
-        }
-        is_withdrawn
-    }
-
-    /// Stops waiting without cancelling the action. Returns its reply, if it has started and not
-    /// ended.
-    pub(crate) fn detach(&mut self) -> Option<Arc<ReplySlot>> {
-        match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Started(slot, ..) => {
-                self.note_sent();
-                Some(slot)
-            }
-            Stage::New(_) | Stage::Ended => None,
-        }
-    }
-}
-
-impl Future for Perform<'_, '_> {
-    type Output = Option<Reply>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
-        match &self.stage {
-            Stage::New(action) => {
-                let (io, is_watched) = (self.io, self.watched.is_some());
-                let (slot, responder) = ReplySlot::new(io.label, io.began, is_watched, cx);
-                let target = match action {
-                    Action::Send(rpc) | Action::Open(rpc) => (rpc.region(), rpc.to.store_id()),
-                    _ => (None, None),
-                };
-                let target = (target.0.unwrap_or(0), target.1.unwrap_or(0));
-                // A reply that comes before this returns has woken the task.
-                let started = self
-                    .io
-                    .with_driver(|driver| driver.start(*action, responder));
-                self.stage = Stage::Started(slot, started.unwrap_or_default(), target);
-                Poll::Pending
-            }
-            Stage::Started(slot, _, (region, store)) => {
-                let polled = slot.poll(cx);
-                if polled.is_pending()
-                    && let Some(retries) = self.watched
-                    && slot.is_overdue()
-                {
-                    let known = |id: &u64| Some(*id).filter(|id| *id != 0);
-                    let target = (known(region), known(store));
-                    self.io
-                        .report_slow_wait(retries, target, Duration::ZERO, None);
-                    self.watched = None;
-                }
-                if let Poll::Ready(reply) = &polled {
-                    if !matches!(reply, Some(Reply::Response(Err(error))) if !error.may_have_been_sent())
-                    {
-                        self.note_sent();
-                    }
-                    self.stage = Stage::Ended;
-                }
-                polled
-            }
-            Stage::Ended => Poll::Ready(None),
-        }
-    }
-}
-
-impl Drop for Perform<'_, '_> {
-    fn drop(&mut self) {
-        if self.sent.is_some() && self.withdraw() {
-            return;
-        }
-        if let Stage::Started(_, ticket, _) = self.stage {
-            self.note_sent();
-            self.io.with_driver(|driver| driver.cancel(ticket));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
 
     use super::*;
 
-    use crate::driver::{Responder, Task};
+    use crate::driver::{Responder, Task, Ticket};
 
     /// Keeps what it is asked for.
     #[derive(Default)]

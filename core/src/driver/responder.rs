@@ -39,6 +39,30 @@ impl Responder {
         let slot = slot.filter(|slot| slot.is_watched && !slot.is_overdue());
         slot.cloned().map(SlowCallWatch)
     }
+
+    /// Records that the request or the timestamp can't be sent until a connection to its server has
+    /// opened. If that takes long, the core [withdraws](super::Driver::withdraw) it, and asks the
+    /// other servers for a better address. The attempt to connect should continue then.
+    ///
+    /// Returns the waker of the waiting task; `None` if this was recorded before. Wake it when no
+    /// lock is held that the task may need.
+    ///
+    /// ```
+    /// # use tikv_core::driver::Responder;
+    /// fn wait_for_connection(queue: &std::sync::Mutex<Vec<Responder>>, reply: Responder) {
+    ///     let waker = reply.note_connecting();
+    ///     queue.lock().unwrap().push(reply);
+    ///     waker.into_iter().for_each(std::task::Waker::wake);
+    /// }
+    /// ```
+    #[must_use = "the task notices only when it is woken"]
+    pub fn note_connecting(&self) -> Option<Waker> {
+        let slot = self.0.as_ref()?;
+        if slot.is_connecting.swap(true, Ordering::AcqRel) {
+            return None;
+        }
+        slot.state.lock().waker.clone()
+    }
 }
 
 /// Lets a call report [`Event::SlowCall`](super::Event::SlowCall) while it still waits for an
@@ -93,6 +117,8 @@ pub(crate) struct ReplySlot {
     is_watched: bool,
     /// Whether a [`SlowCallWatch`] has found the call slow.
     is_overdue: AtomicBool,
+    /// Whether the driver has reported that the request waits for a connection.
+    is_connecting: AtomicBool,
     state: Mutex<ResponderState>,
 }
 
@@ -116,6 +142,7 @@ impl ReplySlot {
             began,
             is_watched,
             is_overdue: AtomicBool::new(false),
+            is_connecting: AtomicBool::new(false),
             state: Mutex::new(ResponderState {
                 waker: Some(cx.waker().clone()),
                 reply: None,
@@ -126,6 +153,10 @@ impl ReplySlot {
 
     pub(crate) fn is_overdue(&self) -> bool {
         self.is_overdue.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_connecting(&self) -> bool {
+        self.is_connecting.load(Ordering::Acquire)
     }
 
     fn end(&self, reply: Option<Reply>) {

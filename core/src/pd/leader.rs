@@ -18,6 +18,8 @@ use crate::base::{Error, Instant, Result, RwLock};
 const MEMBERS_MAX_AGE: Duration = Duration::from_secs(15);
 /// The same while requests are forwarded: the leader may be reachable again.
 const FORWARDING_MAX_AGE: Duration = Duration::from_secs(2);
+/// The same while requests wait for a connection to the leader: another member may lead by now.
+const SILENT_MAX_AGE: Duration = Duration::from_millis(500);
 
 /// The members and the leader of PD, as far as one client has discovered them.
 pub(super) struct LeaderDiscovery {
@@ -107,6 +109,15 @@ impl LeaderDiscovery {
         Some(queried_at)
     }
 
+    /// Claims a query of the followers about a leader whose address is silent, unless the members
+    /// have just been queried.
+    pub(super) fn claim_follower_query(&self, now: Instant) -> bool {
+        let is_due = |at| now >= Instant::from_nanos(at) + SILENT_MAX_AGE;
+        // Of several threads that find it due, only the first swaps out an old time.
+        is_due(self.queried_at.load(Ordering::Relaxed))
+            && is_due(self.queried_at.swap(now.as_nanos(), Ordering::Relaxed))
+    }
+
     /// Records the start of a refresh, and returns the servers that requests use until it ends.
     pub(super) fn begin_refresh(&self, now: Instant) -> NextHops {
         self.queried_at.store(now.as_nanos(), Ordering::Relaxed);
@@ -176,6 +187,10 @@ impl LeaderDiscovery {
 }
 
 impl NextHops {
+    pub(super) fn has_leader(&self) -> bool {
+        self.0.is_some()
+    }
+
     fn of(members: &Members) -> Self {
         NextHops(members.leader().cloned(), members.forwarder().cloned())
     }

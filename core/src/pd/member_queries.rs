@@ -6,11 +6,12 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use tikv_proto::pdpb;
 
-use super::client::{MEMBER_TIMEOUT, PdClient, read};
+use super::client::{MEMBER_TIMEOUT, PdClient, Recipient, read};
 use super::errors::is_not_pd;
 use super::forwarding::{LeaderRoute, is_unreachable};
-use super::leader::MemberList;
-use crate::base::{Error, Result, Why};
+use super::leader::{MemberList, NextHops};
+use crate::backoff::Service;
+use crate::base::{Error, Instant, Result, Why};
 use crate::call::Call;
 use crate::task::{Unordered, until};
 use crate::wire::Command;
@@ -25,7 +26,35 @@ impl PdClient {
         let began = call.now();
         let before = self.discovery.begin_refresh(began);
         let mut failures = QueryFailures::default();
-        let first = self.first_member_list(call, &mut failures).await?;
+        let first = self.first_member_list(call, None, &mut failures).await?;
+        self.adopt(call, first, failures, (began, before)).await
+    }
+
+    /// Queries the members other than a leader whose address is silent, and adopts their list if
+    /// it names another leader. A failure changes nothing: the leader may only be slow to connect.
+    pub(super) async fn query_followers(&self, call: &Call<'_>, leader: &Arc<str>) -> Result<()> {
+        let began = call.now();
+        let before = self.discovery.begin_refresh(began);
+        let mut failures = QueryFailures::default();
+        let first = self.first_member_list(call, Some(leader), &mut failures);
+        let (from, list) = first.await?;
+        let mut members = self.discovery.snapshot();
+        members.learn(&from, &list)?;
+        if members.leader() == Some(leader) {
+            return Ok(());
+        }
+        self.adopt(call, (from, list), failures, (began, before))
+            .await
+    }
+
+    /// Applies the first usable list of a refresh that `began` with the route `before`.
+    async fn adopt(
+        &self,
+        call: &Call<'_>,
+        first: MemberList,
+        mut failures: QueryFailures,
+        (began, before): (Instant, NextHops),
+    ) -> Result<()> {
         let of_leader = self.find_leader_url(call, &first, &mut failures).await;
 
         let (route, after) = self.discovery.finish_refresh(
@@ -38,6 +67,10 @@ impl PdClient {
         self.confirmation.record(responder, began);
         if after != before {
             self.support.reset();
+            if before.has_leader() {
+                let recoveries = self.call_options.recoveries();
+                recoveries.on_moved(Service::Pd, call.now());
+            }
         }
         if let LeaderRoute::Lost(cause) = route {
             self.on_lost(call.io(), cause);
@@ -45,16 +78,19 @@ impl PdClient {
         Ok(())
     }
 
-    /// Queries one member after the other, and then the other URLs that may lead to one.
+    /// Queries one member after the other, and then the other URLs that may lead to one. Leaves
+    /// out the URL `skipped`.
     async fn first_member_list(
         &self,
         call: &Call<'_>,
+        skipped: Option<&Arc<str>>,
         failures: &mut QueryFailures,
     ) -> Result<MemberList> {
         let (members, urls) = {
             let members = self.discovery.snapshot();
-            let urls = members.urls().iter().chain(members.fallbacks());
-            (members.urls().len(), urls.cloned().collect::<Vec<_>>())
+            let own = members.urls().iter().filter(|url| Some(*url) != skipped);
+            let urls = own.clone().chain(members.fallbacks());
+            (own.count(), urls.cloned().collect::<Vec<_>>())
         };
         // The decision to forward needs the result of the leader's query.
         let overlaps = self.cluster_id() == 0 && !call.config().forwarding;
@@ -134,9 +170,8 @@ impl PdClient {
             header: Some(self.header(self.cluster_id())),
         });
         let deadline = call.now() + timeout.min(call.config().pd.timeout);
-        let sent = self
-            .send(&mut call.split(), url, None, request, deadline)
-            .await;
+        let to = Recipient::Member(url);
+        let sent = self.send(&mut call.split(), to, &request, deadline).await;
         read::<pdpb::GetMembersRequest>(sent?)
     }
 }

@@ -66,7 +66,7 @@ mod watch;
 mod watcher;
 mod wrong_server;
 
-pub(crate) use client::{BRIEF_PD_TIMEOUT, KeyspaceFound, PdClient, read};
+pub(crate) use client::{BRIEF_PD_TIMEOUT, KeyspaceFound, PdClient, read, wait_briefly};
 use errors::is_unimplemented;
 pub(crate) use errors::{is_final, is_lasting_refusal, is_not_pd};
 pub use gc::BarrierInfo;

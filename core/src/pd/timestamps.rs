@@ -16,7 +16,7 @@ use tikv_proto::{pdpb, tsopb};
 use super::allocator::Allocator;
 use super::gc::NULL_KEYSPACE;
 use super::{PdClient, is_final, is_unimplemented};
-use crate::backoff::budget;
+use crate::backoff::{Service, budget};
 use crate::base::{
     Advertiser, BackoffKind, Error, KeyMode, Result, Timestamp, TransportError, Why, boxed,
 };
@@ -42,8 +42,9 @@ impl PdClient {
                 Err(error) if is_final(&error) && !is_unimplemented(&error) => return Err(error),
                 Err(error) => error,
             };
-            // The microservice may work while PD does not.
-            if !self.timestamps.has_primary() {
+            // The microservice may work while PD does not. After a withdrawal, the new leader is
+            // known already.
+            if !self.timestamps.has_primary() && !call.was_withdrawn() {
                 let refreshed = self.refresh_for(call).await;
                 if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = refreshed {
                     return Err(mismatch);
@@ -136,7 +137,12 @@ impl PdClient {
             None => (self.forwarder(), Advertiser::Pd),
             Some(_) => (None, Advertiser::TsoService),
         };
-        let granted = call.timestamp(&request, via.as_ref()).await;
+        let granted = loop {
+            let granted = call.timestamp(&request, via.as_ref()).await;
+            if !call.was_withdrawn() || !self.still_leads(call, &request.url).await {
+                break granted;
+            }
+        };
         let route = (&request.url, via.as_ref());
         let granted = granted.map_err(|error| match error {
             // Also for a readable response with timestamps that went backwards.
@@ -147,6 +153,9 @@ impl PdClient {
         })?;
         if group.is_none() {
             self.on_response(call, &request.url, via.is_some());
+        } else {
+            let recoveries = self.call_options.recoveries();
+            recoveries.on_served(Service::Pd, call.ended_at());
         }
         if self.timestamps.is_lookup_due(call.ended_at()) {
             self.discovery

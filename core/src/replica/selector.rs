@@ -175,20 +175,9 @@ impl<'a> Selector<'a> {
         options: SelectorOptions<'a>,
         random: &'a Random,
     ) -> Self {
-        let replicas = region
-            .peers()
-            .iter()
-            .map(|peer| Replica {
-                epoch: peer.epoch(),
-                attempts: 0,
-                time_ms: 0,
-                fast_retries: 0,
-                flags: 0,
-            })
-            .collect();
         Selector {
             region,
-            replicas,
+            replicas: untried_replicas(region),
             stays_stale: options.stale_read,
             attempts: 0,
             target: None,
@@ -376,6 +365,25 @@ impl<'a> Selector<'a> {
         }
     }
 
+    /// Records that the attempt was withdrawn unsent. Its replica is avoided until another one names
+    /// it as the leader.
+    pub(crate) fn on_withdrawn(&mut self) {
+        self.with_target(|replica, _| replica.set(ReplicaFlag::Unconnected));
+    }
+
+    /// Whether the region is valid, and a replica was left only because its connection was not open.
+    pub(crate) fn has_unconnected(&self) -> bool {
+        let mut replicas = self.replicas.iter();
+        self.region.invalid_reason().is_none()
+            && replicas.any(|replica| replica.has(ReplicaFlag::Unconnected))
+    }
+
+    /// Lets the request try each replica again. The deferred backoffs stay due.
+    pub(crate) fn restart(&mut self) {
+        self.replicas = untried_replicas(self.region);
+        self.hints_followed = 0;
+    }
+
     fn leader_path(&mut self, now: Instant) -> Option<Choice> {
         let leader = self.region.leader_index();
         let replica_read = |index| Choice {
@@ -466,7 +474,7 @@ impl<'a> Selector<'a> {
         }
         // Slow replicas do not invalidate the region.
         let is_slow = |replica: &Replica| replica.has(ReplicaFlag::DeadlineExceeded);
-        if !self.replicas.iter().any(is_slow) {
+        if !self.replicas.iter().any(is_slow) && !self.has_unconnected() {
             self.region.invalidate(InvalidReason::Other, now);
         }
         None
@@ -554,6 +562,7 @@ impl<'a> Selector<'a> {
             && !replica.is_exhausted()
             && !replica.has(ReplicaFlag::DeadlineExceeded)
             && !replica.has(ReplicaFlag::NotLeader)
+            && !replica.has(ReplicaFlag::Unconnected)
             && !self.is_stale(index)
     }
 
@@ -654,6 +663,7 @@ impl<'a> Selector<'a> {
         let replica = &mut self.replicas[index];
         replica.clear(ReplicaFlag::NotLeader);
         replica.clear(ReplicaFlag::SuspectNotLeader);
+        replica.clear(ReplicaFlag::Unconnected);
         if replica.is_exhausted() {
             replica.attempts = ATTEMPTS_MAX - 1;
             replica.time_ms = 0;
@@ -697,6 +707,19 @@ impl<'a> Selector<'a> {
         let index = self.deferred.iter().position(|(of, _)| *of == store)?;
         Some(self.deferred.remove(index).1)
     }
+}
+
+#[inline]
+fn untried_replicas(region: &CachedRegion) -> SmallVec<[Replica; 5]> {
+    let peers = region.peers().iter();
+    let untried = peers.map(|peer| Replica {
+        epoch: peer.epoch(),
+        attempts: 0,
+        time_ms: 0,
+        fast_retries: 0,
+        flags: 0,
+    });
+    untried.collect()
 }
 
 impl Ties<'_> {

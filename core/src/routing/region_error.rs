@@ -442,6 +442,8 @@ pub(crate) enum ReplicaFlag {
     NotLeader = 4,
     ServerBusy = 8,
     SuspectNotLeader = 16,
+    /// The request was withdrawn while the connection to the replica's store was opening.
+    Unconnected = 32,
 }
 
 fn verdict(then: RetryDecision, effects: &[Effect]) -> RegionVerdict {

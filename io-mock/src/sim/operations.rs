@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::task::Waker;
 
 use tikv_core::driver::{Instant, Reply, Responder, TransportError, Why};
 
@@ -23,6 +24,8 @@ pub(crate) struct RunningOperations {
     pending: BTreeMap<u64, Pending>,
     actions: u64,
     calls: BTreeMap<CallKey, Call>,
+    /// The tasks for the executor to wake.
+    pub(crate) woken: Vec<Waker>,
 }
 
 /// Task, name and start time identify a call.
@@ -170,6 +173,13 @@ impl RunningOperations {
         if let Some(pending) = self.pending.get_mut(&waiter.action) {
             pending.seat = Some(seat);
         }
+    }
+
+    /// Tells the core that an action waits for a connection.
+    pub(crate) fn note_connecting(&mut self, waiter: Waiter) {
+        let pending = self.pending.get(&waiter.action);
+        let waker = pending.and_then(|pending| pending.reply.note_connecting());
+        self.woken.extend(waker);
     }
 
     /// Removes an action that is complete. Returns its responder.

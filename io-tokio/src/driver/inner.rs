@@ -27,8 +27,8 @@ use crate::config::Config;
 use crate::grpc::connect::Dialer;
 use crate::grpc::pd_http::HttpClient;
 use crate::grpc::tso::TsoStream;
-use crate::grpc::unary::{UnaryChannel, UnaryRequest};
-use crate::grpc::unbatched::{SendClaim, UnaryPool};
+use crate::grpc::unary::{SendClaim, UnaryChannel, UnaryRequest};
+use crate::grpc::unbatched::UnaryPool;
 use crate::grpc::{duplex, read_limit, wrong_store};
 use crate::net::status;
 use crate::runtime::clock::Clock;
@@ -184,12 +184,11 @@ impl DriverInner {
     fn call(self: &Arc<Self>, rpc: Rpc<'_>, is_limited: bool, reply: Responder) -> Ticket {
         let address = rpc.via.unwrap_or(rpc.to).address().clone();
         let make = || Arc::new(UnaryPool::new(&address, &self.dialer, &self.io));
-        let claim = is_limited.then(|| Arc::new(SendClaim::default()));
-        let route = match claim.clone() {
-            Some(claim) => self
-                .get_or_make(&self.unary_pools, &address, make)
-                .map(|pool| Either::Left((pool, claim))),
-            None => self.channel(&address).map(Either::Right),
+        let route = if is_limited {
+            let pool = self.get_or_make(&self.unary_pools, &address, make);
+            pool.map(Either::Left)
+        } else {
+            self.channel(&address).map(Either::Right)
         };
         let route = match route {
             Ok(route) => route,
@@ -203,12 +202,22 @@ impl DriverInner {
         let (command, priority, store) = (rpc.command.clone(), rpc.priority, rpc.to.store_id());
         let watch = reply.watch();
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
-        self.run_call(claim, watch, async move {
-            let unqueued = |body| (body, Duration::ZERO);
-            let called = match &route {
-                Either::Left((pool, claim)) => pool.call(request, priority, deadline, claim).await,
-                Either::Right(channel) => channel.call(request, deadline).await.map(unqueued),
+        let claim = Arc::new(SendClaim::default());
+        self.run_call(Some(claim.clone()), watch, async move {
+            let on_connecting = || reply.note_connecting();
+            let called = async {
+                match &route {
+                    Either::Left(pool) => {
+                        pool.call(request, priority, deadline, &claim, on_connecting)
+                            .await
+                    }
+                    Either::Right(channel) => {
+                        channel.claim(&claim, deadline, on_connecting).await?;
+                        Ok((channel.call(request, deadline).await?, Duration::ZERO))
+                    }
+                }
             };
+            let called = called.await;
             reply.complete(Reply::Response(called.and_then(|(body, queued)| {
                 let response = Box::new(decode(&command, body, &address)?);
                 if let Either::Right(channel) = &route
@@ -404,7 +413,10 @@ impl DriverInner {
                 }
                 is_withdrawn
             }
-            Started::Sleep { .. } | Started::Timestamp { .. } => false,
+            Started::Timestamp { stream, request } => self
+                .find_oracle(|oracle| oracle.id() == stream)
+                .is_some_and(|oracle| oracle.withdraw(request.into())),
+            Started::Sleep { .. } => false,
         }
     }
 
@@ -668,6 +680,12 @@ fn decode(command: &Command, body: Bytes, from: &Arc<str>) -> Result<Response, T
 struct CallReply(Option<Responder>, fn(TransportError) -> Reply);
 
 impl CallReply {
+    fn note_connecting(&self) {
+        if let Some(waker) = self.0.as_ref().and_then(Responder::note_connecting) {
+            waker.wake();
+        }
+    }
+
     fn complete(mut self, reply: Reply) {
         if let Some(responder) = self.0.take() {
             responder.complete(reply);

@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,6 +57,8 @@ struct TsoState {
     wake_at: Instant,
     /// Whether there is a task.
     streaming: bool,
+    /// Whether the task waits for a connection. No request has been sent then.
+    is_connecting: bool,
     /// The stream that the task has open, or will have.
     writer: Arc<Writer>,
     last_used: Instant,
@@ -89,6 +92,7 @@ impl TsoStream {
                 deadlines: Deadlines::new(),
                 wake_at: Instant::FAR_FUTURE,
                 streaming: false,
+                is_connecting: false,
                 writer: Arc::default(),
                 last_used: Instant::ZERO,
             }),
@@ -124,6 +128,7 @@ impl TsoStream {
     ) -> Option<TsoTicket> {
         let mut state = lock(&self.state);
         let slot = state.deadlines.next_slot();
+        let unconnected = state.is_connecting.then(|| reply.note_connecting());
         let waiter = TimestampWaiter { reply, slot };
         let ticket = match state.batcher.push(request.deadline, waiter) {
             Ok(ticket) => ticket,
@@ -144,6 +149,9 @@ impl TsoStream {
         });
         let writer = wakes.then(|| state.writer.clone());
         drop(state);
+        if let Some(waker) = unconnected.flatten() {
+            waker.wake();
+        }
         if start {
             self.tasks.spawn(self.clone().run());
         } else {
@@ -158,14 +166,37 @@ impl TsoStream {
     }
 
     pub(crate) fn cancel(&self, ticket: TsoTicket) {
+        self.cancel_if(ticket, |_| true);
+    }
+
+    /// Cancels a request if it waits for a connection, and returns whether it did.
+    pub(crate) fn withdraw(&self, ticket: TsoTicket) -> bool {
+        self.cancel_if(ticket, |state| state.is_connecting)
+    }
+
+    fn cancel_if(&self, ticket: TsoTicket, condition: impl FnOnce(&TsoState) -> bool) -> bool {
         let mut state = lock(&self.state);
+        if !condition(&state) {
+            return false;
+        }
         let cancelled = state.batcher.cancel(ticket);
         if let Some(cancelled) = &cancelled {
             state.deadlines.remove(cancelled.slot);
         }
         drop(state);
-        // Not under the lock: it may wake a task.
-        drop(cancelled);
+        // It is dropped outside of the lock, because that may wake a task.
+        cancelled.is_some()
+    }
+
+    /// Tells the queued requests, and those that follow, that they wait for a connection.
+    fn on_connecting(&self) {
+        let mut state = lock(&self.state);
+        state.is_connecting = true;
+        let queued = state.batcher.completions();
+        let wakers = queued.filter_map(|waiter| waiter.reply.note_connecting());
+        let wakers: Vec<Waker> = wakers.collect();
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
     }
 
     /// Fails all pending requests.
@@ -248,7 +279,9 @@ impl TsoStream {
         has_received: &mut bool,
     ) -> Result<Infallible, TransportError> {
         let address = self.channel.address();
-        let connection = &*used.insert(self.channel.connection().await?);
+        let connection = self.channel.connection_or_else(|| self.on_connecting());
+        let connection = &*used.insert(connection.await?);
+        lock(&self.state).is_connecting = false;
         let path = match self.group {
             None => "/pdpb.PD/Tso",
             Some(_) => "/tsopb.TSO/Tso",

@@ -2,6 +2,7 @@
 //! TiFlash, a few to TiKV, and those with a streaming response. The timestamp stream opens on it,
 //! too.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -82,6 +83,17 @@ pub(crate) struct UnaryRequest {
     pub(crate) read_limit: Option<usize>,
 }
 
+/// Decides whether a request is sent or withdrawn, whichever comes first.
+#[derive(Debug, Default)]
+pub(crate) struct SendClaim(AtomicBool);
+
+impl SendClaim {
+    /// Returns whether this is the first claim.
+    pub(crate) fn take(&self) -> bool {
+        !self.0.swap(true, Ordering::AcqRel)
+    }
+}
+
 impl UnaryChannel {
     pub(crate) fn new(address: Arc<str>, dialer: Arc<Dialer>, tasks: Tasks) -> Self {
         UnaryChannel {
@@ -130,6 +142,30 @@ impl UnaryChannel {
         state.reconnected = Some((now, interval));
         if let Some(connection) = state.connection.take() {
             connection.path().skip_address();
+        }
+    }
+
+    /// Waits for the connection, and claims a request for sending. Calls `on_connecting` first if
+    /// the connection is not open. Fails if the request was withdrawn, or its deadline has passed.
+    pub(crate) async fn claim(
+        self: &Arc<Self>,
+        claim: &SendClaim,
+        deadline: Instant,
+        on_connecting: impl FnOnce(),
+    ) -> Result<(), TransportError> {
+        let connection = timeout_at(deadline, self.connection_or_else(on_connecting)).await;
+        connection.map_err(|_| self.unsent())??;
+        if Instant::now() >= deadline || !claim.take() {
+            return Err(self.unsent());
+        }
+        Ok(())
+    }
+
+    /// The error of a request that was not sent before its deadline.
+    pub(crate) fn unsent(&self) -> TransportError {
+        TransportError::Deadline {
+            address: self.address.clone(),
+            sent: false,
         }
     }
 
@@ -219,6 +255,14 @@ impl UnaryChannel {
 
     /// The connection, made if there is none.
     pub(crate) async fn connection(self: &Arc<Self>) -> Result<Connection, TransportError> {
+        self.connection_or_else(|| ()).await
+    }
+
+    /// As [`connection`](Self::connection). Calls `on_connecting` before it waits.
+    pub(crate) async fn connection_or_else(
+        self: &Arc<Self>,
+        on_connecting: impl FnOnce(),
+    ) -> Result<Connection, TransportError> {
         let connecting = {
             let mut state = lock(&self.state);
             state.used_at = Some(Instant::now());
@@ -232,6 +276,7 @@ impl UnaryChannel {
             let connect = || self.connect(failed_at).shared();
             state.connecting.get_or_insert_with(connect).clone()
         };
+        on_connecting();
         connecting.await
     }
 

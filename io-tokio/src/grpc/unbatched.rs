@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use super::connect::Dialer;
-use super::unary::{UnaryChannel, UnaryRequest};
+use super::unary::{SendClaim, UnaryChannel, UnaryRequest};
 use crate::runtime::tasks::Tasks;
 
 /// The requests that one connection carries before another is opened, as with batching.
@@ -30,17 +30,6 @@ pub(crate) struct UnaryPool {
     slots: usize,
     has_large_messages: AtomicBool,
     turn: AtomicUsize,
-}
-
-/// Decides whether a request is sent or withdrawn, whichever comes first.
-#[derive(Debug, Default)]
-pub(crate) struct SendClaim(AtomicBool);
-
-impl SendClaim {
-    /// Returns whether this is the first claim.
-    pub(crate) fn take(&self) -> bool {
-        !self.0.swap(true, Ordering::AcqRel)
-    }
 }
 
 impl UnaryPool {
@@ -68,25 +57,17 @@ impl UnaryPool {
         priority: u32,
         deadline: Instant,
         claim: &SendClaim,
+        on_connecting: impl FnOnce(),
     ) -> Result<(Bytes, Duration), TransportError> {
         self.note_size(&request.body);
         let (began, (channel, slots)) = (Instant::now(), self.choose());
-        let ready = async {
-            let slot = match priority < PRIORITY_HIGH {
-                true => slots.acquire().await.ok(),
-                false => None,
-            };
-            channel.connection().await.map(|_| slot)
-        };
-        let unsent = || TransportError::Deadline {
-            address: channel.address().clone(),
-            sent: false,
-        };
-        let _slot = timeout_at(deadline, ready).await.map_err(|_| unsent())??;
-        // A slot often becomes free at the deadline, when the request before it times out.
-        if Instant::now() >= deadline || !claim.take() {
-            return Err(unsent());
+        let mut _slot = None;
+        if priority < PRIORITY_HIGH {
+            let acquired = timeout_at(deadline, slots.acquire()).await;
+            _slot = acquired.map_err(|_| channel.unsent())?.ok();
         }
+        // A slot often becomes free at the deadline, when the request before it times out.
+        channel.claim(claim, deadline, on_connecting).await?;
         let queued = began.elapsed();
         let response = channel.call(request, deadline).await?;
         self.note_size(&response);

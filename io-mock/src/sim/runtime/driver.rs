@@ -219,11 +219,11 @@ impl Driver for SimDriver {
         if let Some(real) = self.real() {
             return real.withdraw(ticket);
         }
-        let is_queued = self.client.shared.lock().is_queued(ticket.0);
-        if is_queued {
+        let is_unsent = self.client.shared.lock().withdraw(ticket.0);
+        if is_unsent {
             self.cancel(ticket);
         }
-        is_queued
+        is_unsent
     }
 
     fn spawn(&self, task: Task) {

@@ -162,14 +162,16 @@ impl Executor {
         }
     }
 
-    /// Completes the actions whose replies have arrived, and wakes the readers of streams.
+    /// Completes the actions whose replies have arrived, and wakes the readers of streams and
+    /// the tasks that have begun to wait for a connection.
     fn complete_replies(&self) {
         loop {
             let mut state = self.shared.lock();
             let mut replies = std::mem::take(&mut state.replies);
-            let readers = std::mem::take(&mut state.feed_calls.woken);
+            let mut woken = std::mem::take(&mut state.feed_calls.woken);
+            woken.append(&mut state.operations.woken);
             drop(state);
-            readers.into_iter().for_each(Waker::wake);
+            woken.into_iter().for_each(Waker::wake);
             if replies.is_empty() {
                 return;
             }

@@ -9,13 +9,14 @@ mod probe;
 mod stream;
 
 use std::sync::{Arc, Mutex};
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use tikv_core::batch_commands::frame::{Answer, RequestFrame, SplitFrame};
 use tikv_core::batch_commands::mux::{
-    Done, Entry, Link, Mux, MuxConfig, Rejected, Silence, Ticket,
+    ConnectionStatus, Done, Entry, Link, Mux, MuxConfig, Rejected, Silence, Ticket,
 };
 use tikv_core::driver::{
     Endpoint, Instant, Payload, Received, Reply, Responder, SlowCallWatch, TransportError,
@@ -98,6 +99,8 @@ struct FollowUps {
     connect: SmallVec<[Link; 4]>,
     wake: SmallVec<[Arc<Writer>; 4]>,
     notify: bool,
+    /// The calls whose requests have begun to wait for a connection.
+    unconnected: Vec<Waker>,
 }
 
 /// Requests that have ended, to be completed once the lock is released.
@@ -167,6 +170,10 @@ impl Pool {
                 state.connections = Some(self.tasks.child());
             }
             let deadline = submission.deadline;
+            let mut unconnected = None;
+            if !state.is_connected() {
+                unconnected = submission.reply.note_connecting();
+            }
             let entry = Entry {
                 part: submission.part,
                 priority: submission.priority,
@@ -183,6 +190,9 @@ impl Pool {
             }
             let mut follow_ups = state.follow_ups(now);
             follow_ups.maintain = is_idle;
+            if let Some(waker) = unconnected {
+                follow_ups.unconnected.push(waker);
+            }
             (pushed, state.mux.queued() == 1, follow_ups)
         };
         if is_head {
@@ -457,6 +467,9 @@ impl Pool {
         if follow_ups.maintain {
             self.tasks.spawn(self.clone().run_maintenance());
         }
+        for waker in follow_ups.unconnected {
+            waker.wake();
+        }
         if !follow_ups.connect.is_empty() {
             let connections = lock(&self.state).connections.clone();
             for link in follow_ups.connect {
@@ -477,6 +490,12 @@ impl PoolState {
         while let Some(link) = self.mux.poll_connect(now) {
             follow_ups.connect.push(link);
         }
+        // These requests were queued behind a connection that has broken since.
+        if !follow_ups.connect.is_empty() && !self.is_connected() {
+            let queued = self.mux.completions();
+            let wakers = queued.filter_map(|waiter| waiter.reply.note_connecting());
+            follow_ups.unconnected.extend(wakers);
+        }
         while let Some(link) = self.mux.poll_wake() {
             let writer = &self.writers[link.connection()];
             follow_ups.wake.push(writer.clone());
@@ -487,6 +506,11 @@ impl PoolState {
             follow_ups.notify = true;
         }
         follow_ups
+    }
+
+    fn is_connected(&self) -> bool {
+        let mut connections = self.mux.connections();
+        connections.any(|connection| connection.status == ConnectionStatus::Ready)
     }
 
     fn next_deadline(&self) -> Instant {

@@ -28,6 +28,7 @@ use crate::sim::state::transport::reply_route::{
     DeliveryCount, Frame, PendingResponse, ReplyRoute,
 };
 use crate::sim::state::transport::unary_calls::was_applied;
+use crate::sim::state::transport::unsent::SLOW_CONNECT;
 use crate::sim::state::{Event, ServeResult, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 use crate::sim::trace::describe::RequestRef;
@@ -55,6 +56,8 @@ struct Stream {
     connections: Vec<Connection>,
     /// When the next tick is scheduled.
     tick: Instant,
+    /// Whether the last attempt to connect takes long.
+    is_slow_to_open: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -143,6 +146,7 @@ impl Streams {
                 mux: Mux::new(address.clone(), self.config.clone()),
                 connections: vec![Connection::default(); self.config.connections],
                 tick: Instant::FAR_FUTURE,
+                is_slow_to_open: false,
             }));
             self.streams.len() - 1
         })
@@ -249,11 +253,8 @@ impl SimState {
         self.drain_stream(stream, Vec::new());
     }
 
-    /// Whether the request of an action still waits in its client's queue.
-    pub(crate) fn is_queued(&mut self, action: u64) -> bool {
-        let Some(StreamSlot::Request(place)) = self.operations.seat_of(action) else {
-            return false;
-        };
+    /// Whether a request still waits in its client's queue.
+    pub(super) fn is_queued(&mut self, place: u64) -> bool {
         let Some(&PendingRequest { stream, ticket, .. }) = self.streams.places.get(&place) else {
             return false;
         };
@@ -675,7 +676,17 @@ impl SimState {
                 Ok(at) => (at, StreamEvent::Connected { stream, link }),
                 Err(at) => (at, StreamEvent::NotConnected { stream, link }),
             };
+            open.is_slow_to_open = at >= now + SLOW_CONNECT;
             self.queue.push(at, Event::Stream(event));
+        }
+        if let Some(open) = self.streams.stream(stream)
+            && open.is_slow_to_open
+            && open.connections.iter().all(|it| it.link.is_none())
+        {
+            let places = self.streams.places.values();
+            for queued in places.filter(|place| place.stream == stream) {
+                self.operations.note_connecting(queued.waiter);
+            }
         }
         while let Some(open) = self.streams.stream(stream)
             && let Some(link) = open.mux.poll_wake()

@@ -8,3 +8,4 @@ pub(crate) mod network;
 pub(crate) mod reply_route;
 pub(crate) mod tso_stream;
 pub(crate) mod unary_calls;
+mod unsent;

@@ -20,6 +20,7 @@ use crate::sim::fault_plan::list::Fault;
 use crate::sim::operations::{StreamSlot, Waiter};
 use crate::sim::rng::SimRng;
 use crate::sim::state::transport::network::{Direction, StreamDelivery, TSO_DELAY};
+use crate::sim::state::transport::unsent::SLOW_CONNECT;
 use crate::sim::state::{Event, SimState, planted};
 use crate::sim::trace::coverage::CoveragePoint;
 
@@ -61,6 +62,8 @@ struct TsoStream {
     last_there: Instant,
     last_back: Instant,
     check: Instant,
+    /// Whether the last attempt to connect takes long.
+    is_slow_to_open: bool,
 }
 
 impl TsoStream {
@@ -173,6 +176,7 @@ impl TsoStreams {
                 last_there: Instant::ZERO,
                 last_back: Instant::ZERO,
                 check: Instant::FAR_FUTURE,
+                is_slow_to_open: false,
             }));
             self.tso_streams.len() - 1
         })
@@ -252,6 +256,13 @@ impl SimState {
         {
             open.batcher.cancel(ticket);
         }
+    }
+
+    /// Whether a request waits for its stream to open.
+    pub(super) fn is_timestamp_unconnected(&mut self, place: u64) -> bool {
+        let stream = self.tso_streams.places.get(&place).map(|it| it.stream);
+        let open = stream.and_then(|stream| self.tso_streams.stream(stream));
+        open.is_some_and(|open| open.state == State::Connecting)
     }
 
     /// Breaks the streams between a client and a node. Returns `false` if there is none.
@@ -493,7 +504,17 @@ impl SimState {
                 Ok(at) => (at, TsoEvent::Connected { stream, life }),
                 Err(at) => (at, TsoEvent::NotConnected { stream, life }),
             };
+            open.is_slow_to_open = at >= now + SLOW_CONNECT;
             self.queue.push(at, Event::Tso(event));
+        }
+        if let Some(open) = self.tso_streams.stream(stream)
+            && open.state == State::Connecting
+            && open.is_slow_to_open
+        {
+            let places = self.tso_streams.places.values();
+            for queued in places.filter(|place| place.stream == stream) {
+                self.operations.note_connecting(queued.waiter);
+            }
         }
         let mut late = Vec::new();
         // The oldest request has the lowest floor.

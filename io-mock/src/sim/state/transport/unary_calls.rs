@@ -19,6 +19,7 @@ use crate::sim::operations::Waiter;
 use crate::sim::protocol_checks::{RegionVersion, SentRequest};
 use crate::sim::state::transport::network::Delivery;
 use crate::sim::state::transport::reply_route::{CallId, ReplyRoute};
+use crate::sim::state::transport::unsent::SLOW_CONNECT;
 use crate::sim::state::{Event, ServeResult, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 use crate::sim::trace::describe::RequestRef;
@@ -113,6 +114,9 @@ impl SimState {
                 again,
             } => {
                 call.departs = departs;
+                if departs >= self.now + SLOW_CONNECT {
+                    self.operations.note_connecting(waiter);
+                }
                 let never = departs >= call.deadline;
                 if again.is_some() {
                     self.unary_calls.pairs += 1;
@@ -135,6 +139,18 @@ impl SimState {
                 }
             }
         }
+    }
+
+    /// Stops the call of an action if it still waits for its connection. Returns whether it did.
+    pub(super) fn withdraw_call(&mut self, action: u64) -> bool {
+        let mut calls = self.unary_calls.slots.iter_mut().flatten();
+        let call = calls.find(|call| call.waiter.is_some_and(|waiter| waiter.action == action));
+        let Some(call) = call.filter(|call| call.departs > self.now) else {
+            return false;
+        };
+        call.lost = true;
+        call.waiter = None;
+        true
     }
 
     fn schedule_event(&mut self, at: Instant, key: CallId, event: Event) {

@@ -1,0 +1,166 @@
+//! The backoffs of a call: checks its limits, sleeps, and wakes early after a recovery.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, Either, select};
+
+use super::Call;
+use crate::backoff::{Awaited, awaited_services, is_requested_wait};
+use crate::base::{BackoffKind, Error, Instant, Result, TransportError, Why, boxed, earliest};
+use crate::driver::Action;
+use crate::telemetry::metrics::{Measure, is_lock_wait};
+
+impl Call<'_> {
+    /// Whether a failure is retried after a backoff. Background work has no caller who could retry.
+    pub(crate) fn may_back_off(&self) -> bool {
+        self.call_options.retries || self.is_background
+    }
+
+    /// Backs off before a retry because of `cause`. Fails if the budget is used up, or the deadline
+    /// has passed, or will have passed by the end of the backoff.
+    pub(crate) fn back_off(
+        &mut self,
+        kind: BackoffKind,
+        cause: Error,
+    ) -> BoxFuture<'_, Result<()>> {
+        self.back_off_at_most(None, kind, cause)
+    }
+
+    /// As [`back_off`](Self::back_off), for no longer than `cap` if there is one. Fails as
+    /// [`back_off`](Self::back_off).
+    pub(crate) fn back_off_at_most(
+        &mut self,
+        cap: Option<Duration>,
+        kind: BackoffKind,
+        cause: Error,
+    ) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let (io, now) = (self.io, self.now());
+            let left = self.retry_time_left(kind, &cause, now);
+            if left == Some(Duration::ZERO) {
+                return Err(self.backoff.give_up(kind, cause, now));
+            }
+            let cap = earliest(cap, left);
+            io.expect_wait(is_lock_wait(kind));
+            let target = cause.region_and_store();
+            let awaited = awaited_services(kind, &cause);
+            let random = self.call_options.random();
+            self.backoff.has_budget = self.uses_default_limits(kind);
+            let delay = self.backoff.next(kind, cause, cap, now, random)?;
+            if let Some(cause) = self.backoff.last_cause() {
+                io.report_retry(kind, delay, cause);
+                let (failures, attempts) = (self.backoff.failures(), self.backoff.attempts());
+                io.report_if_slow(failures, attempts, target, Duration::ZERO, Some(cause));
+            }
+            let timer = self.timer();
+            let end = self.sleep(kind, awaited, now, delay).await;
+            timer.stop(self, |pause| Measure::Backoff { kind, pause });
+            self.backoff.slept(kind, end.since(now));
+            self.backoff.on_resumed(end);
+            match self.backoff.is_past_deadline(io.now()) {
+                true => Err(self.deadline_exceeded(Why::Backoff(kind), None)),
+                false => Ok(()),
+            }
+        })
+    }
+
+    /// Sleeps for `delay`, or until the call may retry after a recovery of an `awaited` service.
+    /// Returns the end of the sleep.
+    async fn sleep(
+        &mut self,
+        kind: BackoffKind,
+        awaited: Awaited,
+        now: Instant,
+        delay: Duration,
+    ) -> Instant {
+        let (mut until, why) = (now + delay, Why::Backoff(kind));
+        if !awaited.is_empty() && !delay.is_zero() {
+            let earliest_end = self.backoff.schedule(now, delay);
+            let attempted_at = self.backoff.resumed_at().max(self.io.began());
+            let recoveries = self.call_options.recoveries();
+            let waiting = recoveries.wait_for(awaited, attempted_at, now, until);
+            let timer = self.watched(Action::Sleep { until, why });
+            match select(pin!(waiting.retry_at()), timer).await {
+                Either::Left((retry_at, _)) => until = retry_at.max(earliest_end).min(until),
+                Either::Right(_) => return until,
+            }
+        }
+        if until > now {
+            self.watched(Action::Sleep { until, why }).await;
+        }
+        until
+    }
+
+    /// The time for which the options still allow retries after `cause`; `None` for no limit.
+    fn retry_time_left(
+        &mut self,
+        kind: BackoffKind,
+        cause: &Error,
+        now: Instant,
+    ) -> Option<Duration> {
+        if self.is_background || is_requested_wait(kind) {
+            return None;
+        } else if !self.call_options.retries {
+            return Some(Duration::ZERO);
+        }
+        let mut limit = self.call_options.retry_timeout?;
+        if let Error::Transport(failure) = cause
+            && let TransportError::Deadline { .. } = failure.error
+        {
+            // The failure began when the request was sent.
+            limit = limit.saturating_sub(self.config().requests.timeout);
+        }
+        let until = self.backoff.retries_until(is_lock_wait(kind), now + limit);
+        Some(until.since(now))
+    }
+
+    /// Notes that a request was served, so a later failure has the whole retry timeout again. That
+    /// for locks goes on, since each attempt that meets a lock is served.
+    pub(crate) fn on_served(&mut self) {
+        self.backoff.on_served();
+        self.connect_wait.on_served();
+    }
+
+    /// Moves the end of a retry timeout that has begun.
+    pub(crate) fn extend_retry_timeout(&mut self, by: Duration) {
+        self.backoff.extend_retry_timeout(by);
+    }
+
+    /// The time that the call has spent in backoffs of this kind.
+    pub(crate) fn backed_off(&self, kind: BackoffKind) -> Duration {
+        self.backoff.waited_for(kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::base::ProtocolConfig;
+    use crate::call::CallOptions;
+    use crate::driver::test_driver::TestDriver;
+    use crate::driver::{Driver, Io};
+
+    #[test]
+    fn backing_off_is_one_sleep_that_says_why() {
+        let driver = TestDriver::idle();
+        let on: Arc<dyn Driver> = driver.clone();
+        let io = Io::new(&on, "test");
+        let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
+        call_options.timeout = Some(Duration::from_millis(3));
+        let cause = || Error::protocol("test");
+        let mut call = Call::new(&io, &call_options, crate::backoff::budget::UNLIMITED);
+        let none = Some(Duration::ZERO);
+        let late = driver.block_on(async {
+            call.back_off_at_most(none, BackoffKind::TxnLock, cause())
+                .await?;
+            call.back_off(BackoffKind::RegionMiss, cause()).await?;
+            call.back_off(BackoffKind::RegionMiss, cause()).await
+        });
+        assert!(matches!(late, Err(Error::DeadlineExceeded(_))), "{late:?}");
+        let why = Why::Backoff(BackoffKind::RegionMiss);
+        assert_eq!(driver.sleeps(), [(2, why), (3, why)]);
+    }
+}
