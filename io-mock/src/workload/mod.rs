@@ -20,7 +20,8 @@
 //! - `pipelined_load`: large pipelined transactions beside small ones. Checks: all rules for
 //!   transactions.
 //! - `progress`: callers that compete for a key, beside a server in trouble. Checks: none starves
-//!   or waits for a server that it does not need; timeouts hold; overload gives definite errors.
+//!   or waits for a server that it does not need; timeouts hold; overload gives definite errors;
+//!   calls end soon after a recovery.
 //! - `queues`: put items in and take them out under pessimistic locks. Checks: each item is taken
 //!   once, in its order; all rules for transactions.
 //! - `raw_register`: raw reads, writes and deletions. Checks: all rules for raw calls.

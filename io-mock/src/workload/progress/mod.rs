@@ -13,12 +13,14 @@
 //! | `transfers` | transactions of different modes on the same keys, across regions |
 //! | `bookings` | serializable transactions that write to the range that they scan |
 //! | `overload` | calls that arrive faster than their key can be written |
+//! | `recovery` | calls that wait for a server that returns, or for locks that nobody releases |
 
 mod bookings;
 mod contention;
 mod operation;
 mod overlap;
 mod overload;
+mod recovery;
 mod situation;
 mod transfers;
 
@@ -36,10 +38,11 @@ pub(super) fn split_keys() -> Vec<Bytes> {
     vec![codec::encode(OTHER_KEY.as_bytes())]
 }
 
-/// Sets up two regions, in one data centre.
+/// Sets up two regions and three members of PD, in one data centre.
 pub(super) fn configure(config: &mut SimConfig) {
     let rng = &mut SimRng::stream(config.seed, "network of progress");
     (config.stores, config.regions) = (3, 2);
+    config.pd_members = 3;
     let latency = &mut config.latency;
     latency.min = Duration::from_micros(rng.range(300..=2_000));
     (latency.typical, latency.max) = (latency.min * 3 / 2, latency.min * 4);
@@ -65,6 +68,7 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
         }
         _ => contention::run(&sim, &clients, rng).await?,
     }
+    recovery::run(&sim).await?;
     let check = sim.check();
     check.protocol_checks()?;
     check.clients_of_one_run()

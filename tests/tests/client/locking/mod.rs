@@ -4,6 +4,7 @@ pub(crate) mod abandoned_locks;
 mod abandoned_pessimistic_locks;
 mod collapsed_requests;
 mod dropped_statements;
+mod ended_programs;
 mod expired_locks;
 mod fair_locking;
 mod given_locks;

@@ -4,6 +4,7 @@
 mod every_call;
 mod hung_store;
 mod limits;
+mod recovery;
 mod slow_pd;
 
 use std::sync::{Arc, Mutex};
