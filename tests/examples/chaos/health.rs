@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tikv::TransactionClient;
 
-use crate::Result;
-use crate::servers::{NODES, Servers, until_ok};
+use super::Result;
+use super::servers::{NODES, Servers, until_ok};
 
 /// The timeout of a call that causes a fault, or looks at the cluster's health.
 pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);

@@ -48,6 +48,11 @@ impl Links {
         is_used
     }
 
+    /// Follows the condition of a link. `None` if the address has no link.
+    pub(crate) fn watch(&self, address: &str) -> Option<Receiver<LinkState>> {
+        self.0.get(address).map(Sender::subscribe)
+    }
+
     /// Routes the connections of a client through these links, and refuses all other addresses.
     pub(crate) fn connector(&self) -> Connector {
         let links = self.clone();
@@ -55,8 +60,8 @@ impl Links {
     }
 
     async fn connect(self, target: Target) -> io::Result<TcpStream> {
-        let link = self.0.get(target.address());
-        let mut state = link.ok_or(ErrorKind::AddrNotAvailable)?.subscribe();
+        let state = self.watch(target.address());
+        let mut state = state.ok_or(ErrorKind::AddrNotAvailable)?;
         if until(&mut state, |it| it != LinkState::Silent).await? == LinkState::Cut {
             return Err(ErrorKind::ConnectionRefused.into());
         }
@@ -66,17 +71,24 @@ impl Links {
         let stream = target.connect_tcp(&proxy.local_addr()?.to_string()).await?;
         let (client, _) = proxy.accept().await?;
         client.set_nodelay(true)?;
-        tokio::spawn(relay(client, server, state));
+        tokio::spawn(relay(client, server, state, |_| {}, |_| {}));
         Ok(stream)
     }
 }
 
-/// Copies bytes until one side closes its connection, or the link is cut.
-async fn relay(mut client: TcpStream, mut server: TcpStream, mut state: Receiver<LinkState>) {
+/// Copies bytes until one side closes its connection, or the link is cut. The two functions get
+/// the bytes of each direction before they are passed on.
+pub(crate) async fn relay(
+    mut client: TcpStream,
+    mut server: TcpStream,
+    mut state: Receiver<LinkState>,
+    on_requests: impl FnMut(&mut [u8]),
+    on_responses: impl FnMut(&mut [u8]),
+) {
     let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
     tokio::select! {
-        _ = copy(from_client, to_server, state.clone(), LinkState::NoRequests) => {}
-        _ = copy(from_server, to_client, state.clone(), LinkState::NoResponses) => {}
+        _ = copy(from_client, to_server, state.clone(), LinkState::NoRequests, on_requests) => {}
+        _ = copy(from_server, to_client, state.clone(), LinkState::NoResponses, on_responses) => {}
         _ = until(&mut state, |it| it == LinkState::Cut) => {}
     }
 }
@@ -86,6 +98,7 @@ async fn copy(
     mut to: WriteHalf<'_>,
     mut state: Receiver<LinkState>,
     blocked: LinkState,
+    mut on_bytes: impl FnMut(&mut [u8]),
 ) -> io::Result<()> {
     let mut buffer = vec![0; 16 << 10];
     loop {
@@ -94,7 +107,10 @@ async fn copy(
         until(&mut state, |it| it != blocked && it != LinkState::Silent).await?;
         match read? {
             0 => return Ok(()),
-            count => to.write_all(&buffer[..count]).await?,
+            count => {
+                on_bytes(&mut buffer[..count]);
+                to.write_all(&buffer[..count]).await?;
+            }
         }
     }
 }

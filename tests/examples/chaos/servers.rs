@@ -1,5 +1,7 @@
 //! The processes of three members of PD and three stores, on loopback. They are children of this
 //! one, so their ids can't pass to another process before they are awaited.
+//!
+//! `just compare recovery` includes this file, `links.rs` and `health.rs`.
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -9,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::Result;
-use crate::links::Links;
+use super::Result;
+use super::links::Links;
 
 /// The number of members of PD, and that of stores.
 pub(crate) const NODES: usize = 3;
@@ -226,6 +228,18 @@ impl Server {
         let program = self.program.display();
         self.process = Some(started.map_err(|error| format!("{program}: {error}"))?);
         Ok(())
+    }
+
+    /// Changes the ports of a store for its next start.
+    #[allow(dead_code, reason = "for `just compare recovery`")]
+    pub(crate) fn move_to(&mut self, port: u16) {
+        for offset in 0..2 {
+            let old = address(self.port + offset);
+            for arg in self.args.iter_mut().filter(|arg| **arg == *old) {
+                *arg = address(port + offset).into();
+            }
+        }
+        self.port = port;
     }
 
     /// Kills the process without a warning, even if it is paused.
