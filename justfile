@@ -92,10 +92,10 @@ peers-go *args:
 parity checkout *args:
     go -C tests/peers/go run ./inventory {{ args }} "$(realpath {{ quote(checkout) }})"
 
-# This client, client-go, tikv-client and the compatibility layer against the same server; needs a Go toolchain
+# This client, client-go, tikv-client and the compatibility layer against the same server, or `recovery FOLDER` under faults; needs a Go toolchain
 compare *args:
     go -C tests/peers/go build -o ../target/go-load ./load
-    cargo bench --locked --manifest-path tests/peers/Cargo.toml --bench compare -- --go target/go-load {{ args }}
+    cargo bench --locked --profile "${COMPARE_PROFILE:-bench}" --manifest-path tests/peers/Cargo.toml --bench compare -- --go target/go-load {{ args }}
 
 # The workloads on three real stores under faults; the folder has pd-server and tikv-server; needs a Go toolchain
 chaos folder *args:

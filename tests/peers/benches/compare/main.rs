@@ -6,7 +6,10 @@
 //! just compare --only ycsb --delay 2ms --clients tikv,go,go-tuned
 //! just compare --only busy --delay 2ms
 //! just compare --stub --threads 1,2,4,8
+//! just compare recovery FOLDER
 //! ```
+//!
+//! The last one measures faults of real servers; [`recovery`] describes it. The rest of this text is about the others.
 //!
 //! This process is the server. Each measurement starts one client as a process of its own, so that its CPU time
 //! is not mixed with that of others. The clients take turns, and the median of each figure is printed.
@@ -102,6 +105,7 @@ mod numbers;
 mod puts;
 mod recorder;
 mod records;
+mod recovery;
 mod stub;
 mod summary;
 #[path = "../../../../io-tokio/cli/src/ycsb.rs"]
@@ -113,7 +117,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 
 use counters::Counters;
 use delay::Delay;
@@ -205,8 +209,16 @@ struct Args {
     #[arg(long)]
     raw: Option<PathBuf>,
     /// Given by `cargo bench`.
-    #[arg(long, hide = true)]
+    #[arg(long, hide = true, global = true)]
     bench: bool,
+    #[command(subcommand)]
+    mode: Option<Mode>,
+}
+
+#[derive(Subcommand)]
+enum Mode {
+    /// Starts real servers on loopback, and measures the clients during restarts and crashes. Linux only.
+    Recovery(recovery::Args),
 }
 
 fn parse_delay(text: &str) -> Result<Duration> {
@@ -283,8 +295,16 @@ impl Args {
     }
 }
 
+fn main() -> ExitCode {
+    if std::env::args().nth(1).as_deref() == Some("probe") {
+        recovery::probe::main();
+        return ExitCode::SUCCESS;
+    }
+    run()
+}
+
 #[tokio::main]
-async fn main() -> ExitCode {
+async fn run() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some("load") {
         Load::parse_from(std::env::args().skip(1)).run().await;
     } else if let Err(error) = compare(Args::parse()).await {
@@ -295,6 +315,9 @@ async fn main() -> ExitCode {
 }
 
 async fn compare(args: Args) -> Result {
+    if let Some(Mode::Recovery(recovery)) = &args.mode {
+        return recovery::run(recovery, &args.go).await;
+    }
     let [operations, workloads, busy] = args.rows()?;
     for row in [&operations, &workloads, &busy].into_iter().flatten() {
         if !args.clients.iter().any(|it| it.runs(row.work)) {

@@ -2,7 +2,8 @@
 //
 //	load CLIENT PD OPERATION CALLERS SECONDS PREFIX LOADED INSERTED
 //
-// It makes the same calls as benches/compare/load.rs, and prints the same figures.
+// It makes the same calls as benches/compare/load.rs, and prints the same figures. For `load probe`,
+// see probe.go.
 package main
 
 import (
@@ -35,6 +36,10 @@ var value = bytes.Repeat([]byte("v"), 64)
 
 func main() {
 	log.SetLevel(zapcore.FatalLevel)
+	if os.Args[1] == "probe" {
+		probe(strings.Split(os.Args[3], ","))
+		return
+	}
 	tuning, name := os.Args[1], os.Args[3]
 	if tuning == "go-basic" {
 		config.UpdateGlobal(func(it *config.Config) { it.TiKVClient.BatchPolicy = config.BatchPolicyBasic })

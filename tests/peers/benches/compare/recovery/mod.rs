@@ -1,0 +1,191 @@
+//! This client, client-go and `tikv-client` 0.4 at the same time, during faults of real servers.
+//!
+//! ```text
+//! just compare recovery FOLDER
+//! just compare recovery FOLDER --events pd-leader,pd-restart
+//! COMPARE_PROFILE=dev just compare recovery FOLDER      without optimization, which builds faster
+//! ```
+//!
+//! It starts the servers of `just chaos`: three members of PD and three stores, whose elections
+//! take 2 to 4 s instead of 10 to 20. A server that ends by itself fails the run.
+//!
+//! # The load
+//!
+//! Each event has new processes of the clients, which first read from all 120 regions. Then each
+//! client starts transactions at a fixed rate, with one read or one write in turn. Four of five go
+//! to 30 regions. The others go to 90 regions, each of which gets a call every 22 s at the default
+//! rate, so its cached leader is often stale. No two writes conflict. A killed or frozen store stays
+//! so until all calls have ended.
+//!
+//! All clients have one-phase and async commit on, a timeout of 30 s, and otherwise their defaults.
+//! Only the retries of `tikv-client` are raised, so that they last as long as the timeout.
+//!
+//! # The columns
+//!
+//! This process starts all calls, and times them with one clock.
+//!
+//! | column | meaning |
+//! |---|---|
+//! | failed calls | transactions that return an error, or take more than 30 s |
+//! | slowest call | the highest latency, also of a failed call |
+//! | waiting | the sum over all calls of the latency above 0.25 s |
+//! | requests | the gRPC messages from a client's first call to the end of its last one |
+//! | first to last delayed call | between the ends of the successful calls that overlap the slowest one for more than 0.25 s |
+//! | total time | of a pessimistic transaction that writes 100 locked keys of 10 regions one by one |
+//!
+//! Each client has its own proxy for each server, on a host such as 127.0.1.2. The proxies of PD
+//! write that host into PD's responses. All proxies count requests in the same way: each command of
+//! a batch is one, and so is each other message, also a health check or a batch of timestamps.
+//! Attempts to connect and HTTP/2 pings are not counted.
+//!
+//! The machine should be idle. After an outage the servers get all delayed calls at once, which
+//! takes slow servers some time; a lower `--rate` shortens it.
+//!
+//! # Another release
+//!
+//! `--release-probe` adds a fourth client. To build its program, copy `probe.rs` of this folder to
+//! `tests/peers/examples/` in a checkout of 0.1.1 or later. There, run
+//! `cargo build --release --manifest-path tests/peers/Cargo.toml --example probe`. Leave out
+//! `--release` for a run with `COMPARE_PROFILE=dev`.
+
+mod clients;
+mod cluster;
+mod faults;
+#[path = "../../../../examples/chaos/health.rs"]
+mod health;
+#[path = "../../../../examples/chaos/links.rs"]
+#[allow(dead_code, reason = "shared with `just chaos`")]
+mod links;
+mod locks;
+pub mod probe;
+mod proxy;
+#[path = "../../../../examples/chaos/servers.rs"]
+#[allow(dead_code, reason = "shared with `just chaos`")]
+mod servers;
+mod statistics;
+mod tables;
+mod traffic;
+
+use std::path::{Path, PathBuf};
+use std::{env, fs, process};
+
+use clap::builder::PossibleValuesParser;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::Result;
+use clients::Program;
+use cluster::Cluster;
+use faults::Fault;
+use locks::Writer;
+
+/// The rows of the first table: name, title, fault.
+const FAULTS: [(&str, &str, Fault); 8] = [
+    ("none", "no fault", Fault::None),
+    ("splits", "30 splits", Fault::Splits),
+    ("rolling", "a rolling restart", Fault::RollingRestart),
+    ("moving", "the same to new addresses", Fault::NewAddresses),
+    ("kill", "a killed store", Fault::KilledStore),
+    ("freeze", "a frozen store", Fault::FrozenStore),
+    ("pd-leader", "a new leader of PD", Fault::PdLeader),
+    ("pd-restart", "a restart of PD", Fault::PdRestart),
+];
+/// The rows of the second table: name, title, whether the writer has committed, and whether it has
+/// many transactions.
+const LOCKS: [(&str, &str, bool, bool); 4] = [
+    ("exit-one", "one committed transaction", true, false),
+    ("exit-many", "100 committed transactions", true, true),
+    ("crash-one", "one expired transaction", false, false),
+    ("crash-many", "100 expired transactions", false, true),
+];
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// The folder with the programs `pd-server` and `tikv-server`. A relative path starts in tests/peers.
+    programs: PathBuf,
+    /// Measure only these events; separated by commas.
+    #[arg(long, value_delimiter = ',', value_parser = event_names())]
+    events: Vec<String>,
+    /// Add a client: benches/compare/recovery/probe.rs, built as an example of tests/peers in another checkout.
+    #[arg(long, value_name = "PROGRAM")]
+    release_probe: Option<PathBuf>,
+    /// The calls that each client starts in a second.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    rate: u32,
+    /// The first of the 18 ports that the servers use.
+    #[arg(long, default_value_t = 23_890, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
+    port: u16,
+    /// A new folder in this one gets the data and the logs. It is kept only after a failure.
+    #[arg(long, default_value = "target/recovery")]
+    dir: PathBuf,
+}
+
+fn event_names() -> PossibleValuesParser {
+    let names = FAULTS.map(|it| it.0).into_iter();
+    PossibleValuesParser::new(names.chain(LOCKS.map(|it| it.0)))
+}
+
+/// Runs the benchmark. `go` is the program built from `go/load`.
+pub async fn run(args: &Args, go: &Path) -> Result {
+    let program = |title, name, path: &Path| Program {
+        title,
+        name,
+        path: path.to_owned(),
+    };
+    let mut programs = vec![
+        program("this client", "tikv", &env::current_exe()?),
+        program("client-go", "go", go),
+        program("tikv-client 0.4", "tikv-client", &env::current_exe()?),
+    ];
+    if let Some(path) = &args.release_probe {
+        fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        programs.push(program("the other release", "tikv", path));
+    }
+    let now = std::time::UNIX_EPOCH.elapsed()?.as_secs();
+    let dir = std::path::absolute(args.dir.join(format!("{now}-{}", process::id())))?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    // Dropping the measurement kills the servers.
+    let ended = tokio::select! {
+        ended = measure(args, &programs, &dir) => ended,
+        _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
+        _ = terminate.recv() => Err("interrupted".into()),
+    };
+    if ended.is_ok() {
+        fs::remove_dir_all(&dir)?;
+    } else if dir.exists() {
+        eprintln!("The logs of the servers are in {}", dir.display());
+    }
+    ended
+}
+
+async fn measure(args: &Args, programs: &[Program], dir: &Path) -> Result {
+    let is_chosen = |name| args.events.is_empty() || args.events.iter().any(|it| it == name);
+    let faults = Vec::from_iter(FAULTS.into_iter().filter(|it| is_chosen(it.0)));
+    let locks = Vec::from_iter(LOCKS.into_iter().filter(|it| is_chosen(it.0)));
+    let cluster = &mut Cluster::start(&args.programs, dir, args.port).await?;
+    let version = cluster.servers.stores[0].program_version()?;
+    let titles = crate::cell(programs.iter().map(|it| it.title.to_owned()));
+    println!(
+        "TiKV {version}, {} calls a second. Each cell: {titles}",
+        args.rate
+    );
+    if !faults.is_empty() {
+        tables::print_fault_header();
+    }
+    for (_, title, fault) in faults {
+        let measured = faults::measure(fault, cluster, programs, args.rate).await?;
+        let is_of_pd = matches!(fault, Fault::PdLeader | Fault::PdRestart);
+        tables::print_fault(title, &measured, is_of_pd);
+    }
+    if !locks.is_empty() {
+        let writers = locks.iter().map(|it| Writer {
+            has_committed: it.2,
+            has_many_transactions: it.3,
+        });
+        let measured = locks::measure(&Vec::from_iter(writers), cluster, programs).await?;
+        tables::print_lock_header();
+        for ((_, title, ..), measured) in locks.iter().zip(measured) {
+            tables::print_locks(title, &measured);
+        }
+    }
+    cluster.check_running()
+}
