@@ -1,6 +1,6 @@
 //! The servers of `just chaos`, with the regions of this benchmark, and the actions of an operator.
 //!
-//! Each link follows its server: it is cut while the server does not listen. PD's own balancing is
+//! Each link follows its server: it is cut while the server does not listen. PD's own scheduling is
 //! off, so leaders move only because of an event.
 
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
@@ -60,10 +60,28 @@ impl Cluster {
         };
         // New regions inherit the replicas of the first one.
         cluster.wait_until_healthy().await?;
-        post(&cluster.admin, "config", NO_BALANCING).await?;
+        cluster.stop_scheduling().await?;
         let keys = (0..REGIONS).map(|region| key(region, ""));
         cluster.admin.regions().split_at(keys).await?;
         Ok(cluster)
+    }
+
+    /// Stops PD's balancing, and its eviction of stores. On a busy machine it would otherwise find a
+    /// store slow, and refuse to move leaders to it for the rest of the run.
+    async fn stop_scheduling(&mut self) -> Result {
+        let admin = &self.admin;
+        post(admin, "config", NO_BALANCING).await?;
+        let remove = async |name: &str| -> Result {
+            let path = format!("/pd/api/v1/schedulers/{name}-scheduler");
+            let response = admin.pd().http(HttpRequest::new("DELETE", path)).await?;
+            response.error_for_status()?;
+            Ok(())
+        };
+        // This fails until PD has started its schedulers.
+        once_healthy(&mut self.servers, async || remove("evict-slow-store").await).await?;
+        // Older versions lack this one.
+        _ = remove("evict-stopping-store").await;
+        Ok(())
     }
 
     /// Waits until the cluster is healthy, and spreads the leaders evenly.
