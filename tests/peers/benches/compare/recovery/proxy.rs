@@ -24,6 +24,8 @@ use super::traffic::{HostReplacer, RequestCounter};
 
 /// An attempt to connect on loopback that takes this long has been dropped.
 const CONNECT_MAX: Duration = Duration::from_millis(200);
+/// The time in which the address of an earlier listener becomes free.
+const RELEASE_MAX: Duration = Duration::from_secs(1);
 
 pub struct Proxy {
     /// The host on which it listens, at the port of the server.
@@ -121,10 +123,21 @@ async fn stay_silent(listener: TcpListener) -> io::Result<()> {
     std::future::pending().await
 }
 
+/// Tries for a short time: the task of an earlier proxy may still be ending, and a process that is
+/// being started has a copy of each listener.
 fn listen(address: SocketAddrV4, backlog: u32) -> io::Result<TcpListener> {
-    let socket = TcpSocket::new_v4()?;
-    socket.set_reuseaddr(true)?;
-    let listener = socket.bind(address.into());
-    let listener = listener.and_then(|()| socket.listen(backlog));
-    listener.map_err(|error| io::Error::other(format!("can't listen on {address}: {error}")))
+    let began = std::time::Instant::now();
+    loop {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        let bound = socket.bind(address.into());
+        match bound.and_then(|()| socket.listen(backlog)) {
+            Ok(listener) => return Ok(listener),
+            Err(_) if began.elapsed() < RELEASE_MAX => std::thread::sleep(RELEASE_MAX / 200),
+            Err(error) => {
+                let message = format!("can't listen on {address}: {error}");
+                return Err(io::Error::other(message));
+            }
+        }
+    }
 }
