@@ -213,10 +213,10 @@ fn retry_interval(delay: Duration) -> Duration {
 
 /// The time for which a service is watched after a backoff, so that it covers the next attempt.
 const WATCH_TIME: Duration = Duration::from_secs(5);
-const FIRST_INTERVAL: Duration = Duration::from_millis(4);
-const DOUBLING_TIME: Duration = Duration::from_millis(40);
+const FIRST_INTERVAL: Duration = Duration::from_millis(2);
+const DOUBLING_TIME: Duration = Duration::from_millis(20);
 /// The highest rate is 16,000 retries in a second.
-const DOUBLINGS_MAX: u128 = 6;
+const DOUBLINGS_MAX: u128 = 5;
 
 #[cfg(test)]
 mod tests {
@@ -270,9 +270,9 @@ mod tests {
         let times: Vec<_> = calls.iter().map_while(retry_ms).collect();
         assert!(times.is_sorted());
         let before = |ms| times.partition_point(|time| *time < ms);
-        assert_eq!([1, 40, 80, 240, 500].map(before), [1, 10, 30, 630, 4_790]);
+        assert_eq!([1, 20, 40, 120, 500].map(before), [1, 10, 30, 630, 6_710]);
         // The others retry when their own backoff ends.
-        assert_eq!(times.len(), 12_790);
+        assert_eq!(times.len(), 14_710);
     }
 
     #[test]

@@ -161,6 +161,25 @@ pub(crate) fn judge(
     )
 }
 
+/// The number of keys in a region from which a transaction is cleaned up by region. `is_known`: its
+/// outcome was cached, so this is not the first of its locks that the client meets.
+///
+/// A writer that meets a second expired lock of a transaction would probably meet the others too,
+/// and would need two more requests for each.
+pub(crate) fn lite_threshold(
+    configured: u64,
+    lock: &TxnLock,
+    caller: LockCaller,
+    now: LowResolution,
+    is_known: bool,
+) -> u64 {
+    let has_expired = now.until_expired(lock.txn, lock.ttl_ms) == 0;
+    if is_known && has_expired && matches!(caller, LockCaller::Writer { .. }) {
+        return configured.min(2);
+    }
+    configured
+}
+
 /// The cleanup of an expired async commit, whose primary alone does not decide the outcome.
 fn async_commit_cleanup() -> LockCleanup {
     plant!(RollBackByPrimary => LockCleanup::Key(TxnOutcome::RolledBack));
@@ -224,6 +243,26 @@ mod tests {
             ttl_ms,
             pushed,
             primary: Some(Box::new(primary)),
+        }
+    }
+
+    #[test]
+    fn a_writer_cleans_up_by_region_from_the_second_expired_lock_on() {
+        let start_ts = Timestamp::ZERO;
+        for (caller, now_ms, is_known, expected) in [
+            (LockCaller::Writer { start_ts }, 1_050, true, 2),
+            (LockCaller::Writer { start_ts }, 1_049, true, LITE_THRESHOLD),
+            (
+                LockCaller::Writer { start_ts },
+                1_050,
+                false,
+                LITE_THRESHOLD,
+            ),
+            (LockCaller::Inspector, 1_050, true, LITE_THRESHOLD),
+        ] {
+            let (lock, now) = (lock(LockKind::Prewrite, 5), LowResolution(now_ms));
+            let found = lite_threshold(LITE_THRESHOLD, &lock, caller, now, is_known);
+            assert_eq!(found, expected, "{caller:?} {now_ms} {is_known}");
         }
     }
 

@@ -47,7 +47,7 @@ use crate::txn::lock::abandoned::AbandonedLocks;
 use crate::txn::lock::status::{LockHolderStatus, StatusCache};
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::{
-    LockAction, LockCaller, LockCleanup, LowResolution, TxnOutcome, judge,
+    LockAction, LockCaller, LockCleanup, LowResolution, TxnOutcome, judge, lite_threshold,
 };
 use crate::txn::lock::{LockKind, TxnLock, locked};
 use crate::txn::rollback_records::{complete_rollback, may_be_commit_ts};
@@ -434,7 +434,8 @@ impl LockResolver {
         let now = self.cluster.oracle.low_resolution(call).await?;
         let (mut is_known, mut status) = (checked.is_known, checked.status.clone());
         let low = LowResolution(now.physical_ms());
-        let lite_threshold = call.config().txn.resolve_lock_lite_threshold;
+        let configured = call.config().txn.resolve_lock_lite_threshold;
+        let lite_threshold = lite_threshold(configured, lock, caller, low, is_known);
         let mut judged = judge(lock, &status, caller, low, false, lite_threshold);
         if judged.0 == LockCleanup::CheckSecondaries {
             status = self.end_async_commit(call, lock, &status, caller).await?;

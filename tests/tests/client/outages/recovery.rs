@@ -63,8 +63,8 @@ fn calls_that_wait_for_pd_end_soon_after_the_first_but_not_all_at_once() {
         network.fail(None, Fault::Refuse);
         let call = || begin(client.clone());
         let ends = ends_after_outage(&sim, 1_000, call, || network.heal()).await?;
-        assert!(ends[999] - ends[0] < 350 * MS, "{:?}", ends[999] - ends[0]);
-        assert!(ends[100] - ends[0] > 80 * MS, "{:?}", ends[100] - ends[0]);
+        assert!(ends[999] - ends[0] < 250 * MS, "{:?}", ends[999] - ends[0]);
+        assert!(ends[100] - ends[0] > 40 * MS, "{:?}", ends[100] - ends[0]);
         Ok(())
     });
 }
