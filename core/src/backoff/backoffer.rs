@@ -178,25 +178,21 @@ impl Backoffer {
 
     /// Schedules a backoff from `now` that a recovery may end. Returns its earliest end.
     ///
-    /// That is the time at which the earlier ones would have ended without recoveries. A service
-    /// may serve other requests and fail this one, which is then only one retry ahead of its
-    /// schedule.
+    /// A service may serve other requests and fail this one, which must not be repeated at the rate
+    /// of their successes. So a call is at most two retries ahead of the times that it would have
+    /// had without recoveries. The second is for a service that fails again just after it returns.
     pub(crate) fn schedule(&mut self, now: Instant, delay: Duration) -> Instant {
-        let history = self.history.get_or_insert_default();
-        let earliest_end = history.scheduled_until.max(now);
-        history.scheduled_until = earliest_end + delay;
-        earliest_end
+        let ends = &mut self.history.get_or_insert_default().scheduled_ends;
+        let [before_last, last] = *ends;
+        *ends = [last, last.max(now) + delay];
+        before_last.max(now)
     }
 
-    /// The end of the last backoff; zero before the first.
-    pub(crate) fn resumed_at(&self) -> Instant {
-        self.history
-            .as_ref()
-            .map_or(Instant::ZERO, |h| h.resumed_at)
-    }
-
-    pub(crate) fn on_resumed(&mut self, now: Instant) {
-        self.history.get_or_insert_default().resumed_at = now;
+    /// The time at which the last [scheduled](Self::schedule) backoff would have ended without
+    /// recoveries; zero before the first.
+    pub(crate) fn scheduled_end(&self) -> Instant {
+        let history = self.history.as_ref();
+        history.map_or(Instant::ZERO, |h| h.scheduled_ends[1])
     }
 
     /// Forks a backoffer for a part of the same work. It inherits the time waited so far, and its
@@ -253,7 +249,7 @@ impl Backoffer {
     pub(crate) fn on_served(&mut self) {
         if let Some(history) = &mut self.history {
             history.retries_until = None;
-            history.scheduled_until = Instant::ZERO;
+            history.scheduled_ends = [Instant::ZERO; 2];
         }
     }
 
@@ -359,10 +355,8 @@ pub(super) struct BackoffHistory {
     retries_until: Option<Instant>,
     /// The same for locks.
     lock_retries_until: Option<Instant>,
-    /// The time at which the backoffs would have ended without recoveries.
-    scheduled_until: Instant,
-    /// The end of the last backoff.
-    resumed_at: Instant,
+    /// The times at which the last two backoffs would have ended without recoveries.
+    scheduled_ends: [Instant; 2],
     /// The most recent failures, oldest first.
     causes: SmallVec<[Cause; CAUSES_KEPT]>,
     /// The last lock that was waited for.

@@ -410,8 +410,8 @@ pub struct TxnConfig {
     pub max_stalled_tasks: usize,
     /// The number of keys in one region from which all locks of an ended transaction there are
     /// removed at once. Of a smaller transaction, the locks are removed key by key,
-    /// which saves TiKV a scan. A `get` always removes only its own key's lock. Default 512
-    /// (client-go: `ResolveLockLiteThreshold`).
+    /// which saves TiKV a scan, until a writer meets a second one that has expired. A `get` always
+    /// removes only its own key's lock. Default 512 (client-go: `ResolveLockLiteThreshold`).
     #[doc(alias = "Lite")]
     pub resolve_lock_lite_threshold: u64,
 }

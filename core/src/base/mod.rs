@@ -49,5 +49,5 @@ pub(crate) use keyspace::{KeyCodec, KeyMode, Keyspace};
 pub(crate) use keyspace_codec::KeyspaceCodec;
 pub(crate) use random::Random;
 pub(crate) use sync::{Counted, Gauge, Mutex, MutexGuard, OnDrop, RwLock};
-pub(crate) use time::{Instant, Timestamp, earliest};
+pub(crate) use time::{Instant, Timestamp, claim_interval, earliest};
 pub(crate) use wait_reason::{BackoffKind, Why};

@@ -310,7 +310,7 @@ planted_bugs! {
     /// Keeps an unsent request at a silent address until the attempt to connect times out.
     WaitAtSilentAddress = "wait-at-silent-address",
     /// Waits in TiKV for each lock of an ended transaction.
-    WaitForEachDeadLock = "wait-for-each-dead-lock",
+    WaitForEachAbandonedLock = "wait-for-each-abandoned-lock",
     /// Extends the locks of open transactions after their client is closed.
     HeartbeatsAfterClose = "heartbeats-after-close",
 }

@@ -4,6 +4,8 @@
 
 use std::fmt;
 use std::ops::{Add, Sub};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 /// A point on the driver's monotonic clock, in nanoseconds since the driver started.
@@ -43,6 +45,13 @@ impl Instant {
     pub const fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+}
+
+/// Claims work that is done at most once in an `interval`. `last` is the time of the last claim, in
+/// nanoseconds.
+pub(crate) fn claim_interval(last: &AtomicU64, now: Instant, interval: Duration) -> bool {
+    let claim = |at| (now >= Instant::from_nanos(at) + interval).then_some(now.as_nanos());
+    last.fetch_update(Relaxed, Relaxed, claim).is_ok()
 }
 
 /// The earlier of two limits; `None` is no limit.

@@ -57,7 +57,6 @@ impl Call<'_> {
             let end = self.sleep(kind, awaited, now, delay).await;
             timer.stop(self, |pause| Measure::Backoff { kind, pause });
             self.backoff.slept(kind, end.since(now));
-            self.backoff.on_resumed(end);
             match self.backoff.is_past_deadline(io.now()) {
                 true => Err(self.deadline_exceeded(Why::Backoff(kind), None)),
                 false => Ok(()),
@@ -76,8 +75,9 @@ impl Call<'_> {
     ) -> Instant {
         let (mut until, why) = (now + delay, Why::Backoff(kind));
         if !awaited.is_empty() && !delay.is_zero() {
+            // A call that has retried early in vain needs newer evidence than its own attempt.
+            let attempted_at = self.backoff.scheduled_end().max(self.io.began());
             let earliest_end = self.backoff.schedule(now, delay);
-            let attempted_at = self.backoff.resumed_at().max(self.io.began());
             let recoveries = self.call_options.recoveries();
             let waiting = recoveries.wait_for(awaited, attempted_at, now, until);
             let timer = self.watched(Action::Sleep { until, why });
@@ -119,7 +119,6 @@ impl Call<'_> {
     /// for locks goes on, since each attempt that meets a lock is served.
     pub(crate) fn on_served(&mut self) {
         self.backoff.on_served();
-        self.connect_wait.on_served();
     }
 
     /// Moves the end of a retry timeout that has begun.

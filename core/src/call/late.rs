@@ -15,8 +15,7 @@ use tikv_proto::kvrpcpb::PessimisticLockRequest;
 
 use crate::backoff::Backoffer;
 use crate::base::{Counted, Error, Gauge, Mutex, TransportError, Why};
-use crate::driver::connect_wait::ConnectWait;
-use crate::driver::perform::Perform;
+use crate::driver::perform::{Perform, Reroute};
 use crate::driver::responder::ReplySlot;
 use crate::driver::{Action, Io, Reply, Rpc};
 use crate::task::until;
@@ -84,11 +83,11 @@ impl LateRequests {
         request: &PessimisticLockRequest,
         sent: &mut bool,
         retries: &Backoffer,
-        wait: &mut ConnectWait,
+        reroute: Option<&dyn Reroute>,
     ) -> Option<Reply> {
         let deadline = rpc.deadline.max(io.now() + self.limit);
         let sending = io.perform(Action::Send(Rpc { deadline, ..rpc }));
-        let sending = sending.withdrawn_after(wait);
+        let sending = sending.rerouted_by(reroute);
         let mut open = KeepOpen {
             late: self,
             request,

@@ -33,9 +33,8 @@ use crate::backoff::Backoffer;
 use crate::base::{
     Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError, Why, boxed,
 };
-use crate::driver::connect_wait::{ConnectWait, Server};
 use crate::driver::io::{stream_reply, timestamp_reply};
-use crate::driver::perform::Perform;
+use crate::driver::perform::{Perform, Reroute};
 use crate::driver::{Action, Io, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::telemetry::metrics::Measure;
 use crate::telemetry::trace::TraceCategories;
@@ -58,7 +57,6 @@ pub(crate) struct Call<'a> {
     io: &'a Io<'a>,
     call_options: &'a CallOptions,
     backoff: Backoffer,
-    connect_wait: ConnectWait,
     /// Whether the attempt timeout of reads is off, so that a slow replica is awaited.
     attempt_timeout_disabled: bool,
     /// Whether it runs without a caller.
@@ -95,7 +93,6 @@ impl<'a> Call<'a> {
             io,
             call_options,
             backoff: backoff.with_deadline(call_options.deadline(io.began())),
-            connect_wait: ConnectWait::default(),
             attempt_timeout_disabled: false,
             is_background: false,
             keeps_budget: false,
@@ -262,17 +259,27 @@ impl<'a> Call<'a> {
     /// # Errors
     ///
     /// There was no response, or it could not be decoded.
-    #[expect(clippy::manual_async_fn, reason = "it would keep the request twice")]
     pub(crate) fn send(
         &mut self,
+        rpc: Rpc<'_>,
+    ) -> impl Future<Output = Result<Response, TransportError>> + Send {
+        self.send_or_reroute(rpc, None)
+    }
+
+    /// As [`send`](Self::send). If the request has to wait for its connection, `reroute` looks for a
+    /// better address meanwhile.
+    #[expect(clippy::manual_async_fn, reason = "it would keep the request twice")]
+    pub(crate) fn send_or_reroute(
+        &mut self,
         mut rpc: Rpc<'_>,
+        reroute: Option<&dyn Reroute>,
     ) -> impl Future<Output = Result<Response, TransportError>> + Send {
         async move {
             rpc = self.count(rpc);
             if let Some(observers) = self.observers() {
-                return boxed(self.send_observed(observers, rpc)).await;
+                return boxed(self.send_observed(observers, rpc, reroute)).await;
             }
-            let reply = self.perform(rpc).await;
+            let reply = self.perform(rpc, reroute).await;
             self.on_reply(&rpc, reply)
         }
     }
@@ -281,23 +288,23 @@ impl<'a> Call<'a> {
     fn perform<'r>(
         &'r mut self,
         rpc: Rpc<'r>,
+        reroute: Option<&'r dyn Reroute>,
     ) -> impl Future<Output = Option<Reply>> + Send + use<'a, 'r>
     where
         'a: 'r,
     {
         let io: &'r Io<'r> = self.io;
         let (sent, retries) = (&mut self.has_sent_locks, &self.backoff);
-        let wait = &mut self.connect_wait;
         let sent = match (self.late, rpc.command) {
             (Some(late), Command::PessimisticLock(lock)) => {
-                return Either::Left(boxed(late.send(io, rpc, lock, sent, retries, wait)));
+                return Either::Left(boxed(late.send(io, rpc, lock, sent, retries, reroute)));
             }
             (_, Command::PessimisticLock(_) | Command::Prewrite(_) | Command::Flush(_)) => {
                 Some(sent)
             }
             _ => None,
         };
-        let sending = io.perform(Action::Send(rpc)).withdrawn_after(wait);
+        let sending = io.perform(Action::Send(rpc)).rerouted_by(reroute);
         Either::Right(sending.noting_sent(sent).watched(retries))
     }
 
@@ -314,9 +321,6 @@ impl<'a> Call<'a> {
         reply: Option<Reply>,
     ) -> Result<Response, TransportError> {
         self.ended_at = self.now();
-        if self.was_withdrawn() {
-            return Err(unsent(rpc.to.address()));
-        }
         if self.io.is_slow(self.ended_at) {
             let (region, store) = (rpc.region(), rpc.to.store_id());
             let cause = match &reply {
@@ -331,12 +335,6 @@ impl<'a> Call<'a> {
             self.io.expect_wait(!locked.errors.is_empty());
         }
         response
-    }
-
-    /// Whether the last request has failed because it was [withdrawn](ConnectWait) unsent, before
-    /// its deadline.
-    pub(crate) fn was_withdrawn(&self) -> bool {
-        self.connect_wait.was_withdrawn()
     }
 
     /// Keeps the execution details in the responses, which the application gets unchanged.
@@ -364,7 +362,6 @@ impl<'a> Call<'a> {
     /// Counts the request as an attempt, and sets its priority.
     fn count<'r>(&mut self, mut rpc: Rpc<'r>) -> Rpc<'r> {
         self.backoff.count_attempt();
-        self.connect_wait.on_request(rpc.server);
         self.last_store = rpc.to.store_id();
         rpc.priority = self.call_options.priority.in_queue().max(rpc.priority);
         if rpc.command.ignores_limit() {
@@ -374,17 +371,14 @@ impl<'a> Call<'a> {
     }
 
     /// Gets a timestamp from a member of PD, once. `via` is the member that forwards the request.
-    /// Fails if PD did not grant one in time, or if the request [was withdrawn](Self::was_withdrawn).
+    /// Fails if PD did not grant one in time.
     pub(crate) async fn timestamp(
         &mut self,
         request: &TsoRequest,
         via: Option<&Arc<str>>,
+        reroute: Option<&dyn Reroute>,
     ) -> Result<Timestamp, TransportError> {
         self.backoff.count_attempt();
-        self.connect_wait.on_request(match (via, request.group) {
-            (None, None) => Server::PdLeader,
-            _ => Server::Fixed,
-        });
         let timer = self.timer();
         let mut reply = None;
         if let Some(via) = via {
@@ -394,12 +388,8 @@ impl<'a> Call<'a> {
         // A driver that can't forward drops the responder.
         if !matches!(reply, Some(Reply::Timestamp(_))) {
             drop(reply);
-            let wait = &mut self.connect_wait;
-            let sending = self.io.perform(Action::Timestamp(request));
-            reply = sending.withdrawn_after(wait).watched(&self.backoff).await;
-        }
-        if self.was_withdrawn() {
-            return Err(unsent(&request.url));
+            let sending = self.watched(Action::Timestamp(request));
+            reply = sending.rerouted_by(reroute).await;
         }
         let granted = timestamp_reply(reply, request);
         timer.stop(self, Measure::Timestamp);
@@ -425,14 +415,6 @@ impl<'a> Call<'a> {
     ) {
         self.io
             .report_slow_wait(&self.backoff, target, queued, cause.as_ref());
-    }
-}
-
-/// The error of a request that was withdrawn.
-fn unsent(address: &Arc<str>) -> TransportError {
-    TransportError::Deadline {
-        address: address.clone(),
-        sent: false,
     }
 }
 

@@ -15,7 +15,7 @@ use crate::base::{
 };
 use crate::call::{Call, CallOptions};
 use crate::driver::Io;
-use crate::pd::{PdClient, PdRegion, wait_briefly};
+use crate::pd::{PdClient, PdRegion};
 use crate::routing::{
     Buckets, CachedRegion, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup,
     RegionCache, RegionData, RegionTtl, RegionVerId, adjoin, merge, remaining,
@@ -243,12 +243,11 @@ impl RegionLoader {
         });
     }
 
-    /// Reloads a region that stays in use, and waits briefly for that. Concurrent callers share the
-    /// load.
-    pub(crate) async fn reload_briefly(self: &Arc<Self>, call: &Call<'_>, region: &CachedRegion) {
-        let wanted = RegionQuery::Holding(region.start().clone());
-        let load = self.start_load(call.io(), LoadOf::Successor(region.ver_id()), wanted);
-        wait_briefly(call, load).await;
+    /// Reloads a region, which stays in use meanwhile. Concurrent callers share the load. After a
+    /// failure, the cache is unchanged.
+    pub(crate) async fn reload(self: &Arc<Self>, io: &Io<'_>, region: &CachedRegion) {
+        let (of, key) = (LoadOf::Successor(region.ver_id()), region.start().clone());
+        let _ = self.start_load(io, of, RegionQuery::Holding(key)).await;
     }
 
     /// Waits for a shared load of the region.

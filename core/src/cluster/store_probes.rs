@@ -13,8 +13,8 @@ use super::{StoreMonitor, with_heartbeat};
 use crate::backoff::{Service, budget};
 use crate::base::{Error, TransportError, Why};
 use crate::call::Call;
-use crate::driver::{Endpoint, Io, Rpc};
-use crate::pd::{BRIEF_PD_TIMEOUT, wait_briefly};
+use crate::driver::{Io, Rpc};
+use crate::pd::BRIEF_PD_TIMEOUT;
 use crate::routing::{Liveness, Probed, ResolveState, StoreEntry};
 use crate::task::{Flight, join_all, until};
 use crate::telemetry::event::Event;
@@ -35,8 +35,6 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of probes after which a store is resolved again: in a container, it may have
 /// restarted with another address. (client-go: 30)
 const PROBES_PER_RECHECK: u32 = 5;
-/// The least interval at which a store with a silent address is resolved again.
-const SILENT_RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The delay before the next probe of a store that no call needs. Its recovery is noticed after
 /// about a fifth of the outage.
@@ -68,20 +66,6 @@ impl StoreMonitor {
             // The request reports a deadline that has passed.
             let _ = call.wait(Why::StoreProbe, done.wait()).await;
         }
-    }
-
-    /// Whether a store has left an address at which a request has waited for a connection in vain.
-    /// Asks PD and waits briefly for it, unless another request has just done so.
-    pub(crate) async fn has_moved(
-        self: &Arc<Self>,
-        call: &Call<'_>,
-        store: &StoreEntry,
-        silent: &Endpoint,
-    ) -> bool {
-        if silent.claim_silence(call.now(), SILENT_RECHECK_INTERVAL) {
-            wait_briefly(call, self.resolve(call.io(), vec![store.id()])).await;
-        }
-        store.address().as_ref() != Some(silent.address())
     }
 
     /// Probes the unreachable stores that no call has needed lately, in the background.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `to_region` | one request to the replicas of one region |
 //! | `request` | the options of such a request, and its result |
+//! | `reroute` | the search for a better address while it waits for a connection |
 //! | `to_key` | one request to the region that holds a key |
 //! | `fan_out` | requests to all regions that hold some keys |
 //! | `batch_work` | the requests and responses of one such operation |
@@ -29,6 +30,7 @@ mod measure;
 mod over_range;
 mod page;
 mod request;
+mod reroute;
 mod sent_items;
 pub(crate) mod split;
 mod storage_check;

@@ -5,20 +5,23 @@
 //! (client-go: `RegionRequestSender`)
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tikv_proto::errorpb;
 
 use super::concurrency::feed_slot;
 use super::measure;
 use super::request::{Relocate, RequestKind, SendOptions, SendOutcome, Sent};
+use super::reroute::AddressSearch;
 use crate::backoff::Service;
 use crate::base::error::limit;
 use crate::base::{BackoffKind, Error, Instant, Result, TransportError, Why, boxed};
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
-use crate::driver::Rpc;
-use crate::driver::connect_wait::Server;
+use crate::driver::perform::{Reroute, rerouted_from};
+use crate::driver::{Io, Rpc};
 use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
 use crate::routing::{
@@ -53,9 +56,6 @@ where
         if !call.may_back_off() && !matches!(outcome, Ok(SendOutcome::Response(_))) {
             attempts.give_up();
         }
-        if let Err(Error::DeadlineExceeded(_)) = outcome {
-            attempts.probe_silent_stores(call);
-        }
         if call.is_measured() && attempts.sends > 0 {
             attempts.measure(call, &command, &outcome);
         }
@@ -81,6 +81,27 @@ struct Attempts<'a> {
     first_read: Option<ReadTarget>,
     /// The error of the last attempt.
     last_error: Option<Error>,
+    /// Whether the current attempt has found a better route while it waited for its connection.
+    has_better_route: AtomicBool,
+}
+
+impl Reroute for Attempts<'_> {
+    fn search<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, TransportError> {
+        boxed(async move {
+            let Some((target, silent)) = self.selector.direct_target() else {
+                return std::future::pending().await;
+            };
+            let search = AddressSearch {
+                cluster: self.cluster,
+                region: self.selector.region(),
+                target,
+                accepts_any_replica: self.selector.accepts_any_replica(),
+            };
+            search.run(io, &silent).await;
+            self.has_better_route.store(true, Ordering::Relaxed);
+            rerouted_from(silent.address())
+        })
+    }
 }
 
 /// The failure of one attempt.
@@ -159,6 +180,7 @@ impl<'a> Attempts<'a> {
             sends: 0,
             first_read: None,
             last_error: None,
+            has_better_route: AtomicBool::new(false),
         }
     }
 
@@ -182,12 +204,6 @@ impl<'a> Attempts<'a> {
             }
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
-                if self.selector.has_unconnected() {
-                    let regions = &self.cluster.regions;
-                    boxed(regions.reload_briefly(call, self.selector.region())).await;
-                    self.selector.restart();
-                    continue;
-                }
                 call.note(RoutingMeasure::NoReplica(self.selector.failure()));
                 if self.has_sent() {
                     call.end_attempt_timeout();
@@ -217,10 +233,6 @@ impl<'a> Attempts<'a> {
                     }
                     Err(failure) => failure,
                 },
-                Err(error) if call.was_withdrawn() => {
-                    boxed(self.on_withdrawn(call, &target, error)).await?;
-                    continue;
-                }
                 Err(error) => AttemptFailure::Transport(error),
             };
             match failure {
@@ -254,17 +266,6 @@ impl<'a> Attempts<'a> {
     fn give_up(&self) {
         if self.last_error.is_some() {
             self.selector.region().set_flag(Flag::DelayedReady);
-        }
-    }
-
-    /// Probes the stores from which a request that has timed out may have been withdrawn. Otherwise
-    /// calls with short timeouts would never detect that they are unreachable.
-    fn probe_silent_stores(&self, call: &Call<'_>) {
-        for store in self.selector.region().peers().iter().map(|it| &it.store) {
-            let is_silent = store.endpoint().is_some_and(|it| it.is_silent(call.now()));
-            if is_silent && store.liveness() == Liveness::Reachable {
-                drop(self.cluster.stores.probe(call.io(), store));
-            }
         }
     }
 
@@ -342,6 +343,7 @@ impl<'a> Attempts<'a> {
             return Err(call.deadline_exceeded(Why::CallerDeadline, self.last_error.take()));
         }
         self.sends += 1;
+        *self.has_better_route.get_mut() = false;
         let sent = {
             let time = self.execution_time(call, now, deadline);
             let mut context = self.context(call, target, time);
@@ -353,15 +355,11 @@ impl<'a> Attempts<'a> {
                 context.attempt.resource_control_context = Some(Box::new(of));
             }
             rpc.via = target.via.as_ref().map(|via| &via.endpoint);
-            rpc.server = match rpc.via {
-                Some(_) => Server::Fixed,
-                None if target.endpoint.is_silent(now) => Server::SilentStore,
-                None => Server::Store,
-            };
             if let Some(progress) = call.io().progress() {
                 progress.on_request(target.store.id(), call.now());
             }
-            let sent = call.send(rpc.with_context(&context)).await;
+            let sent = call.send_or_reroute(rpc.with_context(&context), Some(&*self));
+            let sent = sent.await;
             if let Some(progress) = call.io().progress() {
                 progress.on_request_ended(target.store.id());
             }
@@ -543,39 +541,6 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Handles an attempt that has waited for its connection in vain. The next one goes to the
-    /// store's new address if PD knows one, and otherwise to another replica.
-    async fn on_withdrawn(
-        &mut self,
-        call: &Call<'_>,
-        target: &SelectedReplica<'_>,
-        error: TransportError,
-    ) -> Result<()> {
-        self.record_failure(false);
-        let error = self.note_transport_error(call, target, error);
-        let stores = &self.cluster.stores;
-        if !stores.has_moved(call, target.store, &target.endpoint).await {
-            self.selector.on_withdrawn();
-        }
-        call.check(&error)
-    }
-
-    /// Records a transport error as the last one. Returns it with its store and its region.
-    fn note_transport_error(
-        &mut self,
-        call: &Call<'_>,
-        target: &SelectedReplica<'_>,
-        error: TransportError,
-    ) -> Error {
-        let mut error = target.contacted().failure(error);
-        if let Error::Transport(failure) = &mut error {
-            failure.region = Some(self.selector.region().id());
-        }
-        self.last_error = Some(error.clone());
-        call.io().progress().inspect(|it| it.on_failure(&error));
-        error
-    }
-
     async fn on_transport_error(
         &mut self,
         call: &mut Call<'_>,
@@ -583,9 +548,19 @@ impl<'a> Attempts<'a> {
         error: TransportError,
     ) -> Result<()> {
         self.record_failure(error.may_have_been_sent());
-        let verdict = self.selector.on_transport_error(&error, call.now());
-        let error = self.note_transport_error(call, target, error);
+        let is_rerouted = *self.has_better_route.get_mut();
+        let verdict = if is_rerouted && !error.may_have_been_sent() {
+            self.selector.on_rerouted(call.now())
+        } else {
+            self.selector.on_transport_error(&error, call.now())
+        };
+        let mut error = target.contacted().failure(error);
+        if let Error::Transport(failure) = &mut error {
+            failure.region = Some(self.selector.region().id());
+        }
         let is_last = self.options.is_once() && self.may_be_applied;
+        self.last_error = Some(error.clone());
+        call.io().progress().inspect(|it| it.on_failure(&error));
         match verdict.then {
             // The store is still probed, or the next request would go there too.
             then if is_last && then != RetryDecision::Probe => return Err(error),

@@ -4,16 +4,16 @@ use std::any::Any;
 use std::fmt;
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_core::Stream;
 
-use super::connect_wait::Server;
 use super::endpoint_health::StoreHealth;
 use super::request_stream::RequestStream;
+use super::search_rounds::SearchHistory;
 use super::spill_file::SpillFile;
 use crate::base::{Advertiser, Error, Instant, RwLock, Timestamp, TransportError, Why};
 use crate::wire::batch_commands::frame::Answer;
@@ -122,8 +122,6 @@ pub struct Rpc<'a> {
     pub priority: u32,
     /// The deadline.
     pub deadline: Instant,
-    /// Decides when the request is withdrawn if its connection is slow to open.
-    pub(crate) server: Server,
 }
 
 impl<'a> Rpc<'a> {
@@ -136,7 +134,6 @@ impl<'a> Rpc<'a> {
             command,
             priority: 0,
             deadline,
-            server: Server::Fixed,
         }
     }
 
@@ -170,9 +167,6 @@ impl<'a> Rpc<'a> {
     }
 }
 
-/// The time for which an address counts as silent after a request has waited there in vain.
-const SILENT_FOR: Duration = Duration::from_secs(5);
-
 /// A store or a PD member. All requests to one server share one `Endpoint`.
 pub struct Endpoint {
     store_id: Option<u64>,
@@ -180,8 +174,7 @@ pub struct Endpoint {
     health: Arc<StoreHealth>,
     accepts_batches: bool,
     was_reached: AtomicBool,
-    /// The last time at which the address was found silent, in nanoseconds; zero for never.
-    silent_at: AtomicU64,
+    searches: SearchHistory,
     /// The `zone` label of the store, which may change while its address stays.
     zone: RwLock<Option<Arc<str>>>,
     connection: OnceLock<Box<dyn Any + Send + Sync>>,
@@ -206,7 +199,7 @@ impl Endpoint {
             health,
             accepts_batches,
             was_reached: AtomicBool::new(false),
-            silent_at: AtomicU64::new(0),
+            searches: SearchHistory::default(),
             zone: RwLock::default(),
             connection: OnceLock::new(),
         })
@@ -220,7 +213,7 @@ impl Endpoint {
             health: Arc::default(),
             accepts_batches: false,
             was_reached: AtomicBool::new(false),
-            silent_at: AtomicU64::new(0),
+            searches: SearchHistory::default(),
             zone: RwLock::default(),
             connection: OnceLock::new(),
         })
@@ -246,6 +239,11 @@ impl Endpoint {
         &self.health
     }
 
+    /// The recent searches of requests that have waited for a connection.
+    pub(crate) fn searches(&self) -> &SearchHistory {
+        &self.searches
+    }
+
     pub(crate) fn set_zone(&self, zone: Option<Arc<str>>) {
         *self.zone.write() = zone.filter(|zone| !zone.is_empty());
     }
@@ -262,22 +260,6 @@ impl Endpoint {
         if !self.was_reached.load(Ordering::Relaxed) {
             self.was_reached.store(true, Ordering::Relaxed);
         }
-    }
-
-    /// Whether a request has lately waited for a connection in vain.
-    #[inline]
-    pub(crate) fn is_silent(&self, now: Instant) -> bool {
-        let at = self.silent_at.load(Ordering::Relaxed);
-        at != 0 && now < Instant::from_nanos(at) + SILENT_FOR
-    }
-
-    /// Records that a request has waited for a connection in vain. Returns `false`, and records
-    /// nothing, if another one has done so within `gap`.
-    pub(crate) fn claim_silence(&self, now: Instant, gap: Duration) -> bool {
-        let is_due = |at| at == 0 || now.since(Instant::from_nanos(at)) >= gap;
-        // Of several threads that find it due, only the first swaps out an old time.
-        is_due(self.silent_at.load(Ordering::Relaxed))
-            && is_due(self.silent_at.swap(now.as_nanos(), Ordering::Relaxed))
     }
 
     /// The error of a request that was sent to this store.

@@ -513,6 +513,8 @@ pub(crate) fn timestamp_reply(
 ) -> Result<Timestamp, TransportError> {
     match reply {
         Some(Reply::Timestamp(result)) => result,
+        // The request was withdrawn.
+        Some(Reply::Response(Err(error))) => Err(error),
         _ => Err(no_reply(&to.url)),
     }
 }

@@ -13,7 +13,7 @@
 //! - A request with [`Rpc::via`] goes to that server, with the gRPC metadata `tikv-forwarded-host`
 //!   or `pd-forwarded-host` set to [`Rpc::to`]. Errors name the server that was contacted.
 //! - After [`Driver::cancel`], the reply is ignored.
-//! - A driver may [report](Responder::note_connecting) that a request waits for its connection. If
+//! - A driver may [report](Responder::set_connecting) that a request waits for its connection. If
 //!   it can also [withdraw](Driver::withdraw) the request, calls do not wait at a silent address.
 //! - [`Driver::spawn`] runs background tasks until they end or the driver is dropped.
 //! - A closed driver completes all pending actions: sleeps with [`Reply::Woke`], and the others
@@ -102,14 +102,13 @@
 // spill_file       the temporary file of a change feed
 // io               `Io`: the core's side, which turns actions into futures
 // perform          the future of one action
-// connect_wait     the time for which an unsent request waits for its connection
 // endpoint_health  the slowness signals of a store, which its `Endpoint` holds
+// search_rounds    the searches for a better address of a store, which its `Endpoint` holds
 // expected_wait    whether a call waits for another transaction
 // task_progress    the progress of a background task, which its `Io` holds
 // test_driver      the driver of unit tests
 pub(crate) mod action;
 pub(crate) mod awaited_tasks;
-pub(crate) mod connect_wait;
 pub(crate) mod contract;
 pub(crate) mod endpoint_health;
 mod expected_wait;
@@ -117,6 +116,7 @@ pub(crate) mod io;
 pub(crate) mod perform;
 mod request_stream;
 pub(crate) mod responder;
+pub(crate) mod search_rounds;
 mod spill_file;
 pub(crate) mod task_progress;
 #[cfg(test)]

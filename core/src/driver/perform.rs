@@ -6,13 +6,15 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::action::{Action, Reply};
-use super::connect_wait::ConnectWait;
 use super::contract::Ticket;
 use super::io::Io;
 use super::responder::ReplySlot;
 use crate::backoff::Backoffer;
-use crate::base::Why;
+use crate::base::TransportError;
+use crate::plant;
 
 impl<'d> Io<'d> {
     /// Starts an action and waits for its reply.
@@ -22,14 +24,13 @@ impl<'d> Io<'d> {
             stage: Stage::New(action),
             sent: None,
             watched: None,
-            connect_wait: None,
-            connect_timer: None,
+            rerouting: Rerouting::Never,
         }
     }
 }
 
 /// Starts an action when it is first polled, and waits for the reply. `None`: the driver dropped
-/// the responder, or the request [was withdrawn](ConnectWait::was_withdrawn).
+/// the responder.
 pub(crate) struct Perform<'a, 'd> {
     io: &'a Io<'d>,
     stage: Stage<'a>,
@@ -37,10 +38,28 @@ pub(crate) struct Perform<'a, 'd> {
     sent: Option<&'a mut bool>,
     /// The retries of the call, while this wait is to be reported if it becomes slow.
     watched: Option<&'a Backoffer>,
-    /// Limits the wait for a connection.
-    connect_wait: Option<&'a mut ConnectWait>,
-    /// Ends that wait. Only a request whose connection is not open has one.
-    connect_timer: Option<Box<Perform<'a, 'd>>>,
+    rerouting: Rerouting<'a>,
+}
+
+/// The sender of a request that can go to another server if its connection does not open.
+pub(crate) trait Reroute: Sync {
+    /// Runs while the request waits for its connection, and returns when a better address is known.
+    /// The request is then withdrawn, and fails with the returned error.
+    fn search<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, TransportError>;
+}
+
+/// The error of a request that has left this address for a better one.
+pub(crate) fn rerouted_from(address: &Arc<str>) -> TransportError {
+    TransportError::Connect {
+        address: address.clone(),
+        message: "no connection yet, and another address is known by now".into(),
+    }
+}
+
+enum Rerouting<'a> {
+    Never,
+    IfConnecting(&'a dyn Reroute),
+    Searching(BoxFuture<'a, TransportError>),
 }
 
 enum Stage<'a> {
@@ -65,38 +84,31 @@ impl<'a> Perform<'a, '_> {
         self
     }
 
-    /// Withdraws the request if it waits for a connection for longer than `wait` allows.
-    pub(crate) fn withdrawn_after(mut self, wait: &'a mut ConnectWait) -> Self {
-        self.connect_wait = Some(wait);
+    /// Lets a request leave a connection that does not open. Its reply is then a
+    /// [`Reply::Response`] with an error, also if it is a timestamp.
+    pub(crate) fn rerouted_by(mut self, sender: Option<&'a dyn Reroute>) -> Self {
+        plant!(WaitAtSilentAddress => self);
+        if let Some(sender) = sender {
+            self.rerouting = Rerouting::IfConnecting(sender);
+        }
         self
     }
 
-    /// Polls the timer of a request that waits for its connection. Returns whether it has withdrawn
-    /// the request.
+    /// Searches for a better address while the request waits for its connection. Returns the error
+    /// of the request once it is withdrawn.
     #[cold]
-    fn poll_connect_timer(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(wait) = self.connect_wait.take() else {
-            return false;
+    fn poll_search(&mut self, cx: &mut Context<'_>) -> Option<TransportError> {
+        if let Rerouting::IfConnecting(sender) = self.rerouting {
+            self.rerouting = Rerouting::Searching(sender.search(self.io));
+        }
+        let Rerouting::Searching(search) = &mut self.rerouting else {
+            return None;
         };
-        if self.connect_timer.is_none() {
-            let io = self.io;
-            self.connect_timer = wait.limit().map(|limit| {
-                let (until, why) = (io.now() + limit, Why::Response);
-                Box::new(io.perform(Action::Sleep { until, why }))
-            });
-        }
-        let Some(timer) = &mut self.connect_timer else {
-            return false;
+        let Poll::Ready(error) = search.as_mut().poll(cx) else {
+            return None;
         };
-        if Pin::new(timer).poll(cx).is_pending() {
-            self.connect_wait = Some(wait);
-            return false;
-        }
-        let is_withdrawn = self.withdraw();
-        if is_withdrawn {
-            wait.on_withdrawn();
-        }
-        is_withdrawn
+        self.rerouting = Rerouting::Never;
+        self.withdraw().then_some(error)
     }
 
     fn note_sent(&mut self) {
@@ -167,8 +179,8 @@ impl Future for Perform<'_, '_> {
                         .report_slow_wait(retries, target, Duration::ZERO, None);
                     self.watched = None;
                 }
-                if is_connecting && self.poll_connect_timer(cx) {
-                    return Poll::Ready(None);
+                if is_connecting && let Some(error) = self.poll_search(cx) {
+                    return Poll::Ready(Some(Reply::Response(Err(error))));
                 }
                 if let Poll::Ready(reply) = &polled {
                     if !matches!(reply, Some(Reply::Response(Err(error))) if !error.may_have_been_sent())

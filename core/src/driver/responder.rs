@@ -40,25 +40,25 @@ impl Responder {
         slot.cloned().map(SlowCallWatch)
     }
 
-    /// Records that the request or the timestamp can't be sent until a connection to its server has
-    /// opened. If that takes long, the core [withdraws](super::Driver::withdraw) it, and asks the
-    /// other servers for a better address. The attempt to connect should continue then.
+    /// Sets whether the request or the timestamp waits for a connection to its server to open. If
+    /// that takes long, the core asks the other servers for a better address. If there is one, it
+    /// [withdraws](super::Driver::withdraw) the request. Pass `false` when the connection has opened.
     ///
-    /// Returns the waker of the waiting task; `None` if this was recorded before. Wake it when no
-    /// lock is held that the task may need.
+    /// Returns the waker of the waiting task if the wait begins. Wake it when no lock is held that
+    /// the task may need.
     ///
     /// ```
     /// # use tikv_core::driver::Responder;
     /// fn wait_for_connection(queue: &std::sync::Mutex<Vec<Responder>>, reply: Responder) {
-    ///     let waker = reply.note_connecting();
+    ///     let waker = reply.set_connecting(true);
     ///     queue.lock().unwrap().push(reply);
     ///     waker.into_iter().for_each(std::task::Waker::wake);
     /// }
     /// ```
-    #[must_use = "the task notices only when it is woken"]
-    pub fn note_connecting(&self) -> Option<Waker> {
+    pub fn set_connecting(&self, is_connecting: bool) -> Option<Waker> {
         let slot = self.0.as_ref()?;
-        if slot.is_connecting.swap(true, Ordering::AcqRel) {
+        let was_connecting = slot.is_connecting.swap(is_connecting, Ordering::AcqRel);
+        if was_connecting || !is_connecting {
             return None;
         }
         slot.state.lock().waker.clone()

@@ -18,16 +18,16 @@ use super::gc_settings::GcSettings;
 use super::leader::LeaderDiscovery;
 use super::lookups::RegionLookups;
 use super::members::Members;
+use super::reroute::LeaderSearch;
 use super::wrong_server::needs_new_connection;
 use crate::base::error::server_text::{ServerText, is_transient};
 use crate::base::{
-    Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Result, Why, boxed,
-    earliest,
+    Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Result, boxed,
 };
 use crate::call::{Call, CallOptions};
-use crate::driver::connect_wait::Server;
+use crate::driver::perform::Reroute;
 use crate::driver::{Endpoint, Rpc};
-use crate::task::{Flights, until};
+use crate::task::Flights;
 use crate::wire::support::{PdSupport, is_missing_in_8_5, unsupported_by_pd};
 use crate::wire::{Command, PdRequest, Response};
 
@@ -77,18 +77,6 @@ pub(crate) struct PdClient {
     mode: KeyMode,
     /// The client's keyspace, as loaded from PD.
     pub(super) keyspace: OnceLock<KeyspaceFound>,
-}
-
-/// The server that gets a request.
-#[derive(Clone, Copy)]
-pub(super) enum Recipient<'a> {
-    /// This server, whether or not it leads.
-    Member(&'a Arc<str>),
-    /// The leader, through the member `via` if there is one.
-    Leader {
-        url: &'a Arc<str>,
-        via: Option<&'a Arc<str>>,
-    },
 }
 
 /// A keyspace that can be used.
@@ -154,28 +142,27 @@ impl PdClient {
         command: Command,
     ) -> Result<Response> {
         let deadline = call.now() + MEMBER_TIMEOUT.min(call.config().pd.timeout);
-        self.send(call, Recipient::Member(url), &command, deadline)
-            .await
+        self.send(call, url, None, command, deadline).await
     }
 
     pub(super) async fn send(
         &self,
         call: &mut Call<'_>,
-        to: Recipient<'_>,
-        command: &Command,
+        url: &Arc<str>,
+        via: Option<&Arc<str>>,
+        command: Command,
         deadline: Instant,
     ) -> Result<Response> {
-        let (url, via) = match to {
-            Recipient::Member(url) => (url, None),
-            Recipient::Leader { url, via } => (url, via),
-        };
         let (endpoint, forwarder) = (Endpoint::pd(url.clone()), via.cloned().map(Endpoint::pd));
-        let mut rpc = Rpc::new(&endpoint, command, deadline);
+        let mut rpc = Rpc::new(&endpoint, &command, deadline);
         rpc.via = forwarder.as_ref();
-        if let Recipient::Leader { via: None, .. } = to {
-            rpc.server = Server::PdLeader;
-        }
-        let sent = call.send(rpc).await;
+        let search = LeaderSearch {
+            pd: self,
+            leader: url,
+        };
+        let is_to_leader = via.is_none() && self.discovery.is_leader(url);
+        let reroute = is_to_leader.then_some::<&dyn Reroute>(&search);
+        let sent = call.send_or_reroute(rpc, reroute).await;
         if sent.is_ok() {
             self.discovery.on_reached(via.unwrap_or(url));
         }
@@ -184,7 +171,7 @@ impl PdClient {
             _ => Advertiser::Pd,
         };
         let sent = with_rate_limit_as_status(sent, url);
-        if needs_new_connection(command, &sent, self.cluster_id()) {
+        if needs_new_connection(&command, &sent, self.cluster_id()) {
             call.io().reconnect(forwarder.as_ref().unwrap_or(&endpoint));
         }
         let sent = match sent {
@@ -244,14 +231,9 @@ impl PdClient {
                 | Command::EtcdRange(_)
         );
         let is_optional = is_missing_in_8_5(&command);
-        let to = Recipient::Leader {
-            url: leader,
-            via: via.as_ref(),
-        };
-        let mut sent = self.send(call, to, &command, deadline).await;
-        while call.was_withdrawn() && self.still_leads(call, leader).await {
-            sent = self.send(call, to, &command, deadline).await;
-        }
+        let mut sent = self
+            .send(call, leader, via.as_ref(), command, deadline)
+            .await;
         // Another kind of server may have got the address, or a proxy has lost its route.
         if !is_optional && sent.as_ref().is_err_and(is_unimplemented) {
             let listed = self.member_list(call, via.as_ref().unwrap_or(leader), MEMBER_TIMEOUT);
@@ -285,8 +267,6 @@ impl PdClient {
                 };
                 Err(unsupported_by_pd(feature, leader))
             }
-            // The new leader is known already.
-            Err(error) if call.was_withdrawn() => Err(error),
             Err(error) => {
                 if let Some(message) = refusal(&error) {
                     // A member refuses to forward to one that does not lead any more.
@@ -294,6 +274,9 @@ impl PdClient {
                         let _ = self.refresh_for(call).await;
                     }
                     return Err(Error::pd(name, message.clone()));
+                }
+                if self.has_other_leader(leader) {
+                    return Err(error);
                 }
                 let is_etcd_slow = reads_etcd && call.now() >= deadline;
                 // The first error is more useful than that of the refresh, unless that is a
@@ -343,13 +326,6 @@ impl PdClient {
             }
         })
     }
-}
-
-/// Waits at most [`BRIEF_PD_TIMEOUT`] for shared work that the call can do without.
-pub(crate) async fn wait_briefly(call: &Call<'_>, work: impl Future) {
-    let deadline = earliest(call.deadline(), Some(call.now() + BRIEF_PD_TIMEOUT));
-    // The call's next request reports a deadline that has passed, or a driver that is closed.
-    let _ = until(call.io(), deadline, Why::Response, work).await;
 }
 
 /// Converts a response to the type that request `M` expects.

@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::client::{PdClient, wait_briefly};
+use super::client::PdClient;
 use crate::backoff::{Service, budget};
 use crate::base::{Advertiser, Error, Instant, Result, TransportError, Why, boxed};
 use crate::call::Call;
 use crate::driver::Io;
 use crate::plant;
-use crate::task::Flight;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Measure;
 
@@ -63,28 +62,9 @@ impl PdClient {
         })
     }
 
-    /// Whether a request that was withdrawn from the silent address of the leader should wait there
-    /// again. Asks the other members and waits briefly for them, unless that has just been done.
-    pub(super) fn still_leads<'a>(
-        self: &'a Arc<Self>,
-        call: &'a Call<'_>,
-        leader: &'a Arc<str>,
-    ) -> BoxFuture<'a, bool> {
-        boxed(async move {
-            if self.discovery.is_leader(leader) && self.discovery.claim_follower_query(call.now()) {
-                let (pd, silent) = (self.clone(), leader.clone());
-                let query = move |io: Io<'static>| async move {
-                    io.never_report_slow();
-                    let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
-                    // If it fails, the request waits for the leader until its deadline.
-                    let _ = pd.query_followers(&call, &silent).await;
-                };
-                let done = Arc::<Flight<()>>::default();
-                done.run(call.io(), "pd_member_refresh", query);
-                wait_briefly(call, done.wait()).await;
-            }
-            self.discovery.is_leader(leader)
-        })
+    /// Whether a leader other than `url` is known, so that a failure there needs no refresh.
+    pub(super) fn has_other_leader(&self, url: &Arc<str>) -> bool {
+        self.discovery.leader().is_some_and(|leader| leader != *url)
     }
 
     /// The last error from the PD members, for calls whose deadline passed while they waited for

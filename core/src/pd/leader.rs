@@ -11,7 +11,7 @@ use tikv_proto::pdpb;
 
 use super::forwarding::{LeaderRoute, leader_route};
 use super::members::Members;
-use crate::base::{Error, Instant, Result, RwLock};
+use crate::base::{Error, Instant, Result, RwLock, claim_interval};
 
 /// The age at which a response of PD causes a refresh of the members. A client in use lists the
 /// stores every 10 s by default, so it learns of a new member within 30 s.
@@ -112,10 +112,7 @@ impl LeaderDiscovery {
     /// Claims a query of the followers about a leader whose address is silent, unless the members
     /// have just been queried.
     pub(super) fn claim_follower_query(&self, now: Instant) -> bool {
-        let is_due = |at| now >= Instant::from_nanos(at) + SILENT_MAX_AGE;
-        // Of several threads that find it due, only the first swaps out an old time.
-        is_due(self.queried_at.load(Ordering::Relaxed))
-            && is_due(self.queried_at.swap(now.as_nanos(), Ordering::Relaxed))
+        claim_interval(&self.queried_at, now, SILENT_MAX_AGE)
     }
 
     /// Records the start of a refresh, and returns the servers that requests use until it ends.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use tikv_proto::pdpb;
 
-use super::client::{MEMBER_TIMEOUT, PdClient, Recipient, read};
+use super::client::{MEMBER_TIMEOUT, PdClient, read};
 use super::errors::is_not_pd;
 use super::forwarding::{LeaderRoute, is_unreachable};
 use super::leader::{MemberList, NextHops};
@@ -170,8 +170,9 @@ impl PdClient {
             header: Some(self.header(self.cluster_id())),
         });
         let deadline = call.now() + timeout.min(call.config().pd.timeout);
-        let to = Recipient::Member(url);
-        let sent = self.send(&mut call.split(), to, &request, deadline).await;
+        let sent = self
+            .send(&mut call.split(), url, None, request, deadline)
+            .await;
         read::<pdpb::GetMembersRequest>(sent?)
     }
 }

@@ -10,6 +10,7 @@
 //! | `access`, `access_checks` | a disabled keyspace, and endpoints of another cluster |
 //! | `confirmation`, `confirmation_checks` | a server's cluster, for requests without its id |
 //! | `forwarding` | when requests go through another member |
+//! | `reroute` | the search for another leader while a request waits for a connection |
 //! | `errors` | which errors are final, and which are retried |
 //! | `wrong_server` | which responses make the client open a new connection |
 //! | `breaker` | the circuit breaker for region lookups |
@@ -54,6 +55,7 @@ mod members;
 mod path_names;
 mod query_region;
 mod region_lookup;
+mod reroute;
 mod resolved;
 mod resource_groups;
 mod scatter;
@@ -66,7 +68,7 @@ mod watch;
 mod watcher;
 mod wrong_server;
 
-pub(crate) use client::{BRIEF_PD_TIMEOUT, KeyspaceFound, PdClient, read, wait_briefly};
+pub(crate) use client::{BRIEF_PD_TIMEOUT, KeyspaceFound, PdClient, read};
 use errors::is_unimplemented;
 pub(crate) use errors::{is_final, is_lasting_refusal, is_not_pd};
 pub use gc::BarrierInfo;

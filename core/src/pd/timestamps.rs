@@ -15,12 +15,14 @@ use tikv_proto::{pdpb, tsopb};
 
 use super::allocator::Allocator;
 use super::gc::NULL_KEYSPACE;
+use super::reroute::LeaderSearch;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::{Service, budget};
 use crate::base::{
     Advertiser, BackoffKind, Error, KeyMode, Result, Timestamp, TransportError, Why, boxed,
 };
 use crate::call::Call;
+use crate::driver::perform::Reroute;
 use crate::driver::{Event, Io, TsoGroup, TsoRequest};
 use crate::wire::{Command, Response};
 
@@ -42,9 +44,8 @@ impl PdClient {
                 Err(error) if is_final(&error) && !is_unimplemented(&error) => return Err(error),
                 Err(error) => error,
             };
-            // The microservice may work while PD does not. After a withdrawal, the new leader is
-            // known already.
-            if !self.timestamps.has_primary() && !call.was_withdrawn() {
+            // The microservice may work while PD does not.
+            if !self.timestamps.has_primary() && !self.has_left_old_leader(&error) {
                 let refreshed = self.refresh_for(call).await;
                 if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = refreshed {
                     return Err(mismatch);
@@ -55,6 +56,13 @@ impl PdClient {
             drop(self.look_up_allocator(call.io()));
             call.back_off(BackoffKind::PdRpc, error).await?;
         }
+    }
+
+    /// Whether a request was not sent, and the leader that has replaced its server is known.
+    fn has_left_old_leader(&self, error: &Error) -> bool {
+        matches!(error, Error::Transport(failure) if matches!(&failure.error,
+            TransportError::Connect { address, .. }
+                if self.forwarder().is_none() && self.has_other_leader(address)))
     }
 
     /// Reports an unusable timestamp, and returns the error for it.
@@ -137,12 +145,13 @@ impl PdClient {
             None => (self.forwarder(), Advertiser::Pd),
             Some(_) => (None, Advertiser::TsoService),
         };
-        let granted = loop {
-            let granted = call.timestamp(&request, via.as_ref()).await;
-            if !call.was_withdrawn() || !self.still_leads(call, &request.url).await {
-                break granted;
-            }
+        let search = LeaderSearch {
+            pd: self,
+            leader: &request.url,
         };
+        let is_to_leader = via.is_none() && group.is_none();
+        let reroute = is_to_leader.then_some::<&dyn Reroute>(&search);
+        let granted = call.timestamp(&request, via.as_ref(), reroute).await;
         let route = (&request.url, via.as_ref());
         let granted = granted.map_err(|error| match error {
             // Also for a readable response with timestamps that went backwards.

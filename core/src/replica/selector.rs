@@ -19,7 +19,7 @@ use crate::driver::Endpoint;
 use crate::routing::{
     CachedRegion, Effect, Flag, Hint, InvalidReason, Liveness, RegionError, RegionVerdict,
     ReplicaFlag, ResolveState, RetryDecision, Route, StoreEntry, has_store_failed, judge,
-    transport_verdict,
+    rerouted_verdict, transport_verdict,
 };
 
 /// The target of one attempt, and its flags.
@@ -175,9 +175,20 @@ impl<'a> Selector<'a> {
         options: SelectorOptions<'a>,
         random: &'a Random,
     ) -> Self {
+        let replicas = region
+            .peers()
+            .iter()
+            .map(|peer| Replica {
+                epoch: peer.epoch(),
+                attempts: 0,
+                time_ms: 0,
+                fast_retries: 0,
+                flags: 0,
+            })
+            .collect();
         Selector {
             region,
-            replicas: untried_replicas(region),
+            replicas,
             stays_stale: options.stale_read,
             attempts: 0,
             target: None,
@@ -355,6 +366,25 @@ impl<'a> Selector<'a> {
         verdict
     }
 
+    /// The index of the peer that the current attempt goes to, and its endpoint. `None` if another
+    /// store forwards it.
+    pub(crate) fn direct_target(&self) -> Option<(usize, Arc<Endpoint>)> {
+        let target = self.target.filter(|target| target.proxy.is_none())?;
+        Some((target.index, self.target_store()?.endpoint()?))
+    }
+
+    /// Whether the current attempt is the first of a read that any replica can serve.
+    pub(crate) fn accepts_any_replica(&self) -> bool {
+        self.options.read_type != ReplicaRead::Leader && self.attempts == 1
+    }
+
+    /// Handles an attempt that was withdrawn unsent, because a better route is known.
+    pub(crate) fn on_rerouted(&mut self, now: Instant) -> RegionVerdict {
+        let verdict = rerouted_verdict(self.accepts_any_replica());
+        self.apply_effects(&verdict, now);
+        verdict
+    }
+
     /// Handles the result of probing the [contacted](SelectedReplica::contacted) store of the
     /// failed attempt.
     pub(crate) fn on_probed(&self, found: Liveness, now: Instant) {
@@ -363,25 +393,6 @@ impl<'a> Selector<'a> {
         {
             self.fail_store(target.contacted(), now);
         }
-    }
-
-    /// Records that the attempt was withdrawn unsent. Its replica is avoided until another one names
-    /// it as the leader.
-    pub(crate) fn on_withdrawn(&mut self) {
-        self.with_target(|replica, _| replica.set(ReplicaFlag::Unconnected));
-    }
-
-    /// Whether the region is valid, and a replica was left only because its connection was not open.
-    pub(crate) fn has_unconnected(&self) -> bool {
-        let mut replicas = self.replicas.iter();
-        self.region.invalid_reason().is_none()
-            && replicas.any(|replica| replica.has(ReplicaFlag::Unconnected))
-    }
-
-    /// Lets the request try each replica again. The deferred backoffs stay due.
-    pub(crate) fn restart(&mut self) {
-        self.replicas = untried_replicas(self.region);
-        self.hints_followed = 0;
     }
 
     fn leader_path(&mut self, now: Instant) -> Option<Choice> {
@@ -474,7 +485,7 @@ impl<'a> Selector<'a> {
         }
         // Slow replicas do not invalidate the region.
         let is_slow = |replica: &Replica| replica.has(ReplicaFlag::DeadlineExceeded);
-        if !self.replicas.iter().any(is_slow) && !self.has_unconnected() {
+        if !self.replicas.iter().any(is_slow) {
             self.region.invalidate(InvalidReason::Other, now);
         }
         None
@@ -562,7 +573,6 @@ impl<'a> Selector<'a> {
             && !replica.is_exhausted()
             && !replica.has(ReplicaFlag::DeadlineExceeded)
             && !replica.has(ReplicaFlag::NotLeader)
-            && !replica.has(ReplicaFlag::Unconnected)
             && !self.is_stale(index)
     }
 
@@ -663,7 +673,6 @@ impl<'a> Selector<'a> {
         let replica = &mut self.replicas[index];
         replica.clear(ReplicaFlag::NotLeader);
         replica.clear(ReplicaFlag::SuspectNotLeader);
-        replica.clear(ReplicaFlag::Unconnected);
         if replica.is_exhausted() {
             replica.attempts = ATTEMPTS_MAX - 1;
             replica.time_ms = 0;
@@ -707,19 +716,6 @@ impl<'a> Selector<'a> {
         let index = self.deferred.iter().position(|(of, _)| *of == store)?;
         Some(self.deferred.remove(index).1)
     }
-}
-
-#[inline]
-fn untried_replicas(region: &CachedRegion) -> SmallVec<[Replica; 5]> {
-    let peers = region.peers().iter();
-    let untried = peers.map(|peer| Replica {
-        epoch: peer.epoch(),
-        attempts: 0,
-        time_ms: 0,
-        fast_retries: 0,
-        flags: 0,
-    });
-    untried.collect()
 }
 
 impl Ties<'_> {

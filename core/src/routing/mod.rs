@@ -40,7 +40,7 @@ pub(crate) use region::{BuildError, RegionData};
 pub(crate) use region::{CachedRegion, Flag, InvalidReason, RegionPeer, RegionTtl, RegionVerId};
 pub(crate) use region_error::{
     Effect, Hint, RegionError, RegionVerdict, ReplicaFlag, RetryDecision, Route, has_store_failed,
-    judge, transport_verdict,
+    judge, rerouted_verdict, transport_verdict,
 };
 pub(crate) use store::{
     Engine, Label, Liveness, Probed, ResolveState, StoreEntry, StoreMeta, StoreTable,

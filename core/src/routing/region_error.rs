@@ -442,8 +442,6 @@ pub(crate) enum ReplicaFlag {
     NotLeader = 4,
     ServerBusy = 8,
     SuspectNotLeader = 16,
-    /// The request was withdrawn while the connection to the replica's store was opening.
-    Unconnected = 32,
 }
 
 fn verdict(then: RetryDecision, effects: &[Effect]) -> RegionVerdict {
@@ -525,6 +523,16 @@ pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> Region
         | TransportError::Broken { .. }
         | TransportError::Decode { .. } => verdict(Probe, &[]),
     }
+}
+
+/// Decides what to do after an unsent request has left a connection that did not open, because a
+/// better route is known. A read that any replica can serve treats its replica as too slow, and so
+/// does not depend on it any more.
+pub(crate) fn rerouted_verdict(accepts_any_replica: bool) -> RegionVerdict {
+    if accepts_any_replica {
+        return too_slow();
+    }
+    verdict(Retry, &[])
 }
 
 /// Whether a store to which a request failed counts as failed, once it has been probed. With

@@ -175,10 +175,10 @@ impl RunningOperations {
         }
     }
 
-    /// Tells the core that an action waits for a connection.
-    pub(crate) fn note_connecting(&mut self, waiter: Waiter) {
+    /// Tells the core whether an action waits for a connection.
+    pub(crate) fn set_connecting(&mut self, waiter: Waiter, is_connecting: bool) {
         let pending = self.pending.get(&waiter.action);
-        let waker = pending.and_then(|pending| pending.reply.note_connecting());
+        let waker = pending.and_then(|pending| pending.reply.set_connecting(is_connecting));
         self.woken.extend(waker);
     }
 

@@ -204,15 +204,16 @@ impl DriverInner {
         let reply = CallReply(Some(reply), |error| Reply::Response(Err(error)));
         let claim = Arc::new(SendClaim::default());
         self.run_call(Some(claim.clone()), watch, async move {
-            let on_connecting = || reply.note_connecting();
+            let set_connecting = |is_connecting| reply.set_connecting(is_connecting);
             let called = async {
                 match &route {
                     Either::Left(pool) => {
-                        pool.call(request, priority, deadline, &claim, on_connecting)
+                        pool.call(request, priority, deadline, &claim, &set_connecting)
                             .await
                     }
                     Either::Right(channel) => {
-                        channel.claim(&claim, deadline, on_connecting).await?;
+                        channel.wait_until_open(deadline, &set_connecting).await?;
+                        channel.claim(&claim, deadline)?;
                         Ok((channel.call(request, deadline).await?, Duration::ZERO))
                     }
                 }
@@ -680,8 +681,9 @@ fn decode(command: &Command, body: Bytes, from: &Arc<str>) -> Result<Response, T
 struct CallReply(Option<Responder>, fn(TransportError) -> Reply);
 
 impl CallReply {
-    fn note_connecting(&self) {
-        if let Some(waker) = self.0.as_ref().and_then(Responder::note_connecting) {
+    fn set_connecting(&self, is_connecting: bool) {
+        let reply = self.0.as_ref();
+        if let Some(waker) = reply.and_then(|reply| reply.set_connecting(is_connecting)) {
             waker.wake();
         }
     }

@@ -128,7 +128,7 @@ impl TsoStream {
     ) -> Option<TsoTicket> {
         let mut state = lock(&self.state);
         let slot = state.deadlines.next_slot();
-        let unconnected = state.is_connecting.then(|| reply.note_connecting());
+        let unconnected = state.is_connecting.then(|| reply.set_connecting(true));
         let waiter = TimestampWaiter { reply, slot };
         let ticket = match state.batcher.push(request.deadline, waiter) {
             Ok(ticket) => ticket,
@@ -188,12 +188,12 @@ impl TsoStream {
         cancelled.is_some()
     }
 
-    /// Tells the queued requests, and those that follow, that they wait for a connection.
-    fn on_connecting(&self) {
+    /// Tells the queued requests, and those that follow, whether they wait for a connection.
+    fn set_connecting(&self, is_connecting: bool) {
         let mut state = lock(&self.state);
-        state.is_connecting = true;
+        state.is_connecting = is_connecting;
         let queued = state.batcher.completions();
-        let wakers = queued.filter_map(|waiter| waiter.reply.note_connecting());
+        let wakers = queued.filter_map(|waiter| waiter.reply.set_connecting(is_connecting));
         let wakers: Vec<Waker> = wakers.collect();
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
@@ -279,9 +279,8 @@ impl TsoStream {
         has_received: &mut bool,
     ) -> Result<Infallible, TransportError> {
         let address = self.channel.address();
-        let connection = self.channel.connection_or_else(|| self.on_connecting());
+        let connection = self.channel.watch_connection(|it| self.set_connecting(it));
         let connection = &*used.insert(connection.await?);
-        lock(&self.state).is_connecting = false;
         let path = match self.group {
             None => "/pdpb.PD/Tso",
             Some(_) => "/tsopb.TSO/Tso",

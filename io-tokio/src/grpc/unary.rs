@@ -145,16 +145,18 @@ impl UnaryChannel {
         }
     }
 
-    /// Waits for the connection, and claims a request for sending. Calls `on_connecting` first if
-    /// the connection is not open. Fails if the request was withdrawn, or its deadline has passed.
-    pub(crate) async fn claim(
+    /// Waits until the connection is open, at most until the deadline.
+    pub(crate) async fn wait_until_open(
         self: &Arc<Self>,
-        claim: &SendClaim,
         deadline: Instant,
-        on_connecting: impl FnOnce(),
+        set_connecting: &impl Fn(bool),
     ) -> Result<(), TransportError> {
-        let connection = timeout_at(deadline, self.connection_or_else(on_connecting)).await;
-        connection.map_err(|_| self.unsent())??;
+        let connection = timeout_at(deadline, self.watch_connection(set_connecting)).await;
+        connection.map_err(|_| self.unsent())?.map(drop)
+    }
+
+    /// Claims a request for sending. Fails if it was withdrawn, or its deadline has passed.
+    pub(crate) fn claim(&self, claim: &SendClaim, deadline: Instant) -> Result<(), TransportError> {
         if Instant::now() >= deadline || !claim.take() {
             return Err(self.unsent());
         }
@@ -255,13 +257,14 @@ impl UnaryChannel {
 
     /// The connection, made if there is none.
     pub(crate) async fn connection(self: &Arc<Self>) -> Result<Connection, TransportError> {
-        self.connection_or_else(|| ()).await
+        self.watch_connection(|_| ()).await
     }
 
-    /// As [`connection`](Self::connection). Calls `on_connecting` before it waits.
-    pub(crate) async fn connection_or_else(
+    /// As [`connection`](Self::connection). If it has to wait, it calls `set_connecting` with `true`
+    /// before that, and with `false` afterwards.
+    pub(crate) async fn watch_connection(
         self: &Arc<Self>,
-        on_connecting: impl FnOnce(),
+        set_connecting: impl Fn(bool),
     ) -> Result<Connection, TransportError> {
         let connecting = {
             let mut state = lock(&self.state);
@@ -276,8 +279,10 @@ impl UnaryChannel {
             let connect = || self.connect(failed_at).shared();
             state.connecting.get_or_insert_with(connect).clone()
         };
-        on_connecting();
-        connecting.await
+        set_connecting(true);
+        let connection = connecting.await;
+        set_connecting(false);
+        connection
     }
 
     /// Begins an attempt to connect, not too soon after the last one.

@@ -57,17 +57,22 @@ impl UnaryPool {
         priority: u32,
         deadline: Instant,
         claim: &SendClaim,
-        on_connecting: impl FnOnce(),
+        set_connecting: &impl Fn(bool),
     ) -> Result<(Bytes, Duration), TransportError> {
         self.note_size(&request.body);
         let (began, (channel, slots)) = (Instant::now(), self.choose());
         let mut _slot = None;
         if priority < PRIORITY_HIGH {
+            // Also before the wait for a slot, so that all requests can leave a silent address.
+            if slots.available_permits() == 0 {
+                channel.wait_until_open(deadline, set_connecting).await?;
+            }
             let acquired = timeout_at(deadline, slots.acquire()).await;
             _slot = acquired.map_err(|_| channel.unsent())?.ok();
         }
+        channel.wait_until_open(deadline, set_connecting).await?;
         // A slot often becomes free at the deadline, when the request before it times out.
-        channel.claim(claim, deadline, on_connecting).await?;
+        channel.claim(claim, deadline)?;
         let queued = began.elapsed();
         let response = channel.call(request, deadline).await?;
         self.note_size(&response);

@@ -145,15 +145,15 @@ async fn pd_names_the_new_address_of_a_store_that_still_leads() {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_finds_a_leader_that_is_elected_while_it_waits() {
-    for election_ms in [200, 900, 1_600, 2_300, 3_700] {
-        let pods = Pods::start(|_| {}).await;
+    for election_ms in [200, 900, 1_600, 3_700, 10_000] {
+        let pods = Pods::start(|config| config.grpc.connect_timeout = secs(20)).await;
         pods.silence_store(0).await;
         let elect = async {
             sleep(millis(election_ms)).await;
             move_leaders(&pods.cluster, 1);
         };
         let (time, ()) = tokio::join!(time_of(pods.client.get(key(7))), elect);
-        assert!(time < millis(election_ms + 1_100), "{time:?}");
+        assert!(time < millis(election_ms + 600), "{time:?}");
     }
 }
 
@@ -178,21 +178,68 @@ async fn requests_to_pd_find_its_new_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_that_are_slow_to_open_fail_no_call_and_no_store() {
-    let pods = Pods::start(|_| {}).await;
-    let set_up = millis(2_500);
-    pods.network
-        .set_default_link(Link::default().set_up(set_up));
-    let stores = pods.cluster.stores().map(|(_, address)| address);
-    for address in stores.chain([pods.cluster.pd_address()]) {
-        pods.network.reset(address);
+async fn a_request_stays_with_a_connection_that_is_only_slow_to_open() {
+    for set_up in [300, 600, 1_100, 3_100].map(millis) {
+        let pods = Pods::start(|_| {}).await;
+        let (follower, _) = pods.cluster.stores().nth(1).unwrap();
+        pods.cluster.pause_store(follower);
+        let link = Link::default().set_up(set_up);
+        pods.network.set_default_link(link);
+        let stores = pods.cluster.stores().map(|(_, address)| address);
+        for address in stores.chain([pods.cluster.pd_address()]) {
+            pods.network.reset(address);
+        }
+        sleep(millis(100)).await;
+        let (client, limit) = (pods.client.with_retries(false), set_up + millis(50));
+        if set_up < secs(3) {
+            let time = time_of(client.current_timestamp()).await;
+            assert!(time < limit, "{set_up:?}: {time:?}");
+        }
+        pods.client.current_timestamp().await.unwrap();
+        let time = time_of(client.put(key(7), "new")).await;
+        assert!(time < limit, "{set_up:?}: {time:?}");
     }
-    sleep(millis(100)).await;
-    let client = pods.client.with_retries(false);
-    let time = time_of(client.current_timestamp()).await;
-    assert!(time < set_up + millis(300), "{time:?}");
-    let time = time_of(client.put(key(7), "new")).await;
-    assert!(time < set_up + secs(1), "{time:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_with_short_timeouts_find_the_new_leader() {
+    let pods = Pods::start(|_| {}).await;
+    move_leaders(&pods.cluster, 1);
+    pods.silence_store(0).await;
+    let (client, mut failed) = (pods.client.with_timeout(millis(100)), 0);
+    for number in 0..REGIONS {
+        failed += usize::from(client.get(key(number)).await.is_err());
+    }
+    assert!(failed <= 5, "{failed}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_read_goes_to_a_replica_that_responds() {
+    let pods = Pods::start(|_| {}).await;
+    let snapshot = pods.client.snapshot().await.unwrap();
+    let snapshot = snapshot.with_replica_read(tikv::ReplicaRead::Follower);
+    pods.silence_store(1).await;
+    let read_all = async {
+        for number in 0..REGIONS {
+            snapshot.get(key(number)).await?;
+        }
+        Ok(())
+    };
+    let time = time_of(read_all).await;
+    assert!(time < millis(600), "{time:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_calls_that_wait_at_a_store_share_their_search() {
+    let pods = Pods::start(|_| {}).await;
+    let snapshot = pods.client.snapshot().await.unwrap();
+    pods.silence_store(0).await;
+    let before = pods.cluster.cluster().requests();
+    let reads = futures_util::future::join_all((0..REGIONS).map(|it| snapshot.get(key(it))));
+    assert!(tokio::time::timeout(secs(4), reads).await.is_err());
+    let requests = pods.cluster.cluster().requests() - before;
+    // In each round, PD gets up to three requests, and each other replica one.
+    assert!(requests <= 9 * 5, "{requests}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -21,6 +21,7 @@ use super::source::is_internal;
 use super::{Call, queued};
 use crate::base::{Instant, Result, Timestamp, TransportError};
 use crate::driver::io::stream_reply;
+use crate::driver::perform::Reroute;
 use crate::driver::{Action, ResponseStream, Rpc};
 use crate::routing::RegionError;
 use crate::telemetry::event::Event;
@@ -206,6 +207,7 @@ impl<'a> Call<'a> {
         &mut self,
         observers: &Observers,
         rpc: Rpc<'_>,
+        reroute: Option<&dyn Reroute>,
     ) -> Result<Response, TransportError> {
         let began = self.now();
         let info = self.describe(&rpc);
@@ -215,7 +217,7 @@ impl<'a> Call<'a> {
         let rpc = with_changes(rpc, changed.as_ref());
         let info = intercepted.as_ref().map_or(&info, |it| &it.info);
         traces::on_sent(self.io, &rpc, began);
-        let reply = self.perform(rpc).await;
+        let reply = self.perform(rpc, reroute).await;
         let queued = queued(reply.as_ref());
         let sent = self.on_reply(&rpc, reply);
         let time = self.ended_at.since(began);

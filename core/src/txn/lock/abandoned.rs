@@ -24,19 +24,21 @@ pub(crate) struct RemovedLocks {
     pub(crate) waited: Duration,
     /// Whether one was older than its TTL.
     pub(crate) had_expired: bool,
+    /// The longest time since the commit of one of their transactions; zero if none has committed.
+    pub(crate) since_commit: Duration,
 }
 
 impl AbandonedLocks {
     /// Whether the next lock that a request meets is likely to be abandoned.
     pub(crate) fn are_expected(&self, now: Instant) -> bool {
-        plant!(WaitForEachDeadLock => false);
+        plant!(WaitForEachAbandonedLock => false);
         now.as_nanos() < self.expected_until.load(Ordering::Relaxed)
     }
 
-    /// Records removed locks. A lock counts only if it had expired, or after a long wait: on a busy
-    /// key, the holder has often ended between the response and the check.
+    /// Records removed locks. A lock counts only if it had expired, or has stayed for long: on a
+    /// busy key, the holder has often ended between the response and the check.
     pub(crate) fn on_removed(&self, removed: RemovedLocks, now: Instant) {
-        if removed.waited >= LONG_WAIT || removed.had_expired {
+        if removed.waited.max(removed.since_commit) >= LONG_STAY || removed.had_expired {
             let until = (now + EXPECTED_FOR).as_nanos();
             self.expected_until.fetch_max(until, Ordering::Relaxed);
         }
@@ -48,11 +50,14 @@ impl AbandonedLocks {
     }
 }
 
+/// The time limit of that check, which only saves a wait. It must not keep a request out of TiKV's
+/// queue if the holder's primary key is unavailable.
+pub(crate) const CHECK_TIME_MAX: Duration = Duration::from_millis(500);
 /// Longer than the default TTL, so that the other locks of the same program have expired by then,
 /// and extend it.
 const EXPECTED_FOR: Duration = Duration::from_secs(30);
 /// Half of the time for which TiKV lets a request wait.
-const LONG_WAIT: Duration = Duration::from_millis(500);
+const LONG_STAY: Duration = Duration::from_millis(500);
 /// A younger transaction is most likely alive, and the check would delay a request for a busy key.
 const CHECKED_AGE_MIN: Duration = Duration::from_millis(500);
 
@@ -61,18 +66,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_are_expected_after_a_long_wait_or_an_expired_lock() {
-        for (waited_ms, had_expired, seconds_later, expected) in [
-            (500, false, 0, true),
-            (0, true, 29, true),
-            (1_000, true, 30, false),
-            (499, false, 0, false),
+    fn more_are_expected_after_a_lock_that_has_stayed_for_long() {
+        for (waited_ms, since_commit_ms, had_expired, seconds_later, expected) in [
+            (500, 0, false, 0, true),
+            (0, 500, false, 0, true),
+            (0, 0, true, 29, true),
+            (1_000, 1_000, true, 30, false),
+            (499, 499, false, 0, false),
         ] {
             let (locks, now) = (AbandonedLocks::default(), Instant::from_millis(5));
             assert!(!locks.are_expected(now));
             let removed = RemovedLocks {
                 waited: Duration::from_millis(waited_ms),
                 had_expired,
+                since_commit: Duration::from_millis(since_commit_ms),
             };
             locks.on_removed(removed, now);
             let later = now + Duration::from_secs(seconds_later);

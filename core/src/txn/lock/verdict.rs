@@ -161,10 +161,13 @@ pub(crate) fn judge(
     )
 }
 
+/// The least number of locks in a region for which a request for the whole region can save others.
+const SEVERAL_KEYS: u64 = 2;
+
 /// The number of keys in a region from which a transaction is cleaned up by region. `is_known`: its
-/// outcome was cached, so this is not the first of its locks that the client meets.
+/// outcome was cached, so the client has met one of its locks before.
 ///
-/// A writer that meets a second expired lock of a transaction would probably meet the others too,
+/// A writer that meets another expired lock of such a transaction would probably meet the rest too,
 /// and would need two more requests for each.
 pub(crate) fn lite_threshold(
     configured: u64,
@@ -175,7 +178,7 @@ pub(crate) fn lite_threshold(
 ) -> u64 {
     let has_expired = now.until_expired(lock.txn, lock.ttl_ms) == 0;
     if is_known && has_expired && matches!(caller, LockCaller::Writer { .. }) {
-        return configured.min(2);
+        return configured.min(SEVERAL_KEYS);
     }
     configured
 }

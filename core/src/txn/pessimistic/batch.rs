@@ -11,13 +11,14 @@ use super::call::{LockProgress, Wanted};
 use super::locks::{RunningCall, TxnLocks};
 use super::response::{Blocker, LockResponseVerdict, LockedValue, judge};
 use super::wait::{LockWait, NO_WAIT};
-use crate::base::{BackoffKind, Error, Instant, Key, Mutex, Result, Timestamp, boxed};
-use crate::call::{Call, CallOptions, LateRequests};
+use crate::backoff::budget;
+use crate::base::{BackoffKind, Error, Instant, Key, Mutex, Result, Timestamp, boxed, earliest};
+use crate::call::{Call, CallOptions, LateRequests, TxnStage};
 use crate::cluster::OVERDUE;
 use crate::dispatch::{Batch, BatchOutcome, BatchWork, RequestKind, SendOptions, SentItems};
 use crate::driver::Io;
 use crate::txn::lock::TxnLock;
-use crate::txn::lock::abandoned::{AbandonedLocks, RemovedLocks};
+use crate::txn::lock::abandoned::{AbandonedLocks, CHECK_TIME_MAX};
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::removals::PendingRemoval;
@@ -304,16 +305,30 @@ impl Locking<'_> {
         }
         let resolver = &own.services.resolver;
         resolver.list_wait(call, own.start_ts, locks);
-        let resolved = resolver.resolve(call, CALLER, locks.clone()).await?;
-        if resolved.wait_ms.is_some() {
-            return Ok(true);
-        }
-        let removed = RemovedLocks {
-            waited: now.since(attempts.sent_at),
-            had_expired: locks.iter().any(|lock| millis(age(lock)) > lock.ttl_ms),
+        let is_alive = if has_skipped_wait {
+            !self.try_to_remove(call, locks).await
+        } else {
+            let resolved = resolver.resolve(call, CALLER, locks.clone()).await?;
+            resolved.wait_ms.is_some()
         };
-        resolver.abandoned.on_removed(removed, call.now());
-        Ok(false)
+        if !is_alive {
+            resolver.on_removed(locks, now.since(attempts.sent_at), call.now());
+        }
+        Ok(is_alive)
+    }
+
+    /// Returns whether one quick attempt has removed all of these locks. After a failure, the next
+    /// request waits for them, and they are resolved with retries.
+    async fn try_to_remove(&self, call: &Call<'_>, locks: &[TxnLock]) -> bool {
+        let mut once = call.options().clone();
+        once.retries = false;
+        let deadline = earliest(call.deadline(), Some(call.now() + CHECK_TIME_MAX));
+        let mut step = Call::new(call.io(), &once, budget::UNLIMITED)
+            .with_deadline(deadline)
+            .in_stage(TxnStage::Locking);
+        let resolver = &self.call.locks.services.resolver;
+        let resolved = resolver.resolve(&mut step, CALLER, locks.to_vec()).await;
+        resolved.is_ok_and(|resolved| resolved.wait_ms.is_none())
     }
 
     fn on_locked(

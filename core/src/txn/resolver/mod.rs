@@ -29,7 +29,9 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb::{self, ResolveLockResponse};
 
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Key, Mutex, OnDrop, Result, Timestamp, Why, boxed, sorted_keys};
+use crate::base::{
+    BackoffKind, Instant, Key, Mutex, OnDrop, Result, Timestamp, Why, boxed, sorted_keys,
+};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
@@ -43,7 +45,7 @@ use crate::telemetry::metrics::{Measure, TxnMeasure};
 use crate::telemetry::trace::{TraceCategories, TraceEvent};
 use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::key_error::KeyFailure;
-use crate::txn::lock::abandoned::AbandonedLocks;
+use crate::txn::lock::abandoned::{AbandonedLocks, RemovedLocks};
 use crate::txn::lock::status::{LockHolderStatus, StatusCache};
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::{
@@ -227,6 +229,22 @@ impl LockResolver {
     /// waits.
     pub(crate) fn waits(&self) -> Vec<(Timestamp, TxnLock)> {
         self.waits.all()
+    }
+
+    /// Records that a lock request has removed these locks after it has `waited` for them in TiKV.
+    pub(crate) fn on_removed(&self, locks: &[TxnLock], waited: Duration, now: Instant) {
+        let age = |ts| self.cluster.oracle.age_of(ts, now);
+        let ended = self.ended.lock();
+        let since_commit = locks.iter().filter_map(|lock| match ended.get(lock.txn) {
+            Some(LockHolderStatus::Committed(commit_ts)) => Some(age(*commit_ts)),
+            _ => None,
+        });
+        let removed = RemovedLocks {
+            waited,
+            had_expired: locks.iter().any(|lock| millis(age(lock.txn)) > lock.ttl_ms),
+            since_commit: since_commit.max().unwrap_or_default(),
+        };
+        self.abandoned.on_removed(removed, now);
     }
 
     /// Resolves the locks that `caller` met. Fails with `fail_on_locks`, if statuses could not be

@@ -24,8 +24,9 @@ use crate::sim::{Sim, SimRng, SpawnedTask};
 /// The time in which up to [`CALLS_MAX`] calls retry after a recovery.
 const SPREAD_MAX: Duration = Duration::from_millis(250);
 const CALLS_MAX: u64 = 60;
-/// A request may just have begun a wait of a second, and then awaits the probe of the store.
-const REROUTE_MAX: Duration = Duration::from_millis(2_250);
+/// If the attempt to connect has just failed, the call waits a second for the probe of the store,
+/// and then backs off.
+const REROUTE_MAX: Duration = Duration::from_millis(1_500);
 /// The time for which TiKV makes a request wait for a lock.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 

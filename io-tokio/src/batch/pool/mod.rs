@@ -172,7 +172,7 @@ impl Pool {
             let deadline = submission.deadline;
             let mut unconnected = None;
             if !state.is_connected() {
-                unconnected = submission.reply.note_connecting();
+                unconnected = submission.reply.set_connecting(true);
             }
             let entry = Entry {
                 part: submission.part,
@@ -301,9 +301,15 @@ impl Pool {
     /// Returns `false` if it is no longer wanted.
     pub(crate) fn on_connected(&self, link: Link, writer: Arc<Writer>) -> bool {
         let mut state = lock(&self.state);
+        let was_connected = state.is_connected();
         let is_wanted = state.mux.on_connected(link);
         if is_wanted {
             state.writers[link.connection()] = writer;
+        }
+        if is_wanted && !was_connected {
+            for waiter in state.mux.completions() {
+                waiter.reply.set_connecting(false);
+            }
         }
         is_wanted
     }
@@ -493,7 +499,7 @@ impl PoolState {
         // These requests were queued behind a connection that has broken since.
         if !follow_ups.connect.is_empty() && !self.is_connected() {
             let queued = self.mux.completions();
-            let wakers = queued.filter_map(|waiter| waiter.reply.note_connecting());
+            let wakers = queued.filter_map(|waiter| waiter.reply.set_connecting(true));
             follow_ups.unconnected.extend(wakers);
         }
         while let Some(link) = self.mux.poll_wake() {

@@ -7,7 +7,7 @@ use tikv_core::wire::Command;
 use tikv_core::{Result, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
-use tikv_tests::kit::{Requests, add_rule, clear_rules};
+use tikv_tests::kit::{Requests, add_rule, clear_rules, fail};
 
 use crate::{WAY, calm, two_phase};
 
@@ -117,6 +117,41 @@ fn waiters_for_a_live_lock_keep_their_order_after_an_abandoned_one() {
         waits(&requests);
         write(&client, vec!["queue".into()]).await?;
         assert!(matches!(waits(&requests)[..], [wait] if wait > 0));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_writer_with_a_short_lock_timeout_does_not_wait_for_each_lock() {
+    calm(&["k"]).run(async |sim| {
+        exit_after_commit(&sim).await?;
+        let options = TransactionOptions::pessimistic().lock_timeout(SECOND / 5);
+        let txn = sim.client().await?.begin_with(options).await?;
+        let requests = Requests::record(&sim);
+        for key in keys() {
+            txn.put(key, "new").await?;
+        }
+        let waited = waits(&requests).into_iter().filter(|wait| *wait > 0);
+        assert!(waited.count() <= 3);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_waiter_joins_the_queue_if_the_holder_can_not_be_checked() {
+    calm(&[]).run(async |sim| {
+        crash_many(&sim).await;
+        let client = sim.client().await?;
+        write(&client, vec!["k00".into()]).await?;
+        let holder = sim.client().await?.begin_pessimistic().await?;
+        holder.put("queue", "").await?;
+        sim.sleep(SECOND).await;
+
+        fail(&sim, "CheckTxnStatus", Failure::ServerIsBusy);
+        let waiter = sim.spawn(async move { write(&client, vec!["queue".into()]).await });
+        sim.sleep(SECOND / 4).await;
+        holder.commit().await?;
+        sim.within(SECOND / 4, waiter).await.expect("it is woken")?;
         Ok(())
     });
 }

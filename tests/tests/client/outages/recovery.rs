@@ -97,7 +97,7 @@ fn calls_that_wait_for_a_leader_or_a_store_end_soon_after_the_first() {
 }
 
 #[test]
-fn a_request_that_fails_while_pd_serves_others_is_only_one_retry_ahead() {
+fn a_request_that_fails_while_pd_serves_others_is_retried_at_most_twice_more() {
     long_run(&[]).run(async |sim| {
         let (client, network) = connect(&sim).await?;
         client.put("a", "1").await?;
@@ -106,8 +106,28 @@ fn a_request_that_fails_while_pd_serves_others_is_only_one_retry_ahead() {
         let limited = client.with_timeout(30 * SECOND);
         assert!(limited.pd().keyspaces().await.is_err());
         let delays = backoffs(&network, BackoffKind::PdRpc);
-        let scheduled: Duration = delays[..delays.len() - 2].iter().sum();
+        let scheduled: Duration = delays[..delays.len() - 3].iter().sum();
         assert!(delays.len() > 10 && scheduled < 30 * SECOND, "{delays:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn calls_that_have_retried_early_in_vain_end_with_the_next_recovery() {
+    long_run(&[]).run(async |sim| {
+        let (client, network) = connect(&sim).await?;
+        network.fail(None, Fault::Refuse);
+        let calls: Vec<_> = (0..50).map(|_| sim.spawn(begin(client.clone()))).collect();
+        sim.sleep(8 * SECOND).await;
+        // PD serves one request, and fails again.
+        network.set(|label, _| (label == "Tso").then_some(Fault::Refuse));
+        client.regions().stores().await?;
+        sim.sleep(300 * MS).await;
+        network.heal();
+        begin(client.clone()).await?;
+        let (ended, time) = timed(&sim, try_join_all(calls)).await;
+        ended?;
+        assert!(time < 250 * MS, "{time:?}");
         Ok(())
     });
 }

@@ -56,7 +56,7 @@ struct Stream {
     connections: Vec<Connection>,
     /// When the next tick is scheduled.
     tick: Instant,
-    /// Whether the last attempt to connect takes long.
+    /// Whether it is being opened, and that takes long.
     is_slow_to_open: bool,
 }
 
@@ -681,11 +681,12 @@ impl SimState {
         }
         if let Some(open) = self.streams.stream(stream)
             && open.is_slow_to_open
-            && open.connections.iter().all(|it| it.link.is_none())
         {
+            let is_connecting = open.connections.iter().all(|it| it.link.is_none());
+            open.is_slow_to_open = is_connecting;
             let places = self.streams.places.values();
             for queued in places.filter(|place| place.stream == stream) {
-                self.operations.note_connecting(queued.waiter);
+                self.operations.set_connecting(queued.waiter, is_connecting);
             }
         }
         while let Some(open) = self.streams.stream(stream)

@@ -62,7 +62,7 @@ struct TsoStream {
     last_there: Instant,
     last_back: Instant,
     check: Instant,
-    /// Whether the last attempt to connect takes long.
+    /// Whether it is being opened, and that takes long.
     is_slow_to_open: bool,
 }
 
@@ -508,12 +508,13 @@ impl SimState {
             self.queue.push(at, Event::Tso(event));
         }
         if let Some(open) = self.tso_streams.stream(stream)
-            && open.state == State::Connecting
             && open.is_slow_to_open
         {
+            let is_connecting = open.state == State::Connecting;
+            open.is_slow_to_open = is_connecting;
             let places = self.tso_streams.places.values();
             for queued in places.filter(|place| place.stream == stream) {
-                self.operations.note_connecting(queued.waiter);
+                self.operations.set_connecting(queued.waiter, is_connecting);
             }
         }
         let mut late = Vec::new();

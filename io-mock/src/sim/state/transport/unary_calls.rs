@@ -115,7 +115,7 @@ impl SimState {
             } => {
                 call.departs = departs;
                 if departs >= self.now + SLOW_CONNECT {
-                    self.operations.note_connecting(waiter);
+                    self.operations.set_connecting(waiter, true);
                 }
                 let never = departs >= call.deadline;
                 if again.is_some() {
