@@ -8,6 +8,7 @@
 //! | `region_refresh` | reloading all regions of a range |
 //! | `region_scan` | a page of PD's regions, without gaps |
 //! | `store_monitor`, `store_probes` | resolving stores; probing them |
+//! | `replica_queries` | asking the replicas of a region for its leader |
 //! | `causes` | the server or lock that other work waits for, for timeouts |
 //! | `periodic` | the periodic requests to PD |
 //! | `features` | the check that all stores have a feature |
@@ -32,6 +33,7 @@ mod region_listing;
 mod region_loader;
 mod region_refresh;
 mod region_scan;
+mod replica_queries;
 mod resource_control;
 mod safe_timestamps;
 mod store_monitor;
@@ -73,6 +75,7 @@ pub(crate) struct Cluster {
     /// Whether a store has confirmed that it supports TTLs for raw values.
     pub(crate) supports_ttl: AtomicBool,
     activity: periodic::Activity,
+    replica_queries: Arc<replica_queries::ReplicaQueries>,
 }
 
 impl Cluster {
@@ -94,6 +97,7 @@ impl Cluster {
             late_requests: Gauge::default(),
             supports_ttl: AtomicBool::new(false),
             activity: periodic::Activity::default(),
+            replica_queries: Arc::default(),
             pd,
             stores,
             call_options,

@@ -95,9 +95,11 @@ impl Reroute for Attempts<'_> {
                 cluster: self.cluster,
                 region: self.selector.region(),
                 target,
+                silent: &silent,
+                leader: self.selector.region().leader_index(),
                 accepts_any_replica: self.selector.accepts_any_replica(),
             };
-            search.run(io, &silent).await;
+            search.run(io).await;
             self.has_better_route.store(true, Ordering::Relaxed);
             rerouted_from(silent.address())
         })

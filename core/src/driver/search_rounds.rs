@@ -33,6 +33,13 @@ pub(crate) struct SearchState {
     pub(crate) was_left: bool,
 }
 
+impl SearchState {
+    /// Whether requests have had to wait for so long that an attempt to connect has failed by now.
+    pub(crate) fn has_lasted(self, now: Instant) -> bool {
+        now >= self.waiting_since + USUAL_CONNECT_TIMEOUT
+    }
+}
+
 impl SearchHistory {
     /// Records that a request begins to wait for a connection.
     pub(crate) fn on_wait(&self, now: Instant) -> SearchState {
@@ -96,6 +103,7 @@ pub(crate) const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 /// The time for which the wait of one request says something about the next.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5);
+const USUAL_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {

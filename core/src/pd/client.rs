@@ -18,7 +18,6 @@ use super::gc_settings::GcSettings;
 use super::leader::LeaderDiscovery;
 use super::lookups::RegionLookups;
 use super::members::Members;
-use super::reroute::LeaderSearch;
 use super::wrong_server::needs_new_connection;
 use crate::base::error::server_text::{ServerText, is_transient};
 use crate::base::{
@@ -156,10 +155,7 @@ impl PdClient {
         let (endpoint, forwarder) = (Endpoint::pd(url.clone()), via.cloned().map(Endpoint::pd));
         let mut rpc = Rpc::new(&endpoint, &command, deadline);
         rpc.via = forwarder.as_ref();
-        let search = LeaderSearch {
-            pd: self,
-            leader: url,
-        };
+        let search = self.leader_search(url);
         let is_to_leader = via.is_none() && self.discovery.is_leader(url);
         let reroute = is_to_leader.then_some::<&dyn Reroute>(&search);
         let sent = call.send_or_reroute(rpc, reroute).await;

@@ -17,11 +17,17 @@ use crate::task::sleep;
 /// The interval at which the request checks whether another leader is known.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The search of one request.
-pub(super) struct LeaderSearch<'a> {
-    pub(super) pd: &'a PdClient,
+impl PdClient {
+    /// The search for a request that goes directly to `leader`.
+    pub(super) fn leader_search<'a>(&'a self, leader: &'a Arc<str>) -> impl Reroute + use<'a> {
+        LeaderSearch { pd: self, leader }
+    }
+}
+
+struct LeaderSearch<'a> {
+    pd: &'a PdClient,
     /// The URL at which the request waits.
-    pub(super) leader: &'a Arc<str>,
+    leader: &'a Arc<str>,
 }
 
 impl Reroute for LeaderSearch<'_> {

@@ -15,7 +15,6 @@ use tikv_proto::{pdpb, tsopb};
 
 use super::allocator::Allocator;
 use super::gc::NULL_KEYSPACE;
-use super::reroute::LeaderSearch;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::{Service, budget};
 use crate::base::{
@@ -145,10 +144,7 @@ impl PdClient {
             None => (self.forwarder(), Advertiser::Pd),
             Some(_) => (None, Advertiser::TsoService),
         };
-        let search = LeaderSearch {
-            pd: self,
-            leader: &request.url,
-        };
+        let search = self.leader_search(&request.url);
         let is_to_leader = via.is_none() && group.is_none();
         let reroute = is_to_leader.then_some::<&dyn Reroute>(&search);
         let granted = call.timestamp(&request, via.as_ref(), reroute).await;

@@ -243,6 +243,20 @@ async fn the_calls_that_wait_at_a_store_share_their_search() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_calls_of_a_region_share_their_search_while_pd_is_down() {
+    let pods = Pods::start(|_| {}).await;
+    let snapshot = pods.client.snapshot().await.unwrap();
+    pods.silence_store(0).await;
+    pods.cluster.stop_pd().await;
+    let before = pods.cluster.cluster().requests();
+    let read = |number| snapshot.get(format!("{}/{number}", key(7)));
+    let reads = futures_util::future::join_all((0..200).map(read));
+    assert!(tokio::time::timeout(secs(4), reads).await.is_err());
+    let requests = pods.cluster.cluster().requests() - before;
+    assert!(requests <= 9 * 2, "{requests}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_call_fails_and_names_a_store_if_every_store_stays_silent() {
     let pods = Pods::start(|_| {}).await;
     for index in 0..3 {
