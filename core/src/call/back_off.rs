@@ -36,7 +36,8 @@ impl Call<'_> {
         cause: Error,
     ) -> BoxFuture<'_, Result<()>> {
         boxed(async move {
-            let (io, now) = (self.io, self.now());
+            let io = self.io;
+            let now = self.now();
             let left = self.retry_time_left(kind, &cause, now);
             if left == Some(Duration::ZERO) {
                 return Err(self.backoff.give_up(kind, cause, now));
@@ -50,17 +51,18 @@ impl Call<'_> {
             let delay = self.backoff.next(kind, cause, cap, now, random)?;
             if let Some(cause) = self.backoff.last_cause() {
                 io.report_retry(kind, delay, cause);
-                let (failures, attempts) = (self.backoff.failures(), self.backoff.attempts());
+                let failures = self.backoff.failures();
+                let attempts = self.backoff.attempts();
                 io.report_if_slow(failures, attempts, target, Duration::ZERO, Some(cause));
             }
             let timer = self.timer();
             let end = self.sleep(kind, awaited, now, delay).await;
             timer.stop(self, |pause| Measure::Backoff { kind, pause });
             self.backoff.slept(kind, end.since(now));
-            match self.backoff.is_past_deadline(io.now()) {
-                true => Err(self.deadline_exceeded(Why::Backoff(kind), None)),
-                false => Ok(()),
+            if self.backoff.is_past_deadline(io.now()) {
+                return Err(self.deadline_exceeded(Why::Backoff(kind), None));
             }
+            Ok(())
         })
     }
 
@@ -73,7 +75,8 @@ impl Call<'_> {
         now: Instant,
         delay: Duration,
     ) -> Instant {
-        let (mut until, why) = (now + delay, Why::Backoff(kind));
+        let mut until = now + delay;
+        let why = Why::Backoff(kind);
         if !awaited.is_empty() && !delay.is_zero() {
             // A call that has retried early in vain needs newer evidence than its own attempt.
             let attempted_at = self.backoff.scheduled_end().max(self.io.began());

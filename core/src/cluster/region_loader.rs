@@ -246,7 +246,8 @@ impl RegionLoader {
     /// Reloads a region, which stays in use meanwhile. Concurrent callers share the load. After a
     /// failure, the cache is unchanged.
     pub(crate) async fn reload(self: &Arc<Self>, io: &Io<'_>, region: &CachedRegion) {
-        let (of, key) = (LoadOf::Successor(region.ver_id()), region.start().clone());
+        let of = LoadOf::Successor(region.ver_id());
+        let key = region.start().clone();
         let _ = self.start_load(io, of, RegionQuery::Holding(key)).await;
     }
 

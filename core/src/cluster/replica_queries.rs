@@ -36,7 +36,9 @@ impl Cluster {
         region: &Arc<CachedRegion>,
         silent: usize,
     ) -> OtherReplicas {
-        let (key, cluster, region) = ((region.ver_id(), silent), self.clone(), region.clone());
+        let key = (region.ver_id(), silent);
+        let cluster = self.clone();
+        let region = region.clone();
         let query = move |io: Io<'static>| async move {
             cluster.query_replicas(&io, &region, silent).await
         };
@@ -50,7 +52,8 @@ impl Cluster {
         region: &CachedRegion,
         silent: usize,
     ) -> OtherReplicas {
-        let (mut responses, mut found) = (Unordered::new(), OtherReplicas::default());
+        let mut responses = Unordered::new();
+        let mut found = OtherReplicas::default();
         for (index, peer) in region.peers().iter().enumerate() {
             if index != silent && peer.store.liveness() == Liveness::Reachable {
                 responses.push(async move { (index, self.read_from(io, region, index).await) });
@@ -86,7 +89,8 @@ impl Cluster {
         index: usize,
     ) -> Option<Result<(), RegionError>> {
         let peer = &region.peers()[index];
-        let (endpoint, command) = (peer.store.endpoint()?, self.any_read(region));
+        let endpoint = peer.store.endpoint()?;
+        let command = self.any_read(region);
         let context = RequestContext {
             attempt: AttemptContext {
                 region_id: region.id(),
@@ -106,7 +110,8 @@ impl Cluster {
 
     /// A read of the region's first key that the stores accept from this client.
     fn any_read(&self, region: &CachedRegion) -> Command {
-        let (codec, key) = (self.regions.codec(), region.start().as_bytes().clone());
+        let codec = self.regions.codec();
+        let key = region.start().as_bytes().clone();
         let mut command = match codec.mode() {
             KeyMode::Raw => Command::from(RawGetRequest {
                 key,

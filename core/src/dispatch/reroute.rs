@@ -81,7 +81,8 @@ impl AddressSearch<'_> {
     /// PD gets the lookups of all regions in one request. While it responds and nothing has moved,
     /// only one request of the store asks the replicas in each round.
     async fn ask_others(&self, io: &Io<'_>) -> bool {
-        let (cluster, history) = (self.cluster, self.silent.searches());
+        let cluster = self.cluster;
+        let history = self.silent.searches();
         let is_first = history.claim_round(io.now());
         let stores = Vec::from_iter(is_first.then_some(self.store().id()));
         let asked = join(

@@ -253,7 +253,8 @@ impl<'a> Attempts<'a> {
 
     /// Ends the backoffs of the calls that wait for the store or the leader that has responded.
     fn report_recovery(&self, call: &Call<'_>, target: &SelectedReplica<'_>) {
-        let (recoveries, now) = (call.options().recoveries(), call.ended_at());
+        let recoveries = call.options().recoveries();
+        let now = call.ended_at();
         if recoveries.is_watching(now) {
             recoveries.on_served(Service::Store(target.contacted().id()), now);
             if !target.replica_read && !target.stale_read {

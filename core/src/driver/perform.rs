@@ -152,7 +152,8 @@ impl Future for Perform<'_, '_> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
         match &self.stage {
             Stage::New(action) => {
-                let (io, is_watched) = (self.io, self.watched.is_some());
+                let io = self.io;
+                let is_watched = self.watched.is_some();
                 let (slot, responder) = ReplySlot::new(io.label, io.began(), is_watched, cx);
                 let target = match action {
                     Action::Send(rpc) | Action::Open(rpc) => (rpc.region(), rpc.to.store_id()),

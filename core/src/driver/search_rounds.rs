@@ -43,7 +43,8 @@ impl SearchState {
 impl SearchHistory {
     /// Records that a request begins to wait for a connection.
     pub(crate) fn on_wait(&self, now: Instant) -> SearchState {
-        let (was_left, mut times) = (self.was_left(now), self.times.lock());
+        let was_left = self.was_left(now);
+        let mut times = self.times.lock();
         let earlier = times.waits.filter(|(_, last)| now < *last + REMEMBERED_FOR);
         let waiting_since = earlier.map_or(now, |(first, _)| first);
         times.waits = Some((waiting_since, now));
@@ -121,7 +122,8 @@ mod tests {
             (Some(9_700), Some(10_000), Some(10_005), 10_010),
             (None, None, Some(5_000), 10_250),
         ] {
-            let (history, at) = (SearchHistory::default(), Instant::from_millis);
+            let history = SearchHistory::default();
+            let at = Instant::from_millis;
             if let Some(ms) = waited_ms {
                 history.on_wait(at(ms));
             }

@@ -32,7 +32,8 @@ struct LeaderSearch<'a> {
 
 impl Reroute for LeaderSearch<'_> {
     fn search<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, TransportError> {
-        let (pd, leader) = (self.pd, self.leader);
+        let pd = self.pd;
+        let leader = self.leader;
         boxed(async move {
             while pd.discovery.is_leader(leader) {
                 if sleep(io, CHECK_INTERVAL, Why::MemberRefresh).await.is_err() {

@@ -175,7 +175,7 @@ impl RunningOperations {
         }
     }
 
-    /// Tells the core whether an action waits for a connection.
+    /// Reports to the core whether an action waits for a connection.
     pub(crate) fn set_connecting(&mut self, waiter: Waiter, is_connecting: bool) {
         let pending = self.pending.get(&waiter.action);
         let waker = pending.and_then(|pending| pending.reply.set_connecting(is_connecting));

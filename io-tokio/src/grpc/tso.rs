@@ -188,7 +188,7 @@ impl TsoStream {
         cancelled.is_some()
     }
 
-    /// Tells the queued requests, and those that follow, whether they wait for a connection.
+    /// Reports whether the queued requests, and those that follow, wait for a connection.
     fn set_connecting(&self, is_connecting: bool) {
         let mut state = lock(&self.state);
         state.is_connecting = is_connecting;

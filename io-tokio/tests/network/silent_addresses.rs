@@ -190,7 +190,8 @@ async fn a_request_stays_with_a_connection_that_is_only_slow_to_open() {
             pods.network.reset(address);
         }
         sleep(millis(100)).await;
-        let (client, limit) = (pods.client.with_retries(false), set_up + millis(50));
+        let client = pods.client.with_retries(false);
+        let limit = set_up + millis(50);
         if set_up < secs(3) {
             let time = time_of(client.current_timestamp()).await;
             assert!(time < limit, "{set_up:?}: {time:?}");
@@ -206,7 +207,8 @@ async fn calls_with_short_timeouts_find_the_new_leader() {
     let pods = Pods::start(|_| {}).await;
     move_leaders(&pods.cluster, 1);
     pods.silence_store(0).await;
-    let (client, mut failed) = (pods.client.with_timeout(millis(100)), 0);
+    let client = pods.client.with_timeout(millis(100));
+    let mut failed = 0;
     for number in 0..REGIONS {
         failed += usize::from(client.get(key(number)).await.is_err());
     }

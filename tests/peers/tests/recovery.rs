@@ -13,7 +13,8 @@ use traffic::{HostReplacer, RequestCounter};
 
 #[test]
 fn failed_and_separate_calls_count_as_waiting_but_not_in_the_spread() {
-    let (zero, ms) = (Instant::now(), Duration::from_millis);
+    let zero = Instant::now();
+    let ms = Duration::from_millis;
     let call = |start, latency, has_failed| Call {
         start: zero + ms(start),
         latency: ms(latency),
@@ -48,7 +49,8 @@ fn requests_are_counted_wherever_the_bytes_are_divided() {
     let message = |fields: &[u8]| [&[0, 0, 0, 0, fields.len() as u8], fields].concat();
     // Three commands and their ids; a context and a key; no field.
     let batch = message(b"\x0a\x01a\x0a\x01b\x0a\x01c\x12\x03\x01\x02\x03");
-    let (single, empty) = (message(b"\x0a\x00\x12\x01k"), message(b""));
+    let single = message(b"\x0a\x00\x12\x01k");
+    let empty = message(b"");
     let bytes = [
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
         frame(6, 0, &[0; 8]),

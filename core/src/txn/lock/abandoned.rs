@@ -74,7 +74,8 @@ mod tests {
             (1_000, 1_000, true, 30, false),
             (499, 499, false, 0, false),
         ] {
-            let (locks, now) = (AbandonedLocks::default(), Instant::from_millis(5));
+            let locks = AbandonedLocks::default();
+            let now = Instant::from_millis(5);
             assert!(!locks.are_expected(now));
             let removed = RemovedLocks {
                 waited: Duration::from_millis(waited_ms),

@@ -231,7 +231,8 @@ impl Heartbeats {
             is_committing: AtomicBool::new(false),
             expires: AtomicU64::new(expires.as_nanos()),
         });
-        let (noted, own_task) = (state.clone(), task.clone());
+        let noted = state.clone();
+        let own_task = task.clone();
         io.spawn("heartbeat", move |io| async move {
             let call = Call::new(&io, &call_options, budget::UNLIMITED).in_background();
             let extended = |until| noted.extend_to(until);

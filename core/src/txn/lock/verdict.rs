@@ -263,7 +263,8 @@ mod tests {
             ),
             (LockCaller::Inspector, 1_050, true, LITE_THRESHOLD),
         ] {
-            let (lock, now) = (lock(LockKind::Prewrite, 5), LowResolution(now_ms));
+            let lock = lock(LockKind::Prewrite, 5);
+            let now = LowResolution(now_ms);
             let found = lite_threshold(LITE_THRESHOLD, &lock, caller, now, is_known);
             assert_eq!(found, expected, "{caller:?} {now_ms} {is_known}");
         }

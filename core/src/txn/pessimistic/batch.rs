@@ -292,7 +292,8 @@ impl Locking<'_> {
         attempts: &LockAttempts,
         locks: &mut Vec<TxnLock>,
     ) -> Result<bool> {
-        let (own, now) = (&self.call.locks, call.now());
+        let own = &self.call.locks;
+        let now = call.now();
         let age = |lock: &TxnLock| own.cluster().oracle.age_of(lock.txn, now);
         let has_skipped_wait = attempts.skips_wait.load(Ordering::Relaxed);
         if self.call.wanted.options.skips_held {

@@ -106,7 +106,8 @@ fn start_call(
     number: u64,
     delay: Duration,
 ) -> SpawnedTask<Result<Instant>> {
-    let (clock, client) = (sim.clone(), client.clone());
+    let clock = sim.clone();
+    let client = client.clone();
     sim.spawn(async move {
         clock.sleep(delay).await;
         let key = format!("{BUSY_KEY}/recovery/{number}");
@@ -125,8 +126,10 @@ fn start_call(
 fn begin_outage(sim: &Sim, event: Event) -> Node {
     let store = Node::Store(leader_of(sim, BUSY_KEY));
     let mut state = sim.shared.lock();
-    let (now_ms, pd) = (state.now_ms(), state.cluster.pd());
-    let (members, leader) = (pd.members().len(), Node::Pd(pd.leader().unwrap_or(0)));
+    let now_ms = state.now_ms();
+    let pd = state.cluster.pd();
+    let members = pd.members().len();
+    let leader = Node::Pd(pd.leader().unwrap_or(0));
     let (failed, outage) = match event {
         Event::PdRestarts => {
             for member in 0..members {
@@ -148,7 +151,8 @@ fn begin_outage(sim: &Sim, event: Event) -> Node {
 
 fn end_outage(sim: &Sim, event: Event, failed: Node) {
     let mut state = sim.shared.lock();
-    let (now_ms, members) = (state.now_ms(), state.cluster.pd().members().len());
+    let now_ms = state.now_ms();
+    let members = state.cluster.pd().members().len();
     match event {
         Event::PdRestarts => (0..members).for_each(|member| state.bring_up(Node::Pd(member))),
         Event::PdLeaderFails(_) => {
@@ -173,8 +177,10 @@ async fn write_abandoned_keys(
     let count = rng.range(5..=30) as usize;
     let key = |number| format!("{}/abandoned/{number}", ["a", "z"][number % 2]);
     let keys: Vec<String> = (0..count).map(key).collect();
-    let (locked_together, written_together) = ([1, count][rng.index(2)], [1, count][rng.index(2)]);
-    let (is_closed, is_one_call) = (rng.bool(), rng.bool());
+    let locked_together = [1, count][rng.index(2)];
+    let written_together = [1, count][rng.index(2)];
+    let is_closed = rng.bool();
+    let is_one_call = rng.bool();
     let _open = abandon(sim, keys.chunks(locked_together), is_closed).await?;
     sim.sleep(ProtocolConfig::default().txn.lock_ttl + LOCK_WAIT)
         .await;
@@ -209,7 +215,8 @@ async fn abandon(
     is_closed: bool,
 ) -> Result<Vec<Transaction>> {
     let driver = sim.driver();
-    let (client, mut open) = (sim.client_on(&driver).await?, Vec::new());
+    let client = sim.client_on(&driver).await?;
+    let mut open = Vec::new();
     for keys in groups {
         let txn = client.begin_pessimistic().await?;
         txn.lock_keys(keys.to_vec()).await?;

@@ -72,7 +72,8 @@ fn the_locks_of_ended_transactions_cost_one_wait_in_all() {
                 } else {
                     crash_many(&sim).await;
                 }
-                let (client, began) = (sim.client().await?, sim.now());
+                let client = sim.client().await?;
+                let began = sim.now();
                 for keys in Vec::from_iter(keys()).chunks(keys_per_transaction) {
                     write(&client, keys.to_vec()).await?;
                 }
@@ -95,7 +96,8 @@ fn waiters_for_a_live_lock_keep_their_order_after_an_abandoned_one() {
         holder.put("queue", "").await?;
         sim.sleep(SECOND).await;
 
-        let (requests, mut waiters) = (Requests::record(&sim), Vec::new());
+        let requests = Requests::record(&sim);
+        let mut waiters = Vec::new();
         for number in 0..5 {
             let txn = client.begin_pessimistic().await?;
             waiters.push(sim.spawn(async move {

@@ -18,7 +18,8 @@ async fn ends_after_outage<F: Future<Output = Result<()>> + Send + 'static>(
     heal: impl FnOnce(),
 ) -> Result<Vec<Instant>> {
     let start = |number: u32| {
-        let (clock, call) = (sim.clone(), call());
+        let clock = sim.clone();
+        let call = call();
         sim.spawn(async move {
             clock.sleep(3 * SECOND * number / count).await;
             call.await.map(|()| clock.now())
@@ -38,7 +39,9 @@ async fn begin(client: TransactionClient) -> Result<()> {
 
 /// Reads a key every 50 ms, so that the client sees that PD and the store serve.
 fn keep_reading(sim: &Sim, client: &TransactionClient, key: &'static str, time: Duration) {
-    let (clock, client, end) = (sim.clone(), client.clone(), sim.now() + time);
+    let clock = sim.clone();
+    let client = client.clone();
+    let end = sim.now() + time;
     sim.spawn(async move {
         while clock.now() < end {
             client.snapshot().await?.get(key).await?;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::sim::operations::StreamSlot;
 use crate::sim::state::SimState;
 
-/// The core is told of a connection that takes at least this long to open. It would only start a
-/// timer for a quicker one.
+/// A connection that takes at least this long to open is reported to the core. For a quicker one,
+/// the core would only start a timer.
 pub(super) const SLOW_CONNECT: Duration = Duration::from_millis(200);
 
 impl SimState {

@@ -75,9 +75,11 @@ pub async fn start(programs: &[Program], cluster: &Cluster, group: u8) -> Result
 
 impl Client {
     fn start(program: &Program, cluster: &Cluster, host: Ipv4Addr) -> Result<Self> {
-        let (mut proxies, requests) = (JoinSet::new(), <[Arc<AtomicUsize>; 2]>::default());
+        let mut proxies = JoinSet::new();
+        let requests = <[Arc<AtomicUsize>; 2]>::default();
         for (index, server) in cluster.addresses.iter().copied().enumerate() {
-            let (is_pd, link) = (index < NODES, cluster.links.watch(&server.to_string()));
+            let is_pd = index < NODES;
+            let link = cluster.links.watch(&server.to_string());
             let proxy = Proxy {
                 host,
                 server,
@@ -139,7 +141,8 @@ impl Client {
             latency: timeout,
             has_failed: true,
         }));
-        let (mut left, mut first_error) = (calls.len(), None);
+        let mut left = calls.len();
+        let mut first_error = None;
         while left > 0
             && let Ok(received) = timeout_at(deadline.into(), self.output.recv()).await
         {
@@ -149,7 +152,8 @@ impl Client {
             let call = index.and_then(|id| calls.get_mut(id.checked_sub(self.first_id)?));
             let call = call.ok_or_else(|| format!("{} has printed `{line}`", self.title))?;
             if end - call.start < timeout {
-                (call.latency, call.has_failed) = (end - call.start, !error.is_empty());
+                call.latency = end - call.start;
+                call.has_failed = !error.is_empty();
             }
             if !error.is_empty() {
                 first_error.get_or_insert(error.to_owned());

@@ -110,7 +110,8 @@ impl Cluster {
     /// Transfers leaders until PD reports each on the store that `target` returns. That gets the
     /// index of a region and that of its leader's store.
     async fn move_leaders(&mut self, target: impl Fn(usize, usize) -> usize) -> Result {
-        let (admin, regions) = (&self.admin, self.admin.regions());
+        let admin = &self.admin;
+        let regions = self.admin.regions();
         let addresses = Vec::from_iter(self.servers.stores.iter().map(Server::address));
         let attempt = async || -> Result {
             let stores = regions.stores().await?;
@@ -123,7 +124,8 @@ impl Cluster {
                 let store = region.leader.map(|it| it.store);
                 let leader = ids.iter().position(|it| Some(*it) == store);
                 let leader = leader.ok_or("a region has no leader")?;
-                let (id, to) = (region.id, ids[target(index, leader)]);
+                let id = region.id;
+                let to = ids[target(index, leader)];
                 if to != ids[leader] {
                     let operator = format!(
                         r#"{{"name": "transfer-leader", "region_id": {id}, "to_store_id": {to}}}"#
@@ -206,7 +208,8 @@ pub fn kill(servers: &mut [Server], links: &Links) -> Result {
 /// Starts servers again, and waits until they listen.
 pub async fn restart(servers: &mut [Server], links: &Links) -> Result {
     servers.iter_mut().try_for_each(Server::restart)?;
-    let (began, mut starting) = (Instant::now(), Vec::from_iter(servers));
+    let began = Instant::now();
+    let mut starting = Vec::from_iter(servers);
     while let Some(server) = starting.pop() {
         if server.is_listening()? {
             links.set(&server.address(), LinkState::Open);

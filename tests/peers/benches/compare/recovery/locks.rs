@@ -39,7 +39,8 @@ pub async fn measure(
     programs: &[Program],
 ) -> Result<Vec<Vec<Measured>>> {
     cluster.reset().await?;
-    let (mut groups, mut writing) = (Vec::new(), JoinSet::new());
+    let mut groups = Vec::new();
+    let mut writing = JoinSet::new();
     for (group, writer) in (1..).zip(writers) {
         let clients = clients::start(programs, cluster, group).await?;
         for client in &clients {

@@ -42,10 +42,13 @@ pub async fn main() {
     };
     // This blocks only the main thread, on which no task runs.
     for line in std::io::stdin().lines() {
-        let (line, client) = (line.unwrap(), client.clone());
+        let line = line.unwrap();
+        let client = client.clone();
         tokio::spawn(async move {
             let words = Vec::from_iter(line.split(' '));
-            let (id, verb, keys) = (words[0], words[1], &words[2..]);
+            let id = words[0];
+            let verb = words[1];
+            let keys = &words[2..];
             let result = match &client {
                 Client::Own(client) => own(client, verb, keys).await,
                 Client::Other(client) => other(client, verb, keys).await,

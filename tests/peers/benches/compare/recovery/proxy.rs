@@ -76,7 +76,9 @@ impl Proxy {
         let mut connections = JoinSet::new();
         loop {
             let (client, _) = listener.accept().await?;
-            let (server, link, requests) = (self.server, self.link.clone(), self.requests.clone());
+            let server = self.server;
+            let link = self.link.clone();
+            let requests = self.requests.clone();
             let mut counter = RequestCounter::default();
             let count = move |bytes: &mut [u8]| {
                 requests.fetch_add(counter.count(bytes), Ordering::Relaxed);
@@ -116,7 +118,8 @@ pub fn forward(from: SocketAddrV4, to: SocketAddrV4) -> io::Result<impl Future<O
 
 /// Fills the backlog until an attempt to connect gets no response, and accepts nothing.
 async fn stay_silent(listener: TcpListener) -> io::Result<()> {
-    let (address, mut backlog) = (listener.local_addr()?, Vec::new());
+    let address = listener.local_addr()?;
+    let mut backlog = Vec::new();
     while let Ok(connected) = timeout(CONNECT_MAX, TcpStream::connect(address)).await {
         backlog.push(connected?);
     }

@@ -19,7 +19,8 @@ impl Call {
 
     /// The time for which both calls are in flight.
     fn overlap(&self, other: &Call) -> Duration {
-        let (start, end) = (self.start.max(other.start), self.end().min(other.end()));
+        let start = self.start.max(other.start);
+        let end = self.end().min(other.end());
         end.saturating_duration_since(start)
     }
 }
