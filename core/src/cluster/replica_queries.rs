@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use tikv_proto::kvrpcpb::{GetRequest, RawGetRequest};
 
@@ -108,10 +109,14 @@ impl Cluster {
         Some(error.map_or(Ok(()), Err))
     }
 
-    /// A read of the region's first key that the stores accept from this client.
+    /// A read of a key of the region that the stores accept from this client.
     fn any_read(&self, region: &CachedRegion) -> Command {
         let codec = self.regions.codec();
-        let key = region.start().as_bytes().clone();
+        // Without a keyspace, a store with API v2 refuses all keys but TiDB's, which begin with one
+        // of these letters. It does so before it checks whether it leads.
+        let mut prefixes = [b"m", b"t"].into_iter().map(|it| Bytes::from_static(it));
+        let prefix = prefixes.find(|prefix| region.contains(prefix));
+        let key = prefix.unwrap_or_else(|| region.start().as_bytes().clone());
         let mut command = match codec.mode() {
             KeyMode::Raw => Command::from(RawGetRequest {
                 key,

@@ -27,7 +27,7 @@ pub(super) struct AddressSearch<'a> {
     pub(super) silent: &'a Endpoint,
     /// The index of the cached leader at that time.
     pub(super) leader: usize,
-    /// Whether it is a read that any replica can serve.
+    /// Whether it is a read that may go to any replica that responds.
     pub(super) accepts_any_replica: bool,
 }
 
@@ -35,7 +35,7 @@ impl AddressSearch<'_> {
     /// Returns once the request should go elsewhere.
     pub(super) async fn run(&self, io: &Io<'_>) {
         let history = self.silent.searches();
-        let state = history.on_wait(io.now());
+        let state = history.on_wait(self.region.id(), io.now());
         let mut next_round = first_round(state, io.now());
         let mut may_leave = state.was_left && self.accepts_any_replica;
         while !may_leave {
@@ -45,6 +45,9 @@ impl AddressSearch<'_> {
                 return std::future::pending().await;
             }
             may_leave = self.is_route_outdated() || self.ask_others(io).await;
+            if !may_leave {
+                history.on_unchanged(self.region.id(), io.now());
+            }
             next_round = next_round_after(io.now());
         }
         history.on_left(io.now());

@@ -83,6 +83,8 @@ struct Attempts<'a> {
     last_error: Option<Error>,
     /// Whether the current attempt has found a better route while it waited for its connection.
     has_better_route: AtomicBool,
+    /// Whether the options of the call forbid its backoffs, or limit their time.
+    has_limited_retries: bool,
 }
 
 impl Reroute for Attempts<'_> {
@@ -91,13 +93,17 @@ impl Reroute for Attempts<'_> {
             let Some((target, silent)) = self.selector.direct_target() else {
                 return std::future::pending().await;
             };
+            let leader = self.selector.region().leader_index();
+            // The followers may be unable to serve a read, and it returns to the leader only after
+            // a backoff.
+            let must_stay = target == leader && self.has_limited_retries;
             let search = AddressSearch {
                 cluster: self.cluster,
                 region: self.selector.region(),
                 target,
                 silent: &silent,
-                leader: self.selector.region().leader_index(),
-                accepts_any_replica: self.selector.accepts_any_replica(),
+                leader,
+                accepts_any_replica: self.selector.accepts_any_replica() && !must_stay,
             };
             search.run(io).await;
             self.has_better_route.store(true, Ordering::Relaxed);
@@ -183,6 +189,7 @@ impl<'a> Attempts<'a> {
             first_read: None,
             last_error: None,
             has_better_route: AtomicBool::new(false),
+            has_limited_retries: !call_options.retries || call_options.retry_timeout.is_some(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Decides when the requests that wait for a connection to a store ask for a better address. No
 //! I/O and no clock: `dispatch::reroute` asks.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -20,6 +21,9 @@ struct SearchTimes {
     waits: Option<(Instant, Instant)>,
     /// The last time at which a request has found a better address.
     left_at: Option<Instant>,
+    /// The regions for which a round has found nothing, and the time of the next round.
+    unchanged: BTreeSet<u64>,
+    unchanged_until: Instant,
 }
 
 /// The history as a request finds it that begins to wait.
@@ -31,6 +35,8 @@ pub(crate) struct SearchState {
     is_round_due: bool,
     /// Whether another request has lately found a better address.
     pub(crate) was_left: bool,
+    /// Whether the current round has already found nothing for the request's region.
+    is_unchanged: bool,
 }
 
 impl SearchState {
@@ -41,8 +47,8 @@ impl SearchState {
 }
 
 impl SearchHistory {
-    /// Records that a request begins to wait for a connection.
-    pub(crate) fn on_wait(&self, now: Instant) -> SearchState {
+    /// Records that a request for `region` begins to wait for a connection.
+    pub(crate) fn on_wait(&self, region: u64, now: Instant) -> SearchState {
         let was_left = self.was_left(now);
         let mut times = self.times.lock();
         let earlier = times.waits.filter(|(_, last)| now < *last + REMEMBERED_FOR);
@@ -53,7 +59,18 @@ impl SearchHistory {
             waiting_since,
             is_round_due: now > asked_at + ROUND_INTERVAL,
             was_left,
+            is_unchanged: now < times.unchanged_until && times.unchanged.contains(&region),
         }
+    }
+
+    /// Records that a round has found no better address for `region`.
+    pub(crate) fn on_unchanged(&self, region: u64, now: Instant) {
+        let mut times = self.times.lock();
+        if now >= times.unchanged_until {
+            times.unchanged.clear();
+            times.unchanged_until = next_round_after(now);
+        }
+        times.unchanged.insert(region);
     }
 
     /// Records that a request has found a better address.
@@ -78,7 +95,9 @@ impl SearchHistory {
 pub(crate) fn first_round(state: SearchState, now: Instant) -> Instant {
     // It counts from the first request, or calls with short timeouts would never ask.
     let first = multiple_after(state.waiting_since + FIRST_WAIT, ROUND_INTERVAL / 2);
-    if state.was_left || (first <= now && state.is_round_due) {
+    if state.is_unchanged {
+        next_round_after(now)
+    } else if state.was_left || (first <= now && state.is_round_due) {
         now
     } else if first > now {
         first
@@ -125,7 +144,7 @@ mod tests {
             let history = SearchHistory::default();
             let at = Instant::from_millis;
             if let Some(ms) = waited_ms {
-                history.on_wait(at(ms));
+                history.on_wait(1, at(ms));
             }
             if let Some(ms) = asked_ms {
                 assert!(history.claim_round(at(ms)) && !history.claim_round(at(ms + 5)));
@@ -133,8 +152,24 @@ mod tests {
             if let Some(ms) = left_ms {
                 history.on_left(at(ms));
             }
-            let first = first_round(history.on_wait(at(10_010)), at(10_010));
+            let first = first_round(history.on_wait(1, at(10_010)), at(10_010));
             assert_eq!(first, at(expected_ms), "{waited_ms:?} {asked_ms:?}");
+        }
+    }
+
+    #[test]
+    fn a_region_is_asked_about_once_in_each_round() {
+        let history = SearchHistory::default();
+        let at = Instant::from_millis;
+        history.on_left(at(10_000));
+        history.on_unchanged(1, at(10_005));
+        for (region, now_ms, expected_ms) in [
+            (1, 10_010, 10_500),
+            (2, 10_010, 10_010),
+            (1, 10_510, 10_510),
+        ] {
+            let first = first_round(history.on_wait(region, at(now_ms)), at(now_ms));
+            assert_eq!(first, at(expected_ms), "{region} at {now_ms}");
         }
     }
 }

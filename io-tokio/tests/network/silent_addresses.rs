@@ -259,6 +259,64 @@ async fn the_calls_of_a_region_share_their_search_while_pd_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn calls_that_arrive_one_by_one_share_the_search_of_their_region() {
+    let pods = Pods::start(|_| {}).await;
+    let snapshot = pods.client.snapshot().await.unwrap();
+    pods.silence_store(0).await;
+    // Another region has elected its leader earlier.
+    let (store, _) = pods.cluster.stores().nth(1).unwrap();
+    pods.cluster
+        .transfer_leader(pods.cluster.regions()[0], store);
+    snapshot.get(key(0)).await.unwrap();
+    let before = pods.cluster.cluster().requests();
+    let read = async |number: u64| {
+        sleep(millis(10 * number)).await;
+        snapshot.get(format!("{}/{number}", key(7))).await
+    };
+    let reads = futures_util::future::join_all((0..400).map(read));
+    assert!(tokio::time::timeout(secs(4), reads).await.is_err());
+    let requests = pods.cluster.cluster().requests() - before;
+    assert!(requests <= 9 * 6, "{requests}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_without_retries_stays_with_a_slow_leader() {
+    let pods = Pods::start(|_| {}).await;
+    let client = pods.client.with_retries(false);
+    // The followers can't serve a timestamp this new.
+    let now = client.current_timestamp().await.unwrap();
+    let snapshot = client.snapshot_at(now).with_stale_read(true);
+    let (_, address) = pods.cluster.stores().next().unwrap();
+    pods.network
+        .set_link(address, Link::default().set_up(secs(1)));
+    pods.network.reset(address);
+    sleep(millis(50)).await;
+    let reads = (0..REGIONS).map(|number| snapshot.get(key(number)));
+    futures_util::future::try_join_all(reads).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_search_reads_a_key_that_api_v2_accepts_without_a_keyspace() {
+    let network = Network::new();
+    let config = tikv_mock::cluster::Config {
+        api_version: tikv_proto::kvrpcpb::ApiVersion::V2,
+        ..Default::default()
+    };
+    let builder = GrpcCluster::builder().config(config).network(&network);
+    let cluster = builder.start().await.unwrap();
+    move_leaders(&cluster, 0);
+    let client = config_on(&network).connect(cluster.pd_endpoints());
+    let client = client.await.unwrap().with_retries(false);
+    client.put("m1", "v").await.unwrap();
+    let (_, address) = cluster.stores().next().unwrap();
+    network.set_link(address, Link::default().set_up(secs(2)));
+    network.reset(address);
+    sleep(millis(100)).await;
+    // A follower that refused the key would be taken for the leader.
+    assert_eq!(client.get("m1").await.unwrap().unwrap(), "v");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_call_fails_and_names_a_store_if_every_store_stays_silent() {
     let pods = Pods::start(|_| {}).await;
     for index in 0..3 {
