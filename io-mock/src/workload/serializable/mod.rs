@@ -51,6 +51,7 @@ async fn run_with(sim: Sim, serializable: TransactionOptions) -> CheckResult {
         sim: sim.clone(),
         keys: rng.range(3..=KEYS_MAX),
         serializable,
+        has_fallbacks: sim.on_real_cluster().is_none() && sim.rng("fallbacks").below(8) == 0,
         log: Arc::default(),
     };
     sim.allow_competing_writes();
@@ -85,6 +86,9 @@ struct Run {
     sim: Sim,
     keys: u64,
     serializable: TransactionOptions,
+    /// Whether all commits are async, with a token and a safe window so short that some of their
+    /// prewrites fall back to two phases. Other runs hardly ever settle such a commit.
+    has_fallbacks: bool,
     log: Arc<Mutex<Log>>,
 }
 
@@ -122,7 +126,11 @@ impl Deletion {
 impl Run {
     async fn work(self, number: u32, rounds: u64) -> CheckResult {
         let mut client = RecordedClient::new(&self.sim, number);
-        if tuning::is_tuned(self.sim.config().seed) {
+        if self.has_fallbacks {
+            let mut config = self.sim.client_config();
+            config.txn.safe_window = Duration::from_millis(client.rng.log_uniform(1..=10));
+            client.tune(config);
+        } else if tuning::is_tuned(self.sim.config().seed) {
             let mut config = self.sim.client_config();
             tuning::transactions(&mut config, &mut client.rng);
             // Just enough for all keys, each in a range of its own.
@@ -196,7 +204,7 @@ impl Run {
             operations,
             ..Execution::default()
         });
-        let has_token = txn.mode() != Mode::Pipelined && rng.below(3) == 0;
+        let has_token = txn.mode() != Mode::Pipelined && (self.has_fallbacks || rng.below(3) == 0);
         let token = has_token.then(|| txn.commit_token().expect("the transaction is open"));
         let interrupt = async {
             if let Some(token) = token.flatten() {
@@ -326,7 +334,8 @@ impl Run {
 
     fn with_commit_modes(&self, options: TransactionOptions) -> TransactionOptions {
         self.sim.draw(|rng| {
-            let options = options.async_commit(rng.bool()).one_pc(rng.bool());
+            let is_async = self.has_fallbacks || rng.bool();
+            let options = options.async_commit(is_async).one_pc(rng.bool());
             options.causal_consistency(rng.bool())
         })
     }
