@@ -9,9 +9,9 @@ use crate::txn::snapshot::ValueRequest;
 
 /// Includes the decoded response of the test driver, which has no network.
 const ALLOCATIONS_MAX: u64 = 4;
-/// The future is embedded in its caller's future, and a batch holds many of them. 40 bytes are for
-/// the search of a request whose connection does not open.
-const FUTURE_BYTES_MAX: usize = 2080;
+/// The future is embedded in its caller's future, and a batch holds many of them. Above this size,
+/// optimized builds also copy it twice in each call.
+const FUTURE_BYTES_MAX: usize = 2048;
 
 #[test]
 fn a_cached_point_get_stays_below_its_ceilings() {

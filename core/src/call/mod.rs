@@ -34,7 +34,7 @@ use crate::base::{
     Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError, Why, boxed,
 };
 use crate::driver::io::{stream_reply, timestamp_reply};
-use crate::driver::perform::{Perform, Reroute};
+use crate::driver::perform::{NoReroute, Perform, Reroute};
 use crate::driver::{Action, Io, Reply, ResponseStream, Rpc, TsoRequest};
 use crate::telemetry::metrics::Measure;
 use crate::telemetry::trace::TraceCategories;
@@ -263,7 +263,7 @@ impl<'a> Call<'a> {
         &mut self,
         rpc: Rpc<'_>,
     ) -> impl Future<Output = Result<Response, TransportError>> + Send {
-        self.send_or_reroute(rpc, None)
+        self.send_or_reroute(rpc, None::<&NoReroute>)
     }
 
     /// As [`send`](Self::send). If the request has to wait for its connection, `reroute` looks for a
@@ -272,14 +272,15 @@ impl<'a> Call<'a> {
     pub(crate) fn send_or_reroute(
         &mut self,
         mut rpc: Rpc<'_>,
-        reroute: Option<&dyn Reroute>,
+        // Not `dyn`, which would make the future of each request larger.
+        reroute: Option<&impl Reroute>,
     ) -> impl Future<Output = Result<Response, TransportError>> + Send {
         async move {
             rpc = self.count(rpc);
             if let Some(observers) = self.observers() {
-                return boxed(self.send_observed(observers, rpc, reroute)).await;
+                return boxed(self.send_observed(observers, rpc, reroute.map(|it| it as _))).await;
             }
-            let reply = self.perform(rpc, reroute).await;
+            let reply = self.perform(rpc, reroute.map(|it| it as _)).await;
             self.on_reply(&rpc, reply)
         }
     }

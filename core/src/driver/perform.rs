@@ -24,7 +24,7 @@ impl<'d> Io<'d> {
             stage: Stage::New(action),
             sent: None,
             watched: None,
-            rerouting: Rerouting::Never,
+            reroute: None,
         }
     }
 }
@@ -38,7 +38,8 @@ pub(crate) struct Perform<'a, 'd> {
     sent: Option<&'a mut bool>,
     /// The retries of the call, while this wait is to be reported if it becomes slow.
     watched: Option<&'a Backoffer>,
-    rerouting: Rerouting<'a>,
+    /// The sender that searches for a better address, until its search begins.
+    reroute: Option<&'a dyn Reroute>,
 }
 
 /// The sender of a request that can go to another server if its connection does not open.
@@ -56,16 +57,22 @@ pub(crate) fn rerouted_from(address: &Arc<str>) -> TransportError {
     }
 }
 
-enum Rerouting<'a> {
-    Never,
-    IfConnecting(&'a dyn Reroute),
-    Searching(BoxFuture<'a, TransportError>),
+/// The sender of a request that has no other address.
+pub(crate) enum NoReroute {}
+
+impl Reroute for NoReroute {
+    fn search<'a>(&'a self, _: &'a Io<'_>) -> BoxFuture<'a, TransportError> {
+        match *self {}
+    }
 }
+
+/// The search for a better address, while it runs.
+type Search<'a> = Option<BoxFuture<'a, TransportError>>;
 
 enum Stage<'a> {
     New(Action<'a>),
     /// With the region and store that it waits for; 0 for none.
-    Started(Arc<ReplySlot>, Ticket, (u64, u64)),
+    Started(Arc<ReplySlot>, Ticket, (u64, u64), Search<'a>),
     Ended,
 }
 
@@ -88,9 +95,7 @@ impl<'a> Perform<'a, '_> {
     /// [`Reply::Response`] with an error, also if it is a timestamp.
     pub(crate) fn rerouted_by(mut self, sender: Option<&'a dyn Reroute>) -> Self {
         plant!(WaitAtSilentAddress => self);
-        if let Some(sender) = sender {
-            self.rerouting = Rerouting::IfConnecting(sender);
-        }
+        self.reroute = sender;
         self
     }
 
@@ -98,16 +103,16 @@ impl<'a> Perform<'a, '_> {
     /// of the request once it is withdrawn.
     #[cold]
     fn poll_search(&mut self, cx: &mut Context<'_>) -> Option<TransportError> {
-        if let Rerouting::IfConnecting(sender) = self.rerouting {
-            self.rerouting = Rerouting::Searching(sender.search(self.io));
+        let Stage::Started(.., search) = &mut self.stage else {
+            return None;
+        };
+        if let Some(sender) = self.reroute.take() {
+            *search = Some(sender.search(self.io));
         }
-        let Rerouting::Searching(search) = &mut self.rerouting else {
+        let Poll::Ready(error) = search.as_mut()?.as_mut().poll(cx) else {
             return None;
         };
-        let Poll::Ready(error) = search.as_mut().poll(cx) else {
-            return None;
-        };
-        self.rerouting = Rerouting::Never;
+        *search = None;
         self.withdraw().then_some(error)
     }
 
@@ -123,7 +128,7 @@ impl<'a> Perform<'a, '_> {
 
     /// Cancels the request if it is still queued. Returns whether it was.
     pub(crate) fn withdraw(&mut self) -> bool {
-        let Stage::Started(_, ticket, _) = self.stage else {
+        let Stage::Started(_, ticket, ..) = self.stage else {
             return false;
         };
         let is_withdrawn = self.io.with_driver(|driver| driver.withdraw(ticket)) == Some(true);
@@ -164,10 +169,10 @@ impl Future for Perform<'_, '_> {
                 let started = self
                     .io
                     .with_driver(|driver| driver.start(*action, responder));
-                self.stage = Stage::Started(slot, started.unwrap_or_default(), target);
+                self.stage = Stage::Started(slot, started.unwrap_or_default(), target, None);
                 Poll::Pending
             }
-            Stage::Started(slot, _, (region, store)) => {
+            Stage::Started(slot, _, (region, store), _) => {
                 let polled = slot.poll(cx);
                 let is_connecting = polled.is_pending() && slot.is_connecting();
                 if polled.is_pending()
@@ -202,7 +207,7 @@ impl Drop for Perform<'_, '_> {
         if self.sent.is_some() && self.withdraw() {
             return;
         }
-        if let Stage::Started(_, ticket, _) = self.stage {
+        if let Stage::Started(_, ticket, ..) = self.stage {
             self.note_sent();
             self.io.with_driver(|driver| driver.cancel(ticket));
         }

@@ -24,7 +24,6 @@ use crate::base::{
     Advertiser, BackoffKind, Error, Feature, Instant, KeyCodec, KeyMode, Result, boxed,
 };
 use crate::call::{Call, CallOptions};
-use crate::driver::perform::Reroute;
 use crate::driver::{Endpoint, Rpc};
 use crate::task::Flights;
 use crate::wire::support::{PdSupport, is_missing_in_8_5, unsupported_by_pd};
@@ -157,7 +156,7 @@ impl PdClient {
         rpc.via = forwarder.as_ref();
         let search = self.leader_search(url);
         let is_to_leader = via.is_none() && self.discovery.is_leader(url);
-        let reroute = is_to_leader.then_some::<&dyn Reroute>(&search);
+        let reroute = is_to_leader.then_some(&search);
         let sent = call.send_or_reroute(rpc, reroute).await;
         if sent.is_ok() {
             self.discovery.on_reached(via.unwrap_or(url));
