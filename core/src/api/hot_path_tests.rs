@@ -9,9 +9,9 @@ use crate::txn::snapshot::ValueRequest;
 
 /// Includes the decoded response of the test driver, which has no network.
 const ALLOCATIONS_MAX: u64 = 4;
-/// The future is embedded in its caller's future, and a batch holds many of them. Above this size,
-/// optimized builds also copy it twice in each call.
-const FUTURE_BYTES_MAX: usize = 2048;
+/// The future is embedded in its caller's future, and a batch holds many of them. In the optimized
+/// build of `just regress` it is 16 bytes smaller; above 2,048 bytes, each call copies it twice.
+const FUTURE_BYTES_MAX: usize = 2064;
 
 #[test]
 fn a_cached_point_get_stays_below_its_ceilings() {
