@@ -12,6 +12,7 @@
 //! | `error/`, `committed` | the public error; the result of a commit |
 //! | `boxed`, `random`, `sync` | boxed futures, seeded random numbers, locks and a counter |
 //! | `grpc_code` | gRPC status codes |
+//! | `invariants` | support for the checks that debug builds make |
 //! | `planted_bug` | deliberate bugs that the simulation must find |
 
 pub(crate) mod boxed;
@@ -21,6 +22,7 @@ pub mod config;
 pub mod error;
 mod gc_time;
 pub(crate) mod grpc_code;
+pub(crate) mod invariants;
 pub(crate) mod key;
 pub(crate) mod keyspace;
 pub(crate) mod keyspace_codec;

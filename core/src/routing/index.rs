@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::tree::{KeyTree, Keyed};
 use super::{CachedRegion, InvalidReason, RegionVerId};
+use crate::base::invariants::CheckInterval;
 use crate::base::{Instant, Key, KeyRange};
 use crate::plant;
 
@@ -27,6 +28,7 @@ impl Keyed for Arc<CachedRegion> {
 pub(crate) struct RegionIndex {
     sorted: KeyTree<Arc<CachedRegion>>,
     by_id: HashMap<u64, Arc<CachedRegion>, FixedState>,
+    checks: CheckInterval,
 }
 
 /// The options of an insertion.
@@ -160,6 +162,7 @@ impl RegionIndex {
         }
         self.by_id.insert(new.id(), new.clone());
         self.sorted.insert(new.clone());
+        self.after_change();
         Inserted::Added(new)
     }
 
@@ -171,6 +174,25 @@ impl RegionIndex {
         }
         if self.by_id.get(&region.id()).is_some_and(same) {
             self.by_id.remove(&region.id());
+        }
+        self.after_change();
+    }
+
+    fn after_change(&mut self) {
+        if self.checks.is_due(self.len()) {
+            self.check_invariants();
+        }
+    }
+
+    fn check_invariants(&self) {
+        self.sorted.check_invariants();
+        debug_assert_eq!(self.from(&[]).count(), self.by_id.len());
+        for region in self.from(&[]) {
+            let by_id = self.by_id(region.id());
+            debug_assert!(by_id.is_some_and(|other| Arc::ptr_eq(other, region)));
+        }
+        for (region, next) in self.from(&[]).zip(self.from(&[]).skip(1)) {
+            debug_assert!(!region.ends_after(next.start()), "the ranges are disjoint");
         }
     }
 }

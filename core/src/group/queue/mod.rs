@@ -5,6 +5,7 @@
 //! calls wait for the next group. The keys with the oldest calls go first.
 
 mod groups;
+mod invariants;
 mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use hashbrown::HashMap;
 pub(crate) use self::members::{GroupWait, MemberStep};
 use super::draft::Draft;
 use super::rules::{GroupKind, GroupLimits, MemberWork, SLOTS, kind_after};
+use crate::base::invariants::{CheckInterval, expected};
 use crate::base::{Committed, Error, Key, Result};
 use crate::commit::SharedCommit;
 use crate::txn::contention::Schedule;
@@ -44,6 +46,7 @@ pub(crate) struct GroupQueue {
     starting: Option<GroupId>,
     last_id: u64,
     effects: QueueEffects,
+    checks: CheckInterval,
 }
 
 /// The work that is done after the queue's lock is released.
@@ -91,6 +94,17 @@ enum MemberState {
     /// It is to run without a group.
     Alone,
     Done(Result<Committed>),
+}
+
+impl MemberState {
+    fn is_in_group(&self) -> bool {
+        self.is_undecided() || matches!(self, Self::Admitted | Self::Written | Self::Dependent)
+    }
+
+    /// Whether the attempt of its group waits for its closure.
+    fn is_undecided(&self) -> bool {
+        matches!(self, Self::Offered | Self::Blocked | Self::Running)
+    }
 }
 
 /// The calls on one key.
@@ -141,6 +155,7 @@ impl GroupQueue {
             starting: None,
             last_id: 0,
             effects: QueueEffects::default(),
+            checks: CheckInterval::default(),
         }
     }
 
@@ -152,6 +167,9 @@ impl GroupQueue {
             let id = self.start_group(GroupKind::Region, Vec::new());
             self.slots.insert(id);
             self.starting = Some(id);
+        }
+        if self.checks.is_due(self.members.len()) {
+            self.check_invariants();
         }
         std::mem::take(&mut self.effects)
     }
@@ -191,12 +209,12 @@ impl GroupQueue {
     /// Changes the state of a member, and wakes the tasks that have waited for that. The member
     /// leaves its group unless the state is one within a group. A group ends with its last member.
     fn set_state(&mut self, id: MemberId, state: MemberState) {
-        use MemberState::{Alone, Blocked, Done, Excluded, Missed, Offered, Running, Waiting};
+        use MemberState::{Alone, Done, Missed, Offered, Running};
         let Some(member) = self.members.get_mut(&id) else {
             return;
         };
-        let is_undecided = matches!(state, Offered | Blocked | Running);
-        let leaves = matches!(state, Waiting | Missed | Excluded | Alone | Done(_));
+        let is_undecided = state.is_undecided();
+        let leaves = !state.is_in_group();
         if matches!(state, Offered | Missed | Alone | Done(_)) {
             self.effects.woken.extend(member.waker.take());
         }
@@ -204,7 +222,10 @@ impl GroupQueue {
         let Some(group_id) = member.group.take_if(|_| leaves).or(member.group) else {
             return;
         };
-        let Some(group) = self.groups.get_mut(&group_id) else {
+        let Some(group) = expected(
+            self.groups.get_mut(&group_id),
+            "a group outlives its members",
+        ) else {
             return;
         };
         if let Some(attempt) = &mut group.attempt {

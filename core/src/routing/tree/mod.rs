@@ -12,6 +12,8 @@
 //! with a `BTreeMap`, and 10 and 13 % more if its keys are inline. These are medians of rounds that
 //! alternate between the maps.
 
+mod invariants;
+
 use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::Range;

@@ -66,24 +66,6 @@ fn apply(tree: &mut KeyTree<Item>, model: &mut BTreeMap<Key, u32>, step: Step, v
     }
 }
 
-fn check_shape(node: &Node<Item>, is_root: bool) -> usize {
-    assert!(is_root || node.len() > 0);
-    match &node.body {
-        Body::Leaf(items) => {
-            assert_eq!(node.len(), items.iter().flatten().count());
-            assert!(items[..node.len()].iter().all(Option::is_some));
-            0
-        }
-        Body::Inner { children, keys } => {
-            assert_eq!((node.len(), node.len()), (children.len(), keys.len()));
-            let depths = children.iter().map(|child| check_shape(child, false));
-            let depths: Vec<usize> = depths.collect();
-            assert!(depths.windows(2).all(|pair| pair[0] == pair[1]));
-            depths[0] + 1
-        }
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
@@ -96,8 +78,8 @@ proptest! {
         let mut model = BTreeMap::new();
         for (value, step) in steps.into_iter().enumerate() {
             apply(&mut tree, &mut model, step, value as u32);
+            tree.check_invariants();
         }
-        check_shape(&tree.root, true);
         let all: Vec<Item> = model.clone().into_iter().collect();
         prop_assert!(tree.from(b"").eq(all.iter()));
         prop_assert_eq!(tree.last(), all.last());
@@ -120,5 +102,5 @@ fn keys_in_order_fill_their_nodes() {
     for n in 0..10_000_u32 {
         tree.insert((Key::from(n.to_be_bytes()), n));
     }
-    assert_eq!(check_shape(&tree.root, true), 2);
+    assert_eq!(tree.check_invariants(), 2);
 }

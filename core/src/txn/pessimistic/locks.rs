@@ -92,7 +92,9 @@ impl TxnLocks {
 
     /// The table, for an event that does not need the buffer. The application may hold that.
     pub(super) fn table(&self) -> MutexGuard<'_, LockTable> {
-        self.table.lock()
+        let mut table = self.table.lock();
+        table.check_if_due();
+        table
     }
 
     /// Applies an event to the table and the buffer at once.

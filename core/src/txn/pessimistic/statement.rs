@@ -142,6 +142,11 @@ impl Statement {
         self.current.keys().chain(self.previous.keys())
     }
 
+    /// The number of those keys.
+    pub(super) fn len(&self) -> usize {
+        self.current.len() + self.previous.len()
+    }
+
     /// Notes a lock of this attempt.
     pub(super) fn add(&mut self, key: Key, held: Held) {
         self.previous.remove(&key);

@@ -4,6 +4,7 @@
 //! to the running [`Statement`]. Only this module changes either. An event that gives up locks
 //! returns a [`Release`].
 
+mod invariants;
 mod statements;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 use super::call::{LockProgress, Wanted};
 use super::plan::{LockOptions, Plan, plan};
 use super::statement::{Held, Statement};
+use crate::base::invariants::CheckInterval;
 use crate::base::{Error, Key, Result, Timestamp, sorted_keys};
 use crate::task::QueuePermit;
 use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
@@ -45,6 +47,7 @@ pub(super) struct LockTable {
     /// Whether a commit or a rollback has taken over.
     has_ended: bool,
     pub(super) is_rolled_back: bool,
+    checks: CheckInterval,
 }
 
 /// Locks that are to be removed.

@@ -1,5 +1,10 @@
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+
 use super::*;
 use crate::base::Instant;
+use crate::base::invariants::seeded_cases;
 use crate::txn::pessimistic::response::LockedValue;
 use crate::txn::pessimistic::statement::Ending;
 
@@ -26,19 +31,26 @@ impl Locks {
         let mut locks = Locks::default();
         locks.table.raise(5.into());
         for event in events.split(' ') {
-            let (table, buffer) = (&mut locks.table, &mut locks.buffer);
-            let release = match event.split_at(1) {
-                ("(", _) => table.begin_statement().map(|()| None).unwrap(),
-                (",", _) => Some(table.end_attempt(buffer, Ending::Retry(9.into()))),
-                (")", _) => Some(table.end_attempt(buffer, Ending::Finish)),
-                ("x", _) => table
-                    .drop_statement()
-                    .then(|| table.end_attempt(buffer, Ending::Cancel)),
-                (kind, wanted) => locks.call(&keys(wanted), kind != "?", kind == "!"),
-            };
-            locks.released += &letters(release.iter().flat_map(|it| &it.keys));
+            let released = locks.apply(event);
+            locks.released += &released;
         }
         locks
+    }
+
+    /// Applies one event, and returns the keys that it releases.
+    fn apply(&mut self, event: &str) -> String {
+        let (table, buffer) = (&mut self.table, &mut self.buffer);
+        let release = match event.split_at(1) {
+            ("(", _) => table.begin_statement().map(|()| None).unwrap(),
+            (",", _) => Some(table.end_attempt(buffer, Ending::Retry(9.into()))),
+            (")", _) => Some(table.end_attempt(buffer, Ending::Finish)),
+            ("x", _) => table
+                .drop_statement()
+                .then(|| table.end_attempt(buffer, Ending::Cancel)),
+            (kind, wanted) => self.call(&keys(wanted), kind != "?", kind == "!"),
+        };
+        self.table.check_invariants();
+        letters(release.iter().flat_map(|release| &release.keys))
     }
 
     fn call(&mut self, keys: &[Key], is_permanent: bool, fails: bool) -> Option<Release> {
@@ -154,5 +166,40 @@ fn the_commit_checks_locks_that_a_late_request_could_replace() {
         );
         let expected = is_checked.then(|| (Key::from("a"), locked_at.into()));
         assert_eq!(table.hand_over().locked_at, expected.into_iter().collect());
+    }
+}
+
+proptest! {
+    #![proptest_config(seeded_cases())]
+
+    /// The model is the set of keys that are locked in TiKV, and those of them that must stay.
+    #[test]
+    fn no_lock_is_left_behind_and_none_is_released_too_early(
+        events in prop::collection::vec("[+!](ab?c?|bc?d?|cd?|d)|[?][a-d]|[(,)x]", 1..30),
+    ) {
+        let mut locks = Locks::default();
+        let mut in_tikv = BTreeSet::new();
+        let mut permanent = BTreeSet::new();
+        for event in events {
+            let (kind, wanted) = event.split_at(1);
+            let has_statement = locks.table.has_statement();
+            if kind == "(" && has_statement || ",)x?".contains(kind) && !has_statement {
+                continue;
+            }
+            let released = locks.apply(&event);
+            if kind != "!" {
+                in_tikv.extend(wanted.chars());
+            }
+            if kind == "+" {
+                permanent.extend(wanted.chars());
+            }
+            in_tikv.retain(|key| !released.contains(*key));
+            prop_assert!(in_tikv.is_superset(&permanent), "{event} releases {released}");
+            let primary = letters(locks.table.primary());
+            prop_assert!(primary.chars().all(|key| in_tikv.contains(&key)));
+        }
+        locks.table.roll_back();
+        let released = letters(&locks.table.release_all(&locks.buffer).keys);
+        prop_assert_eq!(released, String::from_iter(in_tikv));
     }
 }

@@ -42,6 +42,7 @@
 
 mod config;
 mod connection;
+mod invariants;
 mod load;
 mod queue;
 mod readings;
@@ -69,6 +70,7 @@ use self::queue::{SendQueue, level};
 use self::request::QueuedRequest;
 use self::slab::Slab;
 use super::frame::{Answer, RequestFrame, SplitFrame};
+use crate::base::invariants::CheckInterval;
 use crate::base::{Instant, TransportError};
 
 /// The multiplexer of one store address. `T` is the driver's handle for waking the waiting task; it
@@ -97,6 +99,7 @@ pub struct Mux<T> {
     slow_score: Option<NonZeroU8>,
     stats: MuxStats,
     closed: bool,
+    checks: CheckInterval,
 }
 
 /// One generation of one connection. Events of an earlier generation are ignored.
@@ -135,6 +138,7 @@ impl<T> Mux<T> {
             slow_score: None,
             stats: MuxStats::default(),
             closed: false,
+            checks: CheckInterval::default(),
         }
     }
 
@@ -223,6 +227,8 @@ impl<T> Mux<T> {
     /// Returns a connection to open, at most once per attempt. A further connection is opened under
     /// load. One that has closed is opened again only when a request is queued.
     pub fn poll_connect(&mut self, now: Instant) -> Option<Link> {
+        // By the contract, this call follows each change.
+        self.after_change();
         if self.needs_another_connection(now) {
             self.used += 1;
         } else if self.queue.len == 0 {

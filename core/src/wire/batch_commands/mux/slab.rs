@@ -78,7 +78,6 @@ impl<V> Slab<V> {
     }
 
     /// The number of slots, in use or free.
-    #[cfg(test)]
     pub(super) fn capacity_used(&self) -> usize {
         self.slots.len()
     }

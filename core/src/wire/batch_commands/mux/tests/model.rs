@@ -400,6 +400,7 @@ impl World {
     }
 
     fn check(&self) {
+        self.mux.check_invariants();
         let in_flight = self.count(|k| matches!(k.stage, Stage::Sent(..) | Stage::Abandoned(..)));
         assert_eq!(self.mux.in_flight(), in_flight);
         assert_eq!(self.mux.queued(), self.queued().len());

@@ -3,6 +3,10 @@
 //! A call gets the turn of all its keys at once, so calls never wait for each other in a cycle. It
 //! may overtake a blocked call, unless that one is the first in the queues of all its keys.
 
+mod invariants;
+#[cfg(test)]
+mod tests;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Waker;
@@ -12,6 +16,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
+use crate::base::invariants::CheckInterval;
 use crate::base::{Error, Instant, Key};
 
 /// The time for which any call may block others, in addition to twice its longest attempt.
@@ -62,6 +67,7 @@ pub(super) struct TurnQueues {
     waiters: BTreeMap<u64, (Claim, Option<Waker>)>,
     /// The calls whose wait has ended. The owner wakes them.
     pub(super) woken: Vec<Waker>,
+    checks: CheckInterval,
 }
 
 #[derive(Default)]
@@ -92,6 +98,7 @@ impl TurnQueues {
             queues: HashMap::default(),
             waiters: BTreeMap::new(),
             woken: Vec::new(),
+            checks: CheckInterval::default(),
         }
     }
 
@@ -119,6 +126,7 @@ impl TurnQueues {
     pub(super) fn take_at_once(&mut self, claim: &Claim, now: Instant) -> u64 {
         self.last_id += 1;
         self.add_holder(self.last_id, claim, now);
+        self.after_change();
         self.last_id
     }
 
@@ -132,6 +140,7 @@ impl TurnQueues {
         }
         self.waiters.insert(id, (claim.clone(), None));
         claim.keys.iter().for_each(|key| self.advance(key, now));
+        self.after_change();
     }
 
     /// Returns the position of a call. If it is waiting, a change wakes `waker`.
@@ -210,6 +219,7 @@ impl TurnQueues {
             }
         }
         keys.iter().for_each(|key| self.advance(key, now));
+        self.after_change();
     }
 
     /// Ends the turns of these keys that have exceeded their limit.
@@ -223,6 +233,7 @@ impl TurnQueues {
                     true => self.release(key, now),
                     false => self.advance(key, now),
                 }
+                self.after_change();
             }
         }
     }
@@ -235,6 +246,7 @@ impl TurnQueues {
         for key in claims.iter().flat_map(|claim| &claim.keys) {
             self.advance(key, now);
         }
+        self.after_change();
     }
 
     /// Gives the turn of `key` to the next calls that can run.
@@ -324,156 +336,5 @@ impl KeyQueue {
             true => width.saturating_sub(self.holders.len().max(1)),
             false => self.unused_shares.saturating_sub(1),
         };
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const fn at(millis: u64) -> Instant {
-        Instant::from_millis(millis)
-    }
-
-    /// The claim of a call with one key for each letter.
-    fn claim(keys: &str, rank: Rank) -> Claim {
-        let keys = keys.bytes().map(|it| Key::from(vec![it])).collect();
-        Claim {
-            keys,
-            rank,
-            hold: Duration::from_secs(1),
-        }
-    }
-
-    /// Calls that have entered at time zero. The first has the id 1.
-    struct Calls(TurnQueues, Vec<Claim>);
-
-    impl Calls {
-        fn new(width: usize, claims: Vec<Claim>) -> Self {
-            let mut queues = TurnQueues::new(width);
-            claims.iter().for_each(|it| _ = queues.enter(it, at(0)));
-            Calls(queues, claims)
-        }
-
-        fn of_keys(width: usize, keys: &str) -> Self {
-            Calls::new(
-                width,
-                keys.split_whitespace()
-                    .map(|it| claim(it, Rank::InTime(at(0))))
-                    .collect(),
-            )
-        }
-
-        fn at(&mut self, position: Position) -> Vec<u64> {
-            let all = (1..).zip(&self.1);
-            let found =
-                all.filter(|(id, it)| self.0.position(*id, &it.keys, Waker::noop()) == position);
-            found.map(|(id, _)| id).collect()
-        }
-
-        fn leave(&mut self, id: u64, now: u64) {
-            let (keys, timeout) = (&self.1[id as usize - 1].keys, Duration::from_millis(1_600));
-            self.0.leave(id, keys, true, timeout, at(now));
-        }
-
-        /// The calls that run together, in order.
-        fn order(mut self) -> Vec<Vec<u64>> {
-            let mut turns = Vec::new();
-            while !self.0.is_empty() {
-                let ids = self.at(Position::InTurn);
-                assert!(!ids.is_empty(), "all calls are waiting");
-                ids.iter().for_each(|id| self.leave(*id, 0));
-                turns.push(ids);
-            }
-            turns
-        }
-    }
-
-    #[test]
-    fn the_oldest_call_is_next_and_late_ones_go_last() {
-        let (since, late) = (|it| Rank::InTime(at(it)), |it| Rank::Late(Reverse(at(it))));
-        let ranks = [since(9), late(1), late(2), since(4), since(3)];
-        let calls = Calls::new(1, ranks.map(|rank| claim("k", rank)).into());
-        assert_eq!(calls.order().concat(), [1, 5, 4, 3, 2]);
-    }
-
-    #[test]
-    fn a_blocked_call_is_overtaken_unless_it_is_first_for_all_its_keys() {
-        for (keys, expected) in [
-            ("a ab b", &[&[1][..], &[2], &[3]][..]),
-            ("a a ab b", &[&[1, 4], &[2], &[3]]),
-            ("ab cd bc", &[&[1, 2], &[3]]),
-        ] {
-            assert_eq!(Calls::of_keys(1, keys).order(), expected, "{keys}");
-        }
-    }
-
-    #[test]
-    fn a_write_that_has_queued_for_long_is_not_replaced() {
-        let mut calls = Calls::of_keys(16, &"k ".repeat(40));
-        for (id, now, sharing) in [
-            (1, 10, 16),
-            (2, 210, 16),
-            (3, 211, 15),
-            (4, 212, 14),
-            (18, 220, 15),
-        ] {
-            calls.leave(id, now);
-            assert_eq!(calls.at(Position::InTurn).len(), sharing, "{now} ms");
-        }
-    }
-
-    #[test]
-    fn a_late_write_does_not_join_others() {
-        let ranks = [
-            Rank::InTime(at(0)),
-            Rank::Late(Reverse(at(9))),
-            Rank::InTime(at(0)),
-        ];
-        let calls = Calls::new(16, ranks.map(|rank| claim("k", rank)).into());
-        assert_eq!(calls.order(), [&[1, 3][..], &[2]]);
-    }
-
-    #[test]
-    fn a_long_wait_for_the_lock_gives_a_brief_priority() {
-        for (waited, now, expected) in [(99, 0, false), (100, 99, true), (9_000, 100, false)] {
-            let (mut calls, key) = (Calls::of_keys(1, "k k"), [Key::from("k")]);
-            calls
-                .0
-                .note_lock_wait(&key, Duration::from_millis(waited), at(0));
-            assert_eq!(calls.0.has_priority(&key, at(now)), expected);
-        }
-    }
-
-    #[test]
-    fn a_turn_over_its_limit_ends_all_waits_for_its_key() {
-        let (mut calls, key) = (Calls::of_keys(1, "k kl k l"), [Key::from("k")]);
-        assert!(calls.0.renew(1, &key[0], at(2_000)));
-        assert!(!calls.0.renew(2, &key[0], at(9_000)));
-        calls.0.expire(&key, at(1_999));
-        assert_eq!(calls.at(Position::Waiting), [2, 3, 4]);
-        calls.0.expire(&key, at(2_000));
-        assert_eq!(calls.0.woken.len(), 3);
-        assert_eq!(calls.at(Position::Released), [1, 2, 3]);
-    }
-
-    proptest! {
-        #[test]
-        fn each_call_gets_its_keys_alone_whichever_others_leave(
-            all in prop::collection::vec(("ab?c?|bc?d?|cd?|d", 0..9_u64, any::<bool>()), 1..60),
-        ) {
-            let claims = all.iter().map(|(keys, since, _)| claim(keys, Rank::InTime(at(*since))));
-            let mut calls = Calls::new(1, claims.collect());
-            let (left, kept): (Vec<_>, Vec<_>) = (1..).zip(&all).partition(|it| it.1.2);
-            left.iter().for_each(|(id, _)| calls.leave(*id, 0));
-            let turns = calls.order();
-            prop_assert_eq!(turns.concat().len(), kept.len());
-            for ids in turns {
-                let keys = String::from_iter(ids.iter().map(|id| &*all[*id as usize - 1].0));
-                prop_assert_eq!(BTreeSet::from_iter(keys.bytes()).len(), keys.len());
-            }
-        }
     }
 }

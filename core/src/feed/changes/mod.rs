@@ -1,11 +1,15 @@
 //! The committed changes that a feed holds, in commit order, until the application takes them.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use super::change::{Change, ChangeBatch, ChangeId, RowValues};
 use super::planted;
 use super::spill::{DiskJob, DiskOutcome, SpillIndex};
+use crate::base::invariants::CheckInterval;
 use crate::base::{Error, Key, Timestamp};
 use crate::plant;
 
@@ -55,6 +59,7 @@ pub(super) struct HeldChanges {
     pub(super) is_crowded: bool,
     /// A commit timestamp whose changes alone exceed their limit.
     too_large: Option<Timestamp>,
+    checks: CheckInterval,
 }
 
 impl HeldChanges {
@@ -72,6 +77,7 @@ impl HeldChanges {
             horizon: Timestamp::MAX,
             is_crowded: false,
             too_large: None,
+            checks: CheckInterval::default(),
         }
     }
 
@@ -160,6 +166,7 @@ impl HeldChanges {
             Entry::Vacant(entry) => drop(entry.insert(values)),
             Entry::Occupied(mut entry) => self.bytes -= entry.insert(values).bytes(&entry.key().2),
         }
+        self.after_change();
     }
 
     /// Gives up the changes from `commit_ts` on, which is above `taken`, until the next pass.
@@ -175,6 +182,7 @@ impl HeldChanges {
             let ((_, _, key), values) = last.remove_entry();
             self.bytes -= values.bytes(&key);
         }
+        self.after_change();
     }
 
     /// Gives up the changes on disk, and all later ones.
@@ -206,6 +214,7 @@ impl HeldChanges {
             }
         }
         self.is_crowded |= self.is_over_limit() || !can_spill && self.excess() > 0;
+        self.after_change();
     }
 
     fn exclude_above(&mut self, lowest: Timestamp) {
@@ -273,12 +282,15 @@ impl HeldChanges {
     pub(super) fn advance(&mut self, resolved: Timestamp) -> bool {
         let before = self.complete;
         self.complete = before.max(resolved.min(self.horizon));
+        self.after_change();
         self.complete > before
     }
 
     /// Begins a pass, after `complete` has reached the horizon.
     pub(super) fn lift_horizon(&mut self) {
-        (self.horizon, self.is_crowded) = (Timestamp::MAX, false);
+        self.horizon = Timestamp::MAX;
+        self.is_crowded = false;
+        self.after_change();
     }
 
     /// The error if the changes right after `complete` can't be delivered.
@@ -314,103 +326,35 @@ impl HeldChanges {
         self.taken = checkpoint;
         self.max_bytes = self.limits.memory.max(self.total_bytes());
         self.is_crowded &= self.excess() > 0;
+        self.after_change();
         Some(ChangeBatch {
             changes,
             checkpoint,
         })
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::feed::change::OVERHEAD_BYTES;
+    fn after_change(&mut self) {
+        if self.checks.is_due(self.changes.len()) {
+            self.check_invariants();
+        }
+    }
 
-    /// The size of each change.
-    const UNIT: usize = 1 << 20;
-
-    fn held(max_units: usize, commits: &[u64]) -> HeldChanges {
-        let memory = max_units * UNIT;
-        let mut held = HeldChanges::new(
-            10.into(),
-            FeedLimits {
-                memory,
-                commit: memory,
-                disk: None,
-            },
+    fn check_invariants(&self) {
+        debug_assert!(
+            self.taken <= self.complete,
+            "only complete changes are taken"
         );
-        for (index, commit_ts) in commits.iter().enumerate() {
-            let values = RowValues {
-                value: Some(vec![0; UNIT - OVERHEAD_BYTES - 1].into()),
-                old_value: None,
-            };
-            held.hold(
-                ((*commit_ts).into(), 1.into(), [index as u8].into()),
-                values,
+        debug_assert!(self.complete <= self.horizon, "the horizon limits a pass");
+        debug_assert!(self.max_bytes >= self.limits.memory);
+        let in_memory = self.changes.keys().map(|(commit_ts, ..)| *commit_ts);
+        for commit_ts in in_memory.chain(self.first_on_disk()) {
+            debug_assert!(commit_ts > self.taken, "{commit_ts} would be repeated");
+            debug_assert!(
+                commit_ts <= self.horizon,
+                "{commit_ts} is above the horizon"
             );
         }
-        held
-    }
-
-    /// The commit timestamps and the checkpoint of each batch.
-    fn batches(held: &mut HeldChanges) -> Vec<(Vec<u64>, u64)> {
-        let summary = |batch: ChangeBatch| {
-            let commits = batch.changes.iter().map(|it| it.commit_ts.as_u64());
-            (commits.collect(), batch.checkpoint.as_u64())
-        };
-        std::iter::from_fn(|| held.take()).map(summary).collect()
-    }
-
-    #[test]
-    fn a_batch_ends_at_its_size_but_not_inside_a_commit_timestamp() {
-        let mut held = held(99, &[16, 11, 12, 13, 14, 14, 15, 21]);
-        assert_eq!(batches(&mut held), []);
-        held.advance(20.into());
-        let expected = [(vec![11, 12, 13, 14, 14], 14), (vec![15, 16], 20)];
-        assert_eq!(batches(&mut held), expected);
-        assert_eq!(held.total_bytes(), UNIT);
-    }
-
-    #[test]
-    fn only_a_single_commit_may_take_the_higher_limit() {
-        for (commits, expected, is_too_large) in [
-            (&[12; 8][..], (vec![12; 8], 99), false),
-            (&[12; 9], (vec![], 11), true),
-            (&[11, 12, 12, 12, 12, 12], (vec![11], 11), false),
-        ] {
-            let mut held = held(4, commits);
-            held.limits.commit = 8 * UNIT;
-            held.shrink();
-            held.advance(99.into());
-            let found = batches(&mut held);
-            assert_eq!((found[0].0.clone(), held.taken().as_u64()), expected);
-            assert_eq!(
-                (held.too_large().is_some(), held.max_bytes),
-                (is_too_large, 4 * UNIT)
-            );
-        }
-    }
-
-    #[test]
-    fn shrinking_drops_whole_commit_timestamps_from_the_top() {
-        for (commits, complete, horizon, units_left, too_large) in [
-            (&[11, 12, 13, 14, 15][..], 10, 12, 2, false),
-            (&[11, 13, 13, 14, 15], 10, 12, 1, false),
-            // The lowest one stays while it fits.
-            (&[12, 12, 12, 12, 15], 10, 14, 4, false),
-            (&[12, 12, 12, 12, 12], 10, 11, 0, true),
-            // Complete changes always stay.
-            (&[11, 11, 11, 14, 15], 11, 14, 4, false),
-            (&[11, 11, 11, 14, 14], 11, 13, 3, false),
-        ] {
-            let mut held = held(4, commits);
-            held.advance(complete.into());
-            held.shrink();
-            let found = (held.horizon().as_u64(), held.total_bytes() / UNIT);
-            assert_eq!(found, (horizon, units_left), "{commits:?}");
-            assert_eq!(held.too_large(), None, "earlier changes may still come");
-            held.advance(99.into());
-            assert_eq!(held.too_large().is_some(), too_large, "{commits:?}");
-        }
+        let sizes = self.changes.iter().map(|(id, values)| values.bytes(&id.2));
+        debug_assert_eq!(self.bytes, sizes.sum::<usize>());
     }
 }
