@@ -1,6 +1,6 @@
 //! Deliberate bugs in the protocol, to prove that the simulation finds them.
 //!
-//! A bug replaces the result of one function, through [`plant!`](crate::plant) on its first line.
+//! A bug replaces one expression, or the result of one function, through [`plant!`](crate::plant).
 //! A wrong result that needs more than an expression is computed in a file `planted.rs` beside
 //! the function. Unless [`COMPILED_IN`] is true, the compiler removes all of it.
 //!
@@ -13,8 +13,11 @@ pub const COMPILED_IN: bool = cfg!(any(
     all(feature = "debug-mutations", debug_assertions)
 ));
 
-/// Returns a wrong result from the enclosing function: `plant!(Bug => result)` if that bug is
-/// enabled, `plant!(option)` if the option is `Some`. `plant!(Bug => return)` returns no value.
+/// `plant!(Bug => wrong, else right)` is the expression `right`, unless that bug is enabled.
+///
+/// The other forms stand first in a function, and return a wrong result from it:
+/// `plant!(Bug => result)` if that bug is enabled, `plant!(option)` if the option is `Some`.
+/// `plant!(Bug => return)` returns no value.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! plant {
@@ -23,6 +26,15 @@ macro_rules! plant {
             && $crate::planted_bug::is_planted($crate::planted_bug::Bug::$bug)
         {
             return;
+        }
+    };
+    ($bug:ident => $wrong:expr, else $right:expr) => {
+        if $crate::planted_bug::COMPILED_IN
+            && $crate::planted_bug::is_planted($crate::planted_bug::Bug::$bug)
+        {
+            $wrong
+        } else {
+            $right
         }
     };
     ($bug:ident => $wrong:expr) => {

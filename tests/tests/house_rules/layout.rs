@@ -133,6 +133,12 @@ fn planted_bugs_stay_out_of_algorithms() {
         // The code since the last `fn`, without the calls of `plant!`.
         let (mut function, mut is_in_plant) = (String::new(), false);
         for (number, line) in source.bare_code() {
+            // The expression form does not change the control flow, and may stand anywhere.
+            let line = if line.contains("plant!") && line.contains(", else ") {
+                line.replace("plant!", "")
+            } else {
+                line
+            };
             let is_first = function.ends_with('{') && function.matches(['{', ';']).count() == 1;
             if line.contains("planted(") || line.contains("plant!") && !is_first {
                 broken.push(format!("{}:{number}", source.path));
@@ -148,6 +154,6 @@ fn planted_bugs_stay_out_of_algorithms() {
     }
     none(
         broken,
-        "`plant!` is the first statement of a function; see core/src/base/planted_bug.rs.",
+        "`plant!` is an expression on one line, or the first statement of a function; see core/src/base/planted_bug.rs.",
     );
 }

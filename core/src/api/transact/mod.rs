@@ -1,11 +1,9 @@
 //! `transact`: the loop that retries a transaction after conflicts. `attempts` has the steps around
-//! the closure, `contender` its turns, and `conflicts` reports the retries. `closure` adapts
-//! closures that have state. `update` runs the loop for one key, and `group_commit` for many calls.
+//! the closure, and `closure` adapts closures that have state. `update` runs the loop for one key,
+//! and `group_commit` for many calls.
 
 mod attempts;
 mod closure;
-mod conflicts;
-mod contender;
 mod group_commit;
 mod update;
 
@@ -20,23 +18,19 @@ use futures_util::future::BoxFuture;
 pub use self::closure::share_closure;
 pub use self::update::{Update, Updated};
 
-use self::attempts::{Lost, TxnAttempts};
-use super::transaction::{Contention, Transaction, TransactionOptions};
+use self::attempts::{AttemptEnd, TxnAttempts};
+use super::transaction::{Mode, Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Instant, OnDrop, Result, Why, boxed};
 use crate::call::{SharedDeadline, counted};
-use crate::commit::Purpose;
 use crate::driver::Io;
-use crate::plant;
 use crate::task::until;
 use crate::txn::buffer::KeyWrite;
+use crate::txn::contention::CallKind;
 
 /// The time after the deadline in which a pending call of the closure may return. It has the same
 /// deadline, so it only needs to be scheduled.
 const PENDING_CALL_GRACE: Duration = Duration::from_millis(20);
-
-/// The time limit for checking a failed closure's locks after a temporary error.
-const CHECK_IN_OUTAGE_MAX: Duration = Duration::from_secs(1);
 
 /// # Transactions that are retried
 impl TransactionClient {
@@ -220,7 +214,11 @@ impl TransactionClient {
         Fut: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        let ended = Box::pin(self.run("transact", &options, false, &mut body)).await?;
+        let kind = match options.mode {
+            Mode::Optimistic => CallKind::Optimistic,
+            Mode::Pessimistic | Mode::Pipelined => CallKind::SelfLocking,
+        };
+        let ended = Box::pin(self.run("transact", &options, kind, &mut body)).await?;
         ended.map(|(output, _)| output)
     }
 
@@ -236,7 +234,10 @@ impl TransactionClient {
             // not below any commit that they can depend on.
             let options = TransactionOptions::optimistic().causal_consistency(true);
             let mut body = |txn: Transaction| async move { txn.write(writes, is_insert).await };
-            Ok(self.run(label, &options, true, &mut body).await??.1)
+            Ok(self
+                .run(label, &options, CallKind::Blind, &mut body)
+                .await??
+                .1)
         })
     }
 
@@ -248,7 +249,7 @@ impl TransactionClient {
         &self,
         label: &'static str,
         options: &TransactionOptions,
-        is_blind: bool,
+        kind: CallKind,
         body: &mut impl FnMut(Transaction) -> Fut,
     ) -> impl Future<Output = Result<Result<(T, Committed), E>>> {
         counted!(self.handle.driver, label, |io| {
@@ -259,8 +260,8 @@ impl TransactionClient {
             if deadline.is_some() {
                 client.to_mut().handle.options_mut().transact = deadline.clone();
             }
-            let _lift = OnDrop(|| deadline.iter().for_each(|it| it.lift()));
-            let mut attempts = TxnAttempts::new(&client, io, label, options, is_blind);
+            let _lift = OnDrop(|| deadline.iter().for_each(|deadline| deadline.lift()));
+            let mut attempts = TxnAttempts::new(&client, io, options, kind);
             let ended = client.run_attempts(io, body, &mut attempts).await;
             ended.map_err(|error| attempts.explain(error))
         })
@@ -273,25 +274,26 @@ impl TransactionClient {
         body: &mut impl FnMut(Transaction) -> Fut,
         attempts: &mut TxnAttempts<'_>,
     ) -> Result<Result<(T, Committed), E>> {
+        let mut txn = attempts.begin_first().await?;
         loop {
-            let txn = &attempts.begin().await?;
             // The transaction ends with its attempt, even if the closure has kept a clone.
-            let _end = OnDrop(|| txn.abandon());
-            let lost = match self.run_body(io, body(txn.clone().managed())).await? {
-                Ok(output) => match attempts.commit(txn).await? {
-                    Ok(committed) => return Ok(Ok((output, committed))),
-                    Err(lost) => lost,
+            let end = OnDrop(|| txn.abandon());
+            let retry = match self.run_body(io, body(txn.clone().managed())).await? {
+                Ok(output) => match attempts.end_succeeded(&txn).await? {
+                    AttemptEnd::Finished(committed) => return Ok(Ok((output, committed))),
+                    AttemptEnd::Lost(retry) => retry,
                 },
-                Err(failed) => match end_failed(txn, io.now()).await? {
-                    Some(cause) => Lost::with(cause),
-                    None => {
-                        attempts.end_without_writes();
+                Err(failed) => match attempts.end_failed(&txn).await? {
+                    AttemptEnd::Finished(_) => {
                         io.end_as(txn.errors().result_of_closure());
                         return Ok(Err(failed));
                     }
+                    AttemptEnd::Lost(retry) => retry,
                 },
             };
-            boxed(attempts.retry(txn, lost)).await?;
+            drop(end);
+            drop(txn);
+            txn = boxed(attempts.begin_next(retry)).await?;
         }
     }
 
@@ -308,41 +310,15 @@ impl TransactionClient {
             ended => return ended,
         };
         // The error of a pending call says which server it was waiting for.
-        let pending = self.handle.call_options.transact.as_ref();
+        let deadline = self.handle.call_options.transact.as_ref();
+        let has_pending_call = || deadline.is_some_and(|deadline| deadline.pending.count() > 0);
         let returned = poll_fn(|cx| match body.as_mut().poll(cx) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
-            Poll::Pending if pending.is_some_and(|it| it.pending.count() > 0) => Poll::Pending,
+            Poll::Pending if has_pending_call() => Poll::Pending,
             Poll::Pending => Poll::Ready(None),
         });
         let grace = Some(io.now() + PENDING_CALL_GRACE);
         let returned = until(io, grace, Why::Application, returned).await;
         returned.ok().flatten().ok_or(timeout)
     }
-}
-
-/// Ends an attempt whose closure has failed. Returns the cause for a retry, if any. Fails if it is
-/// unknown whether the transaction had kept its locks.
-async fn end_failed(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
-    let cause = txn.errors().retryable();
-    if cause.is_some() || !needs_lock_check(txn) {
-        txn.abandon();
-        return Ok(cause);
-    }
-    let is_outage = txn.errors().is_in_outage();
-    let until = is_outage.then(|| now + CHECK_IN_OUTAGE_MAX);
-    match txn.end(Purpose::CheckLocks, until, Contention::Wait).await {
-        Ok(_) => Ok(None),
-        Err(error) if error.is_retryable() => Ok(Some(error)),
-        // The closure has probably returned the first error of the same outage. Keep that one.
-        Err(_) if is_outage => Ok(None),
-        // The closure has left a statement open.
-        Err(Error::InvalidArgument { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Whether the error of a failed closure may come from a value that a lost lock did not protect.
-fn needs_lock_check(txn: &Transaction) -> bool {
-    plant!(TrustFailedBody => false);
-    txn.is_pessimistic()
 }

@@ -11,6 +11,7 @@ use crate::base::{Committed, Error, Key, Mutex, Result, Value};
 use crate::call::counted;
 use crate::group::{MemberStep, MemberWork};
 use crate::telemetry::metrics::CallResult;
+use crate::txn::contention::CallKind;
 
 /// The decision of the closure of [`update`](TransactionClient::update).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,7 +163,7 @@ impl TransactionClient {
         };
         // The write depends only on the version at the start timestamp, and is committed above it.
         let options = TransactionOptions::optimistic().causal_consistency(true);
-        let ended = Box::pin(client.run("update", &options, false, &mut body));
+        let ended = Box::pin(client.run("update", &options, CallKind::Optimistic, &mut body));
         let ((previous, value), committed) = ended.await??;
         grouped.inspect(|call| call.count_alone(committed));
         Ok(Updated {

@@ -7,7 +7,6 @@
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use futures_util::future::{Either, select};
 
@@ -16,12 +15,10 @@ use super::locking::LockResults;
 use crate::base::{BackoffKind, Error, Instant, Key, Result, Why};
 use crate::driver::Io;
 use crate::task::{sleep, yield_now};
-use crate::txn::contention::{CallKind, Claim, HOLD_MIN, KeyTurn, Lane, Position, Schedule};
+use crate::txn::contention::tuning::{HOLD_MIN, LATE_INTERVAL_MAX, LATE_INTERVAL_MIN};
+use crate::txn::contention::{CallKind, Claim, KeyTurn, Lane, Position, Schedule, TurnKeys};
 use crate::txn::pessimistic::{LockOptions, LockWait, TxnLocks};
 use crate::txn::unattended::Abandoned;
-
-/// The least time between two requests of a late call.
-const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// The state that the lock calls of a transaction share until it has a lock.
 #[derive(Default)]
@@ -50,7 +47,8 @@ impl TxnCall<'_> {
         options: LockOptions,
         deadline: Instant,
     ) -> Result<LockResults> {
-        let (io, state) = (self.io, &self.txn.inner.first_lock);
+        let io = self.io;
+        let state = &self.txn.inner.first_lock;
         if state.is_requested.swap(true, Ordering::AcqRel) {
             state.second_call.set();
             // The first call goes ahead, which keeps the order in which the closure locks its keys.
@@ -60,12 +58,15 @@ impl TxnCall<'_> {
             && self.options.retries
             && options.timeout >= deadline.since(io.now())
             && !state.second_call.is_set();
-        match may_queue {
-            true => self.lock_in_turn(locks, keys, options, deadline).await,
-            false => locks.lock(io, &self.options, keys, options).await,
+        if may_queue {
+            self.lock_in_turn(locks, keys, options, deadline).await
+        } else {
+            locks.lock(io, &self.options, keys, options).await
         }
     }
 
+    /// Requests the locks in the call's turn. Once the call is late, its requests do not wait in
+    /// TiKV, and it goes last in the queue between them.
     async fn lock_in_turn(
         &self,
         locks: &Arc<TxnLocks>,
@@ -73,28 +74,34 @@ impl TxnCall<'_> {
         options: LockOptions,
         deadline: Instant,
     ) -> Result<LockResults> {
-        let (io, called) = (self.io, self.io.now());
+        let io = self.io;
+        let called = io.now();
         let FirstLock {
             second_call,
             taken_at,
             ..
         } = &self.txn.inner.first_lock;
         let schedule = Schedule::before_first_lock(called, deadline);
-        let last = called + LockWait::new(called, options.timeout, Some(deadline)).length();
+        let end_of_wait = called + LockWait::new(called, options.timeout, Some(deadline)).length();
         // A call with several keys may be waiting for one that the calls behind it do not need.
         let claim = Claim {
-            keys: keys.iter().filter(|_| keys.len() == 1).cloned().collect(),
+            keys: match keys {
+                [key] => [key.clone()].into(),
+                _ => TurnKeys::new(),
+            },
             rank: schedule.rank(called),
             hold: HOLD_MIN,
         };
         let turns = &self.txn.inner.shared.key_turns;
         let (mut turn, mut has_turn) =
             turns.enter(io, Lane::LockRequest(CallKind::SelfLocking), claim);
-        let (mut late_since, has_queued_here, seen) = (None, !has_turn, locks.for_update_ts());
+        let has_queued_here = !has_turn;
+        let initial_ts = locks.for_update_ts();
+        let mut late_since = None;
         loop {
             if !has_turn
                 && let Either::Left((position, _)) = select(
-                    pin!(wait_for_turn(&mut turn, io, schedule, last)),
+                    pin!(wait_for_turn(&mut turn, io, schedule, end_of_wait)),
                     pin!(second_call.wait()),
                 )
                 .await
@@ -103,22 +110,22 @@ impl TxnCall<'_> {
             }
             // It names the last lock that blocked a call. Under overload, a request of each call
             // that times out would slow the commits.
-            if io.now() >= last
+            if io.now() >= end_of_wait
                 && let Some(held @ Error::Locked(_)) = turn.share_cause(None)
             {
                 return Err(held.after_waiting(io.now().since(called)));
             }
-            let end = schedule
+            let end_in_tikv = schedule
                 .end_of_lock_wait()
                 .filter(|_| !second_call.is_set());
-            let timeout = end.unwrap_or(last).since(io.now());
+            let timeout = end_in_tikv.unwrap_or(end_of_wait).since(io.now());
             let request = locks.lock(io, &self.options, keys, LockOptions { timeout, ..options });
             let locked = match keys {
                 [key] => KeyTurn::keep_until(io, &[Some(&turn)], key, request).await,
                 _ => request.await,
             };
             let Err(held @ Error::Locked(_)) = locked else {
-                let has_queued_in_tikv = late_since.is_none() && locks.for_update_ts() > seen;
+                let has_queued_in_tikv = late_since.is_none() && locks.for_update_ts() > initial_ts;
                 if has_queued_here || has_queued_in_tikv {
                     _ = taken_at.set(io.now());
                 }
@@ -127,15 +134,18 @@ impl TxnCall<'_> {
             turn.share_cause(Some(held.clone()));
             if let Some(since) = late_since {
                 // In its turn, so that the late calls of a client do not all send requests.
-                let backoff = io.now().since(since).clamp(INTERVAL_MIN, HOLD_MIN / 4);
+                let backoff = io
+                    .now()
+                    .since(since)
+                    .clamp(LATE_INTERVAL_MIN, LATE_INTERVAL_MAX);
                 sleep(
                     io,
-                    backoff.min(last.since(io.now())),
+                    backoff.min(end_of_wait.since(io.now())),
                     Why::Backoff(BackoffKind::LockTaken),
                 )
                 .await?;
             }
-            if io.now() >= last {
+            if io.now() >= end_of_wait {
                 return Err(held.after_waiting(io.now().since(called)));
             }
             late_since.get_or_insert(io.now());
@@ -145,16 +155,16 @@ impl TxnCall<'_> {
     }
 }
 
-/// Waits for the turn until `last`, and goes last once the call is late.
+/// Waits for the turn until `end_of_wait`, and goes last once the call is late.
 async fn wait_for_turn(
     turn: &mut KeyTurn<'_>,
     io: &Io<'_>,
     schedule: Schedule,
-    last: Instant,
+    end_of_wait: Instant,
 ) -> Result<()> {
     if turn.wait(schedule.late_from(), None).await? == Position::Waiting {
         turn.requeue(schedule.rank(io.now()));
-        turn.wait(Some(last), None).await?;
+        turn.wait(Some(end_of_wait), None).await?;
     }
     Ok(())
 }

@@ -30,14 +30,9 @@ use crate::driver::Io;
 use crate::plant;
 use crate::task::{AbortOnDrop, sleep, until};
 use crate::txn::contention::LockPlan;
+use crate::txn::contention::tuning::{FIRST_LOCK_CHECK, LOCK_TTL, LOCKED_VALUES_MAX};
 use crate::txn::pessimistic::{LockOptions, TxnLocks};
 
-/// The TTL of the locks. After a crash they block others as long as those of an optimistic commit.
-const LOCK_TTL: Duration = Duration::from_secs(3);
-/// The most keys whose values the lock requests return, so that the closure need not read them.
-const VALUES_MAX: usize = 16;
-/// The time after which a holder that waits for a further key first looks at that key's lock.
-const FIRST_WAIT: Duration = Duration::from_millis(50);
 /// The time by which a commit may seem to be ahead of PD, whose clock advances in steps of 50 ms.
 const PD_TICKS: Duration = Duration::from_millis(100);
 
@@ -69,11 +64,13 @@ impl Reservation {
         let mut options = options.clone();
         options.mode = Mode::Pessimistic;
         let holder = Transaction::new(client, shared, start_ts, options);
-        holder.inner.written.locks().inspect(|it| it.raise_to(now));
+        if let Some(locks) = holder.inner.written.locks() {
+            locks.raise_to(now);
+        }
         if let Some(mut last) = last.cloned() {
             // A timeout that the closure has set is for one call, and not for all attempts.
             if last.timeout != client.call_options.timeout {
-                last.retry_timeout = last.retry_timeout.into_iter().chain(last.timeout).min();
+                last.retry_timeout = earliest(last.retry_timeout, last.timeout);
                 last.timeout = client.call_options.timeout;
             }
             *holder.inner.call_options.lock() = Arc::new(last);
@@ -110,7 +107,7 @@ impl Reservation {
             return Ok(());
         };
         let options = LockOptions {
-            return_values: plan.steps.iter().map(Vec::len).sum::<usize>() <= VALUES_MAX,
+            return_values: plan.steps.iter().map(Vec::len).sum::<usize>() <= LOCKED_VALUES_MAX,
             ..LockOptions::default()
         };
         let mut values = {
@@ -140,7 +137,8 @@ impl Reservation {
     /// Removes the locks once they have been held for a whole interval of length `hold`, and
     /// releases the calls that wait for them.
     fn spawn_expiry(&self, io: &Io<'_>, hold: Duration) -> AbortOnDrop {
-        let (holder, (abort, registration)) = (self.holder.clone(), AbortHandle::new_pair());
+        let holder = self.holder.clone();
+        let (abort, registration) = AbortHandle::new_pair();
         io.spawn("pessimistic_rollback", move |io| async move {
             let expiry = async {
                 loop {
@@ -161,7 +159,8 @@ impl Reservation {
 
     /// Checks that PD has reached the holder's `for_update_ts`, which a store may have calculated.
     async fn reach_snapshot(&self, io: &Io<'_>) -> Result<()> {
-        let (call_options, shared) = (self.holder.options(), &self.holder.inner.shared);
+        let call_options = self.holder.options();
+        let shared = &self.holder.inner.shared;
         let mut call = Call::new(io, &call_options, budget::TSO_MS);
         shared
             .read_services
@@ -221,10 +220,15 @@ impl Reservation {
         let keys = Vec::from_iter(keys.filter(|key| self.holder.lock().flags(key).is_none()));
         if !keys.is_empty() {
             self.reach_snapshot(io).await?;
-            self.request(io, &keys, unchanged_since(input.start_ts))
-                .await?;
+            // The request fails if one of these keys was written after the snapshot.
+            let options = LockOptions {
+                for_update_ts: plant!(TrustUnreservedKeys => None, else Some(input.start_ts)),
+                ..LockOptions::default()
+            };
+            self.request(io, &keys, options).await?;
         }
-        let (holder, locks) = (&self.holder.inner, self.locks()?);
+        let holder = &self.holder.inner;
+        let locks = self.locks()?;
         input.mutations = input.mutations.under_locks(&self.holder.lock())?;
         input
             .mutations
@@ -233,7 +237,8 @@ impl Reservation {
             return Err(expired());
         }
         input.take_locks(locks.hand_over());
-        (input.start_ts, input.began) = (holder.start_ts, holder.began);
+        input.start_ts = holder.start_ts;
+        input.began = holder.began;
         Ok(input)
     }
 
@@ -267,7 +272,8 @@ impl Reservation {
     ) -> Result<LockResults> {
         let call_options = self.holder.options();
         options.is_unpushable = self.holder.is_serializable();
-        let (began, start_ts) = (io.now(), self.holder.inner.start_ts);
+        let began = io.now();
+        let start_ts = self.holder.inner.start_ts;
         let gives_way = if self.may_wait {
             self.end_of_wait
         } else {
@@ -279,7 +285,9 @@ impl Reservation {
         loop {
             options.timeout = end.since(io.now());
             if has_locks {
-                options.timeout = options.timeout.min(io.now().since(began).max(FIRST_WAIT));
+                options.timeout = options
+                    .timeout
+                    .min(io.now().since(began).max(FIRST_LOCK_CHECK));
             }
             let is_last = io.now() + options.timeout >= end;
             let lock = match self.locks()?.lock(io, &call_options, keys, options).await {
@@ -325,15 +333,6 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.holder.abandon();
-    }
-}
-
-/// The options of a lock call that fails if one of its keys was written after `snapshot`.
-fn unchanged_since(snapshot: Timestamp) -> LockOptions {
-    plant!(TrustUnreservedKeys => LockOptions::default());
-    LockOptions {
-        for_update_ts: Some(snapshot),
-        ..LockOptions::default()
     }
 }
 

@@ -104,14 +104,9 @@ impl GroupQueue {
         self.members_of(id).any(|(_, member)| is_update(member))
     }
 
-    /// The times of a group. It locks a busy key as soon as one member would, and has the last of
-    /// their deadlines.
+    /// The times of a group.
     pub(crate) fn schedule_of(&self, id: GroupId) -> Option<Schedule> {
-        let all = || self.members_of(id).map(|(_, member)| member.schedule);
-        Some(Schedule {
-            member_old_from: all().map(|it| it.old_from()).min(),
-            ..all().max_by_key(|it| it.deadline.unwrap_or(Instant::FAR_FUTURE))?
-        })
+        Schedule::of_group(self.members_of(id).map(|(_, member)| member.schedule))
     }
 
     /// Begins an attempt that has its timestamp. Returns the keys to read, sorted.

@@ -304,7 +304,7 @@ impl GroupQueue {
     }
 
     /// The members of a group, oldest first.
-    fn members_of(&self, id: GroupId) -> impl Iterator<Item = (MemberId, &GroupMember)> {
+    fn members_of(&self, id: GroupId) -> impl Iterator<Item = (MemberId, &GroupMember)> + Clone {
         let ids = self.groups.get(&id).into_iter().flat_map(|it| &it.members);
         ids.filter_map(|id| Some((*id, self.members.get(id)?)))
     }

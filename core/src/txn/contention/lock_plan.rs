@@ -7,12 +7,11 @@
 //! That could go on for ever among several busy keys. So after a failure, the call waits for each
 //! key, in ascending order, which causes no deadlock with other such calls.
 
+use super::tuning::SINGLE_LOCKS_MAX;
 use crate::base::{Key, KeyRange};
 
 /// The end of a [`key_of_range`]. Clients take turns with each other only if they agree on it.
 const RANGE_SUFFIX: &[u8] = b"\0tikv-range-lock";
-/// The most keys that are locked one after the other.
-const SINGLE_LOCKS_MAX: usize = 64;
 
 /// The lock calls of one attempt.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +33,10 @@ impl LockPlan {
         // TiKV keeps a request's position in its queue only if it has one key.
         let single = if waits_for_all { SINGLE_LOCKS_MAX } else { 1 };
         let mut steps = Vec::from_iter(keys.by_ref().take(single).map(|key| vec![key]));
-        steps.extend(Some(Vec::from_iter(keys)).filter(|rest| !rest.is_empty()));
+        let rest = Vec::from_iter(keys);
+        if !rest.is_empty() {
+            steps.push(rest);
+        }
         LockPlan {
             steps,
             waits_for_all,
@@ -67,7 +69,7 @@ mod tests {
             (Some("z"), "a b c", true),
             (None, "a b c", true),
         ] {
-            let step = |step: &str| Vec::from_iter(step.bytes().map(|it| Key::from(vec![it])));
+            let step = |step: &str| Vec::from_iter(step.bytes().map(|byte| Key::from([byte])));
             let expected = LockPlan {
                 steps: steps.split(' ').map(step).collect(),
                 waits_for_all,

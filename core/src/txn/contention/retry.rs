@@ -1,46 +1,36 @@
-//! Decides how a call continues after an attempt that did not commit. No I/O, no clock.
+//! The rule for busy keys: decides from a call's losses whether its next attempt locks, and the
+//! backoff before it. No I/O, no clock.
 
 use std::time::Duration;
 
-use super::queue::HOLD_MIN;
 use super::schedule::Schedule;
+use super::tuning::{
+    BACKOFF_BASE_MAX, BACKOFF_BASE_MIN, BACKOFF_GROWTH, BACKOFF_MAX, BLIND_ATTEMPTS_MAX,
+    BLIND_CONFLICTS_DIVISOR, BLIND_LOCKED_DIVISOR, BLIND_LOCKING_ATTEMPTS, BLIND_LOSSES_MAX,
+    BLIND_TIME_LOST_MAX, CONSTANT_BACKOFFS, HOLD_MAX, HOLD_MIN, SHARED_GRACE, SLOW_BASE_MAX,
+    SLOW_CONSTANT_BACKOFFS, SLOW_DOUBLINGS_MAX,
+};
 use super::turns::{CallKind, Lane};
 use crate::base::{Instant, Random};
 use crate::plant;
 
-/// Shorter than the time for which a write without a timeout waits for a lock.
-const HOLD_MAX: Duration = Duration::from_secs(60);
-/// The additional hold of a shared turn. If it is slow, the key's queue in TiKV is probably long,
-/// and further writes must not be released into it.
-const SHARED_GRACE: Duration = Duration::from_secs(5);
-
-/// The losses in a row from which a blind write may be [starving](Retries::is_starving).
-const BLIND_LOSSES_MAX: u32 = 4;
-/// The time after its first loss from which a blind write is starving.
-const BLIND_TIME_LOST_MAX: Duration = Duration::from_secs(2);
-/// The limit of a blind write without a timeout. `transact` has none.
-const BLIND_ATTEMPTS_MAX: u32 = 100;
-
-/// The bounds of the time by which a backoff is scaled. A slower commit has probably waited for
-/// something that the next one will not meet, such as a crashed client's lock.
-const BASE_MIN: Duration = Duration::from_millis(1);
-const BASE_MAX: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// The losses of a racing call before its backoff grows. Short backoffs keep a key in use among few
-/// clients, and long ones save the store's CPU time among many.
-const CONSTANT_BACKOFFS: u32 = 3;
-
 /// The way in which an attempt competes for its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Approach {
-    /// It does not wait, and commits only if it gets the turn at once.
+pub(super) enum Approach {
+    /// Like the first attempt, it does not wait, and commits only if it gets the turn at once.
     First,
     /// It begins in its turn, without locks.
     Racing(Lane),
     /// It locks its keys in its turn.
     Locking(Lane),
-    /// It ignores the queues, since a turn has exceeded its limit.
+    /// It ignores the queues after a stall.
     Unordered,
+}
+
+impl Approach {
+    pub(super) fn takes_locks(self) -> bool {
+        matches!(self, Approach::Locking(_))
+    }
 }
 
 /// The reason for another attempt.
@@ -60,141 +50,189 @@ pub(crate) enum LossReason {
     Other,
 }
 
+/// The extent of the keys for which a call competes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyScope {
+    /// They are in one region.
+    Region,
+    /// They are in several regions. A lost attempt then leaves locks on some of them, which make
+    /// others lose.
+    Regions,
+    /// One key stands for a range that a serializable call scans and writes.
+    Range,
+}
+
+/// The contention that a call has met. It only rises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum ContentionLevel {
+    /// It has lost no key and no turn to another call.
+    None,
+    /// It has lost one, and waits for its turn from now on.
+    Contended,
+    /// It is a blind write that keeps losing, and has given up its shared turn to lock.
+    Starving,
+}
+
+/// The bounds of a random backoff. The default is no backoff.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BackoffWindow {
+    /// The backoff is between a tenth of this and all of it.
+    length: Duration,
+    /// It ends after this time at the latest.
+    limit: Duration,
+}
+
+impl BackoffWindow {
+    pub(crate) fn draw(self, random: &Random) -> Duration {
+        if self.length.is_zero() {
+            return Duration::ZERO;
+        }
+        let jitter = random.below(self.length.as_micros() as u64 * 9 / 10);
+        (self.length / 10 + Duration::from_micros(jitter)).min(self.limit)
+    }
+}
+
 /// The attempts that a call has made.
 #[derive(Debug)]
 pub(crate) struct Retries {
-    pub(crate) kind: CallKind,
-    pub(crate) schedule: Schedule,
-    /// Whether its keys are in several regions. A lost attempt then leaves locks on some of them,
-    /// which make others lose.
-    pub(crate) spans_regions: bool,
-    /// Whether it locks however young it is: after the change of a range, or so that its own limit
-    /// applies to the wait for a lock.
-    pub(crate) must_lock: bool,
-    /// Whether it has lost a key or a turn to another call.
-    is_contended: bool,
-    /// Whether a blind write has given up its shared turn.
-    has_stopped_sharing: bool,
+    kind: CallKind,
+    schedule: Schedule,
+    scope: KeyScope,
+    /// Whether it locks however young it is.
+    must_lock: bool,
+    contention: ContentionLevel,
+    /// The number of its losses in TiKV.
     losses: u32,
-    /// The number of the latest losses that were to a lock.
+    /// The number of its latest losses in a row that were to a lock.
     locks_met: u32,
     /// The number of its losses in attempts that lock.
     locking_losses: u32,
     /// The time of its first loss in TiKV.
     first_loss: Option<Instant>,
-    longest: Duration,
-    has_run: bool,
+    longest_attempt: Duration,
 }
 
 impl Retries {
-    pub(crate) fn new(kind: CallKind, since: Instant, deadline: Option<Instant>) -> Self {
+    pub(super) fn new(kind: CallKind, schedule: Schedule) -> Self {
         Retries {
             kind,
-            schedule: Schedule::new(since, deadline),
-            spans_regions: false,
+            schedule,
+            scope: KeyScope::Region,
             must_lock: false,
-            is_contended: false,
-            has_stopped_sharing: false,
+            contention: ContentionLevel::None,
             losses: 0,
             locks_met: 0,
             locking_losses: 0,
             first_loss: None,
-            longest: Duration::ZERO,
-            has_run: false,
+            longest_attempt: Duration::ZERO,
         }
+    }
+
+    pub(crate) fn kind(&self) -> CallKind {
+        self.kind
+    }
+
+    pub(crate) fn schedule(&self) -> &Schedule {
+        &self.schedule
+    }
+
+    pub(super) fn scope(&self) -> KeyScope {
+        self.scope
+    }
+
+    pub(super) fn set_schedule(&mut self, schedule: Schedule) {
+        self.schedule = schedule.with_run_of(&self.schedule);
+    }
+
+    pub(super) fn set_scope(&mut self, scope: KeyScope, must_lock: bool) {
+        self.scope = scope;
+        self.must_lock = must_lock;
     }
 
     /// The approach of an attempt that would begin `now`. This is the rule for busy keys.
-    pub(crate) fn approach(&self, now: Instant) -> Approach {
+    pub(super) fn approach(&self, now: Instant) -> Approach {
+        let lane = self.lane();
+        let lock_request = Approach::Locking(Lane::LockRequest(self.kind));
         // Locks that would expire, or outlast the deadline, block others in vain.
         let can_lock = self.kind != CallKind::SelfLocking
-            && self.schedule.run < HOLD_MAX
+            && self.schedule.run() < HOLD_MAX
             && !self.schedule.is_late(now);
-        match self.lane() {
-            _ if !self.is_contended && !self.must_lock => Approach::First,
-            lane if !can_lock => Approach::Racing(lane),
-            _ if self.must_lock || self.has_stopped_sharing => {
-                Approach::Locking(Lane::LockRequest(self.kind))
-            }
-            Lane::Shared => Approach::Racing(Lane::Shared),
-            _ if now >= self.schedule.old_from() => Approach::Locking(Lane::LockRequest(self.kind)),
-            lane if self.spans_regions => Approach::Locking(lane),
-            lane => Approach::Racing(lane),
+        if self.contention == ContentionLevel::None && !self.must_lock {
+            Approach::First
+        } else if !can_lock {
+            Approach::Racing(lane)
+        } else if self.must_lock || self.contention == ContentionLevel::Starving {
+            lock_request
+        } else if lane == Lane::Shared {
+            Approach::Racing(lane)
+        } else if now >= self.schedule.old_from() {
+            lock_request
+        } else if self.scope == KeyScope::Regions {
+            Approach::Locking(lane)
+        } else {
+            Approach::Racing(lane)
         }
-    }
-
-    /// The next time at which the call's approach or rank may change, or else its deadline.
-    pub(crate) fn next_change(&self, now: Instant) -> Option<Instant> {
-        let times = [Some(self.schedule.old_from()), self.schedule.late_from()];
-        times
-            .into_iter()
-            .flatten()
-            .filter(|at| now < *at)
-            .min()
-            .or(self.schedule.deadline)
     }
 
     /// The lane of its attempts without locks.
-    pub(crate) fn lane(&self) -> Lane {
-        match self.kind == CallKind::Blind && !self.spans_regions {
-            true => Lane::Shared,
-            false => Lane::Exclusive,
-        }
+    fn lane(&self) -> Lane {
+        self.kind.lane(self.scope == KeyScope::Regions)
     }
 
-    /// Notes that an attempt was ready to commit after this time. The shortest one counts, since
-    /// the others may have waited for locks.
-    pub(crate) fn note_run(&mut self, took: Duration) {
-        if !std::mem::replace(&mut self.has_run, true) || took < self.schedule.run {
-            self.schedule.run = took;
-        }
-        self.longest = self.longest.max(took);
+    /// Notes that an attempt was ready to commit after this time.
+    pub(super) fn note_run(&mut self, took: Duration) {
+        self.schedule.note_run(took);
+        self.longest_attempt = self.longest_attempt.max(took);
     }
 
     /// Counts an attempt that has lasted `took`, and did not commit.
-    pub(crate) fn note_loss(
+    pub(super) fn note_loss(
         &mut self,
         last: Approach,
         loss: LossReason,
         took: Duration,
         now: Instant,
     ) {
-        self.longest = self.longest.max(took);
-        if matches!(last, Approach::Locking(_)) {
+        self.longest_attempt = self.longest_attempt.max(took);
+        if last.takes_locks() {
             self.locking_losses = self.locking_losses.saturating_add(1);
         }
         if loss != LossReason::Yielded {
             self.first_loss.get_or_insert(now);
+            self.losses = self.losses.saturating_add(1);
         }
-        self.is_contended |= !matches!(loss, LossReason::ReadChanged | LossReason::Other);
-        self.losses = self
-            .losses
-            .saturating_add((loss != LossReason::Yielded).into());
         self.locks_met = match loss {
             LossReason::Locked => self.locks_met.saturating_add(1),
             _ => 0,
         };
-        self.has_stopped_sharing |= self.lane() == Lane::Shared && self.is_starving(now);
+        if !matches!(loss, LossReason::ReadChanged | LossReason::Other) {
+            self.contention = self.contention.max(ContentionLevel::Contended);
+        }
+        if self.contention == ContentionLevel::Contended && self.is_starving(now) {
+            self.contention = ContentionLevel::Starving;
+        }
     }
 
     /// Whether a blind write needs a lock. Age alone does not show that: these writes pass through
     /// TiKV fastest without locks, and after a conflict a retry soon succeeds. But they never get a
     /// key for which others wait in TiKV.
     fn is_starving(&self, now: Instant) -> bool {
-        let has_used = |share| now >= self.schedule.since + self.schedule.timeout() / share;
+        if self.lane() != Lane::Shared {
+            return false;
+        }
+        let has_used = |divisor| now >= self.schedule.since + self.schedule.timeout() / divisor;
+        let has_lost_for_long = |first_loss| now >= first_loss + BLIND_TIME_LOST_MAX;
         self.locks_met >= BLIND_LOSSES_MAX
-            || self.locks_met > 0 && has_used(10)
-            || self.losses >= BLIND_LOSSES_MAX && has_used(2)
-            || self
-                .first_loss
-                .is_some_and(|at| now >= at + BLIND_TIME_LOST_MAX)
-            || self.losses >= BLIND_ATTEMPTS_MAX / 10 * 9
+            || (self.locks_met > 0 && has_used(BLIND_LOCKED_DIVISOR))
+            || (self.losses >= BLIND_LOSSES_MAX && has_used(BLIND_CONFLICTS_DIVISOR))
+            || self.first_loss.is_some_and(has_lost_for_long)
+            || self.losses >= BLIND_ATTEMPTS_MAX - BLIND_LOCKING_ATTEMPTS
     }
 
     /// The longest time for which the call's turn or its locks make others wait. An attempt that
     /// takes longer is probably waiting for something that the others do not need.
     pub(crate) fn hold(&self, lane: Lane) -> Duration {
-        let hold = (self.longest.min(HOLD_MAX) * 2 + HOLD_MIN).min(HOLD_MAX);
+        let hold = (self.longest_attempt.min(HOLD_MAX) * 2 + HOLD_MIN).min(HOLD_MAX);
         match lane {
             Lane::Exclusive => hold,
             Lane::Shared => hold + SHARED_GRACE,
@@ -203,7 +241,7 @@ impl Retries {
     }
 
     /// Whether a call without a timeout fails with its last conflict.
-    pub(crate) fn is_exhausted(&self) -> bool {
+    pub(super) fn is_exhausted(&self) -> bool {
         self.kind == CallKind::Blind
             && self.schedule.deadline.is_none()
             && self.losses >= BLIND_ATTEMPTS_MAX
@@ -211,33 +249,23 @@ impl Retries {
 
     /// The backoff after the `last` attempt. It is scaled by the time that its commit `took`, or
     /// the whole attempt if it had none.
-    pub(crate) fn backoff(
+    pub(super) fn backoff(
         &self,
         last: Approach,
         loss: LossReason,
         took: Duration,
         now: Instant,
-        random: &Random,
-    ) -> Duration {
-        let Some(window) = self.window(last, loss, took, now) else {
-            return Duration::ZERO;
+    ) -> BackoffWindow {
+        let Some(length) = self.window(last, loss, took, now) else {
+            return BackoffWindow::default();
         };
-        let jitter = random.below(window.as_micros() as u64 * 9 / 10);
-        let backoff = window / 10 + Duration::from_micros(jitter);
-        match self.schedule.old_from() {
-            old if now < old && matches!(self.approach(now), Approach::Racing(_)) => {
-                backoff.min(old.since(now))
-            }
-            _ => backoff,
-        }
-    }
-
-    /// Whether the call has lost more than once although it locks. The wait in TiKV then replaces no
-    /// backoff, since there may be none: the call's own limit may be zero, and TiKV does not wait
-    /// for the last millisecond of a limit.
-    fn has_locked_in_vain(&self) -> bool {
-        plant!(LockAgainAtOnce => false);
-        self.locking_losses > 1
+        // A racing call does not sleep past the time from which it would lock.
+        let old_from = self.schedule.old_from();
+        let limit = match self.approach(now) {
+            Approach::Racing(_) if now < old_from => old_from.since(now),
+            _ => length,
+        };
+        BackoffWindow { length, limit }
     }
 
     /// The longest backoff; `None` if the next attempt waits in a queue instead.
@@ -249,39 +277,35 @@ impl Retries {
         now: Instant,
     ) -> Option<Duration> {
         use Approach::{Locking, Racing};
-        let base = took.clamp(BASE_MIN, BASE_MAX);
-        let growing = |constant| {
-            base.saturating_mul(3_u32.saturating_pow(self.losses.saturating_sub(constant)))
+        use LossReason::{Conflict, Locked, Other, ReadChanged, Stalled, Yielded};
+        let base = took.clamp(BACKOFF_BASE_MIN, BACKOFF_BASE_MAX);
+        let growing = |constant_backoffs| {
+            let exponent = self.losses.saturating_sub(constant_backoffs);
+            base.saturating_mul(BACKOFF_GROWTH.saturating_pow(exponent))
         };
-        // A growing window starves the call that has failed most often, unless locks end its
-        // losses. So this one grows only after more losses than a few clients cause.
-        let slowly_growing =
-            base.min(BASE_MAX / 5) * (1 << (self.losses.saturating_sub(7) / 2).min(6));
+        let doublings = self.losses.saturating_sub(SLOW_CONSTANT_BACKOFFS) / 2;
+        let slowly_growing = base.min(SLOW_BASE_MAX) * (1 << doublings.min(SLOW_DOUBLINGS_MAX));
+        // The wait in TiKV then replaces no backoff, since there may be none: the call's own limit
+        // may be zero, and TiKV does not wait for the last millisecond of a limit.
+        let has_locked_in_vain = plant!(LockAgainAtOnce => false, else self.locking_losses > 1);
         let window = match (loss, last, self.approach(now)) {
-            (LossReason::Locked | LossReason::Stalled, Locking(_), _)
-                if self.has_locked_in_vain() =>
-            {
-                slowly_growing
-            }
-            (LossReason::Yielded | LossReason::Stalled, ..) => return None,
-            (LossReason::Other, ..) | (LossReason::Conflict, Locking(_), _) => slowly_growing,
-            (LossReason::ReadChanged, Locking(_), _) => growing(CONSTANT_BACKOFFS),
+            (Locked | Stalled, Locking(_), _) if has_locked_in_vain => slowly_growing,
+            (Yielded | Stalled, ..) => return None,
+            (Other, ..) | (Conflict, Locking(_), _) => slowly_growing,
+            (ReadChanged, Locking(_), _) => growing(CONSTANT_BACKOFFS),
             (_, _, Locking(_)) => return None,
             // No queue limits the number of these attempts, and their locks block each other.
-            (LossReason::ReadChanged, ..) => growing(0),
+            (ReadChanged, ..) => growing(0),
             _ if self.kind == CallKind::SelfLocking => slowly_growing,
-            (_, _, Racing(Lane::Shared)) if !self.has_stopped_sharing => {
+            (_, _, Racing(Lane::Shared)) if self.contention != ContentionLevel::Starving => {
                 base * self.losses.min(BLIND_LOSSES_MAX)
             }
             _ => growing(CONSTANT_BACKOFFS),
         };
-        let left = self
-            .schedule
-            .deadline
-            .map_or(Duration::MAX, |at| at.since(now));
+        let left = self.schedule.time_left(now);
         // A run that does not fit has probably waited for a lock, and the next one will be shorter.
-        let spare = left.checked_sub(self.schedule.run).unwrap_or(left);
-        Some(window.min(BACKOFF_MAX).min(spare / 2).max(BASE_MIN))
+        let spare = left.checked_sub(self.schedule.run()).unwrap_or(left);
+        Some(window.min(BACKOFF_MAX).min(spare / 2).max(BACKOFF_BASE_MIN))
     }
 }
 
@@ -300,9 +324,12 @@ mod tests {
             _ => CallKind::Optimistic,
         };
         let deadline = call.contains("limited").then(|| Instant::from_millis(400));
-        let mut retries = Retries::new(kind, Instant::ZERO, deadline);
-        (retries.spans_regions, retries.must_lock) =
-            (call.contains("wide"), call.contains("range"));
+        let mut retries = Retries::new(kind, Schedule::new(Instant::ZERO, deadline));
+        if call.contains("wide") {
+            retries.set_scope(KeyScope::Regions, false);
+        } else if call.contains("range") {
+            retries.set_scope(KeyScope::Range, true);
+        }
         retries.note_run(HOLD_MAX * u32::from(call.contains("endless")));
         if call.contains("slow") {
             retries.note_loss(First, Conflict, Duration::ZERO, Instant::ZERO);
@@ -316,7 +343,7 @@ mod tests {
     #[test]
     fn a_call_locks_only_as_a_last_resort() {
         let [locks, put_locks] =
-            [CallKind::Optimistic, CallKind::Blind].map(|it| Locking(LockRequest(it)));
+            [CallKind::Optimistic, CallKind::Blind].map(|kind| Locking(LockRequest(kind)));
         for (call, losses, now_ms, expected) in [
             ("transact", &[][..], 5_000, First),
             ("transact", &[ReadChanged, Other], 5_000, First),
@@ -373,7 +400,8 @@ mod tests {
             ("pessimistic", Other, 9, 3, Some(6)),
             ("pessimistic", Other, 99, 900, Some(1_280)),
         ] {
-            let (now, ms) = (Instant::ZERO, Duration::from_millis);
+            let now = Instant::ZERO;
+            let ms = Duration::from_millis;
             let window = after(call, &vec![loss; count], now).window(First, loss, ms(took_ms), now);
             assert_eq!(
                 window,
@@ -385,10 +413,12 @@ mod tests {
 
     #[test]
     fn only_the_first_loss_of_an_attempt_that_locks_has_no_backoff() {
-        let (now, took, last) = (Instant::ZERO, Duration::ZERO, Locking(Exclusive));
+        let now = Instant::ZERO;
+        let took = Duration::ZERO;
+        let last = Locking(Exclusive);
         for loss in [Locked, Stalled] {
             let mut retries = after("wide transact", &[Locked; 3], now);
-            for expected in [None, Some(BASE_MIN), Some(BASE_MIN)] {
+            for expected in [None, Some(BACKOFF_BASE_MIN), Some(BACKOFF_BASE_MIN)] {
                 retries.note_loss(last, loss, took, now);
                 assert_eq!(retries.window(last, loss, took, now), expected, "{loss:?}");
             }

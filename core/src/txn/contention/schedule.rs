@@ -5,33 +5,32 @@
 //!
 //! | time left | the call |
 //! |---|---|
-//! | a quarter of its spare time, plus one run | is late: it goes last, and reserves no keys |
+//! | a quarter of its spare time, plus one run | is late: it goes last, and takes no locks |
 //! | a sixth of it, plus one run | leaves TiKV's queue, which ignores deadlines |
 //! | a tenth of it | sends no commit |
 //!
 //! The spare time is the timeout less two runs of the closure. It depends on no other call.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::queue::Rank;
+use super::tuning::{
+    DELAY_AFTER_LOCKS_MAX, END_OF_LOCK_WAIT_DIVISOR, LATE_DIVISOR, NO_COMMIT_DIVISOR, OLD_AGE,
+    OLD_DIVISOR, SPARE_MAX, UNKNOWN_RUN_DIVISOR,
+};
 use crate::base::Instant;
-
-/// The age at which every call is old.
-const OLD_AGE: Duration = Duration::from_secs(1);
-/// Longer timeouts get the margins of this one, since a commit takes no longer for them.
-const SPARE_MAX: Duration = Duration::from_secs(10);
-/// See [`Schedule::delay_after_locks`].
-const DELAY_MAX: Duration = Duration::from_millis(20);
 
 /// The times of one call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Schedule {
     pub(crate) since: Instant,
     pub(crate) deadline: Option<Instant>,
-    /// The time from the start of an attempt to that of its commit.
-    pub(crate) run: Duration,
+    /// The shortest time from the start of an attempt to that of its commit. Longer attempts may
+    /// have waited for locks.
+    shortest_run: Option<Duration>,
     /// For a group commit, the time at which the first of its calls is old.
-    pub(crate) member_old_from: Option<Instant>,
+    member_old_from: Option<Instant>,
 }
 
 impl Schedule {
@@ -39,75 +38,111 @@ impl Schedule {
         Schedule {
             since,
             deadline,
-            run: Duration::ZERO,
+            shortest_run: None,
             member_old_from: None,
         }
     }
 
-    /// The schedule of a pessimistic call, whose closure has not run yet. It gets a fifth of the
-    /// time.
+    /// The schedule of a pessimistic call, whose closure has not run yet.
     pub(crate) fn before_first_lock(now: Instant, deadline: Instant) -> Self {
         Schedule {
-            run: deadline.since(now).min(SPARE_MAX) / 5,
+            shortest_run: Some(deadline.since(now).min(SPARE_MAX) / UNKNOWN_RUN_DIVISOR),
             ..Schedule::new(now, Some(deadline))
         }
     }
 
+    /// The schedule of calls that share their attempts; `None` without any. They lock as soon as
+    /// one of them would, and have the last of their deadlines.
+    pub(crate) fn of_group(members: impl Iterator<Item = Schedule> + Clone) -> Option<Self> {
+        let member_old_from = members.clone().map(|member| member.old_from()).min();
+        let last = members.max_by_key(|member| member.deadline.unwrap_or(Instant::FAR_FUTURE))?;
+        Some(Schedule {
+            member_old_from,
+            ..last
+        })
+    }
+
+    pub(super) fn with_run_of(self, other: &Schedule) -> Self {
+        Schedule {
+            shortest_run: other.shortest_run,
+            ..self
+        }
+    }
+
+    pub(super) fn note_run(&mut self, took: Duration) {
+        self.shortest_run = Some(self.shortest_run.unwrap_or(took).min(took));
+    }
+
+    /// The time that an attempt needs before its commit.
+    pub(super) fn run(&self) -> Duration {
+        self.shortest_run.unwrap_or_default()
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
+        self.time_left(self.since)
+    }
+
+    pub(super) fn time_left(&self, now: Instant) -> Duration {
         self.deadline
-            .map_or(Duration::MAX, |at| at.since(self.since))
+            .map_or(Duration::MAX, |deadline| deadline.since(now))
     }
 
     /// The time from which the call takes locks.
-    pub(crate) fn old_from(&self) -> Instant {
-        let own = || self.since + OLD_AGE.min(self.timeout() / 4);
+    pub(super) fn old_from(&self) -> Instant {
+        let own = || self.since + OLD_AGE.min(self.timeout() / OLD_DIVISOR);
         self.member_old_from.unwrap_or_else(own)
     }
 
     /// Whether the call has waited long enough to use its client's priority in TiKV's queue.
-    pub(crate) fn may_use_priority(&self, now: Instant) -> bool {
+    pub(super) fn may_use_priority(&self, now: Instant) -> bool {
         now >= self.since + OLD_AGE
     }
 
     /// The delay before an old call returns from a commit under locks. Its caller is the first to
     /// learn of that commit. If it began again at once, it would win every race from then on, and
     /// writers without locks would never commit.
-    pub(crate) fn delay_after_locks(&self, now: Instant) -> Duration {
-        match now >= self.since + OLD_AGE && !self.is_late(now) {
-            true => self.run.min(DELAY_MAX),
-            false => Duration::ZERO,
+    pub(super) fn delay_after_locks(&self, now: Instant) -> Duration {
+        if now < self.since + OLD_AGE || self.is_late(now) {
+            return Duration::ZERO;
         }
+        self.run().min(DELAY_AFTER_LOCKS_MAX)
     }
 
     pub(crate) fn late_from(&self) -> Option<Instant> {
-        self.before_deadline(self.run, 4)
+        self.before_deadline(self.run(), LATE_DIVISOR)
     }
 
-    pub(crate) fn is_late(&self, now: Instant) -> bool {
-        self.late_from().is_some_and(|at| now >= at)
+    pub(super) fn is_late(&self, now: Instant) -> bool {
+        self.late_from().is_some_and(|late_from| now >= late_from)
+    }
+
+    /// The next time at which the call becomes old or late, or else its deadline.
+    pub(crate) fn next_change(&self, now: Instant) -> Option<Instant> {
+        let changes = self.late_from().into_iter().chain([self.old_from()]);
+        changes.filter(|at| now < *at).min().or(self.deadline)
     }
 
     pub(crate) fn rank(&self, now: Instant) -> Rank {
         match self.deadline {
-            Some(deadline) if self.is_late(now) => Rank::Late(std::cmp::Reverse(deadline)),
+            Some(deadline) if self.is_late(now) => Rank::Late(Reverse(deadline)),
             _ => Rank::InTime(self.since),
         }
     }
 
     pub(crate) fn end_of_lock_wait(&self) -> Option<Instant> {
-        self.before_deadline(self.run, 6)
+        self.before_deadline(self.run(), END_OF_LOCK_WAIT_DIVISOR)
     }
 
     pub(crate) fn may_commit(&self, now: Instant) -> bool {
-        self.before_deadline(Duration::ZERO, 10)
-            .is_none_or(|at| now < at)
+        self.before_deadline(Duration::ZERO, NO_COMMIT_DIVISOR)
+            .is_none_or(|end| now < end)
     }
 
-    /// The time at which `run` and one of so many `shares` are left.
-    fn before_deadline(&self, run: Duration, shares: u32) -> Option<Instant> {
+    /// The time at which `run` and the spare time divided by `divisor` are left.
+    fn before_deadline(&self, run: Duration, divisor: u32) -> Option<Instant> {
         let timeout = self.deadline?.since(self.since);
-        let spare = timeout.saturating_sub(self.run * 2).min(SPARE_MAX);
-        Some(self.since + timeout.saturating_sub(run + spare / shares))
+        let spare = timeout.saturating_sub(self.run() * 2).min(SPARE_MAX);
+        Some(self.since + timeout.saturating_sub(run + spare / divisor))
     }
 }
 
@@ -124,12 +159,8 @@ mod tests {
             (1_000, 600, [250, 400, 400, 1_000]),
             (60_000, 0, [1_000, 57_500, 58_333, 59_000]),
         ] {
-            let schedule = Schedule {
-                since: Instant::ZERO,
-                deadline: Some(Instant::from_millis(timeout)),
-                run: Duration::from_millis(run),
-                member_old_from: None,
-            };
+            let mut schedule = Schedule::new(Instant::ZERO, Some(Instant::from_millis(timeout)));
+            schedule.note_run(Duration::from_millis(run));
             let no_commit = (0..)
                 .map(Instant::from_millis)
                 .find(|at| !schedule.may_commit(*at));
@@ -139,7 +170,7 @@ mod tests {
                 schedule.end_of_lock_wait(),
                 no_commit,
             ];
-            assert_eq!(times.map(|it| it.unwrap().as_millis()), expected);
+            assert_eq!(times.map(|time| time.unwrap().as_millis()), expected);
         }
     }
 }

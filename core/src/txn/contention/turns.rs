@@ -7,14 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::select;
 
-use super::queue::{Claim, HOLD_MIN, Position, Rank, TurnKeys, TurnQueues};
+use super::queue::{Claim, Position, Rank, TurnKeys, TurnQueues};
+use super::tuning::{HOLD_MIN, SHARED_MAX};
 use crate::base::{Error, Instant, Key, Mutex, Result, Why, earliest};
 use crate::driver::Io;
 use crate::task::{sleep, until};
-
-/// The most blind writes of a key that run together. TiKV executes them in sequence, and one that
-/// times out in its queue there may be undetermined.
-const SHARED_MAX: usize = 16;
 
 /// The transactions of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +21,17 @@ pub(crate) enum CallKind {
     Optimistic,
     /// Pessimistic or pipelined ones, which take their own locks.
     SelfLocking,
+}
+
+impl CallKind {
+    /// The lane of its attempts without locks.
+    pub(crate) fn lane(self, spans_regions: bool) -> Lane {
+        if self == CallKind::Blind && !spans_regions {
+            Lane::Shared
+        } else {
+            Lane::Exclusive
+        }
+    }
 }
 
 /// The purpose of a turn. The lanes do not wait for each other.
@@ -40,6 +48,9 @@ pub(crate) enum Lane {
 }
 
 impl Lane {
+    /// The most calls that share a turn, by the index of their lane.
+    const WIDTHS: [usize; 5] = [1, SHARED_MAX, 1, 1, 1];
+
     fn index(self) -> usize {
         match self {
             Lane::Exclusive => 0,
@@ -50,11 +61,11 @@ impl Lane {
 }
 
 /// The queues of one client, by lane.
-pub(crate) struct KeyTurns(Mutex<[TurnQueues; 5]>);
+pub(crate) struct KeyTurns(Mutex<[TurnQueues; Lane::WIDTHS.len()]>);
 
 impl KeyTurns {
     pub(crate) fn new() -> Self {
-        KeyTurns(Mutex::new([1, SHARED_MAX, 1, 1, 1].map(TurnQueues::new)))
+        KeyTurns(Mutex::new(Lane::WIDTHS.map(TurnQueues::new)))
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -127,16 +138,29 @@ impl KeyTurns {
 pub(crate) struct KeyTurn<'a> {
     turns: &'a KeyTurns,
     io: &'a Io<'a>,
-    pub(crate) lane: Lane,
+    lane: Lane,
     id: u64,
     claim: Claim,
-    /// Whether the turn has served its purpose: a commit, or a lock.
-    pub(crate) has_succeeded: bool,
-    /// The call's timeout, which decides whether a shared turn was too slow.
-    pub(crate) timeout: Duration,
+    has_succeeded: bool,
+    timeout: Duration,
 }
 
 impl KeyTurn<'_> {
+    /// Sets the call's timeout, which decides whether a shared turn was too slow.
+    pub(crate) fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Notes that the turn has served its purpose: a commit, or a lock.
+    pub(crate) fn note_success(&mut self) {
+        self.has_succeeded = true;
+    }
+
+    pub(crate) fn lane(&self) -> Lane {
+        self.lane
+    }
+
     /// Whether this is a position in `lane` for all these keys.
     pub(crate) fn covers(&self, lane: Lane, keys: &[Key]) -> bool {
         self.lane == lane && keys.iter().all(|key| self.claim.keys.contains(key))
@@ -158,7 +182,7 @@ impl KeyTurn<'_> {
     }
 
     /// Waits for the turn, and returns [`Position::Waiting`] if `end` comes first. The call is
-    /// [released](Position::Released) without it if another call's turn exceeds its limit, or
+    /// [released](Position::Released) without it if another call's turn exceeds its hold, or
     /// blocks this one for much longer than its `lock_timeout`.
     ///
     /// # Errors
@@ -169,7 +193,8 @@ impl KeyTurn<'_> {
         end: Option<Instant>,
         lock_timeout: Option<Duration>,
     ) -> Result<Position> {
-        let (entered, keys) = (self.io.now(), &self.claim.keys);
+        let entered = self.io.now();
+        let keys = &self.claim.keys;
         loop {
             // The waiters check the limit, since the call in turn may not be polled any more.
             let now = self.io.now();
@@ -189,13 +214,7 @@ impl KeyTurn<'_> {
             let check = earliest(current.map(|(_, limit)| limit), Some(now + HOLD_MIN));
             // With a constant interval, the timers of a long queue would be quadratic.
             let check = earliest(check.max(Some(now + now.since(entered) / 8)), end);
-            let ended =
-                poll_fn(
-                    |cx| match self.with(|it| it.position(self.id, keys, cx.waker())) {
-                        Position::Waiting => Poll::Pending,
-                        position => Poll::Ready(position),
-                    },
-                );
+            let ended = poll_fn(|cx| self.poll_position(cx.waker()));
             match until(self.io, check, Why::Turn, ended).await {
                 Err(Error::DeadlineExceeded(_)) if check == end => return Ok(Position::Waiting),
                 Err(Error::DeadlineExceeded(_)) => {}
@@ -204,9 +223,18 @@ impl KeyTurn<'_> {
         }
     }
 
+    /// Is ready once the call has stopped waiting.
+    fn poll_position(&self, waker: &Waker) -> Poll<Position> {
+        match self.with(|queues| queues.position(self.id, &self.claim.keys, waker)) {
+            Position::Waiting => Poll::Pending,
+            position => Poll::Ready(position),
+        }
+    }
+
     /// Keeps the turn for up to `hold` from now. Returns `false` if the call does not have it.
     pub(crate) fn renew(&self, hold: Duration) -> bool {
-        let (limit, mut keys) = (self.io.now() + hold, self.claim.keys.iter());
+        let limit = self.io.now() + hold;
+        let mut keys = self.claim.keys.iter();
         self.with(|queues| keys.all(|key| queues.renew(self.id, key, limit)))
     }
 
@@ -243,12 +271,12 @@ impl KeyTurn<'_> {
 
     /// Leaves the cause of this call's timeout to the others, or returns theirs if it has none.
     pub(crate) fn share_cause(&self, own: Option<Error>) -> Option<Error> {
-        let keys = self.claim.keys.iter();
-        self.with(|queues| {
-            keys.fold(None, |found, key| {
-                found.or(queues.share_cause(key, own.clone()))
-            })
-        })
+        let mut first_cause = None;
+        for key in &self.claim.keys {
+            let cause = self.with(|queues| queues.share_cause(key, own.clone()));
+            first_cause = first_cause.or(cause);
+        }
+        first_cause
     }
 
     fn with<T>(&self, change: impl FnOnce(&mut TurnQueues) -> T) -> T {
@@ -258,7 +286,8 @@ impl KeyTurn<'_> {
 
 impl Drop for KeyTurn<'_> {
     fn drop(&mut self) {
-        let (now, keys) = (self.io.now(), &self.claim.keys);
+        let now = self.io.now();
+        let keys = &self.claim.keys;
         self.with(|queues| queues.leave(self.id, keys, self.has_succeeded, self.timeout, now));
     }
 }

@@ -7,10 +7,10 @@ use std::task::Waker;
 
 use futures_util::future::select;
 
-use crate::api::transact::attempts::{Lost, TxnAttempts};
+use crate::api::transact::attempts::{AttemptMembers, TxnAttempts};
 use crate::api::transaction::{Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
-use crate::base::{Committed, Error, Instant, Mutex, OnDrop, Result, Why, boxed};
+use crate::base::{Committed, Error, Instant, Mutex, Result, Why, boxed};
 use crate::driver::io::spawn;
 use crate::driver::{Io, TxnMeasure};
 use crate::group::{
@@ -18,6 +18,7 @@ use crate::group::{
 };
 use crate::plant;
 use crate::task::until;
+use crate::txn::contention::{CallKind, Schedule};
 
 const LABEL: &str = "group_commit";
 
@@ -124,37 +125,18 @@ impl GroupTask {
     /// Makes the attempts of a key group, by the rules for busy keys.
     async fn commit_with_retries(&self, io: &Io<'_>) -> Result<Committed> {
         let options = base_options();
-        let is_blind = !self.change(|queue| queue.has_updates(self.id));
-        let mut attempts = TxnAttempts::new(&self.client, io, LABEL, &options, is_blind);
-        let mut next = attempts.begin().await?;
-        if self.admit_again(io.now()) {
-            next = attempts.begin().await?;
-        }
-        loop {
-            if let Some(schedule) = self.change(|queue| queue.schedule_of(self.id)) {
-                attempts.set_schedule(schedule);
-            }
-            let txn = next;
-            let _end = OnDrop(|| txn.abandon());
-            let lost = match self.prepare(io, &txn).await {
-                Ok(()) => match attempts.commit(&txn).await? {
-                    Ok(committed) => return Ok(committed),
-                    Err(lost) => lost,
-                },
-                Err(error) if error.is_retryable() => Lost::with(error),
-                Err(error) => return Err(error),
-            };
-            self.change(|queue| queue.restart(self.id, lost.error()));
-            attempts.retry(&txn, lost).await?;
-            // A new member might need no lock, because it writes nothing.
-            if !attempts.will_lock() {
-                let now = io.now();
-                self.change(|queue| queue.admit(self.id, now));
-            }
-            next = attempts.begin().await?;
-            let now = io.now();
-            self.change(|queue| queue.remove_late(self.id, now));
-        }
+        let kind = if self.change(|queue| queue.has_updates(self.id)) {
+            CallKind::Optimistic
+        } else {
+            CallKind::Blind
+        };
+        let mut attempts = TxnAttempts::new(&self.client, io, &options, kind).shared_by(self);
+        let mut body = |txn: Transaction| async move { self.prepare(io, &txn).await };
+        let ((), committed) = self
+            .client
+            .run_attempts(io, &mut body, &mut attempts)
+            .await??;
+        Ok(committed)
     }
 
     /// Admits the calls that have arrived during the first request for a timestamp, if the group
@@ -190,6 +172,28 @@ impl GroupTask {
 
     fn change<T>(&self, change: impl FnOnce(&mut GroupQueue) -> T) -> T {
         change_queue(&self.client, &self.queue, change)
+    }
+}
+
+impl AttemptMembers for GroupTask {
+    fn admit_to_first(&self, now: Instant) -> bool {
+        self.admit_again(now)
+    }
+
+    fn on_lost(&self, cause: Option<&Error>) {
+        self.change(|queue| queue.restart(self.id, cause));
+    }
+
+    fn admit(&self, now: Instant) {
+        self.change(|queue| queue.admit(self.id, now));
+    }
+
+    fn remove_late(&self, now: Instant) {
+        self.change(|queue| queue.remove_late(self.id, now));
+    }
+
+    fn schedule(&self) -> Option<Schedule> {
+        self.change(|queue| queue.schedule_of(self.id))
     }
 }
 

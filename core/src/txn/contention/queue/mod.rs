@@ -16,17 +16,9 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
+use super::tuning::{OVERTAKEN_MAX, PRIORITY_TIME, SHARED_WAIT_DIVISOR};
 use crate::base::invariants::CheckInterval;
 use crate::base::{Error, Instant, Key};
-
-/// The time for which any call may block others, in addition to twice its longest attempt.
-pub(crate) const HOLD_MIN: Duration = Duration::from_millis(500);
-/// The most keys of a turn. A larger transaction takes the turn of its busy key only.
-pub(crate) const TURN_KEYS_MAX: usize = 16;
-/// The most blocked calls that are overtaken. Without a limit, a long queue would be quadratic.
-const OVERTAKEN_MAX: usize = 32;
-/// The wait for a lock that gives a client priority in TiKV, and the time for which it does.
-const PRIORITY_TIME: Duration = Duration::from_millis(100);
 
 /// The distinct keys of a turn.
 pub(crate) type TurnKeys = SmallVec<[Key; 1]>;
@@ -54,7 +46,7 @@ pub(crate) struct Claim {
 pub(crate) enum Position {
     Waiting,
     InTurn,
-    /// A turn has exceeded its limit: the call's own, or one that it was waiting for.
+    /// A turn has exceeded its hold: the call's own, or one that it was waiting for.
     Released,
 }
 
@@ -87,6 +79,7 @@ struct KeyQueue {
 struct Holder {
     id: u64,
     began: Instant,
+    /// The end of its hold.
     limit: Instant,
 }
 
@@ -149,9 +142,10 @@ impl TurnQueues {
             *stored = Some(waker.clone());
             return Position::Waiting;
         }
-        match self.holders(keys).any(|holder| holder.id == id) {
-            true => Position::InTurn,
-            false => Position::Released,
+        if self.holders(keys).any(|holder| holder.id == id) {
+            Position::InTurn
+        } else {
+            Position::Released
         }
     }
 
@@ -164,16 +158,21 @@ impl TurnQueues {
 
     /// Moves the limit of a call's turn of one key. Returns `false` if it does not have that turn.
     pub(super) fn renew(&mut self, id: u64, key: &Key, limit: Instant) -> bool {
-        let holders = self.queues.get_mut(key).map(|it| &mut it.holders);
-        let holder = holders.and_then(|all| all.iter_mut().find(|it| it.id == id));
-        holder.map(|holder| holder.limit = limit).is_some()
+        let Some(queue) = self.queues.get_mut(key) else {
+            return false;
+        };
+        let Some(holder) = queue.holders.iter_mut().find(|holder| holder.id == id) else {
+            return false;
+        };
+        holder.limit = limit;
+        true
     }
 
     /// Notes that a lock request without priority has `waited` in TiKV.
     ///
     /// If TiKV's queue is slow, each call of a long local queue would wait for a whole round of it.
     /// So the next calls get priority: they lock with the timestamp of their arrival, and TiKV
-    /// serves the oldest first. That ends soon, or one client's backlog would stop all others.
+    /// serves the oldest first.
     pub(super) fn note_lock_wait(&mut self, keys: &[Key], waited: Duration, now: Instant) {
         if waited >= PRIORITY_TIME
             && let Some(queue) = keys.first().and_then(|key| self.queues.get_mut(key))
@@ -184,7 +183,7 @@ impl TurnQueues {
 
     pub(super) fn has_priority(&self, keys: &[Key], now: Instant) -> bool {
         let queue = keys.first().and_then(|key| self.queues.get(key));
-        queue.is_some_and(|it| now < it.priority_until)
+        queue.is_some_and(|queue| now < queue.priority_until)
     }
 
     /// Stores the cause of a call's timeout if it has one, and returns the latest.
@@ -192,11 +191,13 @@ impl TurnQueues {
         let Some(queue) = self.queues.get_mut(key) else {
             return own;
         };
-        queue.cause = own.map(Box::new).or(queue.cause.take());
+        if let Some(own) = own {
+            queue.cause = Some(Box::new(own));
+        }
         queue.cause.as_deref().cloned()
     }
 
-    /// Removes a call with this `timeout`.
+    /// Removes a call with this `timeout`. `has_succeeded`: its turn has led to a commit or a lock.
     pub(super) fn leave(
         &mut self,
         id: u64,
@@ -229,9 +230,10 @@ impl TurnQueues {
                 && queue.holders.iter().any(|holder| now >= holder.limit)
             {
                 queue.holders.retain(|holder| now < holder.limit);
-                match queue.holders.is_empty() {
-                    true => self.release(key, now),
-                    false => self.advance(key, now),
+                if queue.holders.is_empty() {
+                    self.release(key, now);
+                } else {
+                    self.advance(key, now);
                 }
                 self.after_change();
             }
@@ -251,7 +253,7 @@ impl TurnQueues {
 
     /// Gives the turn of `key` to the next calls that can run.
     fn advance(&mut self, key: &Key, now: Instant) {
-        while let Some(queue) = self.queues.get(key).filter(|it| self.has_room(it)) {
+        while let Some(queue) = self.queues.get(key).filter(|queue| self.has_room(queue)) {
             if queue.holders.is_empty() && queue.waiting.is_empty() {
                 self.queues.remove(key);
                 return;
@@ -273,14 +275,18 @@ impl TurnQueues {
         queue.holders.len() + queue.unused_shares < self.width
     }
 
+    /// Whether all keys of a waiting call have room for it, and no call that is ahead must go first.
     fn can_run(&self, id: u64) -> bool {
-        let may_overtake = |first| self.queues_of(first).any(|it| it.first() != Some(first));
-        self.queues_of(id).all(|queue| self.has_room(queue))
-            && self.queues_of(id).all(|queue| {
-                queue
-                    .first()
-                    .is_none_or(|first| first == id || may_overtake(first))
-            })
+        self.queues_of(id).all(|queue| {
+            let is_next = queue
+                .first()
+                .is_none_or(|first| first == id || !self.is_first_for_all_keys(first));
+            self.has_room(queue) && is_next
+        })
+    }
+
+    fn is_first_for_all_keys(&self, id: u64) -> bool {
+        self.queues_of(id).all(|queue| queue.first() == Some(id))
     }
 
     /// The queues in which a call waits.
@@ -300,9 +306,12 @@ impl TurnQueues {
 
     fn add_holder(&mut self, id: u64, claim: &Claim, now: Instant) {
         for key in &claim.keys {
-            let (began, limit) = (now, now + claim.hold);
             let queue = self.queues.entry(key.clone()).or_default();
-            queue.holders.push(Holder { id, began, limit });
+            queue.holders.push(Holder {
+                id,
+                began: now,
+                limit: now + claim.hold,
+            });
         }
     }
 
@@ -328,13 +337,14 @@ impl KeyQueue {
         self.waiting.first().map(|(_, id)| *id)
     }
 
-    /// Keeps the wait of writes in TiKV near an eighth of their timeout, however many clients send
-    /// them. A slower write is not replaced, and a quicker one makes room for one more.
+    /// Keeps the wait of writes in TiKV near a share of their timeout. A slower write is not
+    /// replaced, and a quicker one makes room for one more.
     fn adjust_shares(&mut self, width: usize, took: Duration, timeout: Duration) {
         let queued = took.saturating_sub(self.shortest_turn.unwrap_or_default());
-        self.unused_shares = match queued > timeout / 8 {
-            true => width.saturating_sub(self.holders.len().max(1)),
-            false => self.unused_shares.saturating_sub(1),
+        self.unused_shares = if queued > timeout / SHARED_WAIT_DIVISOR {
+            width.saturating_sub(self.holders.len().max(1))
+        } else {
+            self.unused_shares.saturating_sub(1)
         };
     }
 }

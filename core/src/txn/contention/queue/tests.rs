@@ -10,7 +10,7 @@ const fn at(millis: u64) -> Instant {
 
 /// The claim of a call with one key for each letter.
 fn claim(keys: &str, rank: Rank) -> Claim {
-    let keys = keys.bytes().map(|it| Key::from(vec![it])).collect();
+    let keys = keys.bytes().map(|byte| Key::from([byte])).collect();
     Claim {
         keys,
         rank,
@@ -24,7 +24,9 @@ struct Calls(TurnQueues, Vec<Claim>);
 impl Calls {
     fn new(width: usize, claims: Vec<Claim>) -> Self {
         let mut queues = TurnQueues::new(width);
-        claims.iter().for_each(|it| _ = queues.enter(it, at(0)));
+        for claim in &claims {
+            queues.enter(claim, at(0));
+        }
         Calls(queues, claims)
     }
 
@@ -32,7 +34,7 @@ impl Calls {
         Calls::new(
             width,
             keys.split_whitespace()
-                .map(|it| claim(it, Rank::InTime(at(0))))
+                .map(|keys| claim(keys, Rank::InTime(at(0))))
                 .collect(),
         )
     }
@@ -40,12 +42,13 @@ impl Calls {
     fn at(&mut self, position: Position) -> Vec<u64> {
         let all = (1..).zip(&self.1);
         let found =
-            all.filter(|(id, it)| self.0.position(*id, &it.keys, Waker::noop()) == position);
+            all.filter(|(id, claim)| self.0.position(*id, &claim.keys, Waker::noop()) == position);
         found.map(|(id, _)| id).collect()
     }
 
     fn leave(&mut self, id: u64, now: u64) {
-        let (keys, timeout) = (&self.1[id as usize - 1].keys, Duration::from_millis(1_600));
+        let keys = &self.1[id as usize - 1].keys;
+        let timeout = Duration::from_millis(1_600);
         self.0.leave(id, keys, true, timeout, at(now));
     }
 
@@ -64,7 +67,8 @@ impl Calls {
 
 #[test]
 fn the_oldest_call_is_next_and_late_ones_go_last() {
-    let (since, late) = (|it| Rank::InTime(at(it)), |it| Rank::Late(Reverse(at(it))));
+    let since = |millis| Rank::InTime(at(millis));
+    let late = |millis| Rank::Late(Reverse(at(millis)));
     let ranks = [since(9), late(1), late(2), since(4), since(3)];
     let calls = Calls::new(1, ranks.map(|rank| claim("k", rank)).into());
     assert_eq!(calls.order().concat(), [1, 5, 4, 3, 2]);
@@ -110,7 +114,8 @@ fn a_late_write_does_not_join_others() {
 #[test]
 fn a_long_wait_for_the_lock_gives_a_brief_priority() {
     for (waited, now, expected) in [(99, 0, false), (100, 99, true), (9_000, 100, false)] {
-        let (mut calls, key) = (Calls::of_keys(1, "k k"), [Key::from("k")]);
+        let mut calls = Calls::of_keys(1, "k k");
+        let key = [Key::from("k")];
         calls
             .0
             .note_lock_wait(&key, Duration::from_millis(waited), at(0));
@@ -120,7 +125,8 @@ fn a_long_wait_for_the_lock_gives_a_brief_priority() {
 
 #[test]
 fn a_turn_over_its_limit_ends_all_waits_for_its_key() {
-    let (mut calls, key) = (Calls::of_keys(1, "k kl k l"), [Key::from("k")]);
+    let mut calls = Calls::of_keys(1, "k kl k l");
+    let key = [Key::from("k")];
     assert!(calls.0.renew(1, &key[0], at(2_000)));
     assert!(!calls.0.renew(2, &key[0], at(9_000)));
     calls.0.expire(&key, at(1_999));

@@ -8,7 +8,6 @@ use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 
 /// The conflicts that one call has met so far.
 pub(super) struct Conflicts {
-    label: &'static str,
     began: Instant,
     count: u32,
     last: Option<Error>,
@@ -16,9 +15,8 @@ pub(super) struct Conflicts {
 }
 
 impl Conflicts {
-    pub(super) fn new(label: &'static str, began: Instant) -> Self {
+    pub(super) fn new(began: Instant) -> Self {
         Conflicts {
-            label,
             began,
             count: 0,
             last: None,
@@ -37,9 +35,10 @@ impl Conflicts {
         self.last = Some(cause.clone());
         io.report_retry(BackoffKind::TxnLockFast, Duration::ZERO, &cause);
         let is_slow = elapsed >= SLOW_CALL || self.count >= SLOW_CALL_FAILURES;
-        if is_slow && !std::mem::replace(&mut self.is_reported, true) {
+        if is_slow && !self.is_reported {
+            self.is_reported = true;
             io.report(&Event::SlowCall {
-                call: self.label,
+                call: io.label,
                 region: None,
                 store: None,
                 elapsed,
@@ -55,9 +54,8 @@ impl Conflicts {
     pub(super) fn add_to_timeout(&self, error: Error) -> Error {
         match (error, &self.last) {
             (Error::DeadlineExceeded(exceeded), Some(conflict)) => {
-                let (waiting_for, attempts) = (exceeded.waiting_for, self.count + 1);
                 let last = exceeded.last.or_else(|| Some(conflict.clone()));
-                let exceeded = DeadlineExceeded::new(waiting_for, attempts, last);
+                let exceeded = DeadlineExceeded::new(exceeded.waiting_for, self.count + 1, last);
                 Error::DeadlineExceeded(Box::new(exceeded))
             }
             (error, _) => error,

@@ -1,0 +1,173 @@
+//! The steps before the closure: they begin the transaction of an attempt.
+
+use std::pin::pin;
+
+use super::{TxnAttempts, unexpected};
+use crate::api::transaction::{Reservation, Transaction};
+use crate::base::{BackoffKind, Error, Result, Timestamp, Why, boxed};
+use crate::task::until;
+use crate::txn::contention::{
+    AttemptEvent, AttemptStart, AttemptStep, GrantedLocks, Lane, Loss, Position, Retry, TurnAction,
+};
+
+impl TxnAttempts<'_> {
+    /// Begins the first attempt.
+    pub(in crate::api::transact) async fn begin_first(&mut self) -> Result<Transaction> {
+        let mut txn = self.client.begin_with(self.options.clone()).await?;
+        if let Some(members) = self.members {
+            if members.admit_to_first(self.io.now()) {
+                txn = self.client.begin_with(self.options.clone()).await?;
+            }
+            self.follow_members();
+        }
+        Ok(txn)
+    }
+
+    /// Carries out the steps from the backoff after a loss until the next attempt has begun.
+    pub(in crate::api::transact) async fn begin_next(
+        &mut self,
+        retry: Retry,
+    ) -> Result<Transaction> {
+        let mut event = self.back_off(retry).await?;
+        // A new member might need no lock, because it writes nothing.
+        let mut admitting = self.members;
+        let start = loop {
+            event = match self.on(event, self.io.now())? {
+                AttemptStep::BackOff(retry) => self.back_off(retry).await?,
+                AttemptStep::Join(lane) => AttemptEvent::Joined {
+                    has_turn: self.turns.join(lane, &self.machine),
+                },
+                AttemptStep::Wait(lane) => AttemptEvent::Waited(self.wait(lane).await?),
+                AttemptStep::Leave => {
+                    self.turns.leave();
+                    AttemptEvent::Left
+                }
+                AttemptStep::Lock => {
+                    admitting = None;
+                    boxed(self.lock()).await?
+                }
+                AttemptStep::Run(start) => break start,
+                AttemptStep::TimeOut => return Err(self.time_out().await),
+                AttemptStep::Fail(error) => return Err(error),
+                after_closure => return Err(unexpected(&after_closure)),
+            };
+        };
+        if let Some(members) = admitting {
+            members.admit(self.io.now());
+        }
+        let txn = self.begin(start).await?;
+        if let Some(members) = self.members {
+            members.remove_late(self.io.now());
+        }
+        self.follow_members();
+        Ok(txn)
+    }
+
+    /// Takes the times of a key group's current members.
+    fn follow_members(&mut self) {
+        if let Some(schedule) = self.members.and_then(|members| members.schedule()) {
+            self.machine.set_schedule(schedule);
+        }
+    }
+
+    async fn back_off(&mut self, retry: Retry) -> Result<AttemptEvent> {
+        if retry.turns == TurnAction::ReleaseAll {
+            self.turns.release_waiters(&self.machine.keys().lock_plan());
+        }
+        self.reservation = None;
+        if retry.turns != TurnAction::Keep {
+            self.turns.leave();
+        }
+        let call_options = &self.client.handle.call_options;
+        if let Some(cause) = retry.cause {
+            self.conflicts.add(self.io, cause);
+            call_options.update_stats(|stats| stats.commit.retries += 1);
+        }
+        let backoff = retry.backoff.draw(call_options.random());
+        self.turns.renew(backoff, self.machine.retries());
+        if !backoff.is_zero() {
+            let why = Why::Backoff(BackoffKind::TxnLockFast);
+            let sleep = self.io.sleep_until(self.io.now() + backoff, why);
+            until(self.io, self.schedule().deadline, why, sleep).await?;
+        }
+        Ok(AttemptEvent::BackedOff)
+    }
+
+    /// Waits for the turn in a lane that the call has joined, or until it becomes old or late.
+    async fn wait(&mut self, lane: Lane) -> Result<Position> {
+        if matches!(lane, Lane::LockRequest(_)) && self.arrival.is_none() {
+            self.arrival = Some(self.client.current_timestamp().await?);
+        }
+        let end = self.schedule().next_change(self.io.now());
+        self.turns.wait(lane, end, self.lock_timeout()).await
+    }
+
+    async fn lock(&mut self) -> Result<AttemptEvent> {
+        match self.request_locks().await {
+            Ok(locks) => Ok(AttemptEvent::Locked(locks)),
+            Err(error @ Error::Locked(_)) => Ok(AttemptEvent::LockWaitEnded(error)),
+            Err(error) if error.is_retryable() => {
+                let mut loss = Loss::of_error(error);
+                loss.have_locks_expired = self.have_locks_expired();
+                Ok(AttemptEvent::Lost(loss))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Locks the call's keys in a new reservation.
+    async fn request_locks(&mut self) -> Result<GrantedLocks> {
+        let io = self.io;
+        let current_ts = self.client.current_timestamp().await?;
+        let start_ts = self.take_arrival().unwrap_or(current_ts);
+        let plan = self.machine.keys().lock_plan();
+        let hold = self.machine.retries().hold(Lane::Exclusive);
+        let end_of_wait = self.schedule().end_of_lock_wait();
+        let reservation = self.reservation.insert(Box::new(Reservation::new(
+            &self.client.handle,
+            self.client.shared.clone(),
+            start_ts,
+            current_ts,
+            self.options,
+            self.call_options.as_deref(),
+        )));
+        let requested_at = io.now();
+        let position = {
+            let locked = pin!(reservation.lock(io, &plan, hold, end_of_wait));
+            self.turns.keep_until(locked, &plan, &self.machine).await?
+        };
+        let now = io.now();
+        let waited = now.since(requested_at);
+        if start_ts == current_ts {
+            self.turns.note_lock_wait(waited);
+        }
+        Ok(GrantedLocks {
+            was_released: position == Position::Released,
+            idle: reservation.snapshot_age(now).min(waited),
+            has_newer_commit: reservation.has_newer_commit(),
+            last_conflict: self.conflicts.last(),
+        })
+    }
+
+    /// The timestamp of the call's arrival, if its locks are to have that age.
+    fn take_arrival(&mut self) -> Option<Timestamp> {
+        let max_age = self.client.handle.call_options.config.txn.max_age;
+        let is_usable = self.machine.may_lock_as_of_arrival(max_age, self.io.now());
+        if is_usable && self.turns.has_priority() {
+            return self.arrival.take();
+        }
+        None
+    }
+
+    async fn begin(&mut self, start: AttemptStart) -> Result<Transaction> {
+        if start != AttemptStart::Plain {
+            self.turns.end_lock_request();
+        }
+        match (start, &mut self.reservation) {
+            (AttemptStart::UnderLocks, Some(reservation)) => {
+                Ok(reservation.begin(&self.client.handle, self.options))
+            }
+            _ => self.client.begin_with(self.options.clone()).await,
+        }
+    }
+}

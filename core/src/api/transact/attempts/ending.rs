@@ -1,0 +1,245 @@
+//! The steps after the closure: they end an attempt, with the result of the call or with a loss.
+
+use std::time::Duration;
+
+use super::{AttemptEnd, TxnAttempts, unexpected};
+use crate::api::transaction::{Contention, Mode, Transaction};
+use crate::base::{Committed, Error, Instant, Key, Result, Why, boxed};
+use crate::commit::Purpose;
+use crate::plant;
+use crate::task::sleep;
+use crate::txn::contention::{
+    AttemptEvent, AttemptStep, CommitLocks, ContendedKeys, Lane, Loss, LossReason, LostAttempt,
+    PreparedAttempt, TurnKeys, key_of_range,
+};
+
+/// The time limit for checking a failed closure's locks after a temporary error.
+const CHECK_IN_OUTAGE_MAX: Duration = Duration::from_secs(1);
+
+impl TxnAttempts<'_> {
+    /// Ends the attempt of a closure that has succeeded.
+    pub(in crate::api::transact) fn end_succeeded(
+        &mut self,
+        txn: &Transaction,
+    ) -> impl Future<Output = Result<AttemptEnd>> {
+        self.ranges = txn.written_ranges();
+        let options = txn.options();
+        let reservation = self.reservation.as_ref();
+        let attempt = PreparedAttempt {
+            locked_at: txn.first_locked_at(),
+            has_keys: txn.key_count() > 0,
+            has_wrong_start_ts: txn.is_start_ts_read()
+                && reservation.is_some_and(|reservation| reservation.has_newer_commit()),
+            has_own_limits: !options.retries
+                || options.timeout != self.client.handle.call_options.timeout,
+        };
+        self.end(txn, AttemptEvent::Prepared(attempt))
+    }
+
+    /// Ends the attempt of a closure that has failed. Fails if it is unknown whether the
+    /// transaction had kept its locks.
+    pub(in crate::api::transact) async fn end_failed(
+        &mut self,
+        txn: &Transaction,
+    ) -> Result<AttemptEnd> {
+        let event = match roll_back(txn, self.io.now()).await? {
+            Some(cause) => AttemptEvent::Lost(self.lose(txn, Loss::of_error(cause))),
+            None => AttemptEvent::NothingWritten,
+        };
+        self.end(txn, event).await
+    }
+
+    /// Carries out the steps from `event` until the attempt has ended.
+    async fn end(&mut self, txn: &Transaction, mut event: AttemptEvent) -> Result<AttemptEnd> {
+        let mut committed = Committed::default();
+        loop {
+            event = match self.on(event, self.io.now())? {
+                AttemptStep::TryTurn => self.try_turn(txn),
+                AttemptStep::Commit(locks) => {
+                    match txn.end(Purpose::Commit, None, self.contention(locks)).await {
+                        Ok(ended) => {
+                            committed = ended;
+                            self.after_commit(committed)
+                        }
+                        Err(error) if error.is_retryable() => {
+                            AttemptEvent::Lost(self.lose(txn, Loss::of_error(error)))
+                        }
+                        Err(error) => return Err(error),
+                    }
+                }
+                AttemptStep::Discard => {
+                    AttemptEvent::Lost(self.lose(txn, Loss::new(LossReason::Conflict)))
+                }
+                AttemptStep::BackOff(retry) => return Ok(AttemptEnd::Lost(retry)),
+                AttemptStep::Return => return Ok(AttemptEnd::Finished(committed)),
+                AttemptStep::ReturnAfter(delay) => {
+                    self.turns.leave();
+                    // The commit stands, even if the client is closed meanwhile.
+                    _ = boxed(sleep(self.io, delay, Why::Turn)).await;
+                    return Ok(AttemptEnd::Finished(committed));
+                }
+                AttemptStep::ReleaseAndReturn => {
+                    self.turns.release_waiters(&self.machine.keys().lock_plan());
+                    return Ok(AttemptEnd::Finished(committed));
+                }
+                AttemptStep::TimeOut => {
+                    txn.abandon();
+                    return Err(boxed(self.time_out()).await);
+                }
+                AttemptStep::Fail(error) => return Err(error),
+                before_closure => return Err(unexpected(&before_closure)),
+            };
+        }
+    }
+
+    /// Joins the queues for the commit of an attempt that has not waited.
+    fn try_turn(&mut self, txn: &Transaction) -> AttemptEvent {
+        let mut busy_keys = None;
+        let mut range_key = None;
+        let has_turn = if !self.ranges.is_empty() {
+            range_key = self.busiest_range_key();
+            self.enter(Lane::Exclusive, range_key.iter().cloned().collect())
+        } else if txn.buffer().len() <= 1 {
+            let only_key = txn
+                .buffer()
+                .iter_with_flags(..)
+                .next()
+                .map(|entry| entry.to_key());
+            let lane = self.machine.retries().kind().lane(false);
+            only_key.is_none_or(|key| self.enter(lane, [key].into()))
+        } else if self.client.shared.key_turns.is_idle() {
+            true
+        } else {
+            let (busy, has_turn) = self.enter_if_busy(txn.touched_keys());
+            busy_keys = Some(busy);
+            has_turn
+        };
+        if has_turn {
+            return AttemptEvent::TurnTaken(busy_keys);
+        }
+        self.arrival = Some(txn.for_update_timestamp());
+        let loss = self.lose_at(txn, Loss::new(LossReason::Yielded), range_key);
+        AttemptEvent::Yielded(busy_keys, loss)
+    }
+
+    /// The key of a written range that has a queue, or else that of the first.
+    fn busiest_range_key(&self) -> Option<Key> {
+        let keys = Vec::from_iter(self.ranges.iter().map(key_of_range));
+        let key_turns = &self.client.shared.key_turns;
+        let busy = key_turns.busy_keys(Lane::Exclusive, &keys);
+        busy.into_iter().chain(keys).next()
+    }
+
+    /// Joins the queues of several keys only if one of them has a queue. Most transactions never
+    /// meet another, and a queue for each key would cost them time. Returns the first busy keys,
+    /// and whether the attempt may commit.
+    fn enter_if_busy(&mut self, keys: Vec<Key>) -> (TurnKeys, bool) {
+        let lane = self
+            .machine
+            .retries()
+            .kind()
+            .lane(self.spans_regions(&keys));
+        let busy = self.client.shared.key_turns.busy_keys(lane, &keys);
+        let keys = ContendedKeys {
+            all: keys,
+            busy: busy.first().cloned(),
+            has_several_busy: false,
+        };
+        let has_turn = busy.is_empty() || self.enter(lane, keys.of_turn(lane));
+        (busy, has_turn)
+    }
+
+    fn enter(&mut self, lane: Lane, keys: TurnKeys) -> bool {
+        self.turns.enter(lane, keys, self.machine.retries())
+    }
+
+    fn contention(&self, locks: CommitLocks) -> Contention<'_> {
+        match (locks, &self.reservation) {
+            (CommitLocks::Own, Some(reservation)) => Contention::Reserved(reservation),
+            (CommitLocks::Yield, _) => Contention::Yield,
+            (CommitLocks::Own | CommitLocks::Wait, _) => Contention::Wait,
+        }
+    }
+
+    fn after_commit(&mut self, committed: Committed) -> AttemptEvent {
+        if committed.commit_ts.is_none() {
+            return AttemptEvent::NothingWritten;
+        }
+        self.turns.note_commit();
+        AttemptEvent::Committed
+    }
+
+    /// Rolls back an attempt that is to be repeated, and adds its properties to the loss.
+    fn lose(&mut self, txn: &Transaction, loss: Box<Loss>) -> Box<Loss> {
+        // Calls that only read a range do not make each other fail, and need not take turns.
+        let changed = loss
+            .key()
+            .filter(|_| loss.reason == LossReason::ReadChanged);
+        let range = changed.and_then(|key| self.ranges.iter().find(|range| range.contains(key)));
+        self.lose_at(txn, loss, range.map(key_of_range))
+    }
+
+    /// As [`lose`](Self::lose), with the key of the written range at which it has lost, if any.
+    fn lose_at(
+        &mut self,
+        txn: &Transaction,
+        mut loss: Box<Loss>,
+        range_key: Option<Key>,
+    ) -> Box<Loss> {
+        if let Some(members) = self.members {
+            members.on_lost(loss.error.as_ref());
+        }
+        txn.abandon();
+        let mut attempt = LostAttempt {
+            uses_start_ts: txn.is_start_ts_read(),
+            ..LostAttempt::default()
+        };
+        if txn.mode() == Mode::Optimistic {
+            self.call_options = Some(txn.options());
+            attempt.keys = txn.touched_keys();
+            attempt.spans_regions = self.spans_regions(&attempt.keys);
+            // The suffix can make the key of a range too long to be locked.
+            attempt.range_key = range_key.filter(|key| txn.buffer().check_key(key).is_ok());
+            attempt.has_lock_timeout = self.lock_timeout().is_some();
+        } else {
+            attempt.keys.extend(loss.key().cloned());
+        }
+        loss.attempt = Some(attempt);
+        loss.have_locks_expired = self.have_locks_expired();
+        self.reservation = None;
+        loss
+    }
+
+    /// Whether these sorted keys are in several of the cached regions.
+    fn spans_regions(&self, keys: &[Key]) -> bool {
+        let [first, .., last] = keys else {
+            return false;
+        };
+        let region = self.client.shared.cluster.regions.cached(first);
+        region.is_some_and(|region| !region.contains(last))
+    }
+}
+
+/// Rolls back the transaction of a closure that has failed. Returns the cause for a retry, if any.
+///
+/// The error of a pessimistic closure may come from a value that a lost lock did not protect. So
+/// its locks are checked.
+async fn roll_back(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
+    let cause = txn.errors().retryable();
+    let needs_check = plant!(TrustFailedBody => false, else txn.is_pessimistic());
+    if cause.is_some() || !needs_check {
+        txn.abandon();
+        return Ok(cause);
+    }
+    let is_outage = txn.errors().is_in_outage();
+    let until = is_outage.then(|| now + CHECK_IN_OUTAGE_MAX);
+    match txn.end(Purpose::CheckLocks, until, Contention::Wait).await {
+        Ok(_) => Ok(None),
+        Err(error) if error.is_retryable() => Ok(Some(error)),
+        // The closure has probably returned the first error of the same outage. Keep that one.
+        Err(_) if is_outage => Ok(None),
+        // The closure has left a statement open.
+        Err(Error::InvalidArgument { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

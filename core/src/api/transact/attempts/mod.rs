@@ -1,0 +1,180 @@
+//! Carries out the steps of the state machine in `txn::contention`, and passes it their results. It
+//! makes no decisions.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `ending` | the steps after the closure, up to the result or the decision to retry |
+//! | `beginning` | the steps before the closure: the backoff, the wait for a turn, and the locks |
+//! | `call_turns` | the call's positions in the queues of its client |
+//! | `conflicts` | the reports of its retries |
+
+mod beginning;
+mod call_turns;
+mod conflicts;
+mod ending;
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::call_turns::CallTurns;
+use self::conflicts::Conflicts;
+use crate::api::transaction::{Reservation, TransactionOptions};
+use crate::api::transaction_client::TransactionClient;
+use crate::base::{Committed, Error, Instant, KeyRange, Result, Timestamp, Why};
+use crate::call::CallOptions;
+use crate::driver::Io;
+use crate::task::until;
+use crate::txn::contention::tuning::TURN_KEYS_MAX;
+use crate::txn::contention::{
+    AttemptEvent, AttemptMachine, AttemptStep, CallKind, Retry, Schedule,
+};
+
+/// One call across its attempts.
+pub(super) struct TxnAttempts<'a> {
+    client: &'a TransactionClient,
+    io: &'a Io<'a>,
+    options: &'a TransactionOptions,
+    /// Set for a key group.
+    members: Option<&'a dyn AttemptMembers>,
+    machine: AttemptMachine,
+    conflicts: Conflicts,
+    /// A timestamp from before its wait for a turn, with which nothing was sent but reads.
+    arrival: Option<Timestamp>,
+    /// The scanned ranges in which the last serializable attempt has written.
+    ranges: Vec<KeyRange>,
+    /// The options of the last attempt, with those that the closure has set.
+    call_options: Option<Arc<CallOptions>>,
+    /// The locks of the current attempt. They are removed before the next call gets the turn.
+    reservation: Option<Box<Reservation>>,
+    turns: CallTurns<'a>,
+}
+
+/// The end of one attempt.
+pub(super) enum AttemptEnd {
+    /// The call returns the result of its closure.
+    Finished(Committed),
+    /// It [makes another attempt](TxnAttempts::begin_next).
+    Lost(Retry),
+}
+
+/// The calls of a group that share the attempts. They can change between two attempts.
+pub(super) trait AttemptMembers: Sync {
+    /// Admits further calls once the first attempt has its timestamp. Returns whether it then needs
+    /// a newer one.
+    fn admit_to_first(&self, now: Instant) -> bool;
+
+    /// Discards an attempt that is certainly not committed.
+    fn on_lost(&self, cause: Option<&Error>);
+
+    /// Admits further calls before a later attempt requests its timestamp.
+    fn admit(&self, now: Instant);
+
+    /// Removes the calls that have come too close to their deadlines for a later attempt.
+    fn remove_late(&self, now: Instant);
+
+    /// The times of the remaining calls, if there are any.
+    fn schedule(&self) -> Option<Schedule>;
+}
+
+impl<'a> TxnAttempts<'a> {
+    /// Creates the attempts of the call of `io`, which ends at the deadline of `client`.
+    pub(super) fn new(
+        client: &'a TransactionClient,
+        io: &'a Io<'a>,
+        options: &'a TransactionOptions,
+        kind: CallKind,
+    ) -> Self {
+        let now = io.now();
+        let schedule = Schedule::new(now, client.handle.call_options.deadline(now));
+        TxnAttempts {
+            client,
+            io,
+            options,
+            members: None,
+            machine: AttemptMachine::new(kind, schedule, now),
+            conflicts: Conflicts::new(now),
+            arrival: None,
+            ranges: Vec::new(),
+            call_options: None,
+            reservation: None,
+            turns: CallTurns::new(&client.shared.key_turns, io),
+        }
+    }
+
+    /// Makes these the attempts of a key group.
+    pub(super) fn shared_by(mut self, members: &'a dyn AttemptMembers) -> Self {
+        self.members = Some(members);
+        self
+    }
+
+    /// Completes the error that ends the call. A timeout without a cause gets that of the last call
+    /// that has failed in the same queue, or the loss of its store, or else the last conflict.
+    pub(super) fn explain(&self, mut error: Error) -> Error {
+        match &mut error {
+            Error::DeadlineExceeded(exceeded) => {
+                let shared = self.turns.share_cause(exceeded.last.take());
+                exceeded.last = shared.or_else(|| self.store_loss());
+            }
+            Error::Undetermined(commit) => {
+                self.turns.share_cause(match &commit.cause {
+                    Error::DeadlineExceeded(exceeded) => exceeded.last.clone(),
+                    cause => Some(cause.clone()),
+                });
+            }
+            _ => {}
+        }
+        self.conflicts.add_to_timeout(error)
+    }
+
+    /// The error of an unreachable store that has one of its keys.
+    fn store_loss(&self) -> Option<Error> {
+        let regions = &self.client.shared.cluster.regions;
+        let mut keys = self.machine.keys().all.iter().take(TURN_KEYS_MAX);
+        keys.find_map(|key| regions.cached(key)?.leader_loss())
+    }
+
+    /// Passes an event to the machine, and returns the next step.
+    fn on(&mut self, event: AttemptEvent, now: Instant) -> Result<AttemptStep> {
+        let step = self.machine.on(event, now);
+        step.map_err(|refused| unexpected(&refused))
+    }
+
+    /// Leaves the keys to others, and fails at the deadline. A caller that repeats failed calls
+    /// would add to the overload if this failed sooner.
+    async fn time_out(&mut self) -> Error {
+        let cause = self.turns.share_cause(None);
+        self.reservation = None;
+        self.turns.leave();
+        let deadline = self.schedule().deadline;
+        let Err(timeout) = until(self.io, deadline, Why::Turn, pending::<Infallible>()).await;
+        match cause {
+            Some(cause) => timeout.or_last(|| cause),
+            None => timeout,
+        }
+    }
+
+    /// Whether the attempt has had locks for longer than their hold.
+    fn have_locks_expired(&self) -> bool {
+        let reservation = self.reservation.as_ref();
+        reservation.is_some_and(|reservation| reservation.has_expired(self.io.now()))
+    }
+
+    fn schedule(&self) -> &Schedule {
+        self.machine.retries().schedule()
+    }
+
+    /// The limit that the application has set for the commit's wait for a lock.
+    fn lock_timeout(&self) -> Option<Duration> {
+        let last = self.call_options.as_ref();
+        self.options
+            .lock_wait_limit(last.unwrap_or(&self.client.handle.call_options))
+    }
+}
+
+/// The error for an event or a step that the machine's table rules out.
+fn unexpected(found: &dyn std::fmt::Debug) -> Error {
+    debug_assert!(false, "{found:?}");
+    Error::protocol(format!("the attempts of a call: {found:?}"))
+}

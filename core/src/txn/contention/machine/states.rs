@@ -1,0 +1,226 @@
+//! The states, the events and the steps of the machine.
+
+use std::time::Duration;
+
+use crate::base::{ConflictReason, Error, Instant, Key};
+use crate::txn::contention::queue::{Position, TurnKeys};
+use crate::txn::contention::retry::{Approach, BackoffWindow, LossReason};
+use crate::txn::contention::turns::Lane;
+
+/// The state of one call. Each but the last waits for the event that ends the current step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AttemptState {
+    /// The closure is running.
+    Running(Approach),
+    /// An attempt that has not waited tries to get the turn for its commit.
+    Claiming(PreparedAttempt),
+    /// The attempt is being committed, or discarded.
+    Committing(Approach),
+    /// The call backs off after a lost attempt.
+    BackingOff(LossReason),
+    /// It joins the queues of its keys in a lane.
+    Joining(Approach, Lane),
+    /// It waits there for its turn.
+    Waiting(Approach, Lane),
+    /// It leaves the queues without a turn, because a stall has released it.
+    Leaving(Approach, Lane),
+    /// It locks its keys in TiKV.
+    Locking(Approach),
+    /// It makes no further attempt.
+    Ended,
+}
+
+/// The result of a step.
+#[derive(Debug)]
+pub(crate) enum AttemptEvent {
+    /// The closure has succeeded.
+    Prepared(PreparedAttempt),
+    /// The attempt may commit. If it has looked for busy keys among several, these are the first.
+    TurnTaken(Option<TurnKeys>),
+    /// Another call has the turn. It has the same busy keys, and the loss.
+    Yielded(Option<TurnKeys>, Box<Loss>),
+    /// The writes are committed.
+    Committed,
+    /// The closure had no writes, or has failed with an error of its own.
+    NothingWritten,
+    /// The attempt, or the request for its locks, has ended without effect and can be repeated.
+    Lost(Box<Loss>),
+    /// The backoff is over.
+    BackedOff,
+    /// The call is in the queues.
+    Joined { has_turn: bool },
+    /// The wait for the turn has ended, or has reached a time at which the approach may change.
+    Waited(Position),
+    /// The call has left all queues.
+    Left,
+    /// The keys are locked.
+    Locked(GrantedLocks),
+    /// Another transaction has kept a lock for as long as a commit would wait for it.
+    LockWaitEnded(Error),
+}
+
+/// The next action of a call.
+#[derive(Debug, PartialEq)]
+pub(crate) enum AttemptStep {
+    /// Begin a transaction, and run the closure in it.
+    Run(AttemptStart),
+    /// Join the queues of the attempt's keys, without waiting.
+    TryTurn,
+    /// Commit the attempt.
+    Commit(CommitLocks),
+    /// End the attempt without a commit, as a conflict.
+    Discard,
+    /// Back off before the next attempt.
+    BackOff(Retry),
+    /// Join the queues in this lane, or keep the call's position there.
+    Join(Lane),
+    /// Wait for the turn in this lane.
+    Wait(Lane),
+    /// Leave all queues.
+    Leave,
+    /// Lock the keys.
+    Lock,
+    /// Return the result.
+    Return,
+    /// Leave all queues, and return the result after this delay.
+    ReturnAfter(Duration),
+    /// End the waits of the other calls for the same key, and return the result.
+    ReleaseAndReturn,
+    /// Leave the keys to others, and fail at the deadline.
+    TimeOut,
+    /// Fail with this error.
+    Fail(Error),
+}
+
+/// The transaction in which the closure runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AttemptStart {
+    /// A new one.
+    Plain,
+    /// One that reads the newest values of the locked keys, and commits with their locks.
+    UnderLocks,
+    /// A new one. The lock of the range's key only keeps other calls waiting.
+    UnderRangeLock,
+}
+
+/// The way in which a commit treats pessimistic locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CommitLocks {
+    /// It takes over the locks of the call.
+    Own,
+    /// It fails at the lock of a busy key. It would never get a key for which other transactions
+    /// wait in TiKV.
+    Yield,
+    /// It waits for the locks of other transactions, as any commit does.
+    Wait,
+}
+
+/// The preparations for another attempt.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Retry {
+    /// The error of the lost attempt, if it had one.
+    pub(crate) cause: Option<Error>,
+    pub(crate) turns: TurnAction,
+    pub(crate) backoff: BackoffWindow,
+}
+
+/// The change of a call's turns after a loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TurnAction {
+    /// It keeps them during its backoff, since the next call would meet the same competitors.
+    Keep,
+    /// It leaves all queues.
+    Leave,
+    /// It also ends the waits of the other calls for its key.
+    ReleaseAll,
+}
+
+/// An attempt whose closure has succeeded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PreparedAttempt {
+    /// The time at which a pessimistic attempt got its first lock, if it has queued for that.
+    pub(crate) locked_at: Option<Instant>,
+    /// Whether it writes or locks any key.
+    pub(crate) has_keys: bool,
+    /// Whether the closure has read its start timestamp, although the call's locks have found a
+    /// newer commit. It may rely on one timestamp being both its snapshot and its id in TiKV.
+    pub(crate) has_wrong_start_ts: bool,
+    /// Whether it has a timeout of its own or may not retry, which limits its wait for a lock.
+    pub(crate) has_own_limits: bool,
+}
+
+/// The locks that a call has got.
+#[derive(Debug)]
+pub(crate) struct GrantedLocks {
+    /// Whether a stall has released the call from its queue while it waited for them.
+    pub(crate) was_released: bool,
+    /// The part of that wait in which nothing was committed on the keys.
+    pub(crate) idle: Duration,
+    /// Whether a key was committed after the timestamp of the lock requests.
+    pub(crate) has_newer_commit: bool,
+    /// The call's last conflict, which stands for that commit in logs and errors.
+    pub(crate) last_conflict: Option<Error>,
+}
+
+/// An attempt, or a request for locks, that is to be repeated.
+#[derive(Debug)]
+pub(crate) struct Loss {
+    pub(crate) reason: LossReason,
+    pub(crate) error: Option<Error>,
+    /// Whether the call had locks, and has exceeded their hold.
+    pub(crate) have_locks_expired: bool,
+    /// `None` if the closure has not run.
+    pub(crate) attempt: Option<LostAttempt>,
+}
+
+/// The properties of a lost attempt that decide how the next one competes.
+#[derive(Debug, Default)]
+pub(crate) struct LostAttempt {
+    /// The keys that it wrote or locked, sorted.
+    pub(crate) keys: Vec<Key>,
+    /// Whether they are in several regions.
+    pub(crate) spans_regions: bool,
+    /// The [key of the range](crate::txn::contention::key_of_range) that it has scanned and
+    /// written, if it has lost there.
+    pub(crate) range_key: Option<Key>,
+    /// Whether the closure has read its start timestamp.
+    pub(crate) uses_start_ts: bool,
+    /// Whether the application has limited its wait for a lock.
+    pub(crate) has_lock_timeout: bool,
+}
+
+impl Loss {
+    /// A loss without an error.
+    pub(crate) fn new(reason: LossReason) -> Box<Self> {
+        Box::new(Loss {
+            reason,
+            error: None,
+            have_locks_expired: false,
+            attempt: None,
+        })
+    }
+
+    /// The loss because of a retryable error.
+    pub(crate) fn of_error(error: Error) -> Box<Self> {
+        let mut loss = Loss::new(match &error {
+            Error::WriteConflict(conflict) if conflict.reason == ConflictReason::ReadChanged => {
+                LossReason::ReadChanged
+            }
+            Error::WriteConflict(conflict) if conflict.conflict_commit_ts.is_zero() => {
+                LossReason::Locked
+            }
+            Error::WriteConflict(_) => LossReason::Conflict,
+            _ => LossReason::Other,
+        });
+        loss.error = Some(error);
+        loss
+    }
+
+    /// The key of its conflict.
+    pub(crate) fn key(&self) -> Option<&Key> {
+        match &self.error {
+            Some(Error::WriteConflict(conflict)) => Some(&conflict.key),
+            _ => None,
+        }
+    }
+}
