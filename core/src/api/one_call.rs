@@ -1,11 +1,14 @@
 //! The reads and writes of `TransactionClient` that are one call, without a transaction to manage.
 
+use std::slice;
+
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::transaction_client::TransactionClient;
 use crate::base::{Committed, Key, Result, Value};
 use crate::call::counted;
-use crate::txn::buffer::{MemBuffer, collect_batch};
+use crate::txn::buffer::{KeyWrite, MemBuffer, collect_batch};
 
 /// # Reads and writes in one call
 ///
@@ -178,5 +181,17 @@ impl TransactionClient {
             Err(error) => Err(error),
         };
         counted!(self.handle, "batch_put", UNLIMITED, |_| unsent).await
+    }
+
+    /// Commits a put or a delete.
+    fn write_key<'a>(
+        &'a self,
+        label: &'static str,
+        write: &'a KeyWrite,
+    ) -> BoxFuture<'a, Result<Committed>> {
+        if self.handle.call_options.group_commit {
+            return self.write_in_group(label, write);
+        }
+        self.write_blindly(label, slice::from_ref(write), false)
     }
 }

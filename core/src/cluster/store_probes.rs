@@ -55,7 +55,7 @@ impl StoreMonitor {
             return drop(self.probe(call.io(), store));
         }
         let (stores, store, done) = (self.clone(), store.clone(), Arc::<Flight<()>>::default());
-        done.run(call.io(), "find_store", async move |io| {
+        done.spawn(call.io(), "find_store", async move |io| {
             // It may have come back at another address.
             let deadline = Some(io.now() + BRIEF_PD_TIMEOUT);
             let resolved = stores.resolve(&io, vec![store.id()]);

@@ -29,7 +29,7 @@ impl SafePointCheck {
     /// Checks that the transaction may commit. The safe point must be below its start, not at it:
     /// rollback records have the start timestamp, and once the primary's is collected, a late
     /// prewrite succeeds although other keys are rolled back.
-    pub(super) async fn run(&self, call: &Call<'_>) -> Result<()> {
+    pub(super) async fn verify(&self, call: &Call<'_>) -> Result<()> {
         let (start_ts, below) = (self.start_ts, self.start_ts.previous());
         let checked = self
             .safe_point
@@ -47,16 +47,16 @@ impl SafePointCheck {
         self.cluster.oracle.age_of(self.start_ts, now) > AGE_WITHOUT_PD_MAX
     }
 
-    /// As [`run`](Self::run), but a young transaction passes if PD does not respond in time.
+    /// As [`verify`](Self::verify), but a young transaction passes if PD does not respond in time.
     pub(super) fn before_prewrite<'a>(&'a self, call: &'a Call<'_>) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let now = call.now();
             if self.is_old(now) {
-                return self.run(call).await;
+                return self.verify(call).await;
             }
             let deadline = earliest(call.deadline(), Some(now + BRIEF_PD_TIMEOUT));
             let call = call.step(budget::UNLIMITED).with_deadline(deadline);
-            match self.run(&call).await {
+            match self.verify(&call).await {
                 Err(error @ Error::SnapshotTooOld { .. }) => Err(error),
                 _ => Ok(()),
             }

@@ -89,7 +89,7 @@ pub(crate) fn fan_out<'a>(
         policy,
         served_at: Mutex::new(Instant::ZERO),
     };
-    boxed(async move { fan_out.run(call, items).await })
+    boxed(async move { fan_out.send_all(call, items).await })
 }
 
 struct FanOut<'a> {
@@ -104,7 +104,7 @@ struct FanOut<'a> {
 type BatchQueue<'c> = VecDeque<(Call<'c>, Batch<()>)>;
 
 impl FanOut<'_> {
-    async fn run(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<(), Failed> {
+    async fn send_all(&self, call: &mut Call<'_>, items: Vec<usize>) -> Result<(), Failed> {
         let (batches, regions) = self.group(call, items).await.map_err(Failed::unsent)?;
         if self.policy.metrics == FanOutMetrics::All {
             call.note_regions(self.work.label(), || regions);
@@ -121,10 +121,10 @@ impl FanOut<'_> {
             call.merge(&part);
             queue.extend(moved?.into_iter().map(|batch| (part.split(), batch)));
         }
-        boxed(self.run_together(call, queue)).await
+        boxed(self.send_together(call, queue)).await
     }
 
-    async fn run_together<'c>(
+    async fn send_together<'c>(
         &self,
         call: &mut Call<'c>,
         mut queue: BatchQueue<'c>,

@@ -52,7 +52,7 @@ where
     command.add_prefixes(cluster.regions.codec());
     async move {
         let mut attempts = Attempts::new(cluster, call, region, options);
-        let outcome = attempts.run(call, &mut command).await;
+        let outcome = attempts.send_with_retries(call, &mut command).await;
         if !call.may_back_off() && !matches!(outcome, Ok(SendOutcome::Response(_))) {
             attempts.give_up();
         }
@@ -193,7 +193,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    async fn run(
+    async fn send_with_retries(
         &mut self,
         call: &mut Call<'_>,
         command: &mut Command,

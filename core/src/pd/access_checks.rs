@@ -74,7 +74,7 @@ impl PdClient {
             return Ok(());
         }
         let (pd, checks) = (self.clone(), Arc::<Flight<()>>::default());
-        checks.run(io, "check_endpoints", async move |io| {
+        checks.spawn(io, "check_endpoints", async move |io| {
             let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
             join_all(others.iter().map(|url| pd.check_endpoint(&call, &own, url))).await;
         });

@@ -110,7 +110,7 @@ impl PdClient {
         if is_new {
             let (pd, batch) = (self.clone(), batch.clone());
             let response = batch.response.clone();
-            response.run(io, "query_regions", move |io| async move {
+            response.spawn(io, "query_regions", move |io| async move {
                 pd.send_queries(&io, to, &batch).await
             });
         }

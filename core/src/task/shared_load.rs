@@ -119,7 +119,7 @@ where
         };
         if let Some(registration) = registration {
             let running = RunningLoad(handle(key.clone()));
-            outcome.run(io, label, move |io| async move {
+            outcome.spawn(io, label, move |io| async move {
                 let result = Abortable::new(running.run(io, work), registration).await;
                 // Before the waiters wake: a caller that comes after this result must get a newer
                 // one.

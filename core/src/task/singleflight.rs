@@ -66,7 +66,7 @@ where
                 flights: self.clone(),
                 key,
             };
-            flight.run(io, label, move |io| async move {
+            flight.spawn(io, label, move |io| async move {
                 let result = work(io).await;
                 // Before the flight ends: a caller that comes after this result must get a newer
                 // one.
@@ -166,7 +166,7 @@ impl<V> Default for Flight<V> {
 
 impl<V: Clone + Send + 'static> Flight<V> {
     /// Does the work as an operation of its own. Called once.
-    pub(crate) fn run<F, Fut>(self: &Arc<Self>, io: &Io<'_>, label: &'static str, work: F)
+    pub(crate) fn spawn<F, Fut>(self: &Arc<Self>, io: &Io<'_>, label: &'static str, work: F)
     where
         F: FnOnce(Io<'static>) -> Fut + Send + 'static,
         Fut: Future<Output = V> + Send + 'static,

@@ -28,7 +28,7 @@ where
 {
     let flight = Arc::<Flight<V>>::default();
     let (_follower, link) = io.follow_task();
-    flight.run(io, label, move |io| {
+    flight.spawn(io, label, move |io| {
         link(&io);
         work(io)
     });

@@ -218,7 +218,7 @@ impl TransactionClient {
             Mode::Optimistic => CallKind::Optimistic,
             Mode::Pessimistic | Mode::Pipelined => CallKind::SelfLocking,
         };
-        let ended = Box::pin(self.run("transact", &options, kind, &mut body)).await?;
+        let ended = Box::pin(self.count_and_retry("transact", &options, kind, &mut body)).await?;
         ended.map(|(output, _)| output)
     }
 
@@ -235,17 +235,17 @@ impl TransactionClient {
             let options = TransactionOptions::optimistic().causal_consistency(true);
             let mut body = |txn: Transaction| async move { txn.write(writes, is_insert).await };
             Ok(self
-                .run(label, &options, CallKind::Blind, &mut body)
+                .count_and_retry(label, &options, CallKind::Blind, &mut body)
                 .await??
                 .1)
         })
     }
 
-    /// Runs a whole call. The inner result is that of `body`.
+    /// Runs all attempts as one call with this label. The inner result is that of `body`.
     ///
     /// A public call must box this future. Otherwise the nested futures count towards the
     /// compiler's depth limit in the application, and use more than half of it.
-    fn run<T, E, Fut: Future<Output = Result<T, E>>>(
+    fn count_and_retry<T, E, Fut: Future<Output = Result<T, E>>>(
         &self,
         label: &'static str,
         options: &TransactionOptions,

@@ -163,7 +163,8 @@ impl TransactionClient {
         };
         // The write depends only on the version at the start timestamp, and is committed above it.
         let options = TransactionOptions::optimistic().causal_consistency(true);
-        let ended = Box::pin(client.run("update", &options, CallKind::Optimistic, &mut body));
+        let ended =
+            Box::pin(client.count_and_retry("update", &options, CallKind::Optimistic, &mut body));
         let ((previous, value), committed) = ended.await??;
         grouped.inspect(|call| call.count_alone(committed));
         Ok(Updated {

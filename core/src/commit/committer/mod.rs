@@ -249,7 +249,7 @@ impl Committer {
             keep_alive(&call, &self.input.cluster, primary, due, may_send, drop).await;
             pending().await
         };
-        match select(pin!(self.run(&call, params, modes)), pin!(alive)).await {
+        match select(pin!(self.run_phases(&call, params, modes)), pin!(alive)).await {
             Either::Left((ended, _)) | Either::Right((ended, _)) => {
                 ended.map(|ended| chosen.with_fallbacks(ended))
             }
@@ -317,7 +317,7 @@ impl Committer {
     async fn before_commit_by_prewrites(&self, call: &Call<'_>) -> Result<Timestamp> {
         let (oracle, for_update_ts) = (&self.input.cluster.oracle, self.input.for_update_ts);
         if !self.input.needs_timestamp() {
-            self.input.safe_point_check().run(call).await?;
+            self.input.safe_point_check().verify(call).await?;
             check_age(oracle.age_of(self.start_ts, call.now()), &call.config().txn)?;
             // `for_update_ts` may be a calculated commit timestamp. One above that is the next
             // spaced timestamp, at which a transaction may have begun: see `rollback_records`.
@@ -337,7 +337,7 @@ impl Committer {
     }
 
     /// Runs the phases until the commit has an outcome.
-    async fn run(
+    async fn run_phases(
         self: &Arc<Self>,
         call: &Call<'_>,
         params: PrewriteParams,
@@ -519,7 +519,7 @@ impl Committer {
         let mut call = call.step(budget::TSO_MS.max(max_lag));
         // After GC, TiKV reports neither a conflict with a newer commit, such as a deletion, nor
         // that a lost prewrite has committed this transaction.
-        let checked = self.input.safe_point_check().run(&call).await;
+        let checked = self.input.safe_point_check().verify(&call).await;
         checked.map_err(|error| match self.point.has_lost_prewrites() {
             true => undetermined(self.start_ts, Timestamp::ZERO, error),
             false => error,

@@ -47,7 +47,7 @@ impl TransactionClient {
     }
 
     /// Commits a put or a delete, in a group if it can.
-    pub(in crate::api) fn write_key<'a>(
+    pub(in crate::api) fn write_in_group<'a>(
         &'a self,
         label: &'static str,
         write: &'a KeyWrite,
