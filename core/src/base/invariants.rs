@@ -28,8 +28,8 @@ impl CheckInterval {
     }
 }
 
-/// Returns an item that exists because of `invariant`. If it is missing, a debug build panics, and a
-/// release build lets the caller skip its work.
+/// Returns an item that exists because of `invariant`. If it is missing, a debug build panics, and
+/// a release build lets the caller skip its work.
 #[track_caller]
 pub(crate) fn expected<T>(item: Option<T>, invariant: &str) -> Option<T> {
     debug_assert!(item.is_some(), "{invariant}");

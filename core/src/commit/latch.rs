@@ -28,7 +28,7 @@ pub(crate) struct Latches {
 pub(crate) struct Latched {
     latches: Arc<Latches>,
     start_ts: Timestamp,
-    turns: Vec<QueuePermit>,
+    permits: Vec<QueuePermit>,
 }
 
 /// The timestamps of the transaction that wrote a key.
@@ -67,18 +67,18 @@ impl Latches {
             keys.clear();
         }
         self.check(&keys, start_ts)?;
-        let mut turns = Vec::with_capacity(keys.len());
+        let mut permits = Vec::with_capacity(keys.len());
         for key in &keys {
             // A copy does not keep the transaction's buffer alive.
-            let turn = self.key_queues.enter(copy_key(key));
-            turn.wait().await;
+            let permit = self.key_queues.enter(copy_key(key));
+            permit.wait().await;
             self.check(std::slice::from_ref(key), start_ts)?;
-            turns.push(turn);
+            permits.push(permit);
         }
         Ok(Latched {
             latches: self.clone(),
             start_ts,
-            turns,
+            permits,
         })
     }
 
@@ -104,16 +104,16 @@ impl Latched {
     /// Releases the latches after a commit. Transactions that began before it fail.
     pub(crate) fn release_committed(self, commit_ts: Timestamp) {
         let mut newest = self.latches.newest.lock();
-        if newest.len() + self.turns.len() > self.latches.newest_max {
+        if newest.len() + self.permits.len() > self.latches.newest_max {
             // TiKV detects the conflicts with the evicted commits.
             newest.clear();
         }
-        for turn in &self.turns {
+        for permit in &self.permits {
             let version = Version {
                 start_ts: self.start_ts,
                 commit_ts,
             };
-            newest.insert(turn.key().clone(), version);
+            newest.insert(permit.key().clone(), version);
         }
     }
 }

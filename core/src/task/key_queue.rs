@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn turns_come_in_the_order_of_arrival() {
         let key_queues = Arc::<KeyQueues>::default();
-        let is_first = |turn: &QueuePermit| turn.wait().now_or_never().is_some();
+        let is_first = |permit: &QueuePermit| permit.wait().now_or_never().is_some();
         let [first, second, third] = ["k", "k", "k"].map(|key| key_queues.enter(key.into()));
         let other = key_queues.enter("l".into());
         assert!(is_first(&first) && is_first(&other));

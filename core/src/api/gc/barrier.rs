@@ -86,7 +86,7 @@ impl Barrier {
             Runtime::new(gc.handle.driver.clone())
                 .spawn(async move { gc.restore_barrier(&name).await });
         });
-        let turn = gc.set_barrier(name, at, ttl).await?;
+        let permit = gc.set_barrier(name, at, ttl).await?;
         std::mem::forget(restore);
         let (renewals, registration) = AbortHandle::new_pair();
         let guard = gc.barriers.register(name, renewals.clone(), at, ttl);
@@ -95,7 +95,7 @@ impl Barrier {
         if let Some(guard) = guard {
             let (gc, running) = (gc.clone(), gc.handle.cluster.background.enter());
             runtime.spawn(async move {
-                let _held = (turn, running);
+                let _held = (permit, running);
                 // If it fails, the guard expires.
                 let _ = gc.delete_barrier(&guard).await;
             });

@@ -207,13 +207,13 @@ impl Transaction {
             None => None,
         };
         let locks = self.inner.written.locks();
-        let turn = match locks {
+        let permit = match locks {
             Some(locks) => {
                 // Stops the lock calls that wait for other transactions.
                 self.lock().close();
-                let turn = locks.enter(io, call_options.deadline(io.began())).await?;
+                let permit = locks.enter(io, call_options.deadline(io.began())).await?;
                 locks.end_statement(io, &call_options)?;
-                Some(turn)
+                Some(permit)
             }
             None => None,
         };
@@ -249,7 +249,7 @@ impl Transaction {
         }
         let handed_over = locks.map(|locks| locks.hand_over());
         let handed_over = handed_over.filter(|_| primary.is_some());
-        drop(turn);
+        drop(permit);
         let services = &self.inner.shared.read_services;
         let mut input = CommitInput {
             purpose,

@@ -147,11 +147,11 @@ impl Pipeline {
     }
 
     async fn wait_for_flush(&self, io: &Io<'_>, call_options: &CallOptions) -> Result<()> {
-        let turn = self.key_queues.enter(Key::EMPTY);
+        let permit = self.key_queues.enter(Key::EMPTY);
         let deadline = call_options.deadline(io.began());
         self.flushes.await_until(deadline);
         let began = io.now();
-        let ended = until(io, deadline, Why::Flush, turn.wait()).await;
+        let ended = until(io, deadline, Why::Flush, permit.wait()).await;
         let waited = io.now() - began;
         self.progress.lock().waited += waited;
         ended.map_err(|error| self.cluster.explain(error, &self.flushes, io.now()))
@@ -223,7 +223,7 @@ impl Pipeline {
             generation,
             writes,
             result: Err(Error::Closed),
-            _turn: self.key_queues.enter(Key::EMPTY),
+            _permit: self.key_queues.enter(Key::EMPTY),
             _running: running,
             _queued: queued,
         })
@@ -479,16 +479,16 @@ impl Pipeline {
         }
         self.abandoned.set();
         let (pipeline, running) = (self.clone(), self.cluster.background.enter());
-        let (turn, pending) = (self.key_queues.enter(Key::EMPTY), self.removals.begin());
+        let (permit, pending) = (self.key_queues.enter(Key::EMPTY), self.removals.begin());
         Some(move |io: Io<'static>| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
                 select(
-                    pin!(turn.wait()),
+                    pin!(permit.wait()),
                     boxed(pipeline.remove_early(&io, &call_options)),
                 )
                 .await;
-                turn.wait().await;
+                permit.wait().await;
                 let (flushed, has_failed) = {
                     let mut progress = pipeline.progress.lock();
                     let flushed = pipeline.hand_over(&mut progress);
@@ -556,7 +556,7 @@ struct RunningFlush {
     writes: Arc<MemBuffer>,
     result: Result<()>,
     // Dropped after the end is recorded.
-    _turn: QueuePermit,
+    _permit: QueuePermit,
     _running: BackgroundTask,
     _queued: Counted,
 }

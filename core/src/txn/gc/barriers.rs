@@ -120,7 +120,7 @@ impl Barriers {
 }
 
 impl Collector {
-    /// Sets a barrier in PD. No other request for its name is sent before the returned turn is
+    /// Sets a barrier in PD. No other request for its name is sent before the returned permit is
     /// dropped.
     pub(crate) async fn set_barrier(
         &self,
@@ -130,12 +130,12 @@ impl Collector {
     ) -> Result<QueuePermit> {
         let io = self.handle.begin_step("set_gc_barrier")?;
         let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
-        let turn = self.barriers.key_queues.enter(name.into());
+        let permit = self.barriers.key_queues.enter(name.into());
         let pd = &self.handle.cluster.pd;
-        let waited = call.wait(Why::Response, turn.wait()).await;
+        let waited = call.wait(Why::Response, permit.wait()).await;
         waited.map_err(|error| error.or_last(|| pd.loss()))?;
         if self.owner == BarrierOwner::RunningFeed {
-            return self.store_barrier(name, at, ttl).await.map(|()| turn);
+            return self.store_barrier(name, at, ttl).await.map(|()| permit);
         }
         // No version of PD compares a barrier with the GC safe point, which another collector
         // may have advanced alone.
@@ -160,7 +160,7 @@ impl Collector {
         }
         pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
             .await?;
-        Ok(turn)
+        Ok(permit)
     }
 
     /// Renews a barrier. After that, it needs no guard.
@@ -170,8 +170,8 @@ impl Collector {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<()> {
-        let turn = self.barriers.key_queues.enter(name.into());
-        turn.wait().await;
+        let permit = self.barriers.key_queues.enter(name.into());
+        permit.wait().await;
         self.store_barrier(name, at, ttl).await?;
         if self.barriers.take_guard(name) {
             // If it fails, the guard expires.
@@ -182,8 +182,8 @@ impl Collector {
 
     /// Sets a barrier again as this client last set it with success, if it has.
     pub(crate) async fn restore_barrier(&self, name: &str) -> Result<()> {
-        let turn = self.barriers.key_queues.enter(name.into());
-        turn.wait().await;
+        let permit = self.barriers.key_queues.enter(name.into());
+        permit.wait().await;
         // Only now: a request before this one may have replaced it.
         let Some(Renewal { at, ttl, .. }) = self.barriers.renewals.lock().get(name).cloned() else {
             return Ok(());
@@ -211,8 +211,8 @@ impl Collector {
         renewals: &AbortHandle,
         is_left: bool,
     ) -> Result<()> {
-        let turn = self.barriers.key_queues.enter(name.into());
-        turn.wait().await;
+        let permit = self.barriers.key_queues.enter(name.into());
+        permit.wait().await;
         if renewals.is_aborted() {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! The calls that begin and end the attempts of a statement with fair locking.
 //!
-//! Attempts end between two lock calls, in a turn of their own. So a statement that its caller
+//! Attempts end between two lock calls, with a permit of their own. So a statement that its caller
 //! drops is cancelled once the running call has ended. (client-go: `StartAggressiveLocking`,
 //! `RetryAggressiveLocking`, `DoneAggressiveLocking`, `CancelAggressiveLocking`)
 
@@ -38,7 +38,7 @@ impl TxnLocks {
         call_options: &Arc<CallOptions>,
         is_retried: bool,
     ) -> Result<()> {
-        let turn = self.enter(io, call_options.deadline(io.began())).await?;
+        let permit = self.enter(io, call_options.deadline(io.began())).await?;
         let mut ending = Ending::Finish;
         if is_retried {
             let mut call = Call::new(io, call_options, budget::TSO_MS);
@@ -50,7 +50,7 @@ impl TxnLocks {
         }
         let release = self.with(|table, buffer| table.end_attempt(buffer, ending));
         self.remove_later(io, call_options, release);
-        drop(turn);
+        drop(permit);
         Ok(())
     }
 
@@ -61,7 +61,7 @@ impl TxnLocks {
         call_options: Arc<CallOptions>,
     ) {
         // Before the next statement can lock anything.
-        let turn = self.turns.enter();
+        let permit = self.call_order.enter();
         if !self.table().drop_statement() {
             return;
         }
@@ -72,12 +72,12 @@ impl TxnLocks {
             let _running = running;
             // If the driver is closed, the earlier calls end by themselves.
             let _ = locks
-                .wait_for_turn(&io, None, &[], turn.wait_exclusive())
+                .wait_for_permit(&io, None, &[], permit.wait_exclusive())
                 .await;
-            turn.wait_exclusive().await;
+            permit.wait_exclusive().await;
             let release = locks.with(|table, buffer| table.end_attempt(buffer, Ending::Cancel));
             let removal = locks.removal(&call_options, release);
-            drop(turn);
+            drop(permit);
             pending.end();
             removal(io).await;
         });

@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
+use super::call_order::CallOrder;
 use super::releasing::{ReleaseClaim, ReleasingKeys};
 use super::table::{HandedOver, LockTable, Release};
-use super::turn::Turns;
 use crate::backoff::budget;
 use crate::base::{
     BackoffKind, Error, Instant, Key, Mutex, MutexGuard, Result, Timestamp, Why, boxed, sorted_keys,
@@ -40,7 +40,7 @@ pub(crate) struct TxnLocks {
     /// The start time of the transaction, on the driver's clock.
     pub(super) began: Instant,
     /// Orders the calls that take or remove locks, and the commit.
-    pub(super) turns: Arc<Turns>,
+    pub(super) call_order: Arc<CallOrder>,
     pub(super) removals: Arc<Removals>,
     table: Mutex<LockTable>,
     /// The queue in which the locks of late requests wait for the commit to end. Set by the first
@@ -77,7 +77,7 @@ impl TxnLocks {
             buffer,
             start_ts,
             began,
-            turns: Arc::default(),
+            call_order: Arc::default(),
             removals,
             table: Mutex::new(table),
             after_commit: OnceLock::new(),
@@ -120,7 +120,7 @@ impl TxnLocks {
         matches!(self.table().heartbeats(), Some(it) if it.have_expired(now))
     }
 
-    /// Gives the locks to the commit. To be called in its [turn](Self::enter).
+    /// Gives the locks to the commit. To be called with its [permit](Self::enter).
     pub(crate) fn hand_over(&self) -> HandedOver {
         HandedOver {
             late_rollback_permit: self.after_commit.get().map(|it| it.enter(Key::EMPTY)),
@@ -138,21 +138,21 @@ impl TxnLocks {
             return None;
         }
         let (locks, running) = (self.clone(), self.cluster().background.enter());
-        let (turn, pending) = (self.turns.enter(), self.removals.begin());
+        let (permit, pending) = (self.call_order.enter(), self.removals.begin());
         Some(move |io: Io<'static>| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
                 let end = Some(io.now() + EARLY_REMOVAL_AFTER);
-                if until(&io, end, Why::Response, turn.wait_exclusive())
+                if until(&io, end, Why::Response, permit.wait_exclusive())
                     .await
                     .is_err()
                 {
                     locks.remove_early(&io, &call_options);
-                    turn.wait_exclusive().await;
+                    permit.wait_exclusive().await;
                 }
                 let release = locks.with(|table, buffer| table.release_all(buffer));
-                // Late responses need a turn.
-                drop(turn);
+                // Late responses need a permit.
+                drop(permit);
                 locks
                     .remove(&io, &call_options, release, Weak::new(), pending)
                     .await;
@@ -183,7 +183,7 @@ impl TxnLocks {
     }
 
     /// A background task that removes locks. Unless the transaction has ended, the caller holds a
-    /// turn for the keys, which the task does not need.
+    /// permit for the keys, which the task does not need.
     pub(super) fn removal(
         self: &Arc<Self>,
         call_options: &Arc<CallOptions>,
@@ -260,10 +260,10 @@ impl TxnLocks {
         call_options: &Arc<CallOptions>,
         keys: Vec<Key>,
     ) {
-        let (mut turn, keys) = (self.turns.enter(), sorted_keys(keys));
-        self.turn_for_keys(&mut turn, call_options, &keys).await;
-        let turn = (!self.table().has_ended()).then_some(turn);
-        if turn.is_none() {
+        let (mut permit, keys) = (self.call_order.enter(), sorted_keys(keys));
+        self.permit_for_keys(&mut permit, call_options, &keys).await;
+        let permit = (!self.table().has_ended()).then_some(permit);
+        if permit.is_none() {
             let queue = self.after_commit.get_or_init(Arc::default);
             queue.enter(Key::EMPTY).wait().await;
         }

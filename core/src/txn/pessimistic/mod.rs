@@ -6,8 +6,8 @@
 //! | `table` | the lock state of a transaction, and the events that change it |
 //! | `locks` | `TxnLocks`, which holds the table: timestamps, heartbeats, removal |
 //! | `start` | the entry of a lock call, `TxnLocks::lock` |
-//! | `turn` | the order of calls, and which of them run together |
-//! | `queue` | the wait of a call for its turn, and for the removal of locks on its keys |
+//! | `call_order` | the order of calls, and which of them run together |
+//! | `queue` | the wait of a call for its permit, and for the removal of locks on its keys |
 //! | `releasing` | the keys whose locks are being removed |
 //! | `plan` | the options of a call, and the keys that need a request |
 //! | `call` | the keys of a call, and the progress of its requests |
@@ -22,6 +22,7 @@
 
 mod batch;
 mod call;
+mod call_order;
 mod fair;
 mod held;
 mod locks;
@@ -33,7 +34,6 @@ mod run;
 mod start;
 mod statement;
 mod table;
-mod turn;
 mod wait;
 
 pub(crate) use locks::TxnLocks;

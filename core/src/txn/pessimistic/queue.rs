@@ -1,7 +1,7 @@
-//! The wait of a call for the transaction's earlier work: its turn, and the removal of locks on its
-//! keys.
+//! The wait of a call for the transaction's earlier work: its permit, and the removal of locks on
+//! its keys.
 //!
-//! A dropped lock call keeps its turn. If its store does not respond, a call behind it stops it.
+//! A dropped lock call keeps its permit. If its store does not respond, a call behind it stops it.
 //! It then fails like one that has timed out: its keys are rolled back, and again after a late
 //! response.
 
@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures_util::future::poll_immediate;
 
+use super::call_order::CallPermit;
 use super::locks::{RunningCall, TxnLocks};
-use super::turn::Turn;
 use crate::base::{Error, Instant, Key, Result, Why, earliest};
 use crate::call::CallOptions;
 use crate::cluster::OVERDUE;
@@ -27,11 +27,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 impl TxnLocks {
     /// Waits until earlier calls have ended. Later calls wait until the result is dropped. Fails if
     /// the deadline has passed, or the transaction has ended meanwhile.
-    pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<Turn> {
-        let turn = self.turns.enter();
-        self.wait_for_turn(io, deadline, &[], turn.wait_exclusive())
+    pub(crate) async fn enter(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<CallPermit> {
+        let permit = self.call_order.enter();
+        self.wait_for_permit(io, deadline, &[], permit.wait_exclusive())
             .await?;
-        self.unless_ended(turn)
+        self.unless_ended(permit)
     }
 
     /// As [`enter`](Self::enter), for a lock call on these sorted, distinct keys, which may run
@@ -41,42 +41,48 @@ impl TxnLocks {
         io: &Io<'_>,
         call_options: &CallOptions,
         keys: &[Key],
-    ) -> Result<Turn> {
-        let (mut turn, deadline) = (self.turns.enter(), call_options.deadline(io.began()));
-        let wait = self.turn_for_keys(&mut turn, call_options, keys);
-        self.wait_for_turn(io, deadline, keys, wait).await?;
+    ) -> Result<CallPermit> {
+        let (mut permit, deadline) = (self.call_order.enter(), call_options.deadline(io.began()));
+        let wait = self.permit_for_keys(&mut permit, call_options, keys);
+        self.wait_for_permit(io, deadline, keys, wait).await?;
         if self.is_releasing() && !self.table().has_ended() {
             self.until_released(io, call_options, keys).await?;
         }
-        self.unless_ended(turn)
+        self.unless_ended(permit)
     }
 
-    pub(super) async fn turn_for_keys(&self, turn: &mut Turn, options: &CallOptions, keys: &[Key]) {
+    pub(super) async fn permit_for_keys(
+        &self,
+        permit: &mut CallPermit,
+        options: &CallOptions,
+        keys: &[Key],
+    ) {
         let keys_max = concurrency(&options.config, options.config.txn.commit_concurrency);
-        // The call that chooses the primary has an exclusive turn until it has locked or unset it.
+        // The call that chooses the primary has an exclusive permit until it has locked or unset
+        // it.
         let may_share = || self.table().allows_joined_calls();
-        turn.wait_for_keys(keys, keys_max, may_share).await;
+        permit.wait_for_keys(keys, keys_max, may_share).await;
     }
 
-    fn unless_ended(&self, turn: Turn) -> Result<Turn> {
+    fn unless_ended(&self, permit: CallPermit) -> Result<CallPermit> {
         match self.table().has_ended() {
             true => Err(Error::TransactionEnded),
-            false => Ok(turn),
+            false => Ok(permit),
         }
     }
 
-    /// Waits for the turn of a call that locks these sorted keys. It stops a dropped call on other
-    /// keys that is overdue, or has taken half of this call's time.
-    pub(super) async fn wait_for_turn(
+    /// Waits for the permit of a call that locks these sorted keys. It stops a dropped call on
+    /// other keys that is overdue, or has taken half of this call's time.
+    pub(super) async fn wait_for_permit(
         &self,
         io: &Io<'_>,
         deadline: Option<Instant>,
         keys: &[Key],
-        turn: impl Future<Output = ()>,
+        permit: impl Future<Output = ()>,
     ) -> Result<()> {
-        let mut turn = pin!(turn);
+        let mut permit = pin!(permit);
         io.expect_wait(true);
-        if poll_immediate(turn.as_mut()).await.is_some() {
+        if poll_immediate(permit.as_mut()).await.is_some() {
             return Ok(());
         }
         let mut now = io.now();
@@ -84,7 +90,7 @@ impl TxnLocks {
         loop {
             let end = halfway.filter(|at| now < *at).or(deadline);
             let next = earliest(end, Some(now + CHECK_INTERVAL));
-            let late = match until(io, next, Why::EarlierLockCall, turn.as_mut()).await {
+            let late = match until(io, next, Why::EarlierLockCall, permit.as_mut()).await {
                 Err(late @ Error::DeadlineExceeded(_)) => late,
                 ended => return ended,
             };
@@ -118,8 +124,8 @@ impl TxnLocks {
         !self.releasing.is_empty()
     }
 
-    /// Waits, in a turn for these keys, until none of their locks is being removed. Fails at the
-    /// timeout or the retry timeout.
+    /// Waits, with a permit for these keys, until none of their locks is being removed. Fails at
+    /// the timeout or the retry timeout.
     pub(crate) async fn until_released(
         &self,
         io: &Io<'_>,

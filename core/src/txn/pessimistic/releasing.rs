@@ -45,7 +45,7 @@ impl ReleasingKeys {
         self.0.lock().keys.is_empty()
     }
 
-    /// Waits until these keys are free. The caller's turn keeps them from being claimed again.
+    /// Waits until these keys are free. The caller's permit keeps them from being claimed again.
     pub(super) async fn wait_for(&self, keys: &[Key]) {
         for key in keys {
             self.wait_until(|claimed| !claimed.contains_key(key)).await;

@@ -10,7 +10,7 @@ use std::pin::pin;
 use futures_util::future::{Either, select};
 
 use super::batch::{LockCall, Locking};
-use super::turn::Turn;
+use super::call_order::CallPermit;
 use crate::backoff::budget;
 use crate::base::{ConflictReason, Error, Key, Result, Timestamp, WriteConflict, boxed};
 use crate::call::{Call, CallOptions, TxnStage};
@@ -22,7 +22,7 @@ use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 use crate::txn::unattended;
 
 impl LockCall {
-    pub(super) async fn run(&self, io: &Io<'_>, turn: Turn) -> Result<()> {
+    pub(super) async fn run(&self, io: &Io<'_>, permit: CallPermit) -> Result<()> {
         let (locks, wanted) = (&self.locks, &self.wanted);
         locks.removals.tasks.add(io);
         let locked = {
@@ -54,7 +54,7 @@ impl LockCall {
             locks.with(|table, buffer| table.on_failed(buffer, wanted, sent, may_be_applied));
         locks.pass_late_rollbacks();
         locks.remove_later(io, &self.call_options, release);
-        drop(turn);
+        drop(permit);
         Err(error)
     }
 

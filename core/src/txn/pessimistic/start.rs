@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::batch::LockCall;
 use super::call::LockProgress;
+use super::call_order::CallPermit;
 use super::locks::TxnLocks;
 use super::plan::{LockOptions, LockedKey, Plan};
-use super::turn::Turn;
 use super::wait::LockWait;
 use crate::backoff::budget;
 use crate::base::{Error, Feature, Instant, Key, Mutex, OnDrop, Result, boxed, sorted_keys};
@@ -28,7 +28,7 @@ impl TxnLocks {
         keys: &[Key],
         mut options: LockOptions,
     ) -> Result<BTreeMap<Key, LockedKey>> {
-        // The call is no part of a statement that begins while it waits for its turn.
+        // The call is no part of a statement that begins while it waits for its permit.
         let is_in_statement = self.table().has_statement();
         options.is_permanent |= !is_in_statement;
         let plan = self.with(|table, buffer| table.plan(buffer, keys, &options, false))?;
@@ -42,12 +42,12 @@ impl TxnLocks {
             boxed(self.cluster().stores.require(&call, Feature::SharedLocks)).await?;
         }
         let all = sorted_keys(plan.known.into_keys().chain(plan.to_lock).collect());
-        let turn = self.enter_for_keys(io, call_options, &all).await?;
+        let permit = self.enter_for_keys(io, call_options, &all).await?;
         // Earlier calls may have locked some of the keys meanwhile.
         let (lock_ttl, mut is_derived) = (call_options.config.txn.lock_ttl, false);
         let mut plan = self.with(|table, buffer| {
             let mut plan = table.plan(buffer, keys, &options, true)?;
-            if !is_in_statement || turn.is_shared() || plan.to_lock.is_empty() {
+            if !is_in_statement || permit.is_shared() || plan.to_lock.is_empty() {
                 return Ok(plan);
             }
             options = table.for_statement(&plan, options)?;
@@ -64,7 +64,7 @@ impl TxnLocks {
                 Ok(BTreeMap::new())
             }
             _ => {
-                self.run(call, call_options, &plan, options, began, turn)
+                self.run(call, call_options, &plan, options, began, permit)
                     .await
             }
         };
@@ -91,7 +91,7 @@ impl TxnLocks {
         plan: &Plan,
         options: LockOptions,
         began: Instant,
-        turn: Turn,
+        permit: CallPermit,
     ) -> Result<BTreeMap<Key, LockedKey>> {
         let (io, config, cluster) = (call.io(), call.config(), self.cluster());
         let (count, has_locks) = (plan.to_lock.len(), self.table().has_locks());
@@ -138,7 +138,7 @@ impl TxnLocks {
         let _abandon = OnDrop(|| caller.abandon());
         let locked = detached(io, "lock_keys", move |io| async move {
             let (_running, _queued) = (running, queued);
-            let result = call.run(&io, turn).await;
+            let result = call.run(&io, permit).await;
             call.on_task_ended();
             result
         });

@@ -251,7 +251,8 @@ impl AttemptMachine {
             None => (attempt.keys, KeyScope::Region),
         };
         let must_lock = match reason {
-            // The calls on a range write different rows, so only a lock orders those of all clients.
+            // The calls on a range write different rows, so only a lock orders those of all
+            // clients.
             LossReason::ReadChanged => scope == KeyScope::Range,
             // Its limit can only apply to a wait in TiKV.
             LossReason::Locked => attempt.has_lock_timeout,

@@ -275,7 +275,8 @@ impl TurnQueues {
         queue.holders.len() + queue.unused_shares < self.width
     }
 
-    /// Whether all keys of a waiting call have room for it, and no call that is ahead must go first.
+    /// Whether all keys of a waiting call have room for it, and no call that is ahead must go
+    /// first.
     fn can_run(&self, id: u64) -> bool {
         self.queues_of(id).all(|queue| {
             let is_next = queue

@@ -121,9 +121,9 @@ impl LockTable {
         buffer: &mut MemBuffer,
         keys: &[Key],
         options: &LockOptions,
-        has_turn: bool,
+        has_permit: bool,
     ) -> Result<Plan> {
-        let held = |key: &Key| self.of_attempt(key, has_turn);
+        let held = |key: &Key| self.of_attempt(key, has_permit);
         let flags = |key: &Key| held(key).map(Held::flags).or_else(|| buffer.flags(key));
         let mut plan = plan(keys, |key| flags(key).unwrap_or_default(), options)?;
         let is_refuted = |key: &&Key| plan.known[*key].exists && buffer.presumes_not_exists(key);

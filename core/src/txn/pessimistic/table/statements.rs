@@ -20,10 +20,10 @@ impl LockTable {
     }
 
     /// The attempt's lock of a key. A dropped statement's lock only counts for a call that has its
-    /// turn, and so comes before the release.
-    pub(crate) fn of_attempt(&self, key: &Key, has_turn: bool) -> Option<&Held> {
+    /// permit, and so comes before the release.
+    pub(crate) fn of_attempt(&self, key: &Key, has_permit: bool) -> Option<&Held> {
         let statement = self.statement.as_ref()?;
-        (has_turn || !statement.is_cancelling()).then(|| statement.current(key))?
+        (has_permit || !statement.is_cancelling()).then(|| statement.current(key))?
     }
 
     /// Begins a statement, which reads at the present `for_update_ts`. Fails if another one is

@@ -1,13 +1,13 @@
 //! The order in which the calls of one transaction take and remove locks. No I/O.
 //!
 //! A call that fails rolls back its keys, so calls with a common key run one after the other. A
-//! removal only begins in a turn: see `releasing`. All calls pass one FIFO queue, so that none
+//! removal only begins with a permit: see `releasing`. All calls pass one FIFO queue, so that none
 //! starves:
 //!
-//! - An exclusive turn is for calls that may change the primary, or concern all locks. It waits for
-//!   all earlier calls, and stays at the head of the queue until it ends.
-//! - A shared turn is for other lock calls. It leaves the queue at the head, and then waits for the
-//!   earlier calls on its keys.
+//! - An exclusive permit is for calls that may change the primary, or concern all locks. It waits
+//!   for all earlier calls, and stays at the head of the queue until it ends.
+//! - A shared permit is for other lock calls. It leaves the queue at the head, and then waits for
+//!   the earlier calls on its keys.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -17,43 +17,44 @@ use crate::base::{Key, Mutex};
 use crate::plant;
 use crate::task::{KeyQueues, QueuePermit};
 
-/// The turns of one transaction.
+/// The queues of the lock calls of one transaction.
 #[derive(Default)]
-pub(super) struct Turns {
+pub(super) struct CallOrder {
     /// The queue of all calls, under the empty key.
     arrivals: Arc<KeyQueues>,
-    /// The queues of shared turns.
+    /// The queues of shared permits.
     by_key: Arc<KeyQueues>,
-    shared: Mutex<SharedTurns>,
+    shared: Mutex<SharedPermits>,
 }
 
 #[derive(Default)]
-struct SharedTurns {
+struct SharedPermits {
     /// The sum of their keys.
     keys: usize,
     /// The head of the queue, if it waits for some of them to end.
     head: Option<Waker>,
 }
 
-/// The turn of one call. Dropping it ends the turn, or the wait for it.
-pub(crate) struct Turn {
-    turns: Arc<Turns>,
+/// The permit of one call. Dropping it releases the permit, or ends the wait for it.
+pub(crate) struct CallPermit {
+    call_order: Arc<CallOrder>,
     /// `None` once it is shared.
     arrival: Option<QueuePermit>,
     keys: Vec<QueuePermit>,
 }
 
-impl Turns {
+impl CallOrder {
     /// Joins the end of the queue.
-    pub(super) fn enter(self: &Arc<Self>) -> Turn {
-        Turn {
-            turns: self.clone(),
+    pub(super) fn enter(self: &Arc<Self>) -> CallPermit {
+        CallPermit {
+            call_order: self.clone(),
             arrival: Some(self.arrivals.enter(Key::EMPTY)),
             keys: Vec::new(),
         }
     }
 
-    /// Waits until shared turns have at most so many keys. Only the head of the queue may call it.
+    /// Waits until shared permits have at most so many keys. Only the head of the queue may call
+    /// it.
     fn at_most(&self, keys: usize) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let mut shared = self.shared.lock();
@@ -66,16 +67,16 @@ impl Turns {
     }
 }
 
-impl Turn {
+impl CallPermit {
     /// Waits until all earlier calls have ended.
     pub(super) async fn wait_exclusive(&self) {
         self.reach_head().await;
-        self.turns.at_most(0).await;
+        self.call_order.at_most(0).await;
     }
 
-    /// Waits until earlier calls on these keys, which are distinct, have ended. Shared turns have
+    /// Waits until earlier calls on these keys, which are distinct, have ended. Shared permits have
     /// `keys_max` keys in total, which bounds the requests in flight. With more keys, or unless
-    /// `may_share` is true once no earlier turn is exclusive, the turn is exclusive.
+    /// `may_share` is true once no earlier permit is exclusive, the permit is exclusive.
     pub(super) async fn wait_for_keys(
         &mut self,
         keys: &[Key],
@@ -84,12 +85,12 @@ impl Turn {
     ) {
         self.reach_head().await;
         let Some(others_max) = keys_max.checked_sub(keys.len()).filter(|_| may_share()) else {
-            return self.turns.at_most(0).await;
+            return self.call_order.at_most(0).await;
         };
-        self.turns.at_most(others_max).await;
-        self.turns.shared.lock().keys += keys.len();
+        self.call_order.at_most(others_max).await;
+        self.call_order.shared.lock().keys += keys.len();
         // Still at the head: two calls have the same order in all their queues, and no deadlock.
-        let by_key = &self.turns.by_key;
+        let by_key = &self.call_order.by_key;
         self.keys = keys.iter().map(|key| by_key.enter(key.clone())).collect();
         self.arrival = None;
         self.reach_keys().await;
@@ -114,12 +115,12 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for CallPermit {
     fn drop(&mut self) {
         if self.keys.is_empty() {
             return;
         }
-        let mut shared = self.turns.shared.lock();
+        let mut shared = self.call_order.shared.lock();
         shared.keys -= self.keys.len();
         let head = shared.head.take();
         drop(shared);
@@ -134,27 +135,27 @@ mod tests {
     use super::*;
 
     /// Starts calls, each on the letters of its word; `*` is exclusive. Ends or drops the calls at
-    /// the indexes `ended`, and returns the indexes of those that have their turn then.
+    /// the indexes `ended`, and returns the indexes of those that have their permit then.
     fn running(calls: &str, ended: &[usize]) -> Vec<usize> {
-        let turns = Arc::<Turns>::default();
+        let call_order = Arc::<CallOrder>::default();
         let start = |word: &str| {
-            let (mut turn, may_share) = (turns.enter(), word != "*");
+            let (mut permit, may_share) = (call_order.enter(), word != "*");
             let keys: Vec<_> = word.bytes().map(|letter| Key::from([letter])).collect();
             let wait = async move {
-                turn.wait_for_keys(&keys, 4, || may_share).await;
-                turn
+                permit.wait_for_keys(&keys, 4, || may_share).await;
+                permit
             };
             Some((Box::pin(wait), None))
         };
         let mut calls: Vec<_> = calls.split(' ').map(start).collect();
         for ended in [&[], ended] {
             ended.iter().for_each(|index| calls[*index] = None);
-            for (wait, turn) in calls.iter_mut().flatten().filter(|it| it.1.is_none()) {
-                *turn = wait.now_or_never();
+            for (wait, permit) in calls.iter_mut().flatten().filter(|it| it.1.is_none()) {
+                *permit = wait.now_or_never();
             }
         }
-        let has_turn = |index: &usize| matches!(calls[*index], Some((_, Some(_))));
-        (0..calls.len()).filter(has_turn).collect()
+        let has_permit = |index: &usize| matches!(calls[*index], Some((_, Some(_))));
+        (0..calls.len()).filter(has_permit).collect()
     }
 
     #[test]
