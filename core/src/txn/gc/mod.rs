@@ -164,7 +164,9 @@ impl Collector {
         report: &mut OnProgress<'_>,
         resolved: &AtomicU64,
     ) -> Result<usize> {
-        let started_before = Some(oldest_valid_start(safe_point));
+        // A barrier holds the safe point just below the start of the transaction that it protects.
+        let oldest_open = plant!(RollBackAtBarrier => safe_point.next().next(), else safe_point);
+        let started_before = Some(oldest_open);
         let mut regions = 0;
         for (index, range) in ranges.iter().enumerate() {
             let task: PartTask<'_> = Box::new(|part, _| {
@@ -240,13 +242,6 @@ impl Collector {
         })
         .await
     }
-}
-
-/// The start timestamp of the oldest transaction that a round at `safe_point` leaves open. A
-/// barrier holds the safe point just below the start of the transaction that it protects.
-fn oldest_valid_start(safe_point: Timestamp) -> Timestamp {
-    plant!(RollBackAtBarrier => safe_point.next().next());
-    safe_point
 }
 
 /// The result of a round of garbage collection.
