@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use super::Committer;
 use crate::backoff::budget;
-use crate::base::{Instant, Key, Result};
+use crate::base::{Instant, Key, Result, Why};
 use crate::call::Call;
 use crate::commit::lock_wait::WaitingCommit;
 use crate::commit::mode::AllowedModes;
 use crate::driver::Endpoint;
 use crate::plant;
-use crate::task::join_all;
+use crate::task::{join_all, until};
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::status::LockHolderStatus;
 use crate::txn::lock::verdict::LockCaller;
@@ -64,12 +64,13 @@ impl Committer {
         lock: &TxnLock,
         since: Instant,
     ) -> Result<()> {
-        let (commit, waits) = (self.waiter(call, modes), &self.lock_waits);
+        let commit = self.waiter(call, modes);
+        let waits = &self.lock_waits;
         let due = waits
             .lock()
             .begin_check_for_waiters(commit, lock.kind, since, call.now());
         if let Some(interval) = due
-            && self.has_waiters(call, interval).await
+            && self.has_waiters(call, interval, since).await
         {
             waits.lock().may_be_in_cycle = true;
         }
@@ -78,31 +79,55 @@ impl Committer {
 
     /// Whether a store lists a transaction that waits for one of this commit's locks. Failures are
     /// ignored: the next check repeats the request, and at worst the locks expire.
-    async fn has_waiters(&self, call: &Call<'_>, age_max: Duration) -> bool {
+    async fn has_waiters(&self, call: &Call<'_>, age_max: Duration, since: Instant) -> bool {
         plant!(IgnoreWaiters => false);
         let waiters = &self.input.cluster.lock_waiters;
-        let has_waiter = |store| waiters.exist(call, store, self.start_ts, age_max);
-        join_all(self.leaders().into_iter().map(has_waiter))
-            .await
-            .contains(&true)
+        let asks_followers = call.now() >= since + ASK_FOLLOWERS_AFTER;
+        let has_waiter = async |(id, store): (u64, AskedStore)| {
+            let end = (!store.is_leader).then(|| call.now() + FOLLOWER_WAIT_MAX);
+            let exist = waiters.exist(call, (id, store.endpoint), self.start_ts, age_max);
+            until(call.io(), end, Why::Response, exist).await == Ok(true)
+        };
+        let stores = self.stores_of_keys().into_iter();
+        let asked = stores.filter(|(_, store)| store.is_leader || asks_followers);
+        join_all(asked.map(has_waiter)).await.contains(&true)
     }
 
-    /// The stores that lead the cached regions of the commit's keys, by their id.
-    fn leaders(&self) -> BTreeMap<u64, Arc<Endpoint>> {
-        let (mut rest, mut stores) = (self.input.mutations.items(), BTreeMap::new());
+    /// The stores that have the cached regions of the commit's keys, by their id.
+    fn stores_of_keys(&self) -> BTreeMap<u64, AskedStore> {
+        let regions = &self.input.cluster.regions;
+        let mut rest = self.input.mutations.items();
+        let mut stores = BTreeMap::new();
         while let [first, others @ ..] = rest {
             rest = others;
-            if let Some(region) = self
-                .input
-                .cluster
-                .regions
-                .cached(&Key::from(first.key.clone()))
-            {
-                let store = &region.peers()[region.leader_index()].store;
-                stores.extend(store.endpoint().map(|endpoint| (store.id(), endpoint)));
-                rest = &rest[rest.partition_point(|it| region.contains(&it.key))..];
+            let Some(region) = regions.cached(&Key::from(first.key.clone())) else {
+                continue;
+            };
+            for (index, peer) in region.peers().iter().enumerate() {
+                let Some(endpoint) = peer.store.endpoint() else {
+                    continue;
+                };
+                let store = stores.entry(peer.store.id()).or_insert(AskedStore {
+                    endpoint,
+                    is_leader: false,
+                });
+                store.is_leader |= index == region.leader_index();
             }
+            rest = &rest[rest.partition_point(|item| region.contains(&item.key))..];
         }
         stores
     }
 }
+
+/// A store whose list of waiters may concern a commit.
+struct AskedStore {
+    endpoint: Arc<Endpoint>,
+    /// Whether it is the cached leader of one of the commit's regions.
+    is_leader: bool,
+}
+
+/// The wait after which a commit also asks the followers for their waiters. It sends nothing to the
+/// regions that it has locked, so it does not learn that one of their leaders has moved.
+const ASK_FOLLOWERS_AFTER: Duration = Duration::from_millis(100);
+/// The longest wait for the list of a follower, so that a silent one hardly delays the commit.
+const FOLLOWER_WAIT_MAX: Duration = Duration::from_millis(100);

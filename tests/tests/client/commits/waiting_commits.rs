@@ -282,3 +282,23 @@ fn blocked_commits_share_the_list_of_waiters_and_each_finds_its_own() {
         Ok(())
     });
 }
+
+#[test]
+fn a_deadlock_ends_soon_after_the_leader_of_a_locked_key_has_moved() {
+    calm(&["m"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let holder = sim.client().await?.begin_pessimistic().await?;
+        holder.lock_keys(["z"]).await?;
+        let txn = client.begin().await?;
+        txn.batch_put([("a", "1"), ("z", "1")]).await?;
+        let commit = sim.spawn(txn.commit());
+        sim.sleep(20 * WAY).await;
+        assert!(sim.cluster().move_leader_of("a"));
+        let began = sim.now();
+        holder.lock_keys(["a"]).await?;
+        assert!(sim.now() - began < SECOND, "{:?}", sim.now() - began);
+        holder.rollback().await?;
+        assert!(commit.await.is_err_and(|error| error.is_conflict()));
+        Ok(())
+    });
+}
