@@ -14,6 +14,10 @@ impl TransactionClient {
     /// round trips, and does not wait for locks to expire. Once GC has reached the start of the
     /// transaction, it may return [`TooOld`](Outcome::TooOld).
     ///
+    /// If other calls of this client still wait for the same
+    /// [group commit](Self::with_group_commit), the call first waits for it too: for up to a
+    /// second, or half of its timeout if that is less.
+    ///
     /// `Committed` does not imply a write: a transaction that only locks keys can be undetermined
     /// too. If a closure of `transact` or `update` decides what to write, keep its last decision in
     /// a variable.
@@ -72,6 +76,7 @@ impl TransactionClient {
                     }
                     other => other,
                 })?;
+            self.wait_for_shared_commit(call, token.start_ts).await;
             services.resolver.settle(call, token).await
         });
         boxed(settle).await

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::base::Timestamp;
 use crate::cluster::Cluster;
+use crate::commit::SharedCommits;
 use crate::commit::latch::Latches;
 use crate::feed::ClientFeeds;
 use crate::group::GroupRegistry;
@@ -17,6 +18,7 @@ pub(super) struct Shared {
     pub(super) read_services: Arc<ReadServices>,
     pub(super) key_turns: KeyTurns,
     pub(super) groups: GroupRegistry,
+    pub(super) shared_commits: SharedCommits,
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Arc<Barriers>,
@@ -30,6 +32,7 @@ impl Shared {
             read_services: Arc::new(ReadServices::new(cluster.clone())),
             key_turns: KeyTurns::new(),
             groups: GroupRegistry::default(),
+            shared_commits: SharedCommits::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),
             feeds: Arc::default(),

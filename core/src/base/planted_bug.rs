@@ -317,6 +317,16 @@ planted_bugs! {
     GroupWaitsForLocks = "group-waits-for-locks",
     /// Makes a group wait for the closure of a call that is not polled.
     GroupWaitsForPolls = "group-waits-for-polls",
+    /// Makes calls run alone because the closures of others have used up the time of their groups.
+    GroupBlamesMissedClosures = "group-blames-missed-closures",
+    /// Makes an update that writes nothing wait for the lock that the others of its group need.
+    GroupDelaysKeep = "group-delays-keep",
+    /// Commits a key in a group although another call of the client has its turn.
+    GroupIgnoresTurns = "group-ignores-turns",
+    /// Commits a group in both halves of a region that has split.
+    GroupSpansRegions = "group-spans-regions",
+    /// Makes all keys of a group wait for the local latch of one of them.
+    GroupWaitsForLatches = "group-waits-for-latches",
     /// Sleeps through a backoff although the server that it waits for serves other calls again.
     SleepThroughRecovery = "sleep-through-recovery",
     /// Keeps an unsent request at a silent address until the attempt to connect times out.

@@ -51,6 +51,11 @@ impl Call<'_> {
             let delay = self.backoff.next(kind, cause, cap, now, random)?;
             if let Some(cause) = self.backoff.last_cause() {
                 io.report_retry(kind, delay, cause);
+                if let Some(shared) = &self.call_options.backoff_cause
+                    && !self.is_background
+                {
+                    shared.set(cause.clone());
+                }
                 let failures = self.backoff.failures();
                 let attempts = self.backoff.attempts();
                 io.report_if_slow(failures, attempts, target, Duration::ZERO, Some(cause));

@@ -12,7 +12,7 @@ use tikv_proto::kvrpcpb;
 use super::observe::Observers;
 use super::source::RequestSource;
 use crate::backoff::Recoveries;
-use crate::base::{Counted, Gauge, Instant, Priority, ProtocolConfig, Random, earliest};
+use crate::base::{Counted, Gauge, Instant, LastCause, Priority, ProtocolConfig, Random, earliest};
 use crate::driver::Io;
 use crate::replica::ReadOptions;
 use crate::telemetry::stats::StatsReport;
@@ -51,6 +51,8 @@ pub(crate) struct CallOptions {
     pub(crate) is_of_feed: bool,
     /// The deadline of the `transact` call that these calls are part of.
     pub(crate) transact: Option<Arc<SharedDeadline>>,
+    /// Receives the cause of each backoff, for the calls that wait for a group commit.
+    pub(crate) backoff_cause: Option<LastCause>,
     /// Options that only reads use.
     pub(crate) reads: ReadOptions,
     /// The request source of reads, whose label also names the target replica. Other requests have
@@ -134,6 +136,7 @@ impl CallOptions {
             is_step: false,
             is_of_feed: false,
             transact: None,
+            backoff_cause: None,
             reads: ReadOptions::default(),
             source: None,
             priority: Priority::Normal,

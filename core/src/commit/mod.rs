@@ -111,7 +111,7 @@ pub(crate) use committer::commit;
 pub(crate) use input::{CommitInput, Purpose, token_of};
 pub(crate) use mode::AllowedModes;
 pub(crate) use mutation::Mutations;
-pub(crate) use shared::SharedCommit;
+pub(crate) use shared::{SharedCommit, SharedCommits};
 
 #[cfg(test)]
 mod tests {

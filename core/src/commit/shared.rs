@@ -1,9 +1,10 @@
-//! A commit for which several calls wait, each until its own deadline. It changes no request.
+//! A commit for which several calls wait, each until its own deadline.
 
 use std::sync::Arc;
 
-use crate::base::{Error, Instant, Mutex, Result};
+use crate::base::{Error, Instant, Mutex, Result, Timestamp};
 use crate::plant;
+use crate::task::{KeyQueues, QueuePermit};
 
 /// The view of a running commit for a call that stops waiting.
 pub(super) trait AwaitedCommit: Send + Sync {
@@ -14,9 +15,35 @@ pub(super) trait AwaitedCommit: Send + Sync {
     fn explain(&self, timeout: Error, now: Instant) -> Error;
 }
 
+/// The shared commits of one client for which calls are waiting.
+#[derive(Clone, Default)]
+pub(crate) struct SharedCommits(Arc<KeyQueues>);
+
+impl SharedCommits {
+    /// Creates the handle of a commit. See [`SharedCommit::has_unrelated_keys`].
+    pub(crate) fn create(&self, has_unrelated_keys: bool) -> Arc<SharedCommit> {
+        Arc::new(SharedCommit {
+            state: Mutex::default(),
+            all: self.clone(),
+            has_unrelated_keys,
+        })
+    }
+
+    /// Joins the queue of a start timestamp. A commit is at the head of its queue while calls wait
+    /// for it, so a later permit waits for that time.
+    pub(crate) fn enter(&self, start_ts: Timestamp) -> QueuePermit {
+        self.0.enter(start_ts.as_u64().to_be_bytes().into())
+    }
+}
+
 /// A handle to a commit that may not have begun yet.
-#[derive(Default)]
-pub(crate) struct SharedCommit(Mutex<SharedCommitState>);
+pub(crate) struct SharedCommit {
+    state: Mutex<SharedCommitState>,
+    pub(super) all: SharedCommits,
+    /// Whether its keys need not commit together, so that none may delay the others. It then takes
+    /// no latches, and fails instead of sending requests to several regions.
+    pub(crate) has_unrelated_keys: bool,
+}
 
 #[derive(Clone, Default)]
 enum SharedCommitState {
@@ -29,7 +56,7 @@ enum SharedCommitState {
 impl SharedCommit {
     /// Links the commit, before its first request. Returns `false` if it is forbidden.
     pub(super) fn begin(&self, commit: Arc<dyn AwaitedCommit>) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let is_allowed = matches!(*state, SharedCommitState::NotBegun);
         if is_allowed {
             *state = SharedCommitState::Begun(commit);
@@ -45,7 +72,7 @@ impl SharedCommit {
     /// it has had no failure and will soon succeed for the other calls.
     pub(crate) fn withdraw(&self, cause: &Error) -> Result<()> {
         plant!(GroupCommitsWithdrawn => Ok(()));
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if let SharedCommitState::Begun(commit) = &*state {
             return commit.withdraw(cause);
         }
@@ -55,7 +82,7 @@ impl SharedCommit {
 
     /// Adds to a timeout what the commit waits for, if it has begun.
     pub(crate) fn explain(&self, timeout: Error, now: Instant) -> Error {
-        let state = self.0.lock().clone();
+        let state = self.state.lock().clone();
         match state {
             SharedCommitState::Begun(commit) => commit.explain(timeout, now),
             SharedCommitState::NotBegun | SharedCommitState::Forbidden => timeout,

@@ -47,11 +47,12 @@ impl Draft {
         let replaced = self.written.get(key);
         let replaced = replaced.map_or(0, |value| size_of_write(key, value.as_ref()));
         let bytes = self.bytes - replaced + size_of_write(key, value.as_ref());
-        if bytes <= bytes_max {
-            self.bytes = bytes;
-            self.written.insert(key.clone(), value);
+        if bytes > bytes_max {
+            return false;
         }
-        bytes <= bytes_max
+        self.bytes = bytes;
+        self.written.insert(key.clone(), value);
+        true
     }
 
     pub(super) fn into_writes(self) -> Vec<KeyWrite> {

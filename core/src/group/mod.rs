@@ -16,9 +16,14 @@
 //!
 //! Each attempt starts from nothing, so it has no write of a member that has left.
 //!
+//! A *region group* has many keys. It makes one attempt, which waits for no lock, latch or turn. A
+//! key that needs any of these moves to a *key group*, which retries as a single call does. So the
+//! trouble of one key does not delay the others. A member only runs alone for a reason of its own:
+//! on a busy key, many calls that run alone would be far slower than their group.
+//!
 //! | file | holds |
 //! |---|---|
-//! | `rules` | the limits, and the next step of a member after an attempt |
+//! | `rules` | the limits, the decisions about a slow group, and the next step of a member |
 //! | `draft` | the values of one attempt |
 //! | `queue` | the members and the groups of one queue |
 //! | `registry` | the queues of a client |
@@ -28,8 +33,8 @@ mod queue;
 mod registry;
 mod rules;
 
-pub(crate) use queue::{GroupId, GroupQueue, GroupWait, MemberId, MemberStep};
+pub(crate) use queue::{GroupId, GroupQueue, GroupWait, MemberId, MemberStep, StartedGroup};
 pub(crate) use registry::{GroupRegistry, RegisteredCall};
 pub(crate) use rules::{
-    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupKind, GroupLimits, MemberWork, SLOT_TIME, STALL_TIME,
+    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupKind, GroupLimits, MemberWork, STALL_TIME, next_check,
 };

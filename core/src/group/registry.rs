@@ -7,6 +7,7 @@ use hashbrown::HashMap;
 
 use super::queue::GroupQueue;
 use super::rules::{GroupLimits, needs_queue};
+use crate::base::invariants::expected;
 use crate::base::{Key, Mutex};
 use crate::call::SharedOptions;
 use crate::routing::RegionVerId;
@@ -23,7 +24,7 @@ struct RegistryEntry {
     count: usize,
     /// The key of the last call that runs alone.
     last_key: Option<Key>,
-    /// Created by the first call that does not.
+    /// Created by the first call that does not run alone.
     queue: Option<Arc<Mutex<GroupQueue>>>,
 }
 
@@ -38,9 +39,11 @@ impl GroupRegistry {
         let mut all = self.0.lock();
         let calls = all.entry(key.clone()).or_default();
         if calls.queue.is_none() {
-            let is_same_key = calls.last_key.replace(written.clone()).as_ref() == Some(written);
-            let queue = || Arc::new(Mutex::new(GroupQueue::new(limits)));
-            calls.queue = needs_queue(calls.count, is_same_key).then(queue);
+            let is_same_key = calls.last_key.as_ref() == Some(written);
+            calls.last_key = Some(written.clone());
+            if needs_queue(calls.count, is_same_key) {
+                calls.queue = Some(Arc::new(Mutex::new(GroupQueue::new(limits))));
+            }
         }
         calls.count += 1;
         RegisteredCall {
@@ -68,7 +71,7 @@ impl RegisteredCall<'_> {
 impl Drop for RegisteredCall<'_> {
     fn drop(&mut self) {
         let mut all = self.registry.0.lock();
-        if let Some(calls) = all.get_mut(&self.key) {
+        if let Some(calls) = expected(all.get_mut(&self.key), "an entry stays while it has calls") {
             calls.count -= 1;
             if calls.count == 0 {
                 all.remove(&self.key);

@@ -1,4 +1,5 @@
-//! The limits of groups, and the next step of a member after an attempt.
+//! The limits of groups, the decisions about a slow group, and the next step of a member after an
+//! attempt.
 
 use std::time::Duration;
 
@@ -14,23 +15,39 @@ pub(crate) const GROUP_BYTES_MAX: usize = 128 * 1024;
 /// calls wait longer for a group. With more, the groups are smaller.
 pub(super) const SLOTS: usize = 4;
 /// The longest time for which a group keeps its slot, so that a slow store does not double the
-/// latency. Also the interval at which a slow group is checked.
-pub(crate) const SLOT_TIME: Duration = Duration::from_millis(50);
+/// latency. Also the first interval at which a slow group is checked.
+const SLOT_TIME: Duration = Duration::from_millis(50);
 /// The time for which an attempt waits for the closures of its members.
 pub(crate) const CLOSURE_WAIT: Duration = Duration::from_millis(10);
-/// The time after which later calls on its keys stop waiting for a group, whose response may be
-/// lost.
+/// The time after which other calls stop waiting for a group, whose response may be lost.
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(1);
 /// The number of groups for which a key stays apart from other keys after a conflict.
 pub(super) const SEPARATE_GROUPS: u8 = 8;
+/// The failed groups after which a member gets a key group. TiKV names only one key of a conflict,
+/// so a group with many busy keys would otherwise fail once for each.
+pub(super) const FAILED_GROUPS_MAX: u8 = 2;
+/// The groups that a call may miss by its own delay. Each has waited for it in vain.
+const OWN_MISSES_MAX: usize = 4;
 
 /// The two ways in which a group commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GroupKind {
-    /// It has any keys of the region. It makes one attempt, which waits for no lock.
+    /// It has any keys of the region. It makes one attempt, which waits for no other transaction.
     Region,
-    /// It has one key. It waits for locks and retries like a single call.
+    /// It has one key. It takes turns, waits for locks and retries like a single call.
     Key,
+}
+
+/// The reason for which a group has started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum GroupOrigin {
+    /// Calls were waiting. Only such a group admits members.
+    Queue,
+    /// The timeout of a member has stopped the commit of a group, and the others start again. With
+    /// new members, their timeouts could stop it again and again.
+    Timeout,
+    /// Such a group has backed off for too long, and starts once more.
+    Backoff,
 }
 
 /// The change that a member makes to its key.
@@ -81,26 +98,112 @@ pub(super) fn target_size(calls: usize) -> usize {
     (calls / SLOTS).clamp(GROUP_CALLS_MAX / 4, GROUP_CALLS_MAX)
 }
 
-/// Whether a call stops waiting for the group that has had its key for this `age`. A key group may
-/// be waiting for a lock, which an update that writes nothing does not need.
-pub(super) fn stops_waiting(call: &Schedule, kind: GroupKind, age: Duration) -> bool {
-    kind == GroupKind::Key && age >= call.timeout() / 4
-}
-
 /// Whether a group takes the newest call of a key, given the `oldest`. Under overload, strict order
 /// would fill each group with calls that time out during its commit.
 pub(super) fn takes_newest(oldest: &Schedule, now: Instant) -> bool {
     now.since(oldest.since) >= oldest.timeout() / 2
 }
 
-/// The kind of group for a member that so many attempts have left without a result; `None` if it
-/// runs alone. TiKV names only one key of a conflict, so a group with many busy keys would
-/// otherwise fail once for each.
-pub(super) fn kind_after(failures: u8) -> Option<GroupKind> {
-    match failures {
-        0 | 1 => Some(GroupKind::Region),
-        2 | 3 => Some(GroupKind::Key),
-        _ => None,
+/// The groups that have stopped waiting for a member's closure.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Misses {
+    all: usize,
+    own: usize,
+}
+
+impl Misses {
+    /// Counts a miss, and returns whether the member now runs alone.
+    ///
+    /// `idle` is the time since any closure of the queue has run. If that is short, the other
+    /// closures have used up the wait. Such misses only end the grouping of a call that is never
+    /// among those that run: even one closure in each group would have reached it.
+    pub(super) fn count(&mut self, idle: Duration) -> bool {
+        self.all += 1;
+        if plant!(GroupBlamesMissedClosures => true, else is_long_for_closure(idle)) {
+            self.own += 1;
+        }
+        self.own >= OWN_MISSES_MAX || self.all >= GROUP_CALLS_MAX
+    }
+}
+
+/// Whether a time is a large part of the wait for closures. A closure that takes so long would
+/// delay each of its groups.
+pub(super) fn is_long_for_closure(time: Duration) -> bool {
+    time >= CLOSURE_WAIT / 2
+}
+
+/// The age at which a group's task checks the group next. After a stall the interval grows, so
+/// that the groups in a long outage cost little.
+pub(crate) fn next_check(age: Duration) -> Duration {
+    if age < STALL_TIME {
+        age + SLOT_TIME
+    } else {
+        age + age / 8
+    }
+}
+
+/// A group at one of these checks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlowGroup {
+    pub(super) kind: GroupKind,
+    pub(super) origin: GroupOrigin,
+    /// The time since it has got its keys.
+    pub(super) age: Duration,
+    /// The time since it has last started.
+    pub(super) task_age: Duration,
+    /// The cause of the last backoff in its attempt.
+    pub(super) backoff: Option<BackoffCause>,
+    /// The shortest timeouts of its members, and of the calls that wait for its keys.
+    pub(super) member_timeout: Duration,
+    pub(super) waiter_timeout: Duration,
+    /// Whether another group has committed one of its keys since its attempt began.
+    pub(super) is_overtaken: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BackoffCause {
+    /// Another transaction has locked a key.
+    Lock,
+    /// The store is busy, full or unavailable.
+    Store,
+}
+
+/// The fate of a slow group's attempt, if it can still be stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SlowVerdict {
+    Continue,
+    /// Its members wait for other groups.
+    Dissolve,
+    /// It starts again with the same members.
+    Restart,
+}
+
+impl SlowGroup {
+    /// Whether the updates that may write nothing stop waiting for it, and read their keys alone.
+    pub(super) fn is_stuck(&self) -> bool {
+        let timeout = self.member_timeout.min(self.waiter_timeout);
+        self.backoff.is_some() || self.age >= STALL_TIME.min(timeout / 4)
+    }
+
+    /// Whether later calls on its keys go ahead. For a commit that is merely slow, they wait until
+    /// it stalls: a second one would only conflict with it.
+    pub(super) fn releases_keys(&self) -> bool {
+        let may_wait_long = self.kind == GroupKind::Key || self.backoff.is_some();
+        self.age >= STALL_TIME || (may_wait_long && self.age >= self.waiter_timeout / 4)
+    }
+
+    pub(super) fn verdict(&self) -> SlowVerdict {
+        match self.backoff {
+            // After its backoff it would only conflict.
+            Some(_) if self.is_overtaken => SlowVerdict::Dissolve,
+            // The timeout of another call has made its members begin their backoff again.
+            Some(BackoffCause::Store)
+                if self.origin == GroupOrigin::Timeout && self.task_age >= STALL_TIME =>
+            {
+                SlowVerdict::Restart
+            }
+            _ => SlowVerdict::Continue,
+        }
     }
 }
 
@@ -113,6 +216,15 @@ pub(super) fn contended_key(error: &Error) -> Option<&Key> {
     }
 }
 
+/// Whether that transaction still has its lock, unlike one that has committed.
+pub(super) fn is_lock(error: &Error) -> bool {
+    match error {
+        Error::WriteConflict(conflict) => conflict.conflict_commit_ts.is_zero(),
+        Error::Locked(_) => true,
+        _ => false,
+    }
+}
+
 /// The next step of a member whose group has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemberVerdict {
@@ -120,8 +232,8 @@ pub(super) enum MemberVerdict {
     Return,
     /// It waits for another group.
     Requeue,
-    /// It runs alone. The error may be due to another member, or to the limits of a call without a
-    /// timeout, which the reads of a group have.
+    /// It runs alone, and gets an error of its own. That of the group may be due to another member,
+    /// or to the limits of a call without a timeout, which the reads of a group have.
     Alone,
 }
 
@@ -132,24 +244,22 @@ pub(super) fn judge(
     has_written: bool,
     has_deadline: bool,
 ) -> MemberVerdict {
+    let may_be_applied = plant!(GroupRetriesUndetermined => false, else has_written);
     match ended {
         Ok(_) => MemberVerdict::Return,
-        Err(Error::Undetermined(_)) if may_be_applied(has_written) => MemberVerdict::Return,
+        Err(Error::Undetermined(_)) if may_be_applied => MemberVerdict::Return,
         Err(Error::Undetermined(_)) => MemberVerdict::Requeue,
         Err(Error::Locked(_)) if kind == GroupKind::Region => MemberVerdict::Requeue,
-        Err(error) if error.is_retryable() => MemberVerdict::Requeue,
+        // A key group only fails so after all attempts of a put without a timeout.
+        Err(error) if error.is_retryable() && (kind == GroupKind::Region || has_deadline) => {
+            MemberVerdict::Requeue
+        }
         // The group has used up the budget that this call would have had.
         Err(Error::Locked(_) | Error::Unavailable(_)) if !has_deadline => MemberVerdict::Return,
         // The deadline of a group is never before that of a member.
         Err(Error::DeadlineExceeded(_)) if has_deadline => MemberVerdict::Return,
         Err(_) => MemberVerdict::Alone,
     }
-}
-
-/// Whether a member of an undetermined commit may have taken effect.
-fn may_be_applied(has_written: bool) -> bool {
-    plant!(GroupRetriesUndetermined => false);
-    has_written
 }
 
 #[cfg(test)]
@@ -161,18 +271,71 @@ mod tests {
     use crate::txn::lock::locked;
 
     #[test]
-    fn the_times_at_which_a_waiting_call_changes_the_order() {
-        for (timeout, waited, kind, expected) in [
-            (Some(400), 99, GroupKind::Key, (false, false)),
-            (Some(400), 100, GroupKind::Key, (true, false)),
-            (Some(400), 199, GroupKind::Region, (false, false)),
-            (Some(400), 200, GroupKind::Region, (false, true)),
-            (None, 60_000, GroupKind::Key, (false, false)),
+    fn a_group_takes_the_newest_calls_once_the_oldest_has_used_half_of_its_timeout() {
+        for (timeout, waited, expected) in [
+            (Some(400), 199, false),
+            (Some(400), 200, true),
+            (None, 60_000, false),
         ] {
-            let call = Schedule::new(Instant::ZERO, timeout.map(Instant::from_millis));
-            let stops = stops_waiting(&call, kind, Duration::from_millis(waited));
-            let found = (stops, takes_newest(&call, Instant::from_millis(waited)));
-            assert_eq!(found, expected, "{timeout:?}, {waited}, {kind:?}");
+            let oldest = Schedule::new(Instant::ZERO, timeout.map(Instant::from_millis));
+            let found = takes_newest(&oldest, Instant::from_millis(waited));
+            assert_eq!(found, expected, "{timeout:?}, {waited}");
+        }
+    }
+
+    #[test]
+    fn only_its_own_misses_soon_make_a_call_run_alone() {
+        for (idle_ms, expected) in [(5, 4), (4, 256)] {
+            let mut misses = Misses::default();
+            let count = (1..).find(|_| misses.count(Duration::from_millis(idle_ms)));
+            assert_eq!(count, Some(expected), "{idle_ms} ms");
+        }
+    }
+
+    #[test]
+    fn the_decisions_about_a_slow_group() {
+        use BackoffCause::{Lock, Store};
+        use SlowVerdict::{Continue, Dissolve, Restart};
+        // A `hurried` call has a timeout of 400 ms. The results are whether the group is stuck,
+        // whether it releases its keys, and its verdict.
+        for (group, age_ms, backoff, expected) in [
+            ("", 950, None, (false, false, Continue)),
+            ("", 1_000, None, (true, true, Continue)),
+            ("", 50, Some(Lock), (true, false, Continue)),
+            ("hurried member", 100, None, (true, false, Continue)),
+            ("hurried waiter", 99, None, (false, false, Continue)),
+            ("hurried waiter", 100, None, (true, false, Continue)),
+            ("hurried waiter", 100, Some(Store), (true, true, Continue)),
+            ("key, hurried waiter", 100, None, (true, true, Continue)),
+            ("overtaken", 50, None, (false, false, Continue)),
+            ("overtaken", 50, Some(Store), (true, false, Dissolve)),
+            ("restarted", 950, Some(Store), (true, false, Continue)),
+            ("restarted", 1_000, Some(Store), (true, true, Restart)),
+            ("restarted", 1_000, Some(Lock), (true, true, Continue)),
+            ("", 1_000, Some(Store), (true, true, Continue)),
+        ] {
+            let timeout_of = |call| {
+                let timeout = group.contains(call).then_some(Duration::from_millis(400));
+                timeout.unwrap_or(Duration::MAX)
+            };
+            let mut slow = SlowGroup {
+                kind: GroupKind::Region,
+                origin: GroupOrigin::Queue,
+                age: Duration::from_millis(age_ms),
+                task_age: Duration::from_millis(age_ms),
+                backoff,
+                member_timeout: timeout_of("hurried member"),
+                waiter_timeout: timeout_of("hurried waiter"),
+                is_overtaken: group == "overtaken",
+            };
+            if group.contains("key") {
+                slow.kind = GroupKind::Key;
+            }
+            if group == "restarted" {
+                slow.origin = GroupOrigin::Timeout;
+            }
+            let found = (slow.is_stuck(), slow.releases_keys(), slow.verdict());
+            assert_eq!(found, expected, "{slow:?}");
         }
     }
 
@@ -191,6 +354,8 @@ mod tests {
             (&unknown, Key, "written, deadline", Return),
             (&unknown, Region, "", Requeue),
             (&conflict, Region, "written", Requeue),
+            (&conflict, Key, "written, deadline", Requeue),
+            (&conflict, Key, "written", Alone),
             (&lock, Region, "", Requeue),
             (&lock, Key, "", Return),
             (&lock, Key, "deadline", Alone),

@@ -21,7 +21,7 @@ pub use self::update::{Update, Updated};
 use self::attempts::{AttemptEnd, TxnAttempts};
 use super::transaction::{Mode, Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
-use crate::base::{Committed, Error, Instant, OnDrop, Result, Why, boxed};
+use crate::base::{Committed, Error, OnDrop, Result, Why, boxed};
 use crate::call::{SharedDeadline, counted};
 use crate::driver::Io;
 use crate::task::until;
@@ -170,8 +170,8 @@ impl TransactionClient {
     /// you return an error that depends on them.
     ///
     /// The client's pessimistic calls with a timeout take turns to request their first lock. In
-    /// the last three tenths of its time, at most three seconds, a call takes the key only if it
-    /// finds it free. So under overload, the lock goes to calls that can still commit.
+    /// about the last three tenths of its time, and less than four seconds, a call takes the key
+    /// only if it finds it free. So under overload, the lock goes to calls that can still commit.
     ///
     /// In a pessimistic transaction, use [`get_for_update`](Transaction::get_for_update) for every
     /// value that the decisions of `body` depend on, such as whether an earlier call has done the
@@ -218,53 +218,67 @@ impl TransactionClient {
             Mode::Optimistic => CallKind::Optimistic,
             Mode::Pessimistic | Mode::Pipelined => CallKind::SelfLocking,
         };
-        let ended = Box::pin(self.count_and_retry("transact", &options, kind, &mut body)).await?;
-        ended.map(|(output, _)| output)
+        let options = &options;
+        let body = &mut body;
+        let call = counted!(self.handle.driver, "transact", |io| {
+            self.retry_call(io, options, kind, body).await
+        });
+        // Otherwise the nested futures count towards the compiler's depth limit in the
+        // application, and use more than half of it.
+        let (output, _) = Box::pin(call).await??;
+        Ok(output)
     }
 
-    /// Commits writes that depend on no read, and retries after conflicts.
+    /// Commits writes that depend on no read, as one call with this label.
     pub(super) fn write_blindly<'a>(
         &'a self,
         label: &'static str,
         writes: &'a [KeyWrite],
         is_insert: bool,
     ) -> BoxFuture<'a, Result<Committed>> {
-        boxed(async move {
-            // The writes were fixed before the start timestamp was requested, so that timestamp is
-            // not below any commit that they can depend on.
-            let options = TransactionOptions::optimistic().causal_consistency(true);
-            let mut body = |txn: Transaction| async move { txn.write(writes, is_insert).await };
-            Ok(self
-                .count_and_retry(label, &options, CallKind::Blind, &mut body)
-                .await??
-                .1)
-        })
+        boxed(counted!(self.handle.driver, label, |io| {
+            self.retry_writes(io, writes, is_insert).await
+        }))
     }
 
-    /// Runs all attempts as one call with this label. The inner result is that of `body`.
-    ///
-    /// A public call must box this future. Otherwise the nested futures count towards the
-    /// compiler's depth limit in the application, and use more than half of it.
-    fn count_and_retry<T, E, Fut: Future<Output = Result<T, E>>>(
+    /// Commits such writes in the call of `io`, and retries after conflicts.
+    async fn retry_writes(
         &self,
-        label: &'static str,
+        io: &Io<'_>,
+        writes: &[KeyWrite],
+        is_insert: bool,
+    ) -> Result<Committed> {
+        // The writes were fixed before the start timestamp was requested, so that timestamp is not
+        // below any commit that they can depend on.
+        let options = TransactionOptions::optimistic().causal_consistency(true);
+        let mut body = |txn: Transaction| async move { txn.write(writes, is_insert).await };
+        let ((), committed) = self
+            .retry_call(io, &options, CallKind::Blind, &mut body)
+            .await??;
+        Ok(committed)
+    }
+
+    /// Makes the attempts of the call of `io` within its timeout, which began with that call. The
+    /// inner result is that of `body`.
+    async fn retry_call<T, E, Fut: Future<Output = Result<T, E>>>(
+        &self,
+        io: &Io<'_>,
         options: &TransactionOptions,
         kind: CallKind,
         body: &mut impl FnMut(Transaction) -> Fut,
-    ) -> impl Future<Output = Result<Result<(T, Committed), E>>> {
-        counted!(self.handle.driver, label, |io| {
-            self.handle.call_options.mark_internal(io);
-            options.check_for_transact()?;
-            let mut client = Cow::Borrowed(self);
-            let deadline = self.deadline().map(SharedDeadline::new);
-            if deadline.is_some() {
-                client.to_mut().handle.options_mut().transact = deadline.clone();
-            }
-            let _lift = OnDrop(|| deadline.iter().for_each(|deadline| deadline.lift()));
-            let mut attempts = TxnAttempts::new(&client, io, options, kind);
-            let ended = client.run_attempts(io, body, &mut attempts).await;
-            ended.map_err(|error| attempts.explain(error))
-        })
+    ) -> Result<Result<(T, Committed), E>> {
+        self.handle.call_options.mark_internal(io);
+        options.check_for_transact()?;
+        let mut client = Cow::Borrowed(self);
+        let deadline = self.handle.call_options.deadline(io.began());
+        let deadline = deadline.map(SharedDeadline::new);
+        if deadline.is_some() {
+            client.to_mut().handle.options_mut().transact = deadline.clone();
+        }
+        let _lift = OnDrop(|| deadline.iter().for_each(|deadline| deadline.lift()));
+        let mut attempts = TxnAttempts::new(&client, io, options, kind);
+        let ended = client.run_attempts(io, body, &mut attempts).await;
+        ended.map_err(|error| attempts.explain(error))
     }
 
     /// Runs attempts until one ends without a conflict. The inner result is that of `body`.
@@ -293,25 +307,21 @@ impl TransactionClient {
             };
             drop(end);
             drop(txn);
-            txn = boxed(attempts.begin_next(retry)).await?;
+            txn = boxed(attempts.begin_next(*retry)).await?;
         }
-    }
-
-    /// The deadline of a call that begins now.
-    fn deadline(&self) -> Option<Instant> {
-        self.handle.call_options.deadline(self.handle.driver.now())
     }
 
     /// Runs one attempt of the closure until the deadline.
     async fn run_body<F: Future>(&self, io: &Io<'_>, body: F) -> Result<F::Output> {
         let mut body = pin!(body);
-        let timeout = match until(io, self.deadline(), Why::Application, body.as_mut()).await {
+        let deadline = self.handle.call_options.deadline(io.began());
+        let timeout = match until(io, deadline, Why::Application, body.as_mut()).await {
             Err(timeout @ Error::DeadlineExceeded(_)) => timeout,
             ended => return ended,
         };
         // The error of a pending call says which server it was waiting for.
-        let deadline = self.handle.call_options.transact.as_ref();
-        let has_pending_call = || deadline.is_some_and(|deadline| deadline.pending.count() > 0);
+        let shared = self.handle.call_options.transact.as_ref();
+        let has_pending_call = || shared.is_some_and(|shared| shared.pending.count() > 0);
         let returned = poll_fn(|cx| match body.as_mut().poll(cx) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending if has_pending_call() => Poll::Pending,

@@ -9,6 +9,7 @@ use crate::api::transaction::{Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Key, Mutex, Result, Value};
 use crate::call::counted;
+use crate::driver::Io;
 use crate::group::{MemberStep, MemberWork};
 use crate::telemetry::metrics::CallResult;
 use crate::txn::contention::CallKind;
@@ -52,6 +53,24 @@ pub struct Updated {
     pub committed: Committed,
 }
 
+impl Updated {
+    /// The result of a closure that got `previous`. Without a write, it has no commit of its own.
+    fn new(previous: Option<Bytes>, write: Option<Option<Value>>, committed: Committed) -> Self {
+        match write {
+            Some(value) => Updated {
+                previous,
+                value: value.map(Value::into_bytes),
+                committed,
+            },
+            None => Updated {
+                value: previous.clone(),
+                previous,
+                committed: Committed::default(),
+            },
+        }
+    }
+}
+
 /// Prints the values as [`Value`]s, which can be redacted.
 impl fmt::Debug for Updated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -64,8 +83,6 @@ impl fmt::Debug for Updated {
 }
 
 /// # Read-modify-write of one key
-///
-/// Read-modify-writes of one key.
 impl TransactionClient {
     /// Reads a key, passes its value to `change`, and commits the decision. No other write comes in
     /// between: the call is linearizable, like [`get`](Self::get) and [`put`](Self::put).
@@ -144,34 +161,37 @@ impl TransactionClient {
         key: impl Into<Key>,
         change: impl FnMut(Option<Bytes>) -> Result<Update, E>,
     ) -> Result<Updated, E> {
+        let key = &key.into();
         // The futures of the attempts share the closure. They never overlap.
-        let (key, change) = (&key.into(), &Mutex::new(change));
-        let mut grouped = GroupedCall::begin(self, key, None);
-        if let Some(call) = &mut grouped
-            && let Some(updated) = Box::pin(update_in_group(call, change)).await?
-        {
-            return updated;
-        }
-        let client = grouped.as_ref().map_or(self, |call| call.client());
-        let mut body = |txn: Transaction| async move {
-            let previous = txn.get(key).await?;
-            let Some(value) = change.lock()(previous.clone())?.into_write() else {
-                return Ok((previous.clone(), previous));
+        let change = &Mutex::new(change);
+        let call = counted!(self.handle.driver, "update", |io| {
+            let mut grouped = GroupedCall::begin(self, key, None);
+            if let Some(call) = &mut grouped
+                && call.has_queue()
+                && let Some(updated) = Box::pin(update_in_group(call, io, change)).await?
+            {
+                return Ok(updated);
+            }
+            let mut body = |txn: Transaction| async move {
+                let previous = txn.get(key).await?;
+                let write = change.lock()(previous.clone())?.into_write();
+                if let Some(value) = &write {
+                    txn.write(&[(key.clone(), value.clone())], false).await?;
+                }
+                Ok::<_, E>((previous, write))
             };
-            txn.write(&[(key.clone(), value.clone())], false).await?;
-            Ok::<_, E>((previous, value.map(Value::into_bytes)))
-        };
-        // The write depends only on the version at the start timestamp, and is committed above it.
-        let options = TransactionOptions::optimistic().causal_consistency(true);
-        let ended =
-            Box::pin(client.count_and_retry("update", &options, CallKind::Optimistic, &mut body));
-        let ((previous, value), committed) = ended.await??;
-        grouped.inspect(|call| call.count_alone(committed));
-        Ok(Updated {
-            previous,
-            value,
-            committed,
-        })
+            // The write depends only on the version at the start timestamp, and is committed above
+            // it.
+            let options = TransactionOptions::optimistic().causal_consistency(true);
+            let ended = self.retry_call(io, &options, CallKind::Optimistic, &mut body);
+            Ok(ended.await?.map(|((previous, write), committed)| {
+                if let Some(call) = grouped {
+                    call.count_alone(committed);
+                }
+                Updated::new(previous, write, committed)
+            }))
+        });
+        Box::pin(call).await?
     }
 }
 
@@ -179,41 +199,33 @@ impl TransactionClient {
 /// that of `change`.
 async fn update_in_group<E>(
     call: &mut GroupedCall<'_>,
+    io: &Io<'_>,
     change: &Mutex<impl FnMut(Option<Bytes>) -> Result<Update, E>>,
 ) -> Result<Option<Result<Updated, E>>> {
-    let Some(driver) = call.member_driver() else {
+    let Some(member) = call.join(io, MemberWork::Update).await? else {
         return Ok(None);
     };
-    let updated = counted!(*driver, "update", |io| {
-        let Some(member) = call.join(io, MemberWork::Update).await? else {
-            return Ok(None);
+    let mut last_run = None;
+    let committed = loop {
+        let (previous, is_committed) = match member.next_step().await {
+            MemberStep::Run {
+                value,
+                is_committed,
+            } => (value, is_committed),
+            MemberStep::Read => (member.read().await?, true),
+            MemberStep::Alone => return Ok(None),
+            MemberStep::Done(ended) => break ended?,
         };
-        let (mut last_run, mut has_written) = (None, false);
-        let committed = loop {
-            let (previous, is_committed) = match member.next_step().await {
-                MemberStep::Run {
-                    value,
-                    is_committed,
-                } => (value, is_committed),
-                MemberStep::Alone => return Ok(None),
-                MemberStep::Done(ended) => break Some(ended?).filter(|_| has_written),
-            };
-            let decision = change.lock()(previous.clone()).map(Update::into_write);
-            let write = decision.as_ref().ok().cloned().flatten();
-            (last_run, has_written) = (Some((previous, decision)), write.is_some());
-            if is_committed && !has_written {
-                break None;
-            }
-            member.decide(write);
-        };
-        Ok(last_run.map(|(previous, decision)| {
-            let write = decision.inspect_err(|_| io.end_as(CallResult::Invalid))?;
-            Ok(Updated {
-                value: write.map_or_else(|| previous.clone(), |it| it.map(Value::into_bytes)),
-                previous,
-                committed: committed.unwrap_or_default(),
-            })
-        }))
-    });
-    updated.await
+        let decision = change.lock()(previous.clone()).map(Update::into_write);
+        let write = decision.as_ref().ok().cloned().flatten();
+        last_run = Some((previous, decision));
+        if is_committed && write.is_none() {
+            break Committed::default();
+        }
+        member.decide(write);
+    };
+    Ok(last_run.map(|(previous, decision)| {
+        let write = decision.inspect_err(|_| io.end_as(CallResult::Invalid))?;
+        Ok(Updated::new(previous, write, committed))
+    }))
 }

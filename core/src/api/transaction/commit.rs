@@ -17,6 +17,7 @@ use crate::commit::latch::Latched;
 use crate::commit::{AllowedModes, CommitInput, Mutations, Purpose, SharedCommit, commit, measure};
 use crate::driver::Io;
 use crate::driver::io::spawn;
+use crate::plant;
 use crate::task::{detached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::snapshot::SnapshotReader;
@@ -172,6 +173,11 @@ impl Transaction {
             return Ok(None);
         };
         if self.mode() != Mode::Optimistic || input.is_pessimistic() {
+            return Ok(None);
+        }
+        // The holder of one latch may be waiting for a lock. TiKV reports that, and all conflicts.
+        let shared = plant!(GroupWaitsForLatches => None, else input.shared.as_ref());
+        if shared.is_some_and(|shared| shared.has_unrelated_keys) {
             return Ok(None);
         }
         let call = Call::new(io, &input.call_options, budget::UNLIMITED);

@@ -15,6 +15,10 @@ impl LastCause {
         *self.0.lock() = Some(cause);
     }
 
+    pub(crate) fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
     /// `None` if the work has not failed yet.
     pub(crate) fn get(&self) -> Option<Error> {
         self.0.lock().clone()

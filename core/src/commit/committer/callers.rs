@@ -8,6 +8,7 @@ use crate::base::{Error, Instant, Result, Timestamp};
 use crate::commit::input::token_of;
 use crate::commit::phase::undetermined;
 use crate::commit::shared::{AwaitedCommit, SharedCommit};
+use crate::task::QueuePermit;
 
 /// Signals to a commit that its caller has stopped waiting before the end.
 pub(super) struct CallerGuard {
@@ -25,12 +26,15 @@ impl Drop for CallerGuard {
 }
 
 impl Committer {
-    /// Lets further calls wait for this commit, before it runs.
-    pub(super) fn share(self: &Arc<Self>, shared: &SharedCommit) {
+    /// Lets further calls wait for this commit, before it runs. It counts as awaited until the
+    /// result is dropped.
+    pub(super) fn share(self: &Arc<Self>, shared: &SharedCommit) -> QueuePermit {
+        let awaited = shared.all.enter(self.start_ts);
         if !shared.begin(self.clone()) {
             // It still runs, to remove the pessimistic locks that it has taken over.
             _ = self.point.forbid();
         }
+        awaited
     }
 
     /// Adds the token to an undetermined error. Returns other errors unchanged.

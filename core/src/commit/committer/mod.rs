@@ -100,10 +100,11 @@ pub(crate) async fn commit(
         deadline,
         point: point.clone(),
         lock_waits: Mutex::default(),
+        needs_one_region: shared
+            .as_ref()
+            .is_some_and(|shared| shared.has_unrelated_keys),
     });
-    if let Some(shared) = shared {
-        committer.share(&shared);
-    }
+    let _awaited = shared.map(|shared| committer.share(&shared));
     let mut caller = CallerGuard {
         committer: committer.clone(),
         has_result: false,
@@ -168,6 +169,8 @@ struct Committer {
     tried: OnceLock<CommitMode>,
     /// For the error of a caller that times out.
     task: AwaitedTasks,
+    /// Whether it fails instead of sending prewrites to several regions.
+    needs_one_region: bool,
 }
 
 impl Committer {

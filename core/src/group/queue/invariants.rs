@@ -91,7 +91,7 @@ impl GroupQueue {
             return;
         };
         debug_assert!(attempt.undecided.is_subset(&group.members));
-        let running = self.select(id, |member| matches!(member.state, MemberState::Running));
+        let running = self.select(id, |member| matches!(member.state, MemberState::Running(_)));
         debug_assert_eq!(
             running.len(),
             attempt.running.len(),

@@ -5,10 +5,11 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 
-use super::{GroupMember, GroupQueue, MemberId, MemberState};
+use super::{GroupId, GroupMember, GroupQueue, MEMBER_STAYS, MemberId, MemberState};
+use crate::base::invariants::expected;
 use crate::base::{Committed, Error, Instant, Key, Result, Value};
 use crate::commit::SharedCommit;
-use crate::group::rules::{MemberWork, size_of_write};
+use crate::group::rules::{GroupOrigin, MemberWork, Misses, size_of_write};
 use crate::plant;
 use crate::txn::contention::Schedule;
 
@@ -21,20 +22,12 @@ pub(crate) enum MemberStep {
         value: Option<Bytes>,
         is_committed: bool,
     },
+    /// It reads the newest committed value of its key, and then continues as for `Run`.
+    Read,
     /// It runs without a group. No group has written for it, or will.
     Alone,
     /// It returns. After a commit, the last run of its closure counts.
     Done(Result<Committed>),
-}
-
-/// The subject of a member's wait, for the error of its timeout.
-pub(crate) enum GroupWait {
-    /// An earlier group or another transaction uses its key. The latter has caused a conflict.
-    Key(Option<Error>),
-    /// Its group, or the one before it, waits for PD.
-    Timestamp,
-    /// That group reads or commits.
-    Store(Arc<SharedCommit>),
 }
 
 impl GroupQueue {
@@ -47,133 +40,151 @@ impl GroupQueue {
                 MemberWork::Write(value) => size_of_write(key, value.as_ref()),
                 MemberWork::Update => key.len(),
             },
+            wants_write: matches!(work, MemberWork::Write(_)),
             key: key.clone(),
             work,
             schedule,
-            failures: 0,
-            state: MemberState::Waiting,
+            failed_groups: 0,
+            misses: Misses::default(),
+            state: MemberState::Excluded,
             group: None,
             waker: None,
         };
         self.members.insert(id, member);
-        self.change_key(key, |calls| {
-            calls.count += 1;
-            calls.waiting.insert(id);
-        });
+        self.keys.entry(key.clone()).or_default().count += 1;
+        self.enqueue(id);
         id
     }
 
     /// Returns the next step of a call, or wakes it when it has one.
-    pub(crate) fn poll_member(&mut self, id: MemberId, waker: &Waker) -> Poll<MemberStep> {
-        let Some(member) = self.members.get_mut(&id) else {
+    pub(crate) fn poll_member(
+        &mut self,
+        id: MemberId,
+        waker: &Waker,
+        now: Instant,
+    ) -> Poll<MemberStep> {
+        let Some(member) = self.member_mut(id) else {
             return Poll::Ready(MemberStep::Done(Err(Error::Closed)));
         };
         member.waker = Some(waker.clone());
-        match (&member.state, member.group) {
-            (MemberState::Done(ended), _) => return Poll::Ready(MemberStep::Done(ended.clone())),
-            (MemberState::Alone, _) => return Poll::Ready(MemberStep::Alone),
-            (MemberState::Missed, _) => self.requeue(id),
-            (MemberState::Offered | MemberState::Blocked, Some(group)) => {
-                let key = member.key.clone();
-                let Some(attempt) = self.attempt_of(group) else {
-                    return Poll::Pending;
-                };
-                if let Some(blocked) = attempt.running.get_mut(&key) {
-                    blocked.push(id);
-                    self.set_state(id, MemberState::Blocked);
-                    return Poll::Pending;
-                }
-                let step = MemberStep::Run {
-                    value: attempt.draft.value(&key),
-                    is_committed: attempt.draft.is_committed(&key),
-                };
-                attempt.running.insert(key, Vec::new());
-                self.set_state(id, MemberState::Running);
-                return Poll::Ready(step);
+        match &member.state {
+            MemberState::Done(ended) => Poll::Ready(MemberStep::Done(ended.clone())),
+            MemberState::Alone => Poll::Ready(MemberStep::Alone),
+            MemberState::Reading => Poll::Ready(MemberStep::Read),
+            MemberState::Missed => {
+                self.enqueue(id);
+                Poll::Pending
             }
-            _ => {}
+            MemberState::Offered | MemberState::BehindClosure => self
+                .begin_closure(id, now)
+                .map_or(Poll::Pending, Poll::Ready),
+            MemberState::Waiting
+            | MemberState::Admitted
+            | MemberState::Running(_)
+            | MemberState::Written
+            | MemberState::Dependent
+            | MemberState::Excluded => Poll::Pending,
         }
-        Poll::Pending
     }
 
-    /// Records the decision of a closure: a write, or none. It is ignored if the attempt has
-    /// stopped waiting for it.
+    /// Lets the closure of a member run, unless another is running on its key.
+    fn begin_closure(&mut self, id: MemberId, now: Instant) -> Option<MemberStep> {
+        let member = self.member_mut(id)?;
+        let key = member.key.clone();
+        let group = expected(member.group, "only the member of a group gets an offer")?;
+        let attempt = self.attempt_of(group)?;
+        if let Some(behind) = attempt.running.get_mut(&key) {
+            behind.push(id);
+            self.set_state(id, MemberState::BehindClosure);
+            return None;
+        }
+        let step = MemberStep::Run {
+            value: attempt.draft.value(&key),
+            is_committed: attempt.draft.is_committed(&key),
+        };
+        attempt.running.insert(key, Vec::new());
+        self.closure_ran_at = now;
+        self.set_state(id, MemberState::Running(now));
+        Some(step)
+    }
+
+    /// Records the decision of a closure: a write, or none.
     pub(crate) fn decide(&mut self, id: MemberId, write: Option<Option<Value>>, now: Instant) {
-        match (self.members.get(&id).map(|it| &it.state), write) {
-            (Some(MemberState::Running), Some(value)) => self.write(id, value, now),
-            (Some(MemberState::Running), None) => self.set_state(id, MemberState::Dependent),
+        self.closure_ran_at = now;
+        let Some(member) = self.member_mut(id) else {
+            return;
+        };
+        member.wants_write = write.is_some();
+        match (&member.state, write) {
+            (MemberState::Running(_), Some(value)) => self.write(id, value, now),
+            (MemberState::Running(_), None) => self.set_state(id, MemberState::Dependent),
+            // Its closure runs again in a group, whose snapshot may have another value.
+            (MemberState::Reading, _) => self.enqueue(id),
+            // The attempt has stopped waiting for it.
             _ => {}
         }
     }
 
     /// Adds the write of a member to the attempt of its group, if it is in time and fits.
     pub(super) fn write(&mut self, id: MemberId, value: Option<Value>, now: Instant) {
-        let Some(member) = self.members.get_mut(&id) else {
+        let limits = self.limits;
+        let Some(member) = self.member_mut(id) else {
             return;
         };
-        let (key, group, limits) = (member.key.clone(), member.group, self.limits);
-        if member.schedule.deadline.is_some_and(|at| now >= at) {
+        let key = member.key.clone();
+        if member
+            .schedule
+            .deadline
+            .is_some_and(|deadline| now >= deadline)
+        {
             return self.set_state(id, MemberState::Excluded);
         }
         if !limits.allow(&key, value.as_ref()) {
             return self.set_state(id, MemberState::Alone);
         }
         member.bytes = size_of_write(&key, value.as_ref());
+        let group = expected(member.group, "only the member of a group writes");
         let attempt = group.and_then(|group| self.attempt_of(group));
-        match attempt.is_some_and(|it| it.draft.write(&key, value, limits.group)) {
-            true => self.set_state(id, MemberState::Written),
-            false => self.requeue(id),
+        if attempt.is_some_and(|attempt| attempt.draft.write(&key, value, limits.group)) {
+            self.set_state(id, MemberState::Written);
+        } else {
+            // At the latest it fits in a key group, which has only one value.
+            self.requeue(id);
         }
-    }
-
-    /// The subject of a member's wait, if it is known.
-    pub(crate) fn wait_of(&self, id: MemberId) -> Option<GroupWait> {
-        let member = self.members.get(&id)?;
-        let calls = self.keys.get(&member.key)?;
-        if calls.conflict.is_some() || member.group.is_none() && calls.ready_as.is_none() {
-            return Some(GroupWait::Key(calls.conflict.clone()));
-        }
-        let awaited = member.group.or(self.slots.first().copied())?;
-        Some(match &self.groups.get(&awaited)?.attempt {
-            Some(attempt) => GroupWait::Store(attempt.commit.clone()),
-            None => GroupWait::Timestamp,
-        })
     }
 
     /// Ends the wait of a call because of `cause`, unless it has a result by now. Its error is
     /// undetermined if a commit with its write goes on. If that commit is stopped instead, the
-    /// other members wait for another group.
+    /// other members start again.
     pub(crate) fn give_up(&mut self, id: MemberId, cause: Error) -> Result<Committed> {
-        let written_in = match self.members.get(&id).map(|it| (&it.state, it.group)) {
-            Some((MemberState::Done(ended), _)) => return ended.clone(),
-            Some((state, group)) => group.filter(|_| has_write_in_attempt(state)),
-            None => None,
-        };
-        let commit = written_in.and_then(|group| Some(self.attempt_of(group)?.commit.clone()));
+        if let Some(MemberState::Done(ended)) = self.member_mut(id).map(|member| &member.state) {
+            return ended.clone();
+        }
+        let written_in = plant!(GroupTimeoutIsDefinite => None, else self.commit_with_write(id));
         // In the same step, so that no attempt takes its write after a definite error.
-        self.leave(id);
-        if let Some((group, commit)) = written_in.zip(commit) {
+        self.set_state(id, MemberState::Excluded);
+        if let Some((group, commit)) = written_in {
             commit.withdraw(&cause)?;
-            for other in self.select(group, |_| true) {
-                self.requeue(other);
-            }
+            self.restart(group, GroupOrigin::Timeout);
         }
         Err(cause)
+    }
+
+    /// The group and the commit that have the write of a member.
+    fn commit_with_write(&mut self, id: MemberId) -> Option<(GroupId, Arc<SharedCommit>)> {
+        let member = self.member_mut(id)?;
+        if !matches!(member.state, MemberState::Written) {
+            return None;
+        }
+        let group = member.group?;
+        Some((group, self.attempt_of(group)?.commit.clone()))
     }
 
     /// Removes a call. The current attempt keeps a write that it has already.
     pub(crate) fn leave(&mut self, id: MemberId) {
         self.set_state(id, MemberState::Excluded);
-        if let Some(member) = self.members.remove(&id) {
-            self.change_key(&member.key, |calls| {
-                calls.count -= 1;
-                calls.waiting.remove(&id);
-            });
+        if let Some(member) = expected(self.members.remove(&id), MEMBER_STAYS) {
+            self.change_key(&member.key, |calls| calls.count -= 1);
         }
     }
-}
-
-fn has_write_in_attempt(state: &MemberState) -> bool {
-    plant!(GroupTimeoutIsDefinite => false);
-    matches!(state, MemberState::Written)
 }

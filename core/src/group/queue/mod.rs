@@ -1,12 +1,31 @@
-//! The members and the groups of one queue. `members` has the steps of a call, and `groups` those
-//! of a group's task.
+//! The members and the groups of one queue.
 //!
 //! A key belongs to one group at a time, so that groups do not conflict with each other. Its later
 //! calls wait for the next group. The keys with the oldest calls go first.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `members` | the steps of a call |
+//! | `causes` | the cause of a call's timeout |
+//! | `admission` | the choice of a group's members |
+//! | `attempts` | the steps of a group's task, from the reads to the result |
+//! | `slow` | the checks of a slow group, and the ways in which one is stopped |
+//! | `invariants` | the relations between the collections |
+//!
+//! This file has the state, and the two changes that keep it consistent: `set_state` for a member,
+//! and `change_key` for a key.
+//!
+//! A member stays until its call leaves, so it is never missing. A group can be: see
+//! [`GroupQueue::live_group`].
 
-mod groups;
+mod admission;
+mod attempts;
+mod causes;
 mod invariants;
 mod members;
+mod slow;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,12 +34,16 @@ use std::task::Waker;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-pub(crate) use self::members::{GroupWait, MemberStep};
+pub(crate) use self::causes::GroupWait;
+pub(crate) use self::members::MemberStep;
 use super::draft::Draft;
-use super::rules::{GroupKind, GroupLimits, MemberWork, SLOTS, kind_after};
+use super::rules::{
+    FAILED_GROUPS_MAX, GroupKind, GroupLimits, GroupOrigin, MemberWork, Misses, SLOTS,
+};
 use crate::base::invariants::{CheckInterval, expected};
-use crate::base::{Committed, Error, Key, Result};
+use crate::base::{Committed, Error, Instant, Key, LastCause, Result};
 use crate::commit::SharedCommit;
+use crate::plant;
 use crate::txn::contention::Schedule;
 
 /// Ascends with the time of arrival.
@@ -44,6 +67,16 @@ pub(crate) struct GroupQueue {
     slots: BTreeSet<GroupId>,
     /// The region group whose task has not started yet. It will take the ready keys.
     starting: Option<GroupId>,
+    /// Whether the region has split. One half may be unavailable, so the remaining calls get key
+    /// groups. New calls use the queues of the new regions.
+    has_split: bool,
+    /// The last failure of the store, unless it has served a group since. It is the cause of the
+    /// timeouts of calls that have sent nothing themselves.
+    store_failure: Option<Error>,
+    /// The server for which a slow group has waited last, unless one has committed since.
+    slow_server: Option<AwaitedServer>,
+    /// The last time at which a closure was running.
+    closure_ran_at: Instant,
     last_id: u64,
     effects: QueueEffects,
     checks: CheckInterval,
@@ -53,8 +86,15 @@ pub(crate) struct GroupQueue {
 #[derive(Default)]
 pub(crate) struct QueueEffects {
     pub(crate) woken: Vec<Waker>,
-    /// The groups that need a task.
-    pub(crate) started: Vec<(GroupId, GroupKind)>,
+    pub(crate) started: Vec<StartedGroup>,
+}
+
+/// A group that needs a task.
+pub(crate) struct StartedGroup {
+    pub(crate) id: GroupId,
+    pub(crate) kind: GroupKind,
+    /// Its requests record the cause of each backoff here.
+    pub(crate) backoff_cause: LastCause,
 }
 
 struct GroupMember {
@@ -62,9 +102,12 @@ struct GroupMember {
     work: MemberWork,
     /// The size of its write. For an update, that of its last decision, or else of its key.
     bytes: usize,
+    /// Whether it is a put or a delete, or the last run of its closure has decided to write.
+    wants_write: bool,
     schedule: Schedule,
-    /// The times that it has left a group without a result.
-    failures: u8,
+    /// The number of groups that have failed, or had no room for its write.
+    failed_groups: u8,
+    misses: Misses,
     state: MemberState,
     group: Option<GroupId>,
     waker: Option<Waker>,
@@ -74,20 +117,22 @@ struct GroupMember {
 enum MemberState {
     /// It waits for a group.
     Waiting,
+    /// It reads the committed value itself, since its key is stuck and it may write nothing.
+    Reading,
     /// It is in a group, whose attempt has nothing of it yet.
     Admitted,
     /// Its closure may run, but it has not been polled since.
     Offered,
     /// It waits while another closure runs on its key.
-    Blocked,
-    /// Its closure is running.
-    Running,
+    BehindClosure,
+    /// Its closure has been running since this time.
+    Running(Instant),
     /// The attempt has its write.
     Written,
     /// It writes nothing, but its closure has seen a write of the attempt.
     Dependent,
-    /// It was not polled in time. Only its next poll queues it again, so that it delays no further
-    /// groups.
+    /// Its closure has not ended in time. Only its next poll queues it again, so that a call that
+    /// is not polled delays no further groups.
     Missed,
     /// It joins no more groups: it is too close to its deadline, or is leaving.
     Excluded,
@@ -103,7 +148,15 @@ impl MemberState {
 
     /// Whether the attempt of its group waits for its closure.
     fn is_undecided(&self) -> bool {
-        matches!(self, Self::Offered | Self::Blocked | Self::Running)
+        matches!(self, Self::Offered | Self::BehindClosure | Self::Running(_))
+    }
+
+    /// Whether the call has to be polled for its next step.
+    fn needs_poll(&self) -> bool {
+        matches!(
+            self,
+            Self::Reading | Self::Offered | Self::Missed | Self::Alone | Self::Done(_)
+        )
     }
 }
 
@@ -120,25 +173,51 @@ struct KeyCalls {
     separate_groups: u8,
     /// Its last conflict since a commit, for the errors of calls that time out.
     conflict: Option<Error>,
+    /// Whether a group has had to wait for a lock, a turn or the store since its last commit.
+    is_stuck: bool,
+    committed_at: Option<Instant>,
 }
 
-#[derive(Default)]
 struct CommitGroup {
+    kind: GroupKind,
+    origin: GroupOrigin,
+    /// The time at which it got its keys; `None` until its task has started.
+    began: Option<Instant>,
     /// The keys whose later calls wait for it.
     keys: Vec<Key>,
     members: BTreeSet<MemberId>,
     /// `None` until the attempt has a timestamp.
     attempt: Option<GroupAttempt>,
+    /// Whether it has lost an attempt to another call or transaction.
+    has_lost: bool,
+    backoff_cause: LastCause,
     /// The waker of its task.
     waker: Option<Waker>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AwaitedServer {
+    Pd,
+    Store,
+}
+
+impl CommitGroup {
+    /// `None` after a loss, while it backs off or waits for its turn or its lock.
+    fn awaited_server(&self) -> Option<AwaitedServer> {
+        match self.attempt {
+            Some(_) => Some(AwaitedServer::Store),
+            None if self.has_lost => None,
+            None => Some(AwaitedServer::Pd),
+        }
+    }
+}
+
 struct GroupAttempt {
+    began: Instant,
     draft: Draft,
     /// The members whose closures it waits for.
     undecided: BTreeSet<MemberId>,
-    /// The keys on which a closure is running, each with the members that it blocks.
+    /// The keys on which a closure is running, each with the members that wait behind it.
     running: BTreeMap<Key, Vec<MemberId>>,
     commit: Arc<SharedCommit>,
 }
@@ -153,6 +232,10 @@ impl GroupQueue {
             groups: BTreeMap::new(),
             slots: BTreeSet::new(),
             starting: None,
+            has_split: false,
+            store_failure: None,
+            slow_server: None,
+            closure_ran_at: Instant::ZERO,
             last_id: 0,
             effects: QueueEffects::default(),
             checks: CheckInterval::default(),
@@ -175,10 +258,29 @@ impl GroupQueue {
     }
 
     fn start_group(&mut self, kind: GroupKind, keys: Vec<Key>) -> GroupId {
+        self.add_group(CommitGroup {
+            kind,
+            origin: GroupOrigin::Queue,
+            began: None,
+            keys,
+            members: BTreeSet::new(),
+            attempt: None,
+            has_lost: false,
+            backoff_cause: LastCause::default(),
+            waker: None,
+        })
+    }
+
+    /// Gives a group a new id and a task.
+    fn add_group(&mut self, group: CommitGroup) -> GroupId {
         self.last_id += 1;
         let id = GroupId(self.last_id);
-        self.groups.entry(id).or_default().keys = keys;
-        self.effects.started.push((id, kind));
+        self.effects.started.push(StartedGroup {
+            id,
+            kind: group.kind,
+            backoff_cause: group.backoff_cause.clone(),
+        });
+        self.groups.insert(id, group);
         id
     }
 
@@ -190,80 +292,109 @@ impl GroupQueue {
         if let Some(entry) = calls.ready_as.take() {
             self.ready.remove(&entry);
         }
-        match calls.waiting.first().copied() {
-            _ if calls.owner.is_some() => {}
-            Some(_) if calls.separate_groups > 0 => {
-                calls.separate_groups -= 1;
-                let id = self.start_group(GroupKind::Key, vec![key.clone()]);
-                self.keys.entry(key.clone()).or_default().owner = Some(id);
+        if calls.owner.is_some() {
+            return;
+        }
+        let Some(&oldest) = calls.waiting.first() else {
+            if calls.count == 0 {
+                self.keys.remove(key);
             }
-            Some(oldest) => {
-                calls.ready_as = Some(oldest);
-                self.ready.insert(oldest, key.clone());
-            }
-            None if calls.count == 0 => _ = self.keys.remove(key),
-            None => {}
+            return;
+        };
+        if calls.separate_groups > 0 || self.has_split {
+            calls.separate_groups = calls.separate_groups.saturating_sub(1);
+            let id = self.start_group(GroupKind::Key, vec![key.clone()]);
+            self.keys.entry(key.clone()).or_default().owner = Some(id);
+        } else {
+            calls.ready_as = Some(oldest);
+            self.ready.insert(oldest, key.clone());
         }
     }
 
-    /// Changes the state of a member, and wakes the tasks that have waited for that. The member
-    /// leaves its group unless the state is one within a group. A group ends with its last member.
+    /// Changes the state of a member, and wakes the tasks that have waited for that. It joins or
+    /// leaves the waiting calls of its key, and leaves its group, as the new state requires.
     fn set_state(&mut self, id: MemberId, state: MemberState) {
-        use MemberState::{Alone, Done, Missed, Offered, Running};
-        let Some(member) = self.members.get_mut(&id) else {
+        let Some(member) = expected(self.members.get_mut(&id), MEMBER_STAYS) else {
             return;
         };
-        let is_undecided = state.is_undecided();
-        let leaves = !state.is_in_group();
-        if matches!(state, Offered | Missed | Alone | Done(_)) {
+        if state.needs_poll() {
             self.effects.woken.extend(member.waker.take());
         }
-        let was_running = matches!(std::mem::replace(&mut member.state, state), Running);
-        let Some(group_id) = member.group.take_if(|_| leaves).or(member.group) else {
+        let is_waiting = matches!(state, MemberState::Waiting);
+        let previous = std::mem::replace(&mut member.state, state);
+        let group = member.group;
+        if is_waiting != matches!(previous, MemberState::Waiting) {
+            let key = member.key.clone();
+            self.change_key(&key, |calls| {
+                if is_waiting {
+                    calls.waiting.insert(id);
+                } else {
+                    calls.waiting.remove(&id);
+                }
+            });
+        }
+        if let Some(group) = group {
+            self.update_group(group, id, &previous);
+        }
+    }
+
+    /// Applies the new state of a member to its group. A group ends with its last member.
+    fn update_group(&mut self, group_id: GroupId, id: MemberId, previous: &MemberState) {
+        let member_and_group = self
+            .members
+            .get_mut(&id)
+            .zip(self.groups.get_mut(&group_id));
+        let Some((member, group)) = expected(member_and_group, "a group outlives its members")
+        else {
             return;
         };
-        let Some(group) = expected(
-            self.groups.get_mut(&group_id),
-            "a group outlives its members",
-        ) else {
-            return;
-        };
+        let mut behind = Vec::new();
         if let Some(attempt) = &mut group.attempt {
-            if is_undecided {
+            if member.state.is_undecided() {
                 attempt.undecided.insert(id);
             } else if attempt.undecided.remove(&id) && attempt.undecided.is_empty() {
                 self.effects.woken.extend(group.waker.take());
             }
-            if was_running {
-                let blocked = attempt.running.remove(&member.key).unwrap_or_default();
-                let waker = |id| self.members.get_mut(id)?.waker.take();
-                self.effects.woken.extend(blocked.iter().filter_map(waker));
+            if matches!(previous, MemberState::Running(_)) {
+                behind = attempt.running.remove(&member.key).unwrap_or_default();
             }
         }
-        if leaves && group.members.remove(&id) && group.members.is_empty() {
+        if !member.state.is_in_group() {
+            member.group = None;
+            group.members.remove(&id);
+        }
+        if group.members.is_empty() {
             self.remove_group(group_id);
         }
+        // Those that have left meanwhile are still in the list.
+        let waker_of = |id| self.members.get_mut(id)?.waker.take();
+        self.effects
+            .woken
+            .extend(behind.iter().filter_map(waker_of));
     }
 
-    /// Makes a member wait for a group, at the position of its arrival.
+    /// Makes a member wait for a group, at the position of its arrival. If its key is stuck, an
+    /// update first finds out whether it has anything to write.
     fn enqueue(&mut self, id: MemberId) {
-        let Some(member) = self.members.get(&id) else {
+        let Some(member) = expected(self.members.get(&id), MEMBER_STAYS) else {
             return;
         };
-        let Some(kind) = kind_after(member.failures) else {
-            return self.set_state(id, MemberState::Alone);
+        let Some(calls) = expected(self.keys.get_mut(&member.key), KEY_STAYS) else {
+            return;
         };
-        self.change_key(&member.key.clone(), |calls| {
-            calls.waiting.insert(id);
-            calls.separate_groups = calls.separate_groups.max((kind == GroupKind::Key).into());
-        });
+        if calls.is_stuck && member.may_read_alone() {
+            return self.set_state(id, MemberState::Reading);
+        }
+        if member.failed_groups >= FAILED_GROUPS_MAX {
+            calls.separate_groups = calls.separate_groups.max(1);
+        }
         self.set_state(id, MemberState::Waiting);
     }
 
-    /// Counts a failure of a member, and makes it wait for another group.
+    /// Makes a member wait for another group after one that has failed.
     fn requeue(&mut self, id: MemberId) {
-        if let Some(member) = self.members.get_mut(&id) {
-            member.failures += 1;
+        if let Some(member) = self.member_mut(id) {
+            member.failed_groups = member.failed_groups.saturating_add(1);
         }
         self.enqueue(id);
     }
@@ -271,42 +402,55 @@ impl GroupQueue {
     /// Lets later calls go ahead without waiting for a group.
     pub(crate) fn release(&mut self, id: GroupId) {
         self.slots.remove(&id);
-        self.starting.take_if(|starting| *starting == id);
-        let keys = self
-            .groups
-            .get_mut(&id)
-            .map(|it| std::mem::take(&mut it.keys));
-        for key in keys.unwrap_or_default() {
+        if self.starting == Some(id) {
+            self.starting = None;
+        }
+        let Some(group) = self.live_group_mut(id) else {
+            return;
+        };
+        for key in std::mem::take(&mut group.keys) {
             self.change_key(&key, |calls| calls.owner = None);
         }
-    }
-
-    /// Makes all members of a group run alone, if its attempt can be stopped.
-    ///
-    /// # Errors
-    ///
-    /// Its commit goes on, and is undetermined.
-    pub(crate) fn dissolve(&mut self, id: GroupId) -> Result<()> {
-        if let Some(attempt) = self.attempt_of(id) {
-            attempt.commit.withdraw(&Error::Closed)?;
-        }
-        for member in self.select(id, |_| true) {
-            self.set_state(member, MemberState::Alone);
-        }
-        Ok(())
     }
 
     /// Removes a group without members, which stops its task.
     fn remove_group(&mut self, id: GroupId) {
         self.release(id);
-        let waker = self.groups.remove(&id).and_then(|group| group.waker);
-        self.effects.woken.extend(waker);
+        if let Some(group) = self.groups.remove(&id) {
+            debug_assert!(group.members.is_empty());
+            self.effects.woken.extend(group.waker);
+        }
+    }
+
+    fn member_mut(&mut self, id: MemberId) -> Option<&mut GroupMember> {
+        expected(self.members.get_mut(&id), MEMBER_STAYS)
+    }
+
+    /// A group, unless it has ended. This is the one permitted race: a group ends when its last
+    /// member leaves or it starts again, which can happen between any two steps of its task. The
+    /// later steps then do nothing.
+    fn live_group(&self, id: GroupId) -> Option<&CommitGroup> {
+        self.groups.get(&id)
+    }
+
+    /// As [`live_group`](Self::live_group).
+    fn live_group_mut(&mut self, id: GroupId) -> Option<&mut CommitGroup> {
+        self.groups.get_mut(&id)
+    }
+
+    /// The attempt of a live group that has begun one.
+    fn attempt_of(&mut self, id: GroupId) -> Option<&mut GroupAttempt> {
+        let group = self.live_group_mut(id)?;
+        expected(group.attempt.as_mut(), "this step is part of an attempt")
     }
 
     /// The members of a group, oldest first.
     fn members_of(&self, id: GroupId) -> impl Iterator<Item = (MemberId, &GroupMember)> + Clone {
-        let ids = self.groups.get(&id).into_iter().flat_map(|it| &it.members);
-        ids.filter_map(|id| Some((*id, self.members.get(id)?)))
+        let ids = self
+            .live_group(id)
+            .into_iter()
+            .flat_map(|group| &group.members);
+        ids.filter_map(|id| Some((*id, expected(self.members.get(id), MEMBER_STAYS)?)))
     }
 
     /// The ids of those members of a group that meet a condition.
@@ -315,7 +459,22 @@ impl GroupQueue {
         selected.map(|(id, _)| id).collect()
     }
 
-    fn attempt_of(&mut self, id: GroupId) -> Option<&mut GroupAttempt> {
-        self.groups.get_mut(&id)?.attempt.as_mut()
+    fn all_members(&self, id: GroupId) -> Vec<MemberId> {
+        self.select(id, |_| true)
     }
 }
+
+impl GroupMember {
+    fn is_update(&self) -> bool {
+        matches!(self.work, MemberWork::Update)
+    }
+
+    /// Whether it may need no commit, and no attempt is waiting for its closure.
+    fn may_read_alone(&self) -> bool {
+        let may_keep = plant!(GroupDelaysKeep => false, else !self.wants_write);
+        may_keep && !self.state.is_undecided()
+    }
+}
+
+const MEMBER_STAYS: &str = "a member stays until its call leaves";
+const KEY_STAYS: &str = "a key stays while it has a member or a group";

@@ -72,12 +72,12 @@ impl KeyTurns {
         self.0.lock().iter().all(TurnQueues::is_empty)
     }
 
-    /// The first two of these keys that have a queue.
-    pub(crate) fn busy_keys(&self, lane: Lane, keys: &[Key]) -> TurnKeys {
+    /// The first of these keys that have a queue, at most `count`.
+    pub(crate) fn busy_keys(&self, lane: Lane, keys: &[Key], count: usize) -> TurnKeys {
         self.with(lane, |queues| {
             keys.iter()
                 .filter(|key| queues.has_queue(key))
-                .take(2)
+                .take(count)
                 .cloned()
                 .collect()
         })

@@ -1,9 +1,11 @@
 //! One call does not harm the others.
 
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 
 use super::*;
-use crate::fail_once;
+use crate::{add_rule, clear_rules, fail, fail_once};
 
 #[test]
 fn locked_keys_cost_the_others_at_most_two_attempts() {
@@ -168,25 +170,20 @@ fn a_stuck_group_delays_later_calls_for_a_second() {
 }
 
 #[test]
-fn an_update_that_keeps_does_not_wait_for_the_lock_that_puts_need() {
+fn an_update_that_keeps_does_not_wait_for_the_lock_that_others_need() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
-        let (_idle, holder) = (idle_calls(&client), client.begin_pessimistic().await?);
+        let _idle = idle_calls(&client);
+        let holder = client.begin_pessimistic().await?;
         holder.lock_keys(["k"]).await?;
-        let hurried = client.with_timeout(SECOND / 2);
+        // The first ones see the values of the increments, and later ones wait behind those.
         let keep = async |index: u32| {
-            sim.sleep(WAY * index).await;
-            within(
-                &sim,
-                SECOND + 3 * TRIP,
-                client.update("k", |_| Update::Keep),
-            )
-            .await
+            sim.sleep(WAY * index.saturating_sub(5)).await;
+            let kept = within(&sim, 6 * TRIP, client.update("k", |_| Update::Keep)).await?;
+            assert_eq!(kept.value, None);
+            Ok::<_, Error>(())
         };
-        futures_util::try_join!(client.put("k", "1"), async {
-            for _ in 0..10 {
-                hurried.update("k", |_| Update::Keep).await?;
-            }
+        futures_util::try_join!(client.put("k", "9"), increments(&client, 2), async {
             try_join_all((0..150).map(keep)).await?;
             holder.rollback().await
         })?;
@@ -195,23 +192,133 @@ fn an_update_that_keeps_does_not_wait_for_the_lock_that_puts_need() {
 }
 
 #[test]
-fn after_a_split_an_unavailable_half_does_not_fail_the_other() {
-    calm(&[]).run(async |sim| {
-        let client = grouping(&sim).await?.with_timeout(5 * SECOND);
-        let _idle = idle_calls(&client);
-        sim.cluster().split_at("m");
-        // The first request has all keys, and shows the split to the client.
-        crate::add_rule(&sim, |it| {
-            (it.is("Prewrite") && it.keys == [tikv_core::Key::from("z")])
-                .then_some(Failure::ServerIsBusy)
+fn a_closure_that_fails_does_not_wait_for_a_store_that_takes_no_writes() {
+    for failure in [Failure::DiskFull, Failure::Delay(60 * SECOND)] {
+        calm(&[]).run(async |sim| {
+            let client = grouping(&sim).await?.with_timeout(SECOND);
+            let _idle = idle_calls(&client);
+            fail(&sim, "Prewrite", failure.clone());
+            let refuse = |old| Err::<_, Box<dyn std::error::Error>>(number(old).to_string().into());
+            let refused = within(&sim, SECOND / 3, client.try_update("k", refuse));
+            let (written, refused) = join(client.update("k", increment), refused).await;
+            assert!(written.is_err());
+            assert_eq!(refused.unwrap_err().to_string(), "0");
+            Ok(())
         });
-        // The stopped commit removes its locks after its first backoff, of up to 2 s.
-        let others = within(&sim, 3 * SECOND, puts(&client, 20));
-        let (blocked, others) = join(client.put("z", "1"), others).await;
-        assert!(
-            matches!(blocked, Err(Error::DeadlineExceeded(_))),
-            "{blocked:?}"
-        );
-        Ok(others.map(drop)?)
+    }
+}
+
+#[test]
+fn short_timeouts_neither_fail_nor_scatter_the_other_calls() {
+    for keys in [1, 50] {
+        calm(&[]).run(async |sim| {
+            let client = grouping(&sim).await?;
+            let _idle = idle_calls(&client);
+            fail(&sim, "Prewrite", Failure::ServerIsBusy);
+            let update = async |index: u32| {
+                sim.sleep(WAY / 2 * index).await;
+                let timeout = if index % 5 == 0 {
+                    10 * TRIP
+                } else {
+                    SECOND * 5 / 2
+                };
+                let key = format!("k{}", index / 5 % keys);
+                client.with_timeout(timeout).update(key, increment).await
+            };
+            let recovery = sim.sleep(70 * WAY).map(|()| clear_rules(&sim));
+            let (results, ()) = join(join_all((0..140).map(update)), recovery).await;
+            let mut commits = BTreeSet::new();
+            for patient in results.chunks(5).flat_map(|five| &five[1..]) {
+                commits.insert(patient.clone()?.committed.commit_ts);
+            }
+            assert!(commits.len() <= 28, "{keys} keys: {}", commits.len());
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_call_without_a_timeout_keeps_its_limit_while_others_time_out() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let _idle = idle_calls(&client);
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["k"]).await?;
+        let has_ended = Cell::new(false);
+        let hurried = async {
+            while !has_ended.get() {
+                client.with_timeout(SECOND).put("k", "1").await.unwrap_err();
+            }
+        };
+        let patient = within(&sim, 100 * SECOND, client.put("k", "2"));
+        let (result, ()) = join(patient.inspect(|_| has_ended.set(true)), hurried).await;
+        assert!(matches!(result, Err(Error::Locked(_))), "{result:?}");
+        Ok(holder.rollback().await?)
     });
+}
+
+#[test]
+fn the_latch_of_a_locked_key_delays_no_other_key() {
+    calm(&[]).run(async |sim| {
+        let latches = |config: &mut tikv_core::ProtocolConfig| {
+            config.txn.local_latches = 1_000.try_into().ok();
+        };
+        let client = client_with(&sim, latches).await?.with_group_commit();
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["k"]).await?;
+        futures_util::try_join!(client.put("k", "1"), async {
+            sim.sleep(5 * TRIP).await;
+            futures_util::try_join!(client.put("k", "2"), async {
+                within(&sim, 4 * TRIP, puts(&client, 10)).await?;
+                holder.rollback().await
+            })
+        })?;
+        Ok(())
+    });
+}
+
+#[test]
+fn transact_gets_its_turn_beside_grouped_updates() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let _idle = idle_calls(&client);
+        let has_ended = Cell::new(false);
+        let updates = async |_| {
+            while !has_ended.get() {
+                client.update("k", increment).await.unwrap();
+            }
+        };
+        let slower = async |txn: tikv_core::Transaction| {
+            let sum = number(txn.get("step").await?) + number(txn.get("k").await?);
+            txn.put("k", sum.to_string()).await
+        };
+        let transact = within(&sim, 20 * TRIP, client.transact(slower));
+        let transact = transact.inspect(|_| has_ended.set(true));
+        Ok(join(join_all((0..2).map(updates)), transact).await.1?)
+    });
+}
+
+#[test]
+fn after_a_split_an_unavailable_half_does_not_delay_the_other() {
+    for failure in [Failure::ServerIsBusy, Failure::Delay(60 * SECOND)] {
+        for noticed_after in [Duration::ZERO, 2 * SECOND] {
+            calm(&[]).run(async |sim| {
+                let client = grouping(&sim).await?.with_timeout(5 * SECOND);
+                let _idle = idle_calls(&client);
+                sim.cluster().split_at("m");
+                // The first request has all keys, and shows the split to the client.
+                let failure = failure.clone();
+                add_rule(&sim, move |request| match &request.keys[..] {
+                    _ if !request.is("Prewrite") => None,
+                    [key] if **key == *b"z" => Some(failure.clone()),
+                    [_, .., last] if **last == *b"z" => Some(Failure::Delay(noticed_after)),
+                    _ => None,
+                });
+                let others = within(&sim, noticed_after + 6 * TRIP, puts(&client, 20));
+                let (blocked, others) = join(client.put("z", "1"), others).await;
+                assert!(blocked.is_err());
+                Ok(others.map(drop)?)
+            });
+        }
+    }
 }

@@ -49,22 +49,35 @@ fn calls_that_keep_or_are_dropped_early_send_no_write() {
 }
 
 #[test]
-fn the_others_retry_without_a_call_that_has_settled() {
-    calm(&[]).run(async |sim| {
-        let client = grouping(&sim).await?;
-        let _idle = idle_calls(&client);
-        fail_once(&sim, "Prewrite", Failure::Delay(20 * TRIP));
-        let settled = async {
-            match client.with_timeout(5 * TRIP).update("k", increment).await {
-                Err(Error::Undetermined(commit)) => client.settle(commit.token().unwrap()).await,
-                other => panic!("{other:?}"),
-            }
-        };
-        let (outcome, _) = futures_util::try_join!(settled, increments(&client, 5))?;
-        assert_eq!(outcome, Outcome::NotCommitted);
-        assert_eq!(number(client.get("k").await?), 5);
-        Ok(())
-    });
+fn settle_waits_a_second_for_a_shared_commit_and_then_the_others_retry() {
+    for (delay, settle_timeout, expected) in [
+        (20 * TRIP, 10 * SECOND, 6),
+        (20 * TRIP, 20 * TRIP, 5),
+        (2 * SECOND, 10 * SECOND, 5),
+    ] {
+        calm(&[]).run(async |sim| {
+            let client = grouping(&sim).await?;
+            let _idle = idle_calls(&client);
+            fail_once(&sim, "Prewrite", Failure::Delay(delay));
+            let settler = client.with_timeout(settle_timeout);
+            let settled = async {
+                match client.with_timeout(5 * TRIP).update("k", increment).await {
+                    Err(Error::Undetermined(commit)) => {
+                        settler.settle(commit.token().unwrap()).await
+                    }
+                    other => panic!("{other:?}"),
+                }
+            };
+            let (outcome, _) = futures_util::try_join!(settled, increments(&client, 5))?;
+            assert_eq!(
+                outcome == Outcome::NotCommitted,
+                expected == 5,
+                "{outcome:?}"
+            );
+            assert_eq!(number(client.get("k").await?), expected);
+            Ok(())
+        });
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The contract of `with_group_commit`.
 
 mod bystanders;
+mod causes;
 mod failures;
 mod forming;
 mod overload;

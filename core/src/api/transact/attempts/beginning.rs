@@ -29,11 +29,9 @@ impl TxnAttempts<'_> {
         retry: Retry,
     ) -> Result<Transaction> {
         let mut event = self.back_off(retry).await?;
-        // A new member might need no lock, because it writes nothing.
-        let mut admitting = self.members;
         let start = loop {
             event = match self.on(event, self.io.now())? {
-                AttemptStep::BackOff(retry) => self.back_off(retry).await?,
+                AttemptStep::BackOff(retry) => self.back_off(*retry).await?,
                 AttemptStep::Join(lane) => AttemptEvent::Joined {
                     has_turn: self.turns.join(lane, &self.machine),
                 },
@@ -42,17 +40,17 @@ impl TxnAttempts<'_> {
                     self.turns.leave();
                     AttemptEvent::Left
                 }
-                AttemptStep::Lock => {
-                    admitting = None;
-                    boxed(self.lock()).await?
-                }
+                AttemptStep::Lock => boxed(self.lock()).await?,
                 AttemptStep::Run(start) => break start,
                 AttemptStep::TimeOut => return Err(self.time_out().await),
                 AttemptStep::Fail(error) => return Err(error),
                 after_closure => return Err(unexpected(&after_closure)),
             };
         };
-        if let Some(members) = admitting {
+        // With locks, the attempt has its snapshot already. That may be too old for a new member.
+        if let Some(members) = self.members
+            && start == AttemptStart::Plain
+        {
             members.admit(self.io.now());
         }
         let txn = self.begin(start).await?;
@@ -104,7 +102,7 @@ impl TxnAttempts<'_> {
 
     async fn lock(&mut self) -> Result<AttemptEvent> {
         match self.request_locks().await {
-            Ok(locks) => Ok(AttemptEvent::Locked(locks)),
+            Ok(locks) => Ok(AttemptEvent::Locked(Box::new(locks))),
             Err(error @ Error::Locked(_)) => Ok(AttemptEvent::LockWaitEnded(error)),
             Err(error) if error.is_retryable() => {
                 let mut loss = Loss::of_error(error);

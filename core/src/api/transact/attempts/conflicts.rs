@@ -2,35 +2,26 @@
 
 use std::time::Duration;
 
-use crate::base::{BackoffKind, DeadlineExceeded, Error, Instant};
+use crate::base::{BackoffKind, DeadlineExceeded, Error};
 use crate::driver::Io;
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 
 /// The conflicts that one call has met so far.
+#[derive(Default)]
 pub(super) struct Conflicts {
-    began: Instant,
     count: u32,
     last: Option<Error>,
     is_reported: bool,
 }
 
 impl Conflicts {
-    pub(super) fn new(began: Instant) -> Self {
-        Conflicts {
-            began,
-            count: 0,
-            last: None,
-            is_reported: false,
-        }
-    }
-
     pub(super) fn last(&self) -> Option<Error> {
         self.last.clone()
     }
 
     /// Records and reports a conflict.
     pub(super) fn add(&mut self, io: &Io<'_>, cause: Error) {
-        let elapsed = io.now().since(self.began);
+        let elapsed = io.now().since(io.began());
         self.count += 1;
         self.last = Some(cause.clone());
         io.report_retry(BackoffKind::TxnLockFast, Duration::ZERO, &cause);

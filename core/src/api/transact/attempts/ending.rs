@@ -42,7 +42,7 @@ impl TxnAttempts<'_> {
         &mut self,
         txn: &Transaction,
     ) -> Result<AttemptEnd> {
-        let event = match roll_back(txn, self.io.now()).await? {
+        let event = match boxed(roll_back(txn, self.io.now())).await? {
             Some(cause) => AttemptEvent::Lost(self.lose(txn, Loss::of_error(cause))),
             None => AttemptEvent::NothingWritten,
         };
@@ -126,20 +126,20 @@ impl TxnAttempts<'_> {
     fn busiest_range_key(&self) -> Option<Key> {
         let keys = Vec::from_iter(self.ranges.iter().map(key_of_range));
         let key_turns = &self.client.shared.key_turns;
-        let busy = key_turns.busy_keys(Lane::Exclusive, &keys);
+        let busy = key_turns.busy_keys(Lane::Exclusive, &keys, 1);
         busy.into_iter().chain(keys).next()
     }
 
     /// Joins the queues of several keys only if one of them has a queue. Most transactions never
-    /// meet another, and a queue for each key would cost them time. Returns the first busy keys,
-    /// and whether the attempt may commit.
+    /// meet another, and a queue for each key would cost them time. Returns the first two busy
+    /// keys, and whether the attempt may commit.
     fn enter_if_busy(&mut self, keys: Vec<Key>) -> (TurnKeys, bool) {
         let lane = self
             .machine
             .retries()
             .kind()
             .lane(self.spans_regions(&keys));
-        let busy = self.client.shared.key_turns.busy_keys(lane, &keys);
+        let busy = self.client.shared.key_turns.busy_keys(lane, &keys, 2);
         let keys = ContendedKeys {
             all: keys,
             busy: busy.first().cloned(),

@@ -56,7 +56,7 @@ pub(super) enum AttemptEnd {
     /// The call returns the result of its closure.
     Finished(Committed),
     /// It [makes another attempt](TxnAttempts::begin_next).
-    Lost(Retry),
+    Lost(Box<Retry>),
 }
 
 /// The calls of a group that share the attempts. They can change between two attempts.
@@ -86,15 +86,15 @@ impl<'a> TxnAttempts<'a> {
         options: &'a TransactionOptions,
         kind: CallKind,
     ) -> Self {
-        let now = io.now();
-        let schedule = Schedule::new(now, client.handle.call_options.deadline(now));
+        let began = io.began();
+        let schedule = Schedule::new(began, client.handle.call_options.deadline(began));
         TxnAttempts {
             client,
             io,
             options,
             members: None,
-            machine: AttemptMachine::new(kind, schedule, now),
-            conflicts: Conflicts::new(now),
+            machine: AttemptMachine::new(kind, schedule, io.now()),
+            conflicts: Conflicts::default(),
             arrival: None,
             ranges: Vec::new(),
             call_options: None,

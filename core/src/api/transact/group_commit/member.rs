@@ -1,8 +1,9 @@
 //! A call with group commit: finds its queue, and waits there until its own deadline.
 
 use std::future::poll_fn;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::task::change_queue;
@@ -13,7 +14,7 @@ use crate::base::{
 };
 use crate::call::Call;
 use crate::cluster::LookupKey;
-use crate::driver::{Driver, Io, TxnMeasure};
+use crate::driver::{Io, TxnMeasure};
 use crate::group::{
     GroupLimits, GroupQueue, GroupWait, MemberId, MemberStep, MemberWork, RegisteredCall,
 };
@@ -28,10 +29,6 @@ pub(in crate::api::transact) struct GroupedCall<'a> {
     client: &'a TransactionClient,
     key: &'a Key,
     registration: RegisteredCall<'a>,
-    /// Set when it joins a queue.
-    deadline: Option<Instant>,
-    /// The client with that deadline, once the call runs alone after all.
-    continued: OnceLock<TransactionClient>,
 }
 
 impl<'a> GroupedCall<'a> {
@@ -49,15 +46,12 @@ impl<'a> GroupedCall<'a> {
             registration: register(client, key, region.map(|region| region.ver_id()))?,
             client,
             key,
-            deadline: None,
-            continued: OnceLock::new(),
         }))
     }
 
-    /// The driver on which the call is counted as a member; `None` if it runs alone.
-    pub(in crate::api::transact) fn member_driver(&self) -> Option<&'a Arc<dyn Driver>> {
-        let has_others = self.registration.queue.is_some();
-        has_others.then_some(&self.client.handle.driver)
+    /// Whether it has met other calls. If not, it runs alone.
+    pub(in crate::api::transact) fn has_queue(&self) -> bool {
+        self.registration.queue.is_some()
     }
 
     /// Joins the queue of the key's region. Returns `None` if the call is alone there.
@@ -71,83 +65,76 @@ impl<'a> GroupedCall<'a> {
         work: MemberWork,
     ) -> BoxFuture<'m, Result<Option<QueuedCall<'m>>>> {
         boxed(async move {
-            let (client, options) = (self.client, &self.client.handle.call_options);
+            let client = self.client;
+            let key = self.key;
+            let options = &client.handle.call_options;
             options.mark_internal(io);
             client.handle.check_open()?;
-            self.deadline = options.deadline(io.began());
             if !self.registration.has_region() {
                 let call = &mut Call::new(io, options, budget::PREWRITE_MS);
-                let region = client
-                    .shared
-                    .cluster
-                    .regions
-                    .locate(call, LookupKey::At(self.key));
-                if let Some(located) =
-                    register(client, self.key, Some(boxed(region).await?.ver_id()))
-                {
+                let regions = &client.shared.cluster.regions;
+                let region = boxed(regions.locate(call, LookupKey::At(key))).await?;
+                if let Some(located) = register(client, key, Some(region.ver_id())) {
                     self.registration = located;
                 }
             }
             let Some(queue) = &self.registration.queue else {
-                self.continue_alone(io);
                 return Ok(None);
             };
-            let schedule = Schedule::new(io.began(), self.deadline);
-            let id = change_queue(client, queue, |it| it.join(self.key, work, schedule));
+            let deadline = options.deadline(io.began());
+            let schedule = Schedule::new(io.began(), deadline);
             Ok(Some(QueuedCall {
-                call: self,
+                id: change_queue(client, queue, |queue| queue.join(key, work, schedule)),
+                client,
+                key,
                 queue,
                 io,
-                id,
+                deadline,
             }))
         })
-    }
-
-    /// Leaves the rest of its time, and its count in the metrics, to an ordinary call.
-    fn continue_alone(&self, io: &Io<'_>) {
-        io.mark_step();
-        self.continued
-            .get_or_init(|| self.client.with(|it| it.until = self.deadline));
-    }
-
-    /// The client with which the call runs alone.
-    pub(in crate::api::transact) fn client(&self) -> &TransactionClient {
-        self.continued.get().unwrap_or(self.client)
     }
 
     /// Counts the commit of a call that has run alone as a group of one.
     pub(in crate::api::transact) fn count_alone(&self, committed: Committed) {
         if committed.commit_ts.is_some() {
-            self.client
-                .handle
-                .driver
-                .measure(&TxnMeasure::GroupCommit(1).into());
+            let driver = &self.client.handle.driver;
+            driver.measure(&TxnMeasure::GroupCommit(1).into());
         }
     }
 }
 
 /// A member of a queue. Dropping it leaves the queue, also if its closure has panicked.
 pub(in crate::api::transact) struct QueuedCall<'a> {
-    call: &'a GroupedCall<'a>,
+    client: &'a TransactionClient,
+    key: &'a Key,
     queue: &'a Arc<Mutex<GroupQueue>>,
     io: &'a Io<'a>,
     id: MemberId,
+    deadline: Option<Instant>,
 }
 
 impl QueuedCall<'_> {
     /// Waits for the next step. After the deadline, that is always a result.
     pub(in crate::api::transact) fn next_step(&self) -> BoxFuture<'_, MemberStep> {
         boxed(async move {
-            let step = poll_fn(|cx| self.change(|queue| queue.poll_member(self.id, cx.waker())));
-            let cause = match until(self.io, self.call.deadline, Why::Response, step).await {
-                Ok(MemberStep::Alone) => {
-                    self.call.continue_alone(self.io);
-                    return MemberStep::Alone;
-                }
+            let step = poll_fn(|cx| {
+                let now = self.io.now();
+                self.change(|queue| queue.poll_member(self.id, cx.waker(), now))
+            });
+            let cause = match until(self.io, self.deadline, Why::Response, step).await {
                 Ok(step) => return step,
                 Err(error) => self.explain(error),
             };
             MemberStep::Done(self.change(|queue| queue.give_up(self.id, cause)))
+        })
+    }
+
+    /// Reads the newest committed value of its key, as `get` does.
+    pub(in crate::api::transact) fn read(&self) -> BoxFuture<'_, Result<Option<Bytes>>> {
+        boxed(async move {
+            let call = &mut Call::new(self.io, &self.client.handle.call_options, budget::READ_MS);
+            let services = &self.client.shared.read_services;
+            services.get_latest(call, self.key).await
         })
     }
 
@@ -159,25 +146,32 @@ impl QueuedCall<'_> {
 
     /// Adds to a timeout what the call has waited for.
     fn explain(&self, error: Error) -> Error {
-        let (cluster, key) = (&self.call.client.shared.cluster, self.call.key);
-        let store_loss = cluster.regions.cached(key).and_then(|it| it.leader_loss());
-        if let Some(loss) = store_loss.or_else(|| cluster.pd.is_lost().then(|| cluster.pd.loss())) {
+        let cluster = &self.client.shared.cluster;
+        let region = cluster.regions.cached(self.key);
+        if let Some(loss) = region.and_then(|region| region.leader_loss()) {
             return error.or_last(|| loss);
         }
-        match (self.change(|queue| queue.wait_of(self.id)), error) {
+        if cluster.pd.is_lost() {
+            return error.or_last(|| cluster.pd.loss());
+        }
+        let now = self.io.now();
+        let no_response = || cluster.no_response_at(Some(LookupKey::At(self.key)));
+        match (self.change(|queue| queue.wait_of(self.id, now)), error) {
             (Some(GroupWait::Key(conflict)), Error::DeadlineExceeded(_)) => {
                 Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(Why::Turn, 0, conflict)))
             }
+            (Some(GroupWait::Failure(failure)), error) => error.or_last(|| failure),
             (Some(GroupWait::Timestamp), error) => error.or_last(|| cluster.pd.loss()),
-            (Some(GroupWait::Store(commit)), error) => commit
-                .explain(error, self.io.now())
-                .or_last(|| cluster.no_response_at(Some(LookupKey::At(key)))),
+            (Some(GroupWait::Store(None)), error) => error.or_last(no_response),
+            (Some(GroupWait::Store(Some(commit))), error) => {
+                commit.explain(error, now).or_last(no_response)
+            }
             (_, error) => error,
         }
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut GroupQueue) -> T) -> T {
-        change_queue(self.call.client, self.queue, change)
+        change_queue(self.client, self.queue, change)
     }
 }
 
@@ -193,19 +187,13 @@ fn register<'a>(
     region: Option<RegionVerId>,
 ) -> Option<RegisteredCall<'a>> {
     let options = client.handle.call_options.for_sharing()?;
-    Some(
-        client
-            .shared
-            .groups
-            .register((region, options), key, limits_of(client)),
-    )
+    let groups = &client.shared.groups;
+    Some(groups.register((region, options), key, limits_of(client)))
 }
 
 fn limits_of(client: &TransactionClient) -> GroupLimits {
-    let (config, regions) = (
-        &client.handle.call_options.config,
-        &client.shared.cluster.regions,
-    );
-    let key_max = regions.codec().key_len_max(config.requests.max_key_bytes);
+    let config = &client.handle.call_options.config;
+    let codec = client.shared.cluster.regions.codec();
+    let key_max = codec.key_len_max(config.requests.max_key_bytes);
     GroupLimits::new(&config.txn, key_max.min(KEY_SIZE_MAX))
 }

@@ -5,14 +5,16 @@ mod member;
 mod task;
 
 use std::slice;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
 pub(super) use self::member::GroupedCall;
 use crate::api::transaction_client::TransactionClient;
-use crate::base::{Committed, Result, boxed};
-use crate::call::counted;
-use crate::group::{MemberStep, MemberWork};
+use crate::base::{Committed, Result, Timestamp, Why, boxed};
+use crate::call::{Call, counted};
+use crate::group::{MemberStep, MemberWork, STALL_TIME};
+use crate::task::until;
 use crate::txn::buffer::KeyWrite;
 
 /// # Group commit
@@ -52,29 +54,36 @@ impl TransactionClient {
         label: &'static str,
         write: &'a KeyWrite,
     ) -> BoxFuture<'a, Result<Committed>> {
-        let ((key, value), writes) = (write, slice::from_ref(write));
+        let (key, value) = write;
+        let writes = slice::from_ref(write);
         let Some(mut call) = GroupedCall::begin(self, key, value.as_ref()) else {
             return self.write_blindly(label, writes, false);
         };
-        boxed(async move {
-            if let Some(driver) = call.member_driver() {
-                let call = &mut call;
-                let grouped = counted!(*driver, label, |io| {
-                    let Some(member) = call.join(io, MemberWork::Write(value.clone())).await?
-                    else {
-                        return Ok(None);
-                    };
-                    match member.next_step().await {
-                        MemberStep::Done(ended) => ended.map(Some),
-                        MemberStep::Alone | MemberStep::Run { .. } => Ok(None),
-                    }
-                });
-                if let Some(committed) = grouped.await? {
-                    return Ok(committed);
-                }
+        boxed(counted!(self.handle.driver, label, |io| {
+            if call.has_queue()
+                && let Some(member) = call.join(io, MemberWork::Write(value.clone())).await?
+                && let MemberStep::Done(ended) = member.next_step().await
+            {
+                return ended;
             }
-            let ended = call.client().write_blindly(label, writes, false).await;
-            ended.inspect(|committed| call.count_alone(*committed))
-        })
+            let committed = boxed(self.retry_writes(io, writes, false)).await?;
+            call.count_alone(committed);
+            Ok(committed)
+        }))
+    }
+
+    /// Waits while other calls of this client wait for the shared commit of `start_ts`, which
+    /// `settle` would abort. It waits until the commit has stalled, and leaves half of the call's
+    /// time for its own requests.
+    pub(in crate::api) async fn wait_for_shared_commit(
+        &self,
+        call: &Call<'_>,
+        start_ts: Timestamp,
+    ) {
+        let now = call.now();
+        let time_left = call.deadline().map_or(Duration::MAX, |end| end.since(now));
+        let end = now + STALL_TIME.min(time_left / 2);
+        let permit = self.shared.shared_commits.enter(start_ts);
+        _ = until(call.io(), Some(end), Why::Response, permit.wait()).await;
     }
 }

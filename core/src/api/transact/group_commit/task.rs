@@ -4,23 +4,22 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 use futures_util::future::select;
 
 use crate::api::transact::attempts::{AttemptMembers, TxnAttempts};
 use crate::api::transaction::{Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
-use crate::base::{Committed, Error, Instant, Mutex, Result, Why, boxed};
+use crate::base::{Committed, Error, Instant, Key, Mutex, Result, Why, boxed};
 use crate::driver::io::spawn;
 use crate::driver::{Io, TxnMeasure};
 use crate::group::{
-    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupId, GroupKind, GroupQueue, SLOT_TIME, STALL_TIME,
+    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupId, GroupKind, GroupQueue, StartedGroup, next_check,
 };
 use crate::plant;
 use crate::task::until;
-use crate::txn::contention::{CallKind, Schedule};
-
-const LABEL: &str = "group_commit";
+use crate::txn::contention::{CallKind, Lane, Schedule};
 
 /// Changes a queue, then wakes its tasks and starts its new groups. `client` is that of any of its
 /// members.
@@ -30,11 +29,12 @@ pub(super) fn change_queue<T>(
     change: impl FnOnce(&mut GroupQueue) -> T,
 ) -> T {
     let mut locked = queue.lock();
-    let (output, effects) = (change(&mut locked), locked.take_effects());
+    let output = change(&mut locked);
+    let effects = locked.take_effects();
     drop(locked);
     effects.woken.into_iter().for_each(Waker::wake);
-    for (id, kind) in effects.started {
-        GroupTask::spawn(client, queue.clone(), id, kind);
+    for group in effects.started {
+        GroupTask::spawn(client, queue.clone(), group);
     }
     output
 }
@@ -44,85 +44,99 @@ struct GroupTask {
     client: TransactionClient,
     queue: Arc<Mutex<GroupQueue>>,
     id: GroupId,
+    kind: GroupKind,
 }
 
 impl GroupTask {
-    fn spawn(
-        client: &TransactionClient,
-        queue: Arc<Mutex<GroupQueue>>,
-        id: GroupId,
-        kind: GroupKind,
-    ) {
+    fn spawn(client: &TransactionClient, queue: Arc<Mutex<GroupQueue>>, group: StartedGroup) {
         let task = GroupTask {
             client: client.with(|options| {
                 // Each member keeps its own deadline.
                 options.timeout = None;
+                options.backoff_cause = Some(group.backoff_cause);
                 // Only a transaction in one request can commit in one phase.
                 if options.config.txn.commit_batch_bytes < GROUP_BYTES_MAX {
                     Arc::make_mut(&mut options.config).txn.commit_batch_bytes = GROUP_BYTES_MAX;
                 }
             }),
             queue,
-            id,
+            id: group.id,
+            kind: group.kind,
         };
-        spawn(&client.handle.driver, LABEL, move |io| {
-            boxed(async move { task.run(&io, kind).await })
+        spawn(&client.handle.driver, "group_commit", move |io| {
+            boxed(async move { task.commit_and_watch(&io).await })
         });
     }
 
-    async fn run(&self, io: &Io<'_>, kind: GroupKind) {
+    /// Commits the group unless it ends first, and checks it at intervals while that takes long.
+    async fn commit_and_watch(&self, io: &Io<'_>) {
         let began = io.now();
-        self.change(|queue| queue.admit(self.id, began));
-        let work = pin!(async {
-            let ended = match kind {
-                GroupKind::Region => boxed(self.commit_once(io)).await,
-                GroupKind::Key => boxed(self.commit_with_retries(io)).await,
-            };
-            if ended.is_ok() {
-                io.note(TxnMeasure::GroupCommit(
-                    self.change(|it| it.size_of(self.id)),
-                ));
-            }
-            self.change(|queue| queue.end(self.id, kind, &ended));
-        });
+        self.change(|queue| queue.start(self.id, began));
         let ended = poll_fn(|cx| self.change(|queue| queue.poll_ended(self.id, cx.waker())));
-        let (mut work, mut age) = (select(ended, work), SLOT_TIME);
-        while age <= STALL_TIME {
-            if until(io, Some(began + age), Why::Response, &mut work)
-                .await
-                .is_ok()
-            {
-                return;
+        let commit = pin!(self.commit(io));
+        let mut work = select(ended, commit);
+        let mut age = Duration::ZERO;
+        loop {
+            age = next_check(age);
+            match until(io, Some(began + age), Why::Response, &mut work).await {
+                Ok(_) => return,
+                Err(Error::DeadlineExceeded(_)) => {}
+                // The driver is closed, and has no timers any more.
+                Err(_) => break,
             }
-            self.change(|queue| queue.note_slow(self.id, kind, age));
-            // One half of a split region may be unavailable, and must not delay the other.
-            if self.spans_regions() {
-                _ = self.change(|queue| queue.dissolve(self.id));
+            let now = io.now();
+            self.change(|queue| queue.check_slow(self.id, age, now));
+            // The attempt may be reading from a half that is unavailable.
+            if self.note_split() {
+                self.change(|queue| queue.dissolve(self.id));
             }
-            age += SLOT_TIME;
         }
         self.change(|queue| queue.release(self.id));
         work.await;
     }
 
-    fn spans_regions(&self) -> bool {
-        let regions = &self.client.shared.cluster.regions;
-        matches!(self.change(|queue| queue.bounds_of(self.id)), Some((first, last))
-            if regions.cached(&first).is_some_and(|region| !region.contains(&last)))
+    async fn commit(&self, io: &Io<'_>) {
+        let ended = match self.kind {
+            GroupKind::Region => boxed(self.commit_once(io)).await,
+            GroupKind::Key => boxed(self.commit_with_retries(io)).await,
+        };
+        if ended.is_ok() {
+            let size = self.change(|queue| queue.size_of(self.id));
+            io.note(TxnMeasure::GroupCommit(size));
+        } else {
+            self.note_split();
+        }
+        let now = io.now();
+        self.change(|queue| queue.end(self.id, &ended, now));
+    }
+
+    /// Returns whether the group's keys are in several regions by now, and informs the queue if so.
+    fn note_split(&self) -> bool {
+        let Some((first, last)) = self.change(|queue| queue.bounds_of(self.id)) else {
+            return false;
+        };
+        let region = self.client.shared.cluster.regions.cached(&first);
+        let has_split = region.is_some_and(|region| !region.contains(&last));
+        if has_split {
+            self.change(GroupQueue::note_split);
+        }
+        has_split
     }
 
     /// Makes the only attempt of a region group.
     async fn commit_once(&self, io: &Io<'_>) -> Result<Committed> {
-        let options = without_lock_waits(base_options());
+        // A lock fails the attempt at once, so that the other keys can go on without that one.
+        let waits = plant!(GroupWaitsForLocks => true, else false);
+        let options = base_options().fail_on_locks(!waits).resolve_locks(waits);
         let mut txn = self.client.begin_with(options.clone()).await?;
-        if self.admit_again(io.now()) {
+        if self.admit_to_first(io.now()) {
             txn = self.client.begin_with(options).await?;
         }
         self.prepare(io, &txn).await?;
         txn.commit().await
     }
 
-    /// Makes the attempts of a key group, by the rules for busy keys.
+    /// Makes the attempts of a key group, with the loop and the rule of a single call.
     async fn commit_with_retries(&self, io: &Io<'_>) -> Result<Committed> {
         let options = base_options();
         let kind = if self.change(|queue| queue.has_updates(self.id)) {
@@ -132,42 +146,47 @@ impl GroupTask {
         };
         let mut attempts = TxnAttempts::new(&self.client, io, &options, kind).shared_by(self);
         let mut body = |txn: Transaction| async move { self.prepare(io, &txn).await };
-        let ((), committed) = self
-            .client
-            .run_attempts(io, &mut body, &mut attempts)
-            .await??;
+        let ended = self.client.run_attempts(io, &mut body, &mut attempts);
+        let ((), committed) = ended.await??;
         Ok(committed)
-    }
-
-    /// Admits the calls that have arrived during the first request for a timestamp, if the group
-    /// updates one key. Returns whether it then needs another timestamp.
-    ///
-    /// A group begins when the last one on its key ends, just before the callers of that one call
-    /// again. Without this step, each group would have only half of the callers.
-    fn admit_again(&self, now: Instant) -> bool {
-        let id = self.id;
-        needs_timestamp(self.change(|it| it.has_updates(id) && it.admit_to_only_key(id, now)))
     }
 
     /// Reads the keys of the updates, lets their closures run, and buffers all writes.
     async fn prepare(&self, io: &Io<'_>, txn: &Transaction) -> Result<()> {
-        let keys = self.change(|queue| queue.begin_attempt(self.id));
+        let shared_commits = &self.client.shared.shared_commits;
+        let commit = shared_commits.create(self.kind == GroupKind::Region);
+        let now = io.now();
+        let keys = self.change(|queue| queue.begin_attempt(self.id, commit.clone(), now));
         if !keys.is_empty() {
-            let values = match &keys[..] {
-                [key] => vec![txn.get(key).await?],
-                keys => txn.batch_get(keys.to_vec()).await?,
-            };
-            self.change(|queue| queue.offer(self.id, keys, values));
-            let decided = poll_fn(|cx| self.change(|it| it.poll_decided(self.id, cx.waker())));
-            _ = until(io, end_of_closure_wait(io.now()), Why::Application, decided).await;
+            self.run_closures(io, txn, keys).await?;
         }
         let now = io.now();
-        let sealed = self.change(|queue| queue.seal(self.id, now));
         // Without members, no call gets this error.
-        let (writes, commit) = sealed.ok_or(Error::TransactionEnded)?;
-        let schedule = self.change(|queue| queue.schedule_of(self.id));
-        txn.share_commit(commit, schedule.and_then(|it| it.deadline));
+        let writes = self.change(|queue| queue.seal(self.id, now));
+        let writes = writes.ok_or(Error::TransactionEnded)?;
+        let deadline = self.schedule().and_then(|schedule| schedule.deadline);
+        txn.share_commit(commit, deadline);
         txn.write(&writes, false).await
+    }
+
+    async fn run_closures(&self, io: &Io<'_>, txn: &Transaction, keys: Vec<Key>) -> Result<()> {
+        let values = match &keys[..] {
+            [key] => vec![txn.get(key).await?],
+            keys => txn.batch_get(keys.to_vec()).await?,
+        };
+        if self.kind == GroupKind::Region {
+            // A region group takes no turns, so it would make the calls that do lose each time.
+            let key_turns = &self.client.shared.key_turns;
+            let busy = key_turns.busy_keys(Lane::Exclusive, &keys, keys.len());
+            if !busy.is_empty() {
+                self.change(|queue| queue.separate(self.id, &busy));
+            }
+        }
+        self.change(|queue| queue.offer(self.id, keys, values));
+        let decided = poll_fn(|cx| self.change(|queue| queue.poll_decided(self.id, cx.waker())));
+        let end = plant!(GroupWaitsForPolls => None, else Some(io.now() + CLOSURE_WAIT));
+        _ = until(io, end, Why::Application, decided).await;
+        Ok(())
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut GroupQueue) -> T) -> T {
@@ -176,16 +195,21 @@ impl GroupTask {
 }
 
 impl AttemptMembers for GroupTask {
+    /// Only a group that updates one key admits any. It begins when the last one on its key ends,
+    /// just before the callers of that one call again. Without this step, each group would have
+    /// only half of the callers.
     fn admit_to_first(&self, now: Instant) -> bool {
-        self.admit_again(now)
+        let has_admitted = self
+            .change(|queue| queue.has_updates(self.id) && queue.admit_to_only_key(self.id, now));
+        plant!(GroupKeepsOldTimestamp => false, else has_admitted)
     }
 
     fn on_lost(&self, cause: Option<&Error>) {
-        self.change(|queue| queue.restart(self.id, cause));
+        self.change(|queue| queue.discard_attempt(self.id, cause));
     }
 
     fn admit(&self, now: Instant) {
-        self.change(|queue| queue.admit(self.id, now));
+        self.change(|queue| queue.admit_to_only_key(self.id, now));
     }
 
     fn remove_late(&self, now: Instant) {
@@ -207,20 +231,4 @@ impl Drop for GroupTask {
 /// So the commit needs no second timestamp.
 fn base_options() -> TransactionOptions {
     TransactionOptions::optimistic().causal_consistency(true)
-}
-
-/// Makes a lock fail the attempt at once, so that the other keys can go on without the locked one.
-fn without_lock_waits(options: TransactionOptions) -> TransactionOptions {
-    plant!(GroupWaitsForLocks => options);
-    options.fail_on_locks(true).resolve_locks(false)
-}
-
-fn needs_timestamp(has_new_members: bool) -> bool {
-    plant!(GroupKeepsOldTimestamp => false);
-    has_new_members
-}
-
-fn end_of_closure_wait(now: Instant) -> Option<Instant> {
-    plant!(GroupWaitsForPolls => None);
-    Some(now + CLOSURE_WAIT)
 }

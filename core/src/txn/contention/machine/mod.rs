@@ -151,7 +151,7 @@ impl AttemptMachine {
                 self.on_position(approach, lane, position, now)
             }
             (Leaving(approach, lane), Left) => self.on_released(approach, lane, now),
-            (Locking(approach), Locked(locks)) => self.on_locked(approach, locks, now),
+            (Locking(approach), Locked(locks)) => self.on_locked(approach, *locks, now),
             // The transaction itself does not need the lock of a range's key, so the wait must not
             // fail it.
             (Locking(approach), LockWaitEnded(_)) if self.is_for_range() => {
@@ -172,7 +172,8 @@ impl AttemptMachine {
         self.retries.note_run(now.since(began));
         self.commit_began = now;
         // A transaction that takes its own locks already holds them, and others wait for those.
-        if approach == Approach::First && self.retries.kind() != CallKind::SelfLocking {
+        let needs_turn = attempt.has_keys && self.retries.kind() != CallKind::SelfLocking;
+        if approach == Approach::First && needs_turn {
             return (AttemptState::Claiming(attempt), AttemptStep::TryTurn);
         }
         self.commit(approach, attempt, now)
@@ -223,6 +224,7 @@ impl AttemptMachine {
         (AttemptState::Ended, AttemptStep::Return)
     }
 
+    #[cold]
     fn on_lost(&mut self, last: Approach, mut loss: Loss, now: Instant) -> Transition {
         if let Some(attempt) = loss.attempt.take() {
             self.compete_for_keys_of(attempt, loss.reason);
@@ -263,6 +265,7 @@ impl AttemptMachine {
     }
 
     /// Counts a loss, and backs off unless the call has made its last attempt.
+    #[cold]
     fn retry(
         &mut self,
         last: Approach,
@@ -286,13 +289,14 @@ impl AttemptMachine {
                 };
                 (
                     AttemptState::BackingOff(reason),
-                    AttemptStep::BackOff(retry),
+                    AttemptStep::BackOff(Box::new(retry)),
                 )
             }
         }
     }
 
     /// Chooses the approach of the next attempt, and joins its lane.
+    #[cold]
     fn join(&mut self, now: Instant) -> Transition {
         let approach = self.retries.approach(now);
         match approach {
@@ -321,6 +325,7 @@ impl AttemptMachine {
         )
     }
 
+    #[cold]
     fn on_position(
         &mut self,
         approach: Approach,
@@ -340,6 +345,7 @@ impl AttemptMachine {
     }
 
     /// Continues a call whose wait has ended without a turn.
+    #[cold]
     fn on_released(&mut self, approach: Approach, lane: Lane, now: Instant) -> Transition {
         if self.is_for_range() {
             if self.early_runs == EARLY_RUNS_MAX {
@@ -368,6 +374,7 @@ impl AttemptMachine {
         (AttemptState::Running(approach), step)
     }
 
+    #[cold]
     fn on_locked(&mut self, approach: Approach, locks: GrantedLocks, now: Instant) -> Transition {
         self.began = now;
         let running = AttemptState::Running(approach);

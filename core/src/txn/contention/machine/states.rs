@@ -54,7 +54,7 @@ pub(crate) enum AttemptEvent {
     /// The call has left all queues.
     Left,
     /// The keys are locked.
-    Locked(GrantedLocks),
+    Locked(Box<GrantedLocks>),
     /// Another transaction has kept a lock for as long as a commit would wait for it.
     LockWaitEnded(Error),
 }
@@ -71,7 +71,7 @@ pub(crate) enum AttemptStep {
     /// End the attempt without a commit, as a conflict.
     Discard,
     /// Back off before the next attempt.
-    BackOff(Retry),
+    BackOff(Box<Retry>),
     /// Join the queues in this lane, or keep the call's position there.
     Join(Lane),
     /// Wait for the turn in this lane.

@@ -27,6 +27,7 @@ const TABLE: &[(&str, &[&str], &str, &str, &str)] = &[
     ("transact", &["prepared taken"], "committed", "Ended", "Return"),
     ("transact", &["prepared taken"], "nothing", "Ended", "Return"),
     ("transact", &[], "nothing", "Ended", "Return"),
+    ("transact", &[], "read-only", "Committing", "Commit(Yield)"),
     ("pessimistic", &[], "prepared", "Committing", "Commit(Wait)"),
     // Losses.
     ("transact", &["prepared"], "yielded", "BackingOff", "BackOff(Keep, at once)"),
@@ -131,7 +132,7 @@ fn event_of(name: &str) -> AttemptEvent {
         "waiting" => Waited(Position::Waiting),
         "released" => Waited(Position::Released),
         "left" => Left,
-        "locked" | "locked-idle" | "locked-newer" => Locked(locks),
+        "locked" | "locked-idle" | "locked-newer" => Locked(Box::new(locks)),
         "lock-wait-ended" => LockWaitEnded(Error::Closed),
         _ => Lost(loss_of(name)),
     }

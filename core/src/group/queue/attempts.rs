@@ -1,0 +1,174 @@
+//! The steps of a group's attempt, in their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use bytes::Bytes;
+
+use super::{GroupAttempt, GroupId, GroupMember, GroupQueue, KEY_STAYS, MemberId, MemberState};
+use crate::base::invariants::expected;
+use crate::base::{Committed, Error, Instant, Key, Result};
+use crate::commit::SharedCommit;
+use crate::group::draft::Draft;
+use crate::group::rules::{
+    MemberVerdict, MemberWork, SEPARATE_GROUPS, contended_key, is_lock, is_long_for_closure, judge,
+};
+use crate::txn::buffer::KeyWrite;
+
+impl GroupQueue {
+    /// Begins an attempt that has its timestamp. Returns the keys to read, sorted.
+    pub(crate) fn begin_attempt(
+        &mut self,
+        id: GroupId,
+        commit: Arc<SharedCommit>,
+        now: Instant,
+    ) -> Vec<Key> {
+        if let Some(group) = self.live_group_mut(id) {
+            group.attempt = Some(GroupAttempt {
+                began: now,
+                draft: Draft::default(),
+                undecided: BTreeSet::new(),
+                running: BTreeMap::new(),
+                commit,
+            });
+        }
+        let updates = self.members_of(id).filter(|(_, member)| member.is_update());
+        let keys = BTreeSet::from_iter(updates.map(|(_, member)| member.key.clone()));
+        Vec::from_iter(keys)
+    }
+
+    /// Lets the closures run on the values of those keys.
+    pub(crate) fn offer(&mut self, id: GroupId, keys: Vec<Key>, values: Vec<Option<Bytes>>) {
+        if let Some(attempt) = self.attempt_of(id) {
+            attempt.draft = Draft::new(keys.into_iter().zip(values));
+        }
+        for member in self.select(id, GroupMember::is_update) {
+            self.set_state(member, MemberState::Offered);
+        }
+    }
+
+    /// Is ready once all closures have run, or the group has ended.
+    pub(crate) fn poll_decided(&mut self, id: GroupId, waker: &Waker) -> Poll<()> {
+        match self.attempt_of(id) {
+            Some(attempt) if attempt.undecided.is_empty() => Poll::Ready(()),
+            _ => self.poll_ended(id, waker),
+        }
+    }
+
+    /// Is ready once the group has ended.
+    pub(crate) fn poll_ended(&mut self, id: GroupId, waker: &Waker) -> Poll<()> {
+        let Some(group) = self.live_group_mut(id) else {
+            return Poll::Ready(());
+        };
+        group.waker = Some(waker.clone());
+        Poll::Pending
+    }
+
+    /// Stops waiting for closures, and adds the puts and deletes. Returns the writes, or `None` if
+    /// no member is left.
+    pub(crate) fn seal(&mut self, id: GroupId, now: Instant) -> Option<Vec<KeyWrite>> {
+        if !self.attempt_of(id)?.running.is_empty() {
+            self.closure_ran_at = now;
+        }
+        for member in self.all_members(id) {
+            self.seal_member(member, now);
+        }
+        let attempt = self.attempt_of(id)?;
+        Some(std::mem::take(&mut attempt.draft).into_writes())
+    }
+
+    fn seal_member(&mut self, id: MemberId, now: Instant) {
+        let idle = now.since(self.closure_ran_at);
+        let Some(member) = self.member_mut(id) else {
+            return;
+        };
+        match (&member.state, &member.work) {
+            (MemberState::Admitted, MemberWork::Write(value)) => {
+                let value = value.clone();
+                self.write(id, value, now);
+            }
+            (MemberState::Running(since), _) if is_long_for_closure(now.since(*since)) => {
+                self.set_state(id, MemberState::Alone);
+            }
+            (state, _) if state.is_undecided() => {
+                if member.misses.count(idle) {
+                    self.set_state(id, MemberState::Alone);
+                } else {
+                    self.set_state(id, MemberState::Missed);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Discards the attempt of a key group, which is certainly not committed. It has no `cause` if
+    /// another call had the turn.
+    pub(crate) fn discard_attempt(&mut self, id: GroupId, cause: Option<&Error>) {
+        let Some(group) = self.live_group_mut(id) else {
+            return;
+        };
+        group.attempt = None;
+        group.has_lost = true;
+        group.backoff_cause.clear();
+        for member in self.all_members(id) {
+            self.set_state(member, MemberState::Admitted);
+        }
+        if let Some(cause) = cause {
+            self.note_conflict(cause);
+        }
+        if cause.is_none_or(is_lock) {
+            self.note_stuck(id);
+        }
+    }
+
+    /// Ends a group with the result of its last attempt.
+    pub(crate) fn end(&mut self, id: GroupId, ended: &Result<Committed>, now: Instant) {
+        let Some(kind) = self.live_group(id).map(|group| group.kind) else {
+            return;
+        };
+        match ended {
+            Ok(_) => self.note_commit(id, now),
+            Err(error) => self.note_conflict(error),
+        }
+        for next in self.all_members(id) {
+            let Some(member) = self.member_mut(next) else {
+                continue;
+            };
+            let has_written = matches!(member.state, MemberState::Written);
+            match judge(ended, kind, has_written, member.schedule.deadline.is_some()) {
+                MemberVerdict::Return => self.set_state(next, MemberState::Done(ended.clone())),
+                MemberVerdict::Requeue => self.requeue(next),
+                MemberVerdict::Alone => self.set_state(next, MemberState::Alone),
+            }
+        }
+    }
+
+    fn note_commit(&mut self, id: GroupId, now: Instant) {
+        self.store_failure = None;
+        self.slow_server = None;
+        let keys = Vec::from_iter(self.members_of(id).map(|(_, member)| member.key.clone()));
+        for key in keys {
+            if let Some(calls) = expected(self.keys.get_mut(&key), KEY_STAYS) {
+                calls.conflict = None;
+                calls.is_stuck = false;
+                calls.committed_at = Some(now);
+            }
+        }
+    }
+
+    /// Keeps the key of a conflict out of the groups of other keys.
+    fn note_conflict(&mut self, error: &Error) {
+        let Some(key) = contended_key(error) else {
+            return;
+        };
+        self.store_failure = None;
+        self.change_key(key, |calls| {
+            calls.separate_groups = SEPARATE_GROUPS;
+            calls.conflict = Some(error.clone());
+        });
+        if is_lock(error) {
+            self.note_stuck_key(key);
+        }
+    }
+}
