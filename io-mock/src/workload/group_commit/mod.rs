@@ -4,13 +4,17 @@
 //! | module | contents |
 //! |---|---|
 //! | `bystanders` | before the faults: groups form, and a stuck call does not delay the others |
+//! | `caller_thread` | the cost of closures in virtual time |
 //! | `callers` | the calls, with their timeouts, pauses and cancellations |
+//! | `comparison` | before the faults: each call is compared with the same load without the option |
 //! | `consumer` | a change feed |
 //! | `late_member` | before the faults: a call arrives after a group has requested its timestamp |
 //! | `slow_store` | before the faults: calls on different keys do not queue behind slow commits |
 
 mod bystanders;
+mod caller_thread;
 mod callers;
+mod comparison;
 mod consumer;
 mod late_member;
 mod slow_store;
@@ -93,6 +97,7 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
             1 if has_faults => run.round_without_responses().await,
             // A simulated stream may allow only one request in flight.
             2 if !sim.config().batch_commands => slow_store::run(&sim, clients + 2).await?,
+            3..6 if comparison::is_possible(&sim) => comparison::run(&sim, clients + 4).await?,
             _ => bystanders::run(&sim, clients + 2).await?,
         }
     }
