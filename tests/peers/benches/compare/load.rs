@@ -40,6 +40,8 @@ pub enum Client {
     TikvMetrics,
     /// Another release of this client, from `--release-program`; only if it is named
     TikvRelease,
+    /// That release with group commit; only if it is named
+    TikvReleaseGroup,
     /// client-go
     Go,
     /// client-go with the batch policy `basic`, which never waits to fill a batch; only if it is named
@@ -73,6 +75,7 @@ impl Client {
             | Client::TikvGroup
             | Client::TikvMetrics
             | Client::TikvRelease
+            | Client::TikvReleaseGroup
             | Client::Go
             | Client::GoBasic
             | Client::TikvClient

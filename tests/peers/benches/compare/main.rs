@@ -78,6 +78,7 @@
 //! |---|---|---|
 //! | `tikv-metrics` | with `--features tikv/metrics` | `--metrics-program` |
 //! | `tikv-release` | in a checkout of `e8eed29c` or later | `--release-program` |
+//! | `tikv-release-group`, with group commit | in a checkout of 0.1.1 or later | `--release-program` |
 //!
 //! # Single operations
 //!
@@ -163,7 +164,7 @@ struct Args {
     #[arg(long, required_if_eq("clients", "tikv-metrics"))]
     metrics_program: Option<PathBuf>,
     /// This program, built from another release.
-    #[arg(long, required_if_eq("clients", "tikv-release"))]
+    #[arg(long, required_if_eq_any([("clients", "tikv-release"), ("clients", "tikv-release-group")]))]
     release_program: Option<PathBuf>,
     /// PD of a real cluster, to which keys under `load/`, `write/` and `ycsb/` are written. Default: `tikv-mock`.
     #[arg(long)]
@@ -559,6 +560,7 @@ impl Run<'_> {
                 | Client::TikvGroup
                 | Client::TikvMetrics
                 | Client::TikvRelease
+                | Client::TikvReleaseGroup
                 | Client::TikvClient
                 | Client::TikvClientPessimistic
                 | Client::Compat
@@ -566,6 +568,7 @@ impl Run<'_> {
         let (path, name_in_program) = match client {
             Client::TikvMetrics => (self.args.metrics_program.clone(), client),
             Client::TikvRelease => (self.args.release_program.clone(), Client::Tikv),
+            Client::TikvReleaseGroup => (self.args.release_program.clone(), Client::TikvGroup),
             _ => ((!is_rust).then(|| self.args.go.clone()), client),
         };
         let path = path.map_or_else(std::env::current_exe, Ok)?;
@@ -660,6 +663,7 @@ fn name(client: Client) -> &'static str {
         Client::TikvGroup => "this client with group commit",
         Client::TikvMetrics => "this client with metrics",
         Client::TikvRelease => "the other release",
+        Client::TikvReleaseGroup => "the other release with group commit",
         Client::Go => "client-go",
         Client::GoBasic => "client-go without waits for a batch",
         Client::GoTuned => "tuned client-go",

@@ -61,6 +61,7 @@ impl Measured<'_> {
                     | Client::TikvGroup
                     | Client::TikvMetrics
                     | Client::TikvRelease
+                    | Client::TikvReleaseGroup
                     | Client::Compat
             )
         };
