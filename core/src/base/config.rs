@@ -383,8 +383,8 @@ pub struct TxnConfig {
     pub presplit_bytes: usize,
     /// Optimistic commits of this client that write the same keys run one after the other; one that
     /// is certain to conflict fails without a request. The value is the number of keys whose last
-    /// commit is remembered. Transactions with more keys take no latches. Default none (client-go:
-    /// `TxnLocalLatches`).
+    /// commit is remembered. Transactions with more keys take no latches, and group commits only on
+    /// busy keys. Default none (client-go: `TxnLocalLatches`).
     #[doc(alias("Capacity", "DefaultTxnLocalLatches"))]
     #[doc(alias("EnableTxnLocalLatches", "Enabled", "IsLatchEnabled"))]
     #[doc(alias("TxnLocalLatches", "Valid"))]

@@ -505,6 +505,12 @@ impl RegionLoader {
         self.cache.covering(key)
     }
 
+    /// Whether the region of `first` is cached, and does not have `last`.
+    pub(crate) fn are_cached_apart(&self, first: &Key, last: &Key) -> bool {
+        self.cached(first)
+            .is_some_and(|region| !region.contains(last))
+    }
+
     /// The region of `key` if it is cached and usable as it is.
     pub(crate) fn peek(&self, key: &Key, now: Instant) -> Option<Arc<CachedRegion>> {
         self.cache.peek(key, now)

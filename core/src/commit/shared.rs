@@ -64,6 +64,11 @@ impl SharedCommit {
         is_allowed
     }
 
+    /// Whether it has its latches and its locks, and sends requests.
+    pub(crate) fn has_begun(&self) -> bool {
+        matches!(*self.state.lock(), SharedCommitState::Begun(_))
+    }
+
     /// Forbids the commit, for a call that ends with `cause` and has a write in it.
     ///
     /// # Errors

@@ -36,6 +36,11 @@ pub(crate) trait BatchWork: Sync {
         false
     }
 
+    /// Called before each request of a batch. An error fails the batch.
+    fn check(&self, _batch: &Batch<Self::State>) -> Result<()> {
+        Ok(())
+    }
+
     fn request(&self, batch: &Batch<Self::State>) -> Self::Request;
 
     fn options(&self, batch: &mut Batch<Self::State>) -> SendOptions;
@@ -178,7 +183,9 @@ async fn send_batch<W: BatchWork>(
     served_at: &Mutex<Instant>,
 ) -> Result<Option<Relocate>> {
     loop {
-        let (request, options) = (work.request(batch), work.options(batch));
+        work.check(batch)?;
+        let request = work.request(batch);
+        let options = work.options(batch);
         let sent = {
             let items = &batch.items;
             let sending = Sending { call, work, items };

@@ -3,7 +3,7 @@
 //! (client-go: none)
 //!
 //! Calls with equal options on the keys of one region share a queue. The first one or two run as
-//! they do without the option, and no group waits for them. The others are *members*. A background
+//! they do without the option. The others are *members*. A background
 //! task commits each group, so no member depends on the polls of another.
 //!
 //! An attempt has four steps:
@@ -17,13 +17,18 @@
 //! Each attempt starts from nothing, so it has no write of a member that has left.
 //!
 //! A *region group* has many keys. It makes one attempt, which waits for no lock, latch or turn. A
-//! key that needs any of these moves to a *key group*, which retries as a single call does. So the
-//! trouble of one key does not delay the others. A member only runs alone for a reason of its own:
-//! on a busy key, many calls that run alone would be far slower than their group.
+//! key that needs any of these moves to a *key group*, which retries as a single call does. So one
+//! key does not delay the others. While a key is *stuck* in such a wait, its updates also read it
+//! themselves, and return if they have nothing to write.
+//!
+//! A member only runs alone for a reason of its own, or after an error that the group can't
+//! attribute. On a busy key, many calls that run alone would be far slower than their group.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `rules` | the limits, the decisions about a slow group, and the next step of a member |
+//! | `rules` | the limits, and the next step of a member after an attempt |
+//! | `slow_group` | the decisions about a group that takes long |
+//! | `timeout_cause` | the cause that the timeout of a member names |
 //! | `draft` | the values of one attempt |
 //! | `queue` | the members and the groups of one queue |
 //! | `registry` | the queues of a client |
@@ -32,9 +37,13 @@ mod draft;
 mod queue;
 mod registry;
 mod rules;
+mod slow_group;
+mod timeout_cause;
 
-pub(crate) use queue::{GroupId, GroupQueue, GroupWait, MemberId, MemberStep, StartedGroup};
+pub(crate) use queue::{GroupId, GroupQueue, MemberId, MemberStep, StartedGroup};
 pub(crate) use registry::{GroupRegistry, RegisteredCall};
 pub(crate) use rules::{
-    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupKind, GroupLimits, MemberWork, STALL_TIME, next_check,
+    CLOSURE_WAIT, GROUP_BYTES_MAX, GroupKind, GroupLimits, MemberWork, RESPONSE_WAIT,
 };
+pub(crate) use slow_group::next_check;
+pub(crate) use timeout_cause::TimeoutCause;

@@ -1,9 +1,8 @@
-//! The limits of groups, the decisions about a slow group, and the next step of a member after an
-//! attempt.
+//! The limits of groups, and the next step of a member after an attempt.
 
 use std::time::Duration;
 
-use crate::base::{Committed, Error, Instant, Key, Result, TxnConfig, Value};
+use crate::base::{Committed, ConflictReason, Error, Instant, Key, Result, TxnConfig, Value};
 use crate::plant;
 use crate::txn::contention::Schedule;
 
@@ -14,13 +13,10 @@ pub(crate) const GROUP_BYTES_MAX: usize = 128 * 1024;
 /// The number of slots of a queue. A [`GroupKind::Region`] group needs one to begin. With fewer,
 /// calls wait longer for a group. With more, the groups are smaller.
 pub(super) const SLOTS: usize = 4;
-/// The longest time for which a group keeps its slot, so that a slow store does not double the
-/// latency. Also the first interval at which a slow group is checked.
-const SLOT_TIME: Duration = Duration::from_millis(50);
 /// The time for which an attempt waits for the closures of its members.
 pub(crate) const CLOSURE_WAIT: Duration = Duration::from_millis(10);
-/// The time after which other calls stop waiting for a group, whose response may be lost.
-pub(crate) const STALL_TIME: Duration = Duration::from_secs(1);
+/// The longest time for which other calls wait for a group, whose response may be lost.
+pub(crate) const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// The number of groups for which a key stays apart from other keys after a conflict.
 pub(super) const SEPARATE_GROUPS: u8 = 8;
 /// The failed groups after which a member gets a key group. TiKV names only one key of a conflict,
@@ -43,11 +39,11 @@ pub(crate) enum GroupKind {
 pub(super) enum GroupOrigin {
     /// Calls were waiting. Only such a group admits members.
     Queue,
-    /// The timeout of a member has stopped the commit of a group, and the others start again. With
-    /// new members, their timeouts could stop it again and again.
-    Timeout,
-    /// Such a group has backed off for too long, and starts once more.
-    Backoff,
+    /// The timeout or the `settle` of one call has stopped the commit of a group, and the others
+    /// start again. With new members, that could happen again and again.
+    RestartAfterStop,
+    /// It has taken over members of a slow group.
+    Remainder,
 }
 
 /// The change that a member makes to its key.
@@ -132,81 +128,6 @@ pub(super) fn is_long_for_closure(time: Duration) -> bool {
     time >= CLOSURE_WAIT / 2
 }
 
-/// The age at which a group's task checks the group next. After a stall the interval grows, so
-/// that the groups in a long outage cost little.
-pub(crate) fn next_check(age: Duration) -> Duration {
-    if age < STALL_TIME {
-        age + SLOT_TIME
-    } else {
-        age + age / 8
-    }
-}
-
-/// A group at one of these checks.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SlowGroup {
-    pub(super) kind: GroupKind,
-    pub(super) origin: GroupOrigin,
-    /// The time since it has got its keys.
-    pub(super) age: Duration,
-    /// The time since it has last started.
-    pub(super) task_age: Duration,
-    /// The cause of the last backoff in its attempt.
-    pub(super) backoff: Option<BackoffCause>,
-    /// The shortest timeouts of its members, and of the calls that wait for its keys.
-    pub(super) member_timeout: Duration,
-    pub(super) waiter_timeout: Duration,
-    /// Whether another group has committed one of its keys since its attempt began.
-    pub(super) is_overtaken: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BackoffCause {
-    /// Another transaction has locked a key.
-    Lock,
-    /// The store is busy, full or unavailable.
-    Store,
-}
-
-/// The fate of a slow group's attempt, if it can still be stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SlowVerdict {
-    Continue,
-    /// Its members wait for other groups.
-    Dissolve,
-    /// It starts again with the same members.
-    Restart,
-}
-
-impl SlowGroup {
-    /// Whether the updates that may write nothing stop waiting for it, and read their keys alone.
-    pub(super) fn is_stuck(&self) -> bool {
-        let timeout = self.member_timeout.min(self.waiter_timeout);
-        self.backoff.is_some() || self.age >= STALL_TIME.min(timeout / 4)
-    }
-
-    /// Whether later calls on its keys go ahead. For a commit that is merely slow, they wait until
-    /// it stalls: a second one would only conflict with it.
-    pub(super) fn releases_keys(&self) -> bool {
-        let may_wait_long = self.kind == GroupKind::Key || self.backoff.is_some();
-        self.age >= STALL_TIME || (may_wait_long && self.age >= self.waiter_timeout / 4)
-    }
-
-    pub(super) fn verdict(&self) -> SlowVerdict {
-        match self.backoff {
-            // After its backoff it would only conflict.
-            Some(_) if self.is_overtaken => SlowVerdict::Dissolve,
-            // The timeout of another call has made its members begin their backoff again.
-            Some(BackoffCause::Store)
-                if self.origin == GroupOrigin::Timeout && self.task_age >= STALL_TIME =>
-            {
-                SlowVerdict::Restart
-            }
-            _ => SlowVerdict::Continue,
-        }
-    }
-}
-
 /// The key for which another transaction has made an attempt fail.
 pub(super) fn contended_key(error: &Error) -> Option<&Key> {
     match error {
@@ -219,10 +140,28 @@ pub(super) fn contended_key(error: &Error) -> Option<&Key> {
 /// Whether that transaction still has its lock, unlike one that has committed.
 pub(super) fn is_lock(error: &Error) -> bool {
     match error {
-        Error::WriteConflict(conflict) => conflict.conflict_commit_ts.is_zero(),
+        Error::WriteConflict(conflict) => conflict.is_with_lock(),
         Error::Locked(_) => true,
         _ => false,
     }
+}
+
+/// Whether another call has rolled the commit back, as `settle` does.
+pub(super) fn is_rolled_back(error: &Error) -> bool {
+    match error {
+        Error::WriteConflict(conflict) => conflict.reason == ConflictReason::SelfRolledBack,
+        // A two-phase commit has found its lock gone.
+        Error::Restart { .. } => true,
+        _ => false,
+    }
+}
+
+/// The facts about a member that decide its [`MemberVerdict`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EndedMember {
+    /// Whether the last attempt has its write.
+    pub(super) has_written: bool,
+    pub(super) has_deadline: bool,
 }
 
 /// The next step of a member whose group has ended.
@@ -237,14 +176,14 @@ pub(super) enum MemberVerdict {
     Alone,
 }
 
-/// Decides for one member. `has_written`: the last attempt has a write of that member.
+/// Decides for one member.
 pub(super) fn judge(
     ended: &Result<Committed>,
     kind: GroupKind,
-    has_written: bool,
-    has_deadline: bool,
+    member: EndedMember,
 ) -> MemberVerdict {
-    let may_be_applied = plant!(GroupRetriesUndetermined => false, else has_written);
+    let has_deadline = member.has_deadline;
+    let may_be_applied = plant!(GroupRetriesUndetermined => false, else member.has_written);
     match ended {
         Ok(_) => MemberVerdict::Return,
         Err(Error::Undetermined(_)) if may_be_applied => MemberVerdict::Return,
@@ -293,53 +232,6 @@ mod tests {
     }
 
     #[test]
-    fn the_decisions_about_a_slow_group() {
-        use BackoffCause::{Lock, Store};
-        use SlowVerdict::{Continue, Dissolve, Restart};
-        // A `hurried` call has a timeout of 400 ms. The results are whether the group is stuck,
-        // whether it releases its keys, and its verdict.
-        for (group, age_ms, backoff, expected) in [
-            ("", 950, None, (false, false, Continue)),
-            ("", 1_000, None, (true, true, Continue)),
-            ("", 50, Some(Lock), (true, false, Continue)),
-            ("hurried member", 100, None, (true, false, Continue)),
-            ("hurried waiter", 99, None, (false, false, Continue)),
-            ("hurried waiter", 100, None, (true, false, Continue)),
-            ("hurried waiter", 100, Some(Store), (true, true, Continue)),
-            ("key, hurried waiter", 100, None, (true, true, Continue)),
-            ("overtaken", 50, None, (false, false, Continue)),
-            ("overtaken", 50, Some(Store), (true, false, Dissolve)),
-            ("restarted", 950, Some(Store), (true, false, Continue)),
-            ("restarted", 1_000, Some(Store), (true, true, Restart)),
-            ("restarted", 1_000, Some(Lock), (true, true, Continue)),
-            ("", 1_000, Some(Store), (true, true, Continue)),
-        ] {
-            let timeout_of = |call| {
-                let timeout = group.contains(call).then_some(Duration::from_millis(400));
-                timeout.unwrap_or(Duration::MAX)
-            };
-            let mut slow = SlowGroup {
-                kind: GroupKind::Region,
-                origin: GroupOrigin::Queue,
-                age: Duration::from_millis(age_ms),
-                task_age: Duration::from_millis(age_ms),
-                backoff,
-                member_timeout: timeout_of("hurried member"),
-                waiter_timeout: timeout_of("hurried waiter"),
-                is_overtaken: group == "overtaken",
-            };
-            if group.contains("key") {
-                slow.kind = GroupKind::Key;
-            }
-            if group == "restarted" {
-                slow.origin = GroupOrigin::Timeout;
-            }
-            let found = (slow.is_stuck(), slow.releases_keys(), slow.verdict());
-            assert_eq!(found, expected, "{slow:?}");
-        }
-    }
-
-    #[test]
     fn the_next_step_of_a_member() {
         use GroupKind::{Key, Region};
         use MemberVerdict::{Alone, Requeue, Return};
@@ -361,12 +253,11 @@ mod tests {
             (&lock, Key, "deadline", Alone),
             (&Err(Error::Closed), Region, "written", Alone),
         ] {
-            let found = judge(
-                ended,
-                kind,
-                member.contains("written"),
-                member.contains("deadline"),
-            );
+            let facts = EndedMember {
+                has_written: member.contains("written"),
+                has_deadline: member.contains("deadline"),
+            };
+            let found = judge(ended, kind, facts);
             assert_eq!(found, expected, "{ended:?}, {kind:?}, {member}");
         }
     }

@@ -91,11 +91,11 @@ impl TransactionClient {
     /// takes two with [`Update::Keep`], and five if the [configuration](crate::config::TxnConfig)
     /// turns both commit modes off.
     ///
-    /// After a conflict `change` runs again, until the call commits or its
-    /// [timeout](Self::with_timeout) expires. Only its last run counts, so it should have no side
-    /// effects. Concurrent updates of one key take effect in any order. They take turns as
-    /// [in `transact`](Self#busy-keys). So a key gets about one write in three round trips,
-    /// unless the client has [group commit](Self::with_group_commit).
+    /// After a conflict, or a wait for other calls, `change` runs again, until the call commits or
+    /// its [timeout](Self::with_timeout) expires. Only its last run counts, so it should have no
+    /// side effects. Concurrent updates of one key take effect in any order. They take turns as [in
+    /// `transact`](Self#busy-keys). So a key gets about one write in three round trips, unless the
+    /// client has [group commit](Self::with_group_commit).
     ///
     /// The commit is ordered after every commit that was acknowledged before the call began. To
     /// decide by other keys too, use [`transact`](Self::transact).
@@ -212,7 +212,6 @@ async fn update_in_group<E>(
                 value,
                 is_committed,
             } => (value, is_committed),
-            MemberStep::Read => (member.read().await?, true),
             MemberStep::Alone => return Ok(None),
             MemberStep::Done(ended) => break ended?,
         };

@@ -29,6 +29,11 @@ pub struct WriteConflict {
 }
 
 impl WriteConflict {
+    /// Whether the other transaction has a lock on the key, and has not committed it.
+    pub(crate) fn is_with_lock(&self) -> bool {
+        self.conflict_commit_ts.is_zero()
+    }
+
     /// A conflict of a transaction with the commit, or the lock, of another on `key`.
     #[doc(alias("NewErrWriteConflict", "NewErrWriteConflictWithArgs"))]
     pub fn new(key: Key, start_ts: Timestamp, conflict_start_ts: Timestamp) -> Self {

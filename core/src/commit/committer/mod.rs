@@ -100,7 +100,7 @@ pub(crate) async fn commit(
         deadline,
         point: point.clone(),
         lock_waits: Mutex::default(),
-        needs_one_region: shared
+        has_unrelated_keys: shared
             .as_ref()
             .is_some_and(|shared| shared.has_unrelated_keys),
     });
@@ -169,8 +169,8 @@ struct Committer {
     tried: OnceLock<CommitMode>,
     /// For the error of a caller that times out.
     task: AwaitedTasks,
-    /// Whether it fails instead of sending prewrites to several regions.
-    needs_one_region: bool,
+    /// See [`SharedCommit::has_unrelated_keys`](super::SharedCommit::has_unrelated_keys).
+    has_unrelated_keys: bool,
 }
 
 impl Committer {

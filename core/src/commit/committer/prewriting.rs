@@ -1,7 +1,5 @@
 //! Sends the prewrites of a commit, and determines the effect of those without a response.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
@@ -45,7 +43,6 @@ impl Committer {
                 is_resend,
                 progress: Mutex::new(PrewriteProgress::new(modes, is_resend)),
                 failed_assertion: Mutex::default(),
-                is_stopped_by_split: AtomicBool::new(false),
             };
             let all = (0..self.input.mutations.len()).collect();
             let ended = fan_out(&self.input.cluster, &mut call, &work, all, policy).await;
@@ -59,10 +56,6 @@ impl Committer {
             };
             let is_late = self.deadline.is_some_and(|deadline| call.now() >= deadline);
             let event = match self.point.forbid() {
-                Ok(()) if work.is_stopped_by_split.into_inner() => {
-                    let message = "the region of a group commit has split".into();
-                    CommitEvent::PrewriteFailed(Error::Restart { message })
-                }
                 Ok(()) => CommitEvent::PrewriteFailed(error),
                 // The caller has stopped waiting with an undetermined commit. Finish it, or its
                 // locks stay until they expire. As unattended work, it has a time limit.
@@ -130,20 +123,6 @@ struct Prewrite<'a> {
     /// takes precedence: after the loss of a lock, others may have written the key.
     /// (client-go: `batchExecutor.process`)
     failed_assertion: Mutex<Option<Error>>,
-    is_stopped_by_split: AtomicBool,
-}
-
-impl Prewrite<'_> {
-    /// Forbids a commit that needs one region if a batch shows that it has several, so that the
-    /// batch is not sent. The commit continues if a lost request may have completed it.
-    fn stop_after_split(&self, batch: &Batch<Blocked>) {
-        plant!(GroupSpansRegions => return);
-        let all = self.committer.input.mutations.len();
-        let is_one_region = batch.items.len() == all || batch.region_items == Some(all);
-        if !is_one_region && self.committer.point.forbid().is_ok() {
-            self.is_stopped_by_split.store(true, Ordering::Relaxed);
-        }
-    }
 }
 
 /// The state of a batch that has met locks.
@@ -172,10 +151,20 @@ impl BatchWork for Prewrite<'_> {
         Mutations::weight(&self.committer.input.mutations.items()[item])
     }
 
-    fn request(&self, batch: &Batch<Blocked>) -> kvrpcpb::PrewriteRequest {
-        if self.committer.needs_one_region {
-            self.stop_after_split(batch);
+    /// Stops a commit of unrelated keys if its region has split. It continues if a lost request may
+    /// have completed it.
+    fn check(&self, batch: &Batch<Blocked>) -> Result<()> {
+        plant!(GroupSpansRegions => Ok(()));
+        let all = self.committer.input.mutations.len();
+        let has_split = batch.items.len() < all && batch.region_items != Some(all);
+        if has_split && self.committer.has_unrelated_keys && self.committer.point.forbid().is_ok() {
+            let message = "the region of a group commit has split".into();
+            return Err(Error::Restart { message });
         }
+        Ok(())
+    }
+
+    fn request(&self, batch: &Batch<Blocked>) -> kvrpcpb::PrewriteRequest {
         // After a split, the number of keys in the region is unknown, so send the maximum.
         let txn_size = batch.region_items.map_or(u64::MAX, |items| items as u64);
         let mutations = &self.committer.input.mutations;

@@ -1,6 +1,7 @@
 //! The choice of a group's members.
 
-use super::{GroupId, GroupQueue, KEY_STAYS, MEMBER_STAYS, MemberState};
+use super::member_state::MemberState;
+use super::{GroupId, GroupQueue, KEY_STAYS, MEMBER_STAYS};
 use crate::base::invariants::expected;
 use crate::base::{Instant, Key};
 use crate::group::rules::{
@@ -18,7 +19,7 @@ impl GroupQueue {
         };
         group.began.get_or_insert(now);
         if group.origin != GroupOrigin::Queue {
-            self.remove_late(id, now);
+            self.remove_too_late(id, now);
         } else if self.starting == Some(id) {
             self.starting = None;
             self.take_ready_keys(id, now);
@@ -93,22 +94,22 @@ impl GroupQueue {
                 member.group = Some(id);
                 group.members.insert(next);
             } else {
-                member.state = MemberState::Excluded;
+                member.state = MemberState::TooLate;
             }
         }
         group.members.len() > size
     }
 
     /// Removes the members that have come too close to their deadlines before a retry.
-    pub(crate) fn remove_late(&mut self, id: GroupId, now: Instant) {
+    pub(crate) fn remove_too_late(&mut self, id: GroupId, now: Instant) {
         for late in self.select(id, |member| !member.schedule.may_commit(now)) {
-            self.set_state(late, MemberState::Excluded);
+            self.set_state(late, MemberState::TooLate);
         }
     }
 
     /// Moves these sorted keys from a region group to key groups, because other calls of the client
-    /// take turns on them.
-    pub(crate) fn separate(&mut self, id: GroupId, keys: &[Key]) {
+    /// take turns on them. A region group takes no turns, so it would make those calls lose.
+    pub(super) fn separate(&mut self, id: GroupId, keys: &[Key]) {
         plant!(GroupIgnoresTurns => return);
         let is_separated = |key: &Key| keys.binary_search(key).is_ok();
         for key in keys {

@@ -6,14 +6,16 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 
-use super::{GroupAttempt, GroupId, GroupMember, GroupQueue, KEY_STAYS, MemberId, MemberState};
-use crate::base::invariants::expected;
+use super::member_state::MemberState;
+use super::{GroupAttempt, GroupId, GroupMember, GroupQueue, MemberId};
 use crate::base::{Committed, Error, Instant, Key, Result};
 use crate::commit::SharedCommit;
 use crate::group::draft::Draft;
 use crate::group::rules::{
-    MemberVerdict, MemberWork, SEPARATE_GROUPS, contended_key, is_lock, is_long_for_closure, judge,
+    EndedMember, GroupKind, GroupOrigin, MemberVerdict, MemberWork, SEPARATE_GROUPS, contended_key,
+    is_lock, is_long_for_closure, is_rolled_back, judge,
 };
+use crate::group::slow_group::GroupStage;
 use crate::txn::buffer::KeyWrite;
 
 impl GroupQueue {
@@ -27,7 +29,7 @@ impl GroupQueue {
         if let Some(group) = self.live_group_mut(id) {
             group.attempt = Some(GroupAttempt {
                 began: now,
-                draft: Draft::default(),
+                draft: Some(Draft::default()),
                 undecided: BTreeSet::new(),
                 running: BTreeMap::new(),
                 commit,
@@ -38,10 +40,21 @@ impl GroupQueue {
         Vec::from_iter(keys)
     }
 
-    /// Lets the closures run on the values of those keys.
-    pub(crate) fn offer(&mut self, id: GroupId, keys: Vec<Key>, values: Vec<Option<Bytes>>) {
+    /// Lets the closures run on the values of those keys. `busy` are the ones among them on which
+    /// calls of the client take turns.
+    pub(crate) fn offer(
+        &mut self,
+        id: GroupId,
+        keys: Vec<Key>,
+        values: Vec<Option<Bytes>>,
+        busy: &[Key],
+    ) {
+        let kind = self.live_group(id).map(|group| group.kind);
+        if kind == Some(GroupKind::Region) && !busy.is_empty() {
+            self.separate(id, busy);
+        }
         if let Some(attempt) = self.attempt_of(id) {
-            attempt.draft = Draft::new(keys.into_iter().zip(values));
+            attempt.draft = Some(Draft::new(keys.into_iter().zip(values)));
         }
         for member in self.select(id, GroupMember::is_update) {
             self.set_state(member, MemberState::Offered);
@@ -74,8 +87,7 @@ impl GroupQueue {
         for member in self.all_members(id) {
             self.seal_member(member, now);
         }
-        let attempt = self.attempt_of(id)?;
-        Some(std::mem::take(&mut attempt.draft).into_writes())
+        Some(self.attempt_of(id)?.draft.take()?.into_writes())
     }
 
     fn seal_member(&mut self, id: MemberId, now: Instant) {
@@ -102,41 +114,61 @@ impl GroupQueue {
         }
     }
 
-    /// Discards the attempt of a key group, which is certainly not committed. It has no `cause` if
-    /// another call had the turn.
+    /// Notes the loss of a key group, and discards its attempt, which is certainly not committed.
+    /// There is no `cause` if another call had the turn.
     pub(crate) fn discard_attempt(&mut self, id: GroupId, cause: Option<&Error>) {
         let Some(group) = self.live_group_mut(id) else {
             return;
         };
         group.attempt = None;
-        group.has_lost = true;
         group.backoff_cause.clear();
+        group.stage_between_attempts = match cause {
+            Some(_) => GroupStage::Retry,
+            None => GroupStage::Turn,
+        };
+        if cause.is_some_and(is_rolled_back) {
+            group.origin = GroupOrigin::RestartAfterStop;
+        } else if let Some(cause) = cause {
+            self.note_conflict(cause);
+        }
         for member in self.all_members(id) {
             self.set_state(member, MemberState::Admitted);
-        }
-        if let Some(cause) = cause {
-            self.note_conflict(cause);
         }
         if cause.is_none_or(is_lock) {
             self.note_stuck(id);
         }
     }
 
-    /// Ends a group with the result of its last attempt.
-    pub(crate) fn end(&mut self, id: GroupId, ended: &Result<Committed>, now: Instant) {
-        let Some(kind) = self.live_group(id).map(|group| group.kind) else {
+    /// Ends a group with the result of its last attempt. `spans_regions`: that has failed, and its
+    /// keys are in several regions by now.
+    pub(crate) fn end(
+        &mut self,
+        id: GroupId,
+        ended: &Result<Committed>,
+        spans_regions: bool,
+        now: Instant,
+    ) {
+        let Some(group) = self.live_group(id) else {
             return;
         };
+        let kind = group.kind;
         match ended {
             Ok(_) => self.note_commit(id, now),
+            Err(_) if spans_regions => self.note_split(),
+            Err(error) if is_rolled_back(error) && group.origin == GroupOrigin::Queue => {
+                return self.restart(id, GroupOrigin::RestartAfterStop);
+            }
             Err(error) => self.note_conflict(error),
         }
         for next in self.all_members(id) {
             let Some(member) = self.member_mut(next) else {
                 continue;
             };
-            let has_written = matches!(member.state, MemberState::Written);
-            match judge(ended, kind, has_written, member.schedule.deadline.is_some()) {
+            let member = EndedMember {
+                has_written: matches!(member.state, MemberState::Written),
+                has_deadline: member.schedule.deadline.is_some(),
+            };
+            match judge(ended, kind, member) {
                 MemberVerdict::Return => self.set_state(next, MemberState::Done(ended.clone())),
                 MemberVerdict::Requeue => self.requeue(next),
                 MemberVerdict::Alone => self.set_state(next, MemberState::Alone),
@@ -145,30 +177,32 @@ impl GroupQueue {
     }
 
     fn note_commit(&mut self, id: GroupId, now: Instant) {
-        self.store_failure = None;
-        self.slow_server = None;
-        let keys = Vec::from_iter(self.members_of(id).map(|(_, member)| member.key.clone()));
-        for key in keys {
-            if let Some(calls) = expected(self.keys.get_mut(&key), KEY_STAYS) {
+        self.note_served();
+        for key in self.keys_of_members(id) {
+            self.change_key(&key, |calls| {
                 calls.conflict = None;
                 calls.is_stuck = false;
                 calls.committed_at = Some(now);
-            }
+            });
         }
     }
 
-    /// Keeps the key of a conflict out of the groups of other keys.
-    fn note_conflict(&mut self, error: &Error) {
+    /// Keeps the key of a conflict or a lock out of the groups of other keys.
+    pub(super) fn note_conflict(&mut self, error: &Error) {
         let Some(key) = contended_key(error) else {
             return;
         };
-        self.store_failure = None;
+        self.note_served();
         self.change_key(key, |calls| {
             calls.separate_groups = SEPARATE_GROUPS;
             calls.conflict = Some(error.clone());
+            calls.is_stuck |= is_lock(error);
         });
-        if is_lock(error) {
-            self.note_stuck_key(key);
-        }
+    }
+
+    /// Notes that the servers have served a request of a group.
+    fn note_served(&mut self) {
+        self.store_failure = None;
+        self.slow_stage = None;
     }
 }

@@ -1,6 +1,7 @@
 //! The invariants of a queue, which debug builds check after each change.
 
-use super::{CommitGroup, GroupId, GroupMember, GroupQueue, KeyCalls, MemberId, MemberState};
+use super::member_state::MemberState;
+use super::{CommitGroup, GroupId, GroupMember, GroupQueue, KeyCalls, MemberId};
 use crate::base::Key;
 use crate::group::rules::{GROUP_CALLS_MAX, SLOTS};
 

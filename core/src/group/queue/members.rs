@@ -5,11 +5,13 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 
-use super::{GroupId, GroupMember, GroupQueue, MEMBER_STAYS, MemberId, MemberState};
+use super::member_state::{MemberState, OwnRead};
+use super::{GroupId, GroupMember, GroupQueue, KEY_STAYS, MEMBER_STAYS, MemberId};
 use crate::base::invariants::expected;
 use crate::base::{Committed, Error, Instant, Key, Result, Value};
 use crate::commit::SharedCommit;
-use crate::group::rules::{GroupOrigin, MemberWork, Misses, size_of_write};
+use crate::group::rules::{GroupOrigin, MemberWork, Misses, is_lock, size_of_write};
+use crate::group::timeout_cause::WaitFacts;
 use crate::plant;
 use crate::txn::contention::Schedule;
 
@@ -22,8 +24,6 @@ pub(crate) enum MemberStep {
         value: Option<Bytes>,
         is_committed: bool,
     },
-    /// It reads the newest committed value of its key, and then continues as for `Run`.
-    Read,
     /// It runs without a group. No group has written for it, or will.
     Alone,
     /// It returns. After a commit, the last run of its closure counts.
@@ -40,13 +40,16 @@ impl GroupQueue {
                 MemberWork::Write(value) => size_of_write(key, value.as_ref()),
                 MemberWork::Update => key.len(),
             },
-            wants_write: matches!(work, MemberWork::Write(_)),
+            own_read: match work {
+                MemberWork::Write(_) => OwnRead::Unneeded,
+                MemberWork::Update => OwnRead::Possible,
+            },
             key: key.clone(),
             work,
             schedule,
             failed_groups: 0,
             misses: Misses::default(),
-            state: MemberState::Excluded,
+            state: MemberState::Joining,
             group: None,
             waker: None,
         };
@@ -70,7 +73,6 @@ impl GroupQueue {
         match &member.state {
             MemberState::Done(ended) => Poll::Ready(MemberStep::Done(ended.clone())),
             MemberState::Alone => Poll::Ready(MemberStep::Alone),
-            MemberState::Reading => Poll::Ready(MemberStep::Read),
             MemberState::Missed => {
                 self.enqueue(id);
                 Poll::Pending
@@ -78,12 +80,26 @@ impl GroupQueue {
             MemberState::Offered | MemberState::BehindClosure => self
                 .begin_closure(id, now)
                 .map_or(Poll::Pending, Poll::Ready),
-            MemberState::Waiting
+            MemberState::Joining
+            | MemberState::Waiting
             | MemberState::Admitted
             | MemberState::Running(_)
             | MemberState::Written
             | MemberState::Dependent
-            | MemberState::Excluded => Poll::Pending,
+            | MemberState::TooLate
+            | MemberState::Leaving => Poll::Pending,
+        }
+    }
+
+    /// Returns whether a call is to read its key itself now. It goes on waiting for its next step
+    /// meanwhile. If the value comes first, it runs its closure with that committed value.
+    pub(crate) fn begin_own_read(&mut self, id: MemberId) -> bool {
+        match self.member_mut(id) {
+            Some(member) if member.own_read == OwnRead::Due => {
+                member.own_read = OwnRead::Unneeded;
+                true
+            }
+            _ => false,
         }
     }
 
@@ -98,9 +114,10 @@ impl GroupQueue {
             self.set_state(id, MemberState::BehindClosure);
             return None;
         }
+        let draft = expected(attempt.draft.as_ref(), "a sealed attempt has no offers")?;
         let step = MemberStep::Run {
-            value: attempt.draft.value(&key),
-            is_committed: attempt.draft.is_committed(&key),
+            value: draft.value(&key),
+            is_committed: draft.is_committed(&key),
         };
         attempt.running.insert(key, Vec::new());
         self.closure_ran_at = now;
@@ -114,14 +131,27 @@ impl GroupQueue {
         let Some(member) = self.member_mut(id) else {
             return;
         };
-        member.wants_write = write.is_some();
+        member.own_read = match write {
+            Some(_) => OwnRead::Unneeded,
+            None => OwnRead::Possible,
+        };
         match (&member.state, write) {
             (MemberState::Running(_), Some(value)) => self.write(id, value, now),
-            (MemberState::Running(_), None) => self.set_state(id, MemberState::Dependent),
-            // Its closure runs again in a group, whose snapshot may have another value.
-            (MemberState::Reading, _) => self.enqueue(id),
-            // The attempt has stopped waiting for it.
+            (MemberState::Running(_), None) => self.depend(id),
+            // The attempt has stopped waiting for it, or the value was from a read of its own. The
+            // closure runs again with the value of a later attempt.
             _ => {}
+        }
+    }
+
+    /// Makes a member without a write wait for the commit whose value it has seen, unless that will
+    /// probably get stuck as the last one did.
+    fn depend(&mut self, id: MemberId) {
+        self.set_state(id, MemberState::Dependent);
+        let member = expected(self.members.get(&id), MEMBER_STAYS);
+        let calls = member.and_then(|member| expected(self.keys.get(&member.key), KEY_STAYS));
+        if calls.is_some_and(|calls| calls.is_stuck) {
+            self.request_read(id);
         }
     }
 
@@ -137,7 +167,7 @@ impl GroupQueue {
             .deadline
             .is_some_and(|deadline| now >= deadline)
         {
-            return self.set_state(id, MemberState::Excluded);
+            return self.set_state(id, MemberState::TooLate);
         }
         if !limits.allow(&key, value.as_ref()) {
             return self.set_state(id, MemberState::Alone);
@@ -145,12 +175,44 @@ impl GroupQueue {
         member.bytes = size_of_write(&key, value.as_ref());
         let group = expected(member.group, "only the member of a group writes");
         let attempt = group.and_then(|group| self.attempt_of(group));
-        if attempt.is_some_and(|attempt| attempt.draft.write(&key, value, limits.group)) {
+        let draft = attempt.and_then(|attempt| attempt.draft.as_mut());
+        if draft.is_some_and(|draft| draft.write(&key, value, limits.group)) {
             self.set_state(id, MemberState::Written);
         } else {
             // At the latest it fits in a key group, which has only one value.
             self.requeue(id);
         }
+    }
+
+    /// The facts that the queue has about a call's wait, and the commit for which it waits, if any.
+    pub(crate) fn describe_wait(
+        &self,
+        id: MemberId,
+        now: Instant,
+    ) -> Option<(WaitFacts, Option<Arc<SharedCommit>>)> {
+        let member = expected(self.members.get(&id), MEMBER_STAYS)?;
+        let calls = expected(self.keys.get(&member.key), KEY_STAYS)?;
+        let of_key = member
+            .group
+            .or(calls.owner)
+            .and_then(|group| self.live_group(group));
+        // Without a group on its key it waits for a slot, or was too late for a slow group.
+        let awaited = of_key.or(self.groups.values().next());
+        let failure = awaited.and_then(|group| group.backoff_cause.get());
+        let failure = failure.filter(|cause| !is_lock(cause));
+        let half = member.schedule.since + now.since(member.schedule.since) / 2;
+        let facts = WaitFacts {
+            backoff: of_key.and_then(|group| group.backoff_cause.get()),
+            store_failure: failure.or_else(|| self.store_failure.clone()),
+            conflict: calls.conflict.clone(),
+            is_overloaded: member.group.is_none() && calls.committed_at >= Some(half),
+            slow_stage: self.slow_stage,
+            is_stuck: calls.is_stuck,
+            stage: awaited.map(|group| group.stage()),
+            ..WaitFacts::default()
+        };
+        let attempt = awaited.and_then(|group| group.attempt.as_ref());
+        Some((facts, attempt.map(|attempt| attempt.commit.clone())))
     }
 
     /// Ends the wait of a call because of `cause`, unless it has a result by now. Its error is
@@ -162,10 +224,10 @@ impl GroupQueue {
         }
         let written_in = plant!(GroupTimeoutIsDefinite => None, else self.commit_with_write(id));
         // In the same step, so that no attempt takes its write after a definite error.
-        self.set_state(id, MemberState::Excluded);
+        self.set_state(id, MemberState::Leaving);
         if let Some((group, commit)) = written_in {
             commit.withdraw(&cause)?;
-            self.restart(group, GroupOrigin::Timeout);
+            self.restart(group, GroupOrigin::RestartAfterStop);
         }
         Err(cause)
     }
@@ -182,7 +244,7 @@ impl GroupQueue {
 
     /// Removes a call. The current attempt keeps a write that it has already.
     pub(crate) fn leave(&mut self, id: MemberId) {
-        self.set_state(id, MemberState::Excluded);
+        self.set_state(id, MemberState::Leaving);
         if let Some(member) = expected(self.members.remove(&id), MEMBER_STAYS) {
             self.change_key(&member.key, |calls| calls.count -= 1);
         }

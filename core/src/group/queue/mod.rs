@@ -5,11 +5,12 @@
 //!
 //! | file | holds |
 //! |---|---|
+//! | `member_state` | the states of a call, with their diagram |
 //! | `members` | the steps of a call |
-//! | `causes` | the cause of a call's timeout |
 //! | `admission` | the choice of a group's members |
 //! | `attempts` | the steps of a group's task, from the reads to the result |
-//! | `slow` | the checks of a slow group, and the ways in which one is stopped |
+//! | `slow` | the checks of a slow group |
+//! | `stops` | the ways in which a group is stopped or restarted |
 //! | `invariants` | the relations between the collections |
 //!
 //! This file has the state, and the two changes that keep it consistent: `set_state` for a member,
@@ -20,10 +21,11 @@
 
 mod admission;
 mod attempts;
-mod causes;
 mod invariants;
+mod member_state;
 mod members;
 mod slow;
+mod stops;
 #[cfg(test)]
 mod tests;
 
@@ -34,16 +36,16 @@ use std::task::Waker;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-pub(crate) use self::causes::GroupWait;
+use self::member_state::{MemberState, OwnRead};
 pub(crate) use self::members::MemberStep;
 use super::draft::Draft;
 use super::rules::{
     FAILED_GROUPS_MAX, GroupKind, GroupLimits, GroupOrigin, MemberWork, Misses, SLOTS,
 };
+use super::slow_group::GroupStage;
 use crate::base::invariants::{CheckInterval, expected};
-use crate::base::{Committed, Error, Instant, Key, LastCause, Result};
+use crate::base::{Error, Instant, Key, LastCause};
 use crate::commit::SharedCommit;
-use crate::plant;
 use crate::txn::contention::Schedule;
 
 /// Ascends with the time of arrival.
@@ -73,8 +75,8 @@ pub(crate) struct GroupQueue {
     /// The last failure of the store, unless it has served a group since. It is the cause of the
     /// timeouts of calls that have sent nothing themselves.
     store_failure: Option<Error>,
-    /// The server for which a slow group has waited last, unless one has committed since.
-    slow_server: Option<AwaitedServer>,
+    /// The request for which a slow group has waited last, unless one has had a result since.
+    slow_stage: Option<GroupStage>,
     /// The last time at which a closure was running.
     closure_ran_at: Instant,
     last_id: u64,
@@ -102,8 +104,7 @@ struct GroupMember {
     work: MemberWork,
     /// The size of its write. For an update, that of its last decision, or else of its key.
     bytes: usize,
-    /// Whether it is a put or a delete, or the last run of its closure has decided to write.
-    wants_write: bool,
+    own_read: OwnRead,
     schedule: Schedule,
     /// The number of groups that have failed, or had no room for its write.
     failed_groups: u8,
@@ -111,53 +112,6 @@ struct GroupMember {
     state: MemberState,
     group: Option<GroupId>,
     waker: Option<Waker>,
-}
-
-#[derive(Debug)]
-enum MemberState {
-    /// It waits for a group.
-    Waiting,
-    /// It reads the committed value itself, since its key is stuck and it may write nothing.
-    Reading,
-    /// It is in a group, whose attempt has nothing of it yet.
-    Admitted,
-    /// Its closure may run, but it has not been polled since.
-    Offered,
-    /// It waits while another closure runs on its key.
-    BehindClosure,
-    /// Its closure has been running since this time.
-    Running(Instant),
-    /// The attempt has its write.
-    Written,
-    /// It writes nothing, but its closure has seen a write of the attempt.
-    Dependent,
-    /// Its closure has not ended in time. Only its next poll queues it again, so that a call that
-    /// is not polled delays no further groups.
-    Missed,
-    /// It joins no more groups: it is too close to its deadline, or is leaving.
-    Excluded,
-    /// It is to run without a group.
-    Alone,
-    Done(Result<Committed>),
-}
-
-impl MemberState {
-    fn is_in_group(&self) -> bool {
-        self.is_undecided() || matches!(self, Self::Admitted | Self::Written | Self::Dependent)
-    }
-
-    /// Whether the attempt of its group waits for its closure.
-    fn is_undecided(&self) -> bool {
-        matches!(self, Self::Offered | Self::BehindClosure | Self::Running(_))
-    }
-
-    /// Whether the call has to be polled for its next step.
-    fn needs_poll(&self) -> bool {
-        matches!(
-            self,
-            Self::Reading | Self::Offered | Self::Missed | Self::Alone | Self::Done(_)
-        )
-    }
 }
 
 /// The calls on one key.
@@ -171,7 +125,7 @@ struct KeyCalls {
     ready_as: Option<MemberId>,
     /// The number of its next groups that have no other key.
     separate_groups: u8,
-    /// Its last conflict since a commit, for the errors of calls that time out.
+    /// Its last conflict or lock since a commit, for the errors of calls that time out.
     conflict: Option<Error>,
     /// Whether a group has had to wait for a lock, a turn or the store since its last commit.
     is_stuck: bool,
@@ -188,33 +142,43 @@ struct CommitGroup {
     members: BTreeSet<MemberId>,
     /// `None` until the attempt has a timestamp.
     attempt: Option<GroupAttempt>,
-    /// Whether it has lost an attempt to another call or transaction.
-    has_lost: bool,
+    /// Its stage while it has no attempt.
+    stage_between_attempts: GroupStage,
     backoff_cause: LastCause,
     /// The waker of its task.
     waker: Option<Waker>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum AwaitedServer {
-    Pd,
-    Store,
-}
-
 impl CommitGroup {
-    /// `None` after a loss, while it backs off or waits for its turn or its lock.
-    fn awaited_server(&self) -> Option<AwaitedServer> {
-        match self.attempt {
-            Some(_) => Some(AwaitedServer::Store),
-            None if self.has_lost => None,
-            None => Some(AwaitedServer::Pd),
+    fn new(kind: GroupKind, origin: GroupOrigin) -> Self {
+        CommitGroup {
+            kind,
+            origin,
+            began: None,
+            keys: Vec::new(),
+            members: BTreeSet::new(),
+            attempt: None,
+            stage_between_attempts: GroupStage::Timestamp,
+            backoff_cause: LastCause::default(),
+            waker: None,
+        }
+    }
+
+    fn stage(&self) -> GroupStage {
+        match &self.attempt {
+            None => self.stage_between_attempts,
+            Some(attempt) if attempt.draft.is_some() => GroupStage::Read,
+            Some(attempt) if attempt.commit.has_begun() => GroupStage::Commit,
+            // It waits for a local latch.
+            Some(_) => GroupStage::Turn,
         }
     }
 }
 
 struct GroupAttempt {
     began: Instant,
-    draft: Draft,
+    /// `None` once it is sealed.
+    draft: Option<Draft>,
     /// The members whose closures it waits for.
     undecided: BTreeSet<MemberId>,
     /// The keys on which a closure is running, each with the members that wait behind it.
@@ -234,7 +198,7 @@ impl GroupQueue {
             starting: None,
             has_split: false,
             store_failure: None,
-            slow_server: None,
+            slow_stage: None,
             closure_ran_at: Instant::ZERO,
             last_id: 0,
             effects: QueueEffects::default(),
@@ -258,17 +222,9 @@ impl GroupQueue {
     }
 
     fn start_group(&mut self, kind: GroupKind, keys: Vec<Key>) -> GroupId {
-        self.add_group(CommitGroup {
-            kind,
-            origin: GroupOrigin::Queue,
-            began: None,
-            keys,
-            members: BTreeSet::new(),
-            attempt: None,
-            has_lost: false,
-            backoff_cause: LastCause::default(),
-            waker: None,
-        })
+        let mut group = CommitGroup::new(kind, GroupOrigin::Queue);
+        group.keys = keys;
+        self.add_group(group)
     }
 
     /// Gives a group a new id and a task.
@@ -317,6 +273,11 @@ impl GroupQueue {
         let Some(member) = expected(self.members.get_mut(&id), MEMBER_STAYS) else {
             return;
         };
+        debug_assert!(
+            member.state.may_become(&state),
+            "{:?} to {state:?}",
+            member.state
+        );
         if state.needs_poll() {
             self.effects.woken.extend(member.waker.take());
         }
@@ -373,8 +334,7 @@ impl GroupQueue {
             .extend(behind.iter().filter_map(waker_of));
     }
 
-    /// Makes a member wait for a group, at the position of its arrival. If its key is stuck, an
-    /// update first finds out whether it has anything to write.
+    /// Makes a member wait for a group, at the position of its arrival.
     fn enqueue(&mut self, id: MemberId) {
         let Some(member) = expected(self.members.get(&id), MEMBER_STAYS) else {
             return;
@@ -382,13 +342,14 @@ impl GroupQueue {
         let Some(calls) = expected(self.keys.get_mut(&member.key), KEY_STAYS) else {
             return;
         };
-        if calls.is_stuck && member.may_read_alone() {
-            return self.set_state(id, MemberState::Reading);
-        }
+        let needs_read = calls.is_stuck && member.own_read == OwnRead::Possible;
         if member.failed_groups >= FAILED_GROUPS_MAX {
             calls.separate_groups = calls.separate_groups.max(1);
         }
         self.set_state(id, MemberState::Waiting);
+        if needs_read {
+            self.request_read(id);
+        }
     }
 
     /// Makes a member wait for another group after one that has failed.
@@ -399,8 +360,8 @@ impl GroupQueue {
         self.enqueue(id);
     }
 
-    /// Lets later calls go ahead without waiting for a group.
-    pub(crate) fn release(&mut self, id: GroupId) {
+    /// Frees the keys and the slot of a group, so that later calls do not wait for it.
+    pub(crate) fn release_keys(&mut self, id: GroupId) {
         self.slots.remove(&id);
         if self.starting == Some(id) {
             self.starting = None;
@@ -415,7 +376,7 @@ impl GroupQueue {
 
     /// Removes a group without members, which stops its task.
     fn remove_group(&mut self, id: GroupId) {
-        self.release(id);
+        self.release_keys(id);
         if let Some(group) = self.groups.remove(&id) {
             debug_assert!(group.members.is_empty());
             self.effects.woken.extend(group.waker);
@@ -459,6 +420,12 @@ impl GroupQueue {
         selected.map(|(id, _)| id).collect()
     }
 
+    fn keys_of_members(&self, id: GroupId) -> BTreeSet<Key> {
+        self.members_of(id)
+            .map(|(_, member)| member.key.clone())
+            .collect()
+    }
+
     fn all_members(&self, id: GroupId) -> Vec<MemberId> {
         self.select(id, |_| true)
     }
@@ -467,12 +434,6 @@ impl GroupQueue {
 impl GroupMember {
     fn is_update(&self) -> bool {
         matches!(self.work, MemberWork::Update)
-    }
-
-    /// Whether it may need no commit, and no attempt is waiting for its closure.
-    fn may_read_alone(&self) -> bool {
-        let may_keep = plant!(GroupDelaysKeep => false, else !self.wants_write);
-        may_keep && !self.state.is_undecided()
     }
 }
 

@@ -13,7 +13,7 @@ use proptest::sample::Index;
 
 use super::*;
 use crate::base::invariants::seeded_cases;
-use crate::base::{TxnConfig, WriteConflict};
+use crate::base::{Committed, TxnConfig, WriteConflict};
 use crate::commit::SharedCommits;
 use crate::txn::buffer::KeyWrite;
 use crate::txn::lock::locked;
@@ -106,6 +106,12 @@ enum Stage {
     Sealed(Vec<KeyWrite>),
 }
 
+#[derive(PartialEq)]
+enum Obstacle {
+    Lock,
+    Turn,
+}
+
 type Store = BTreeMap<Key, Bytes>;
 
 struct World {
@@ -151,8 +157,10 @@ impl World {
                 let call = self.calls.remove(call.index(calls));
                 self.queue.leave(call.id);
             }
-            Operation::Step(task) if tasks > 0 => self.step(task.index(tasks), false),
-            Operation::MeetLock(task) if tasks > 0 => self.step(task.index(tasks), true),
+            Operation::Step(task) if tasks > 0 => self.step(task.index(tasks), None),
+            Operation::MeetLock(task) if tasks > 0 => {
+                self.step(task.index(tasks), Some(Obstacle::Lock))
+            }
             Operation::Check { task, backs_off } if tasks > 0 => {
                 let task = task.get(&self.tasks);
                 if backs_off {
@@ -160,21 +168,15 @@ impl World {
                 }
                 if !matches!(task.stage, Stage::Spawned) {
                     let age = self.now.since(task.began);
-                    self.queue.check_slow(task.group.id, age, self.now);
+                    self.queue.check_slow(task.group.id, age, false, self.now);
                 }
             }
             Operation::Separate(task) if tasks > 0 => {
-                let task = task.get(&self.tasks);
-                if let Stage::Reading(keys) = &task.stage
-                    && task.group.kind == GroupKind::Region
-                {
-                    self.queue
-                        .separate(task.group.id, &keys[..keys.len().min(1)]);
-                }
+                self.step(task.index(tasks), Some(Obstacle::Turn))
             }
             Operation::Split(task) if tasks > 0 => {
-                self.queue.note_split();
-                self.queue.dissolve(task.get(&self.tasks).group.id);
+                let id = task.get(&self.tasks).group.id;
+                self.queue.check_slow(id, Duration::ZERO, true, self.now);
             }
             _ => {}
         }
@@ -234,16 +236,17 @@ impl World {
         }
         let waker = Waker::from(call.woken.clone());
         match self.queue.poll_member(call.id, &waker, self.now) {
-            Poll::Pending => {}
+            Poll::Pending => {
+                if self.queue.begin_own_read(call.id) {
+                    let value = self.store.get(&call.key).cloned();
+                    call.running = Some((value.unwrap_or_default(), true));
+                }
+            }
             Poll::Ready(MemberStep::Run {
                 value,
                 is_committed,
             }) => {
                 call.running = Some((value.unwrap_or_default(), is_committed));
-            }
-            Poll::Ready(MemberStep::Read) => {
-                let value = self.store.get(&call.key).cloned();
-                call.running = Some((value.unwrap_or_default(), true));
             }
             Poll::Ready(MemberStep::Alone) => self.finish(index, false),
             Poll::Ready(MemberStep::Done(ended)) => self.finish(index, ended.is_ok()),
@@ -252,7 +255,7 @@ impl World {
 
     fn time_out(&mut self, index: usize) {
         let id = self.calls[index].id;
-        self.queue.wait_of(id, self.now);
+        self.queue.describe_wait(id, self.now);
         let ended = self.queue.give_up(id, Error::Closed);
         self.carry_out_effects();
         self.finish(index, ended.is_ok());
@@ -268,7 +271,7 @@ impl World {
         }
     }
 
-    fn step(&mut self, index: usize, meets_lock: bool) {
+    fn step(&mut self, index: usize, obstacle: Option<Obstacle>) {
         let task = &mut self.tasks[index];
         let id = task.group.id;
         if self.queue.poll_ended(id, Waker::noop()).is_ready() {
@@ -288,11 +291,17 @@ impl World {
             Stage::Reading(keys) => {
                 let values = keys.iter().map(|key| task.snapshot.get(key).cloned());
                 let values = values.collect();
-                self.queue.offer(id, keys, values);
+                let busy = keys
+                    .first()
+                    .filter(|_| obstacle == Some(Obstacle::Turn))
+                    .cloned();
+                self.queue.offer(id, keys, values, busy.as_slice());
                 Stage::Offered
             }
             Stage::Offered => Stage::Sealed(self.queue.seal(id, self.now).unwrap_or_default()),
-            Stage::Sealed(writes) => return self.commit(index, writes, meets_lock),
+            Stage::Sealed(writes) => {
+                return self.commit(index, writes, obstacle == Some(Obstacle::Lock));
+            }
         };
     }
 
@@ -307,11 +316,15 @@ impl World {
             for (key, value) in writes {
                 self.store.insert(key, value.unwrap().into_bytes());
             }
-            return self.queue.end(id, &Ok(Committed::default()), self.now);
+            return self
+                .queue
+                .end(id, &Ok(Committed::default()), false, self.now);
         };
         let error = if meets_lock {
-            let mut lock = tikv_proto::kvrpcpb::LockInfo::default();
-            lock.key = key.as_bytes().clone();
+            let lock = tikv_proto::kvrpcpb::LockInfo {
+                key: key.as_bytes().clone(),
+                ..Default::default()
+            };
             locked(&[lock.into()])
         } else {
             let mut conflict = WriteConflict::new(key, 1.into(), 2.into());
@@ -319,7 +332,7 @@ impl World {
             Error::WriteConflict(Box::new(conflict))
         };
         match task.group.kind {
-            GroupKind::Region => self.queue.end(id, &Err(error), self.now),
+            GroupKind::Region => self.queue.end(id, &Err(error), false, self.now),
             GroupKind::Key => {
                 self.queue.discard_attempt(id, Some(&error));
                 self.queue.admit_to_only_key(id, self.now);
@@ -338,14 +351,14 @@ impl World {
                 }
             }
             for index in (0..self.tasks.len()).rev() {
-                self.step(index, false);
+                self.step(index, None);
                 self.carry_out_effects();
             }
         }
         while let Some(call) = self.calls.first() {
             let member = &self.queue.members[&call.id];
             assert!(
-                matches!(member.state, MemberState::Excluded),
+                matches!(member.state, MemberState::TooLate),
                 "{:?}",
                 member.state
             );

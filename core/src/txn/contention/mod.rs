@@ -24,7 +24,7 @@
 //! | `retry` | the rule: whether the next attempt locks, and the backoff before it |
 //! | `keys` | the keys for which a call competes |
 //! | `schedule` | the times at which a call is old, late, and too late |
-//! | `tuning` | all constants, with their reasons |
+//! | `tuning` | the constants, with their reasons |
 //! | `queue` | the queues of keys: which calls have the turn, and which get it next |
 //! | `turns` | the lanes of a client, and the wait for a turn |
 //! | `lock_plan` | the order in which an attempt locks several keys |
@@ -44,8 +44,8 @@ mod turns;
 pub(crate) use keys::ContendedKeys;
 pub(crate) use lock_plan::{LockPlan, key_of_range};
 pub(crate) use machine::{
-    AttemptEvent, AttemptMachine, AttemptStart, AttemptStep, CommitLocks, GrantedLocks, Loss,
-    LostAttempt, PreparedAttempt, Retry, TurnAction,
+    AttemptEvent, AttemptMachine, AttemptStart, AttemptStep, AttemptWrites, CommitLocks,
+    GrantedLocks, Loss, LostAttempt, PreparedAttempt, Retry, TurnAction, TurnClaim,
 };
 pub(crate) use queue::{Claim, Position, TurnKeys};
 pub(crate) use retry::{LossReason, Retries};

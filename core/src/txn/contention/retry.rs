@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::schedule::Schedule;
 use super::tuning::{
     BACKOFF_BASE_MAX, BACKOFF_BASE_MIN, BACKOFF_GROWTH, BACKOFF_MAX, BLIND_ATTEMPTS_MAX,
-    BLIND_CONFLICTS_DIVISOR, BLIND_LOCKED_DIVISOR, BLIND_LOCKING_ATTEMPTS, BLIND_LOSSES_MAX,
-    BLIND_TIME_LOST_MAX, CONSTANT_BACKOFFS, HOLD_MAX, HOLD_MIN, SHARED_GRACE, SLOW_BASE_MAX,
-    SLOW_CONSTANT_BACKOFFS, SLOW_DOUBLINGS_MAX,
+    BLIND_BACKOFF_FACTOR_MAX, BLIND_CONFLICTS_DIVISOR, BLIND_LOCKED_DIVISOR,
+    BLIND_LOCKING_ATTEMPTS, BLIND_LOSSES_MAX, BLIND_TIME_LOST_MAX, CONSTANT_BACKOFFS, HOLD_MAX,
+    HOLD_MIN, SHARED_GRACE, SLOW_BASE_MAX, SLOW_CONSTANT_BACKOFFS, SLOW_DOUBLINGS_MAX,
 };
 use super::turns::{CallKind, Lane};
 use crate::base::{Instant, Random};
@@ -285,11 +285,12 @@ impl Retries {
         };
         let doublings = self.losses.saturating_sub(SLOW_CONSTANT_BACKOFFS) / 2;
         let slowly_growing = base.min(SLOW_BASE_MAX) * (1 << doublings.min(SLOW_DOUBLINGS_MAX));
-        // The wait in TiKV then replaces no backoff, since there may be none: the call's own limit
-        // may be zero, and TiKV does not wait for the last millisecond of a limit.
-        let has_locked_in_vain = plant!(LockAgainAtOnce => false, else self.locking_losses > 1);
+        // After a second loss with locks, the wait in TiKV replaces no backoff, since there may be
+        // none: the call's own limit may be zero, and TiKV does not wait for the last millisecond
+        // of a limit.
+        let has_lost_twice = plant!(LockAgainAtOnce => false, else self.locking_losses > 1);
         let window = match (loss, last, self.approach(now)) {
-            (Locked | Stalled, Locking(_), _) if has_locked_in_vain => slowly_growing,
+            (Locked | Stalled, Locking(_), _) if has_lost_twice => slowly_growing,
             (Yielded | Stalled, ..) => return None,
             (Other, ..) | (Conflict, Locking(_), _) => slowly_growing,
             (ReadChanged, Locking(_), _) => growing(CONSTANT_BACKOFFS),
@@ -298,7 +299,7 @@ impl Retries {
             (ReadChanged, ..) => growing(0),
             _ if self.kind == CallKind::SelfLocking => slowly_growing,
             (_, _, Racing(Lane::Shared)) if self.contention != ContentionLevel::Starving => {
-                base * self.losses.min(BLIND_LOSSES_MAX)
+                base * self.losses.min(BLIND_BACKOFF_FACTOR_MAX)
             }
             _ => growing(CONSTANT_BACKOFFS),
         };

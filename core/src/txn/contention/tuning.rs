@@ -30,6 +30,14 @@ pub(super) const UNKNOWN_RUN_DIVISOR: u32 = 5;
 pub(crate) const HOLD_MIN: Duration = Duration::from_millis(500);
 /// Shorter than the time for which a write without a timeout waits for a lock.
 pub(super) const HOLD_MAX: Duration = Duration::from_secs(60);
+/// The interval at which a call renews its turn while it waits for a lock: twice in the least hold.
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
+/// The share of its wait so far after which a call checks the hold of the current turn again. With
+/// a constant interval, the timers of a long queue would be quadratic.
+pub(super) const CHECK_DIVISOR: u32 = 8;
+/// A holder that commits nothing until less than this share of its hold is left counts as stalled.
+/// Its locks expire at the end of the hold, and the next call began to wait a little later.
+pub(super) const STALL_DIVISOR: u32 = 5;
 /// The additional hold of a shared turn. If it is slow, the key's queue in TiKV is probably long,
 /// and further writes must not be released into it.
 pub(super) const SHARED_GRACE: Duration = Duration::from_secs(5);
@@ -74,6 +82,8 @@ pub(super) const SLOW_DOUBLINGS_MAX: u32 = 6;
 
 /// The losses from which a blind write may be starving. Fewer happen by chance.
 pub(super) const BLIND_LOSSES_MAX: u32 = 4;
+/// The most times its base to which its backoff grows. It holds a share of the turn meanwhile.
+pub(super) const BLIND_BACKOFF_FACTOR_MAX: u32 = 4;
 /// The share of its timeout after which one loss to a lock shows that. It never gets a key for
 /// which others wait in TiKV.
 pub(super) const BLIND_LOCKED_DIVISOR: u32 = 10;
@@ -103,6 +113,8 @@ pub(crate) const FIRST_LOCK_CHECK: Duration = Duration::from_millis(50);
 pub(super) const PRIORITY_TIME: Duration = Duration::from_millis(100);
 /// An older timestamp of a call's arrival is not used for its locks, since GC might pass it.
 pub(super) const ARRIVAL_AGE_MAX: Duration = Duration::from_secs(60);
+/// Nor is one that has used this share of the age up to which a transaction may write.
+pub(super) const ARRIVAL_AGE_DIVISOR: u32 = 2;
 /// The longest delay of an old call after a commit under locks: enough for others to begin first.
 pub(super) const DELAY_AFTER_LOCKS_MAX: Duration = Duration::from_millis(20);
 /// The bounds of the time between two lock requests of a late pessimistic call. It keeps its turn

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::select;
 
 use super::queue::{Claim, Position, Rank, TurnKeys, TurnQueues};
-use super::tuning::{HOLD_MIN, SHARED_MAX};
+use super::tuning::{CHECK_DIVISOR, HOLD_MIN, RENEWAL_INTERVAL, SHARED_MAX};
 use crate::base::{Error, Instant, Key, Mutex, Result, Why, earliest};
 use crate::driver::Io;
 use crate::task::{sleep, until};
@@ -81,6 +81,15 @@ impl KeyTurns {
                 .cloned()
                 .collect()
         })
+    }
+
+    /// The cause of the last timeout among the calls that take turns on a key, unless one has
+    /// succeeded since.
+    pub(crate) fn last_cause(&self, key: &Key) -> Option<Error> {
+        let mut lanes = self.0.lock();
+        lanes
+            .iter_mut()
+            .find_map(|queues| queues.share_cause(key, None))
     }
 
     /// Joins the queues of the claim's keys. Also returns whether the call has the turn already.
@@ -212,8 +221,10 @@ impl KeyTurn<'_> {
             }
             // The next turn may have an earlier limit.
             let check = earliest(current.map(|(_, limit)| limit), Some(now + HOLD_MIN));
-            // With a constant interval, the timers of a long queue would be quadratic.
-            let check = earliest(check.max(Some(now + now.since(entered) / 8)), end);
+            let check = earliest(
+                check.max(Some(now + now.since(entered) / CHECK_DIVISOR)),
+                end,
+            );
             let ended = poll_fn(|cx| self.poll_position(cx.waker()));
             match until(self.io, check, Why::Turn, ended).await {
                 Err(Error::DeadlineExceeded(_)) if check == end => return Ok(Position::Waiting),
@@ -252,7 +263,7 @@ impl KeyTurn<'_> {
                     let limit = io.now() + turn.claim.hold;
                     turn.with(|queues| queues.renew(turn.id, key, limit));
                 }
-                sleep(io, HOLD_MIN / 2, Why::Turn).await?;
+                sleep(io, RENEWAL_INTERVAL, Why::Turn).await?;
             }
         };
         select(pin!(locked), pin!(keep)).await.factor_first().0

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use tikv_core::{Committed, Key, Result, Transaction, TransactionClient, Update};
+use tikv_core::{Committed, Key, ProtocolConfig, Result, Transaction, TransactionClient, Update};
 
 use super::caller_thread::CallerThread;
 use crate::check::{CheckResult, Violation};
@@ -36,6 +36,8 @@ enum Trouble {
     SlowClosures(Duration),
     /// The store is busy, and some calls time out.
     ShortTimeouts,
+    /// Reads take so long that an update has time for only one, and writes are quick.
+    SlowReads,
     /// Another transaction has locked the busy key.
     Lock { has_latches: bool },
     /// The region has split, and the half with the last key is silent.
@@ -79,24 +81,37 @@ pub(super) fn is_possible(sim: &Sim) -> bool {
 
 pub(super) async fn run(sim: &Sim, number: u32) -> CheckResult {
     let rng = &mut sim.rng("comparison");
-    let trouble = match rng.below(5) {
-        0 => Trouble::SlowClosures(Duration::from_millis(rng.range(1..=3))),
-        1 => Trouble::ShortTimeouts,
+    let trouble = match rng.below(6) {
+        // Its backoffs outlast the locks of commits, which is a violation in a run without faults.
+        0 if !sim.is_fault_free() => Trouble::ShortTimeouts,
+        1 => Trouble::SlowReads,
         2 => Trouble::Lock {
             has_latches: rng.bool(),
         },
         3 => Trouble::Split,
-        _ => Trouble::Turns,
+        4 => Trouble::Turns,
+        _ => Trouble::SlowClosures(Duration::from_millis(rng.range(1..=3))),
     };
+    let mut config = sim.client_config();
+    if rng.below(3) == 0 {
+        config.txn.one_pc = false;
+        config.txn.async_commit = false;
+    }
+    if trouble == (Trouble::Lock { has_latches: true }) {
+        config.txn.local_latches = 1_000.try_into().ok();
+    }
     sim.log(|| format!("the calls are compared with {trouble:?}"));
     let calls = plan(trouble, round_trip(sim));
-    let without = Load::new(sim, number, trouble, false).await?;
+    let without = Load::new(sim, number, trouble, config.clone()).await?;
     let without = without.make_calls(&calls).await?;
-    let with = Load::new(sim, number + 1, trouble, true).await?;
+    let mut with = Load::new(sim, number + 1, trouble, config).await?;
+    with.client = with.client.with_group_commit();
     let with = with.make_calls(&calls).await?;
     for (call, ended) in calls.iter().zip(&with) {
-        // Calls with the same key and action can end in any order.
-        let is_alike = |other: &PlannedCall| other.key == call.key && other.action == call.action;
+        // Calls with the same key, action and timeout can end in any order.
+        let is_alike = |other: &PlannedCall| {
+            (&other.key, other.action, other.timeout) == (&call.key, call.action, call.timeout)
+        };
         let alike = calls
             .iter()
             .zip(&without)
@@ -152,7 +167,20 @@ fn plan(trouble: Trouble, round_trip: Duration) -> Vec<PlannedCall> {
                 call.start = round_trip * 4;
             }
         }
-        Trouble::Split => calls.extend(others.chain([call(LAST_KEY, Action::Put)])),
+        Trouble::SlowReads => {
+            calls.extend(others);
+            calls.extend((0..8).map(|index| PlannedCall {
+                timeout: Some(trouble_time(round_trip) * 3 / 2),
+                ..call(&format!("c{index}"), Action::Update)
+            }));
+        }
+        Trouble::Split => {
+            calls.extend(others.map(|call| PlannedCall {
+                timeout: Some(trouble_time(round_trip) * 4),
+                ..call
+            }));
+            calls.push(call(LAST_KEY, Action::Put));
+        }
         Trouble::Turns => {
             calls.extend(vec![call(BUSY_KEY, Action::Updates(40)); 2]);
             calls.push(call(BUSY_KEY, Action::Transact));
@@ -166,7 +194,7 @@ fn extra_time(call: &PlannedCall, trouble: Trouble, round_trip: Duration) -> Dur
     let backs_off = match trouble {
         Trouble::ShortTimeouts => true,
         Trouble::Lock { .. } => call.key == BUSY_KEY && call.action != Action::Keep,
-        Trouble::SlowClosures(_) | Trouble::Split | Trouble::Turns => false,
+        Trouble::SlowClosures(_) | Trouble::SlowReads | Trouble::Split | Trouble::Turns => false,
     };
     let commits = match call.action {
         Action::Updates(count) => count,
@@ -193,7 +221,7 @@ fn compare(
         .max()
         .unwrap_or_default();
     let rule = match &ended.result {
-        Err(_) if call.timeout.is_none() => "failed because of its group",
+        Err(_) if alike.iter().all(|other| other.result.is_ok()) => "failed because of its group",
         Err(error) if !error.to_string().contains("server_is_busy") => "wrong cause of a timeout",
         Ok(_) if ended.took > slowest + extra_time => "delayed by its group",
         Ok(_) if call.action == Action::Transact && ended.runs > most_runs + EXTRA_RUNS => {
@@ -236,17 +264,15 @@ struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    async fn new(sim: &'a Sim, number: u32, trouble: Trouble, has_option: bool) -> Result<Self> {
+    async fn new(
+        sim: &'a Sim,
+        number: u32,
+        trouble: Trouble,
+        config: ProtocolConfig,
+    ) -> Result<Self> {
         let mut recorded = RecordedClient::without_timeout(sim, number);
-        if trouble == (Trouble::Lock { has_latches: true }) {
-            let mut config = sim.client_config();
-            config.txn.local_latches = 1_000.try_into().ok();
-            recorded.tune(config);
-        }
-        let mut client = recorded.client().await;
-        if has_option {
-            client = client.with_group_commit();
-        }
+        recorded.tune(config);
+        let client = recorded.client().await;
         let load = Load {
             sim,
             client,
@@ -271,6 +297,9 @@ impl<'a> Load<'a> {
             Trouble::SlowClosures(_) | Trouble::Turns => {}
             Trouble::ShortTimeouts => cluster.on_request(|request| {
                 (request.command == "Prewrite").then_some(Failure::ServerIsBusy)
+            }),
+            Trouble::SlowReads => cluster.on_request(move |request| {
+                matches!(request.command, "Get" | "BatchGet").then_some(Failure::Delay(time))
             }),
             Trouble::Lock { .. } => {
                 let txn = holder.insert(self.client.begin_pessimistic().await?);

@@ -1,4 +1,5 @@
-//! One measurement of a Rust client. `go/load` takes the same arguments and makes the same calls with client-go.
+//! One measurement of a Rust client. `go/load` takes the same arguments and makes the same calls
+//! with client-go.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -44,7 +45,8 @@ pub enum Client {
     TikvReleaseGroup,
     /// client-go
     Go,
-    /// client-go with the batch policy `basic`, which never waits to fill a batch; only if it is named
+    /// client-go with the batch policy `basic`, which never waits to fill a batch; only if it is
+    /// named
     GoBasic,
     /// client-go with point reads at the maximum timestamp; only for YCSB
     GoTuned,
@@ -121,7 +123,8 @@ pub fn argument(value: impl ValueEnum) -> String {
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub enum Operation {
     Get,
-    /// `TransactionClient::get`. client-go reads at the maximum timestamp, `tikv-client` as in `Get`.
+    /// `TransactionClient::get`. client-go reads at the maximum timestamp, `tikv-client` as in
+    /// `Get`.
     LatestGet,
     BatchGet,
     /// Each client with its default options: client-go sends four requests, the others one.
@@ -130,7 +133,8 @@ pub enum Operation {
     ScanPage,
     TwoPhase,
     OnePhase,
-    /// `TransactionClient::batch_put`. client-go commits with causal consistency, `tikv-client` as in `OnePhase`.
+    /// `TransactionClient::batch_put`. client-go commits with causal consistency, `tikv-client` as
+    /// in `OnePhase`.
     BatchPut,
     /// Four minimal round trips, as many as `TwoPhase` makes: an upper bound on its throughput.
     RoundTrips,

@@ -1,4 +1,5 @@
-//! This client, client-go, `tikv-client` 0.4 and the compatibility layer against the same server in one run.
+//! This client, client-go, `tikv-client` 0.4 and the compatibility layer against the same server in
+//! one run.
 //!
 //! ```text
 //! just compare
@@ -9,10 +10,12 @@
 //! just compare recovery FOLDER
 //! ```
 //!
-//! The last one measures faults of real servers; [`recovery`] describes it. The rest of this text is about the others.
+//! The last one measures faults of real servers; [`recovery`] describes it. The rest of this text
+//! is about the others.
 //!
-//! This process is the server. Each measurement starts one client as a process of its own, so that its CPU time
-//! is not mixed with that of others. The clients take turns, and the median of each figure is printed.
+//! This process is the server. Each measurement starts one client as a process of its own, so that
+//! its CPU time is not mixed with that of others. The clients take turns, and the median of each
+//! figure is printed.
 //!
 //! `--only`, `--clients`, `--callers` and `--records` choose the rows, the clients and the sizes.
 //!
@@ -50,8 +53,8 @@
 //!
 //! Four clients increment one counter, one of ten, or all ten, and the sum is checked afterwards.
 //! All commit in one phase with causal consistency. This client calls `update`, or an optimistic
-//! `transact` for ten keys. The others repeat an optimistic transaction at once after a conflict, or
-//! lock the keys: `go-pessimistic`, `go-fair` and `tikv-client-pessimistic`.
+//! `transact` for ten keys. The others repeat an optimistic transaction at once after a conflict,
+//! or lock the keys: `go-pessimistic`, `go-fair` and `tikv-client-pessimistic`.
 //!
 //! # Group commit
 //!
@@ -65,9 +68,9 @@
 //! and the table of the best peer are about it. Neither it nor `tikv` counts as a peer.
 //!
 //! `put` writes 100 bytes to different keys of one region, and `put-spread` at random to 100
-//! regions. These are split before each measurement and are not merged afterwards. Each client first
-//! writes to all of them, which loads their locations. The peers commit in one phase with causal
-//! consistency. `tikv-group`, `put` and `put-spread` run only if they are named.
+//! regions. These are split before each measurement and are not merged afterwards. Each client
+//! first writes to all of them, which loads their locations. The peers commit in one phase with
+//! causal consistency. `tikv-group`, `put` and `put-spread` run only if they are named.
 //!
 //! # Metrics and other releases
 //!
@@ -166,19 +169,24 @@ struct Args {
     /// This program, built from another release.
     #[arg(long, required_if_eq_any([("clients", "tikv-release"), ("clients", "tikv-release-group")]))]
     release_program: Option<PathBuf>,
-    /// PD of a real cluster, to which keys under `load/`, `write/` and `ycsb/` are written. Default: `tikv-mock`.
+    /// PD of a real cluster, to which keys under `load/`, `write/` and `ycsb/` are written.
+    /// Default: `tikv-mock`.
     #[arg(long)]
     pd: Option<String>,
-    /// Replace the stores of `tikv-mock` with ones that store nothing, and leave the CPU to the clients. Not for YCSB or busy keys.
+    /// Replace the stores of `tikv-mock` with ones that store nothing, and leave the CPU to the
+    /// clients. Not for YCSB or busy keys.
     #[arg(long, conflicts_with = "pd")]
     stub: bool,
-    /// Add this time, such as 2ms, to each round trip to PD and the stores. They must be on loopback.
+    /// Add this time, such as 2ms, to each round trip to PD and the stores. They must be on
+    /// loopback.
     #[arg(long, value_parser = parse_delay)]
     delay: Option<Duration>,
-    /// The number of threads of each client; several numbers show how throughput grows. Default: one for each core.
+    /// The number of threads of each client; several numbers show how throughput grows. Default:
+    /// one for each core.
     #[arg(long, value_delimiter = ',')]
     threads: Vec<usize>,
-    /// Measure only these operations, such as get or ycsb-a; ycsb stands for all six workloads, and busy for all rows of busy keys. put and put-spread run only if named.
+    /// Measure only these operations, such as get or ycsb-a; ycsb stands for all six workloads, and
+    /// busy for all rows of busy keys. put and put-spread run only if named.
     #[arg(long, value_parser = parse_only, value_delimiter = ',')]
     only: Vec<String>,
     /// Measure these clients. The first is compared with the others.
@@ -194,19 +202,22 @@ struct Args {
     /// The number of records that are loaded for YCSB.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     records: u64,
-    /// How often each client is measured. Default: 3; with --pd, the next multiple of the number of clients.
+    /// How often each client is measured. Default: 3; with --pd, the next multiple of the number of
+    /// clients.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: Option<u8>,
     /// How long each measurement takes.
     #[arg(long, default_value_t = 1.5)]
     seconds: f64,
-    /// Count the clients' instructions with callgrind, instead of their CPU time. The other figures then mean little.
+    /// Count the clients' instructions with callgrind, instead of their CPU time. The other figures
+    /// then mean little.
     #[arg(long)]
     instructions: bool,
     /// Also measure the CPU time of this process, which is the store. Linux only.
     #[arg(long, requires = "pd")]
     store_pid: Option<u32>,
-    /// Write each measurement to this file, as tab-separated values. A relative path starts in tests/peers.
+    /// Write each measurement to this file, as tab-separated values. A relative path starts in
+    /// tests/peers.
     #[arg(long)]
     raw: Option<PathBuf>,
     /// Given by `cargo bench`.
@@ -218,7 +229,8 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// Starts real servers on loopback, and measures the clients during restarts and crashes. Linux only.
+    /// Starts real servers on loopback, and measures the clients during restarts and crashes. Linux
+    /// only.
     Recovery(recovery::Args),
 }
 
@@ -676,7 +688,8 @@ fn name(client: Client) -> &'static str {
     }
 }
 
-/// The indexes of the clients whose throughput is divided: the first by each other, and the layer by the first.
+/// The indexes of the clients whose throughput is divided: the first by each other, and the layer
+/// by the first.
 fn ratios(clients: &[Client]) -> impl Iterator<Item = [usize; 2]> {
     (1..clients.len()).map(|other| match clients[other] {
         Client::Compat => [other, 0],

@@ -179,7 +179,7 @@ fn an_update_that_keeps_does_not_wait_for_the_lock_that_others_need() {
         // The first ones see the values of the increments, and later ones wait behind those.
         let keep = async |index: u32| {
             sim.sleep(WAY * index.saturating_sub(5)).await;
-            let kept = within(&sim, 6 * TRIP, client.update("k", |_| Update::Keep)).await?;
+            let kept = within(&sim, 8 * TRIP, client.update("k", |_| Update::Keep)).await?;
             assert_eq!(kept.value, None);
             Ok::<_, Error>(())
         };
@@ -199,7 +199,7 @@ fn a_closure_that_fails_does_not_wait_for_a_store_that_takes_no_writes() {
             let _idle = idle_calls(&client);
             fail(&sim, "Prewrite", failure.clone());
             let refuse = |old| Err::<_, Box<dyn std::error::Error>>(number(old).to_string().into());
-            let refused = within(&sim, SECOND / 3, client.try_update("k", refuse));
+            let refused = within(&sim, SECOND * 4 / 5, client.try_update("k", refuse));
             let (written, refused) = join(client.update("k", increment), refused).await;
             assert!(written.is_err());
             assert_eq!(refused.unwrap_err().to_string(), "0");
@@ -300,10 +300,20 @@ fn transact_gets_its_turn_beside_grouped_updates() {
 
 #[test]
 fn after_a_split_an_unavailable_half_does_not_delay_the_other() {
-    for failure in [Failure::ServerIsBusy, Failure::Delay(60 * SECOND)] {
+    let failures = [Failure::ServerIsBusy, Failure::Delay(60 * SECOND)];
+    for (failure, is_fast) in failures
+        .iter()
+        .flat_map(|failure| [(failure, true), (failure, false)])
+    {
         for noticed_after in [Duration::ZERO, 2 * SECOND] {
             calm(&[]).run(async |sim| {
-                let client = grouping(&sim).await?.with_timeout(5 * SECOND);
+                let modes = |config: &mut tikv_core::ProtocolConfig| {
+                    config.txn.one_pc = is_fast;
+                    config.txn.async_commit = is_fast;
+                };
+                let client = client_with(&sim, modes).await?.with_group_commit();
+                client.put("a", "0").await?;
+                let client = client.with_timeout(5 * SECOND);
                 let _idle = idle_calls(&client);
                 sim.cluster().split_at("m");
                 // The first request has all keys, and shows the split to the client.
@@ -314,11 +324,46 @@ fn after_a_split_an_unavailable_half_does_not_delay_the_other() {
                     [_, .., last] if **last == *b"z" => Some(Failure::Delay(noticed_after)),
                     _ => None,
                 });
-                let others = within(&sim, noticed_after + 6 * TRIP, puts(&client, 20));
+                let others = within(&sim, noticed_after + 8 * TRIP, puts(&client, 20));
                 let (blocked, others) = join(client.put("z", "1"), others).await;
                 assert!(blocked.is_err());
                 Ok(others.map(drop)?)
             });
         }
     }
+}
+
+#[test]
+fn puts_do_not_wait_for_the_reads_of_updates() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let _idle = idle_calls(&client);
+        fail(&sim, "Get", Failure::Delay(3 * SECOND));
+        futures_util::try_join!(
+            increments(&client, 5),
+            within(&sim, 5 * TRIP, puts(&client, 10))
+        )?;
+        Ok(())
+    });
+}
+
+#[test]
+fn calls_that_settle_early_do_not_starve_the_others() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let _idle = idle_calls(&client);
+        fail(&sim, "Prewrite", Failure::Delay(20 * TRIP));
+        let hurried = client.with_timeout(10 * TRIP);
+        let settle = async |index: u32| {
+            sim.sleep(2 * TRIP * index).await;
+            if let Err(Error::Undetermined(commit)) = hurried.put("k", "1").await {
+                _ = hurried.settle(commit.token().unwrap()).await.unwrap();
+            }
+        };
+        let patient = within(&sim, 3 * SECOND, client.put("k", "2"));
+        Ok(join(patient, join_all((0..200).map(settle)))
+            .await
+            .0
+            .map(drop)?)
+    });
 }

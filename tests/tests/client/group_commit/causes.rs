@@ -79,3 +79,39 @@ fn a_call_that_continues_alone_is_counted_once_with_its_whole_duration() {
         Ok(())
     });
 }
+
+#[test]
+fn timeouts_name_a_lock_while_it_is_held_and_then_the_silent_store() {
+    calm(&[]).run(async |sim| {
+        let (client, calls) = measured(&sim).await?;
+        let _idle = idle_calls(&client);
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["k"]).await?;
+        let hurried = client.with_timeout(SECOND / 2);
+        let update = async |index: u32| {
+            sim.sleep(TRIP * index).await;
+            hurried.update("k", increment).await
+        };
+        let outage = async {
+            sim.sleep(3 * SECOND).await;
+            assert_eq!(
+                calls.count_if(|call| (call.0, call.1) == ("update", "timeout")),
+                0
+            );
+            fail(&sim, "Prewrite", Failure::Delay(60 * SECOND));
+            holder.rollback().await
+        };
+        let (results, ended) = join(join_all((0..400).map(update)), outage).await;
+        let text = |result: &Result<Updated>| result.as_ref().unwrap_err().to_string();
+        for error in results[..100].iter().map(text) {
+            assert!(error.contains("key k"), "{error}");
+        }
+        for error in results[300..].iter().map(text) {
+            assert!(
+                error.contains("store") && !error.contains("key k"),
+                "{error}"
+            );
+        }
+        Ok(ended?)
+    });
+}

@@ -64,3 +64,43 @@ fn twice_the_capacity_of_a_key_keeps_the_rate_and_gives_definite_errors() {
         });
     }
 }
+
+#[test]
+fn a_slow_read_is_not_repeated() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?.with_timeout(SECOND);
+        let _idle = idle_calls(&client);
+        let requests = Requests::record(&sim);
+        fail(&sim, "BatchGet", Failure::Delay(SECOND * 4 / 5));
+        try_join_all((0..50).map(|index| client.update(format!("b{index}"), increment))).await?;
+        assert_eq!(requests.count_any(&["Get", "BatchGet"]), 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_counter_on_a_slow_store_keeps_its_rate_also_after_a_conflict() {
+    for is_disturbed in [false, true] {
+        calm(&[]).run(async |sim| {
+            // A group takes over a quarter of the timeout, and each call has time for three.
+            let client = grouping(&sim).await?.with_timeout(SECOND);
+            let other = grouping(&sim).await?;
+            let _idle = idle_calls(&client);
+            let requests = Requests::record(&sim);
+            fail(&sim, "Prewrite", Failure::Delay(11 * TRIP));
+            let update = async |index: u32| {
+                sim.sleep(TRIP * index).await;
+                if is_disturbed && index == 50 {
+                    other.put("k", "0").await?;
+                }
+                client.update("k", increment).await
+            };
+            let results = join_all((0..400).map(update)).await;
+            // A lost attempt may cost the calls of that moment their time.
+            let unaffected = if is_disturbed { 150 } else { 0 };
+            assert!(results[unaffected..].iter().all(Result::is_ok));
+            assert!(requests.count("Get") <= 100, "{}", requests.count("Get"));
+            Ok(())
+        });
+    }
+}

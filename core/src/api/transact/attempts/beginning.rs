@@ -13,13 +13,11 @@ use crate::txn::contention::{
 impl TxnAttempts<'_> {
     /// Begins the first attempt.
     pub(in crate::api::transact) async fn begin_first(&mut self) -> Result<Transaction> {
-        let mut txn = self.client.begin_with(self.options.clone()).await?;
-        if let Some(members) = self.members {
-            if members.admit_to_first(self.io.now()) {
-                txn = self.client.begin_with(self.options.clone()).await?;
-            }
-            self.follow_members();
-        }
+        let Some(members) = self.members else {
+            return self.client.begin_with(self.options.clone()).await;
+        };
+        let txn = members.begin_first(self.options).await?;
+        self.follow_members();
         Ok(txn)
     }
 
@@ -55,7 +53,7 @@ impl TxnAttempts<'_> {
         }
         let txn = self.begin(start).await?;
         if let Some(members) = self.members {
-            members.remove_late(self.io.now());
+            members.remove_too_late(self.io.now());
         }
         self.follow_members();
         Ok(txn)
@@ -105,6 +103,9 @@ impl TxnAttempts<'_> {
             Ok(locks) => Ok(AttemptEvent::Locked(Box::new(locks))),
             Err(error @ Error::Locked(_)) => Ok(AttemptEvent::LockWaitEnded(error)),
             Err(error) if error.is_retryable() => {
+                if let Some(members) = self.members {
+                    members.on_lost(Some(&error));
+                }
                 let mut loss = Loss::of_error(error);
                 loss.have_locks_expired = self.have_locks_expired();
                 Ok(AttemptEvent::Lost(loss))

@@ -9,8 +9,8 @@ use crate::commit::Purpose;
 use crate::plant;
 use crate::task::sleep;
 use crate::txn::contention::{
-    AttemptEvent, AttemptStep, CommitLocks, ContendedKeys, Lane, Loss, LossReason, LostAttempt,
-    PreparedAttempt, TurnKeys, key_of_range,
+    AttemptEvent, AttemptStep, AttemptWrites, CommitLocks, ContendedKeys, Lane, Loss, LossReason,
+    LostAttempt, PreparedAttempt, TurnClaim, TurnKeys, key_of_range,
 };
 
 /// The time limit for checking a failed closure's locks after a temporary error.
@@ -27,7 +27,12 @@ impl TxnAttempts<'_> {
         let reservation = self.reservation.as_ref();
         let attempt = PreparedAttempt {
             locked_at: txn.first_locked_at(),
-            has_keys: txn.key_count() > 0,
+            writes: match txn.key_count() {
+                0 => AttemptWrites::None,
+                _ if !self.ranges.is_empty() => AttemptWrites::InRange,
+                1 => AttemptWrites::OneKey,
+                _ => AttemptWrites::SeveralKeys,
+            },
             has_wrong_start_ts: txn.is_start_ts_read()
                 && reservation.is_some_and(|reservation| reservation.has_newer_commit()),
             has_own_limits: !options.retries
@@ -54,7 +59,7 @@ impl TxnAttempts<'_> {
         let mut committed = Committed::default();
         loop {
             event = match self.on(event, self.io.now())? {
-                AttemptStep::TryTurn => self.try_turn(txn),
+                AttemptStep::TryTurn(claim) => self.try_turn(txn, claim),
                 AttemptStep::Commit(locks) => {
                     match txn.end(Purpose::Commit, None, self.contention(locks)).await {
                         Ok(ended) => {
@@ -92,61 +97,57 @@ impl TxnAttempts<'_> {
         }
     }
 
-    /// Joins the queues for the commit of an attempt that has not waited.
-    fn try_turn(&mut self, txn: &Transaction) -> AttemptEvent {
-        let mut busy_keys = None;
+    fn try_turn(&mut self, txn: &Transaction, claim: TurnClaim) -> AttemptEvent {
+        let mut busy = None;
         let mut range_key = None;
-        let has_turn = if !self.ranges.is_empty() {
-            range_key = self.busiest_range_key();
-            self.enter(Lane::Exclusive, range_key.iter().cloned().collect())
-        } else if txn.buffer().len() <= 1 {
-            let only_key = txn
-                .buffer()
-                .iter_with_flags(..)
-                .next()
-                .map(|entry| entry.to_key());
-            let lane = self.machine.retries().kind().lane(false);
-            only_key.is_none_or(|key| self.enter(lane, [key].into()))
-        } else if self.client.shared.key_turns.is_idle() {
-            true
-        } else {
-            let (busy, has_turn) = self.enter_if_busy(txn.touched_keys());
-            busy_keys = Some(busy);
-            has_turn
+        let has_turn = match claim {
+            TurnClaim::OnlyKey(lane) => {
+                let key = txn
+                    .buffer()
+                    .iter_with_flags(..)
+                    .next()
+                    .map(|entry| entry.to_key());
+                key.is_none_or(|key| self.enter(lane, [key].into()))
+            }
+            // None of its keys has a queue, so it need not copy them.
+            TurnClaim::BusyKeys if self.client.shared.key_turns.is_idle() => true,
+            TurnClaim::BusyKeys => self.enter_if_busy(txn.touched_keys(), &mut busy),
+            TurnClaim::Range => {
+                range_key = self.range_key();
+                self.enter(Lane::Exclusive, range_key.iter().cloned().collect())
+            }
         };
         if has_turn {
-            return AttemptEvent::TurnTaken(busy_keys);
+            return AttemptEvent::TurnTaken { busy };
         }
         self.arrival = Some(txn.for_update_timestamp());
         let loss = self.lose_at(txn, Loss::new(LossReason::Yielded), range_key);
-        AttemptEvent::Yielded(busy_keys, loss)
+        AttemptEvent::Yielded { busy, loss }
     }
 
-    /// The key of a written range that has a queue, or else that of the first.
-    fn busiest_range_key(&self) -> Option<Key> {
+    /// The key for [`TurnClaim::Range`].
+    fn range_key(&self) -> Option<Key> {
         let keys = Vec::from_iter(self.ranges.iter().map(key_of_range));
         let key_turns = &self.client.shared.key_turns;
         let busy = key_turns.busy_keys(Lane::Exclusive, &keys, 1);
         busy.into_iter().chain(keys).next()
     }
 
-    /// Joins the queues of several keys only if one of them has a queue. Most transactions never
-    /// meet another, and a queue for each key would cost them time. Returns the first two busy
-    /// keys, and whether the attempt may commit.
-    fn enter_if_busy(&mut self, keys: Vec<Key>) -> (TurnKeys, bool) {
+    /// Carries out [`TurnClaim::BusyKeys`], and stores the first two of those in `busy`. Returns
+    /// whether the attempt may commit.
+    fn enter_if_busy(&mut self, keys: Vec<Key>, busy: &mut Option<TurnKeys>) -> bool {
         let lane = self
             .machine
             .retries()
             .kind()
             .lane(self.spans_regions(&keys));
-        let busy = self.client.shared.key_turns.busy_keys(lane, &keys, 2);
+        let busy = busy.insert(self.client.shared.key_turns.busy_keys(lane, &keys, 2));
         let keys = ContendedKeys {
             all: keys,
             busy: busy.first().cloned(),
             has_several_busy: false,
         };
-        let has_turn = busy.is_empty() || self.enter(lane, keys.of_turn(lane));
-        (busy, has_turn)
+        busy.is_empty() || self.enter(lane, keys.of_turn(lane))
     }
 
     fn enter(&mut self, lane: Lane, keys: TurnKeys) -> bool {
@@ -212,11 +213,8 @@ impl TxnAttempts<'_> {
 
     /// Whether these sorted keys are in several of the cached regions.
     fn spans_regions(&self, keys: &[Key]) -> bool {
-        let [first, .., last] = keys else {
-            return false;
-        };
-        let region = self.client.shared.cluster.regions.cached(first);
-        region.is_some_and(|region| !region.contains(last))
+        let regions = &self.client.shared.cluster.regions;
+        matches!(keys, [first, .., last] if regions.are_cached_apart(first, last))
     }
 }
 

@@ -1,5 +1,4 @@
-//! Carries out the steps of the state machine in `txn::contention`, and passes it their results. It
-//! makes no decisions.
+//! Carries out the steps of the state machine in `txn::contention`, and passes it their results.
 //!
 //! | file | holds |
 //! |---|---|
@@ -18,9 +17,11 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use self::call_turns::CallTurns;
 use self::conflicts::Conflicts;
-use crate::api::transaction::{Reservation, TransactionOptions};
+use crate::api::transaction::{Reservation, Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Instant, KeyRange, Result, Timestamp, Why};
 use crate::call::CallOptions;
@@ -61,18 +62,20 @@ pub(super) enum AttemptEnd {
 
 /// The calls of a group that share the attempts. They can change between two attempts.
 pub(super) trait AttemptMembers: Sync {
-    /// Admits further calls once the first attempt has its timestamp. Returns whether it then needs
-    /// a newer one.
-    fn admit_to_first(&self, now: Instant) -> bool;
+    /// Begins the transaction of the first attempt.
+    fn begin_first<'a>(
+        &'a self,
+        options: &'a TransactionOptions,
+    ) -> BoxFuture<'a, Result<Transaction>>;
 
-    /// Discards an attempt that is certainly not committed.
+    /// Notes the loss of an attempt, which is certainly not committed, or of a request for locks.
     fn on_lost(&self, cause: Option<&Error>);
 
     /// Admits further calls before a later attempt requests its timestamp.
     fn admit(&self, now: Instant);
 
     /// Removes the calls that have come too close to their deadlines for a later attempt.
-    fn remove_late(&self, now: Instant);
+    fn remove_too_late(&self, now: Instant);
 
     /// The times of the remaining calls, if there are any.
     fn schedule(&self) -> Option<Schedule>;

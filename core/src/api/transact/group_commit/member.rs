@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -16,7 +17,7 @@ use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::driver::{Io, TxnMeasure};
 use crate::group::{
-    GroupLimits, GroupQueue, GroupWait, MemberId, MemberStep, MemberWork, RegisteredCall,
+    GroupLimits, GroupQueue, MemberId, MemberStep, MemberWork, RegisteredCall, TimeoutCause,
 };
 use crate::routing::RegionVerId;
 use crate::task::until;
@@ -113,14 +114,14 @@ pub(in crate::api::transact) struct QueuedCall<'a> {
     deadline: Option<Instant>,
 }
 
+type ReadFuture<'a> = BoxFuture<'a, Result<Option<Bytes>>>;
+
 impl QueuedCall<'_> {
     /// Waits for the next step. After the deadline, that is always a result.
     pub(in crate::api::transact) fn next_step(&self) -> BoxFuture<'_, MemberStep> {
         boxed(async move {
-            let step = poll_fn(|cx| {
-                let now = self.io.now();
-                self.change(|queue| queue.poll_member(self.id, cx.waker(), now))
-            });
+            let mut own_read = None;
+            let step = poll_fn(|cx| self.poll_step(cx, &mut own_read));
             let cause = match until(self.io, self.deadline, Why::Response, step).await {
                 Ok(step) => return step,
                 Err(error) => self.explain(error),
@@ -129,8 +130,39 @@ impl QueuedCall<'_> {
         })
     }
 
+    /// Polls for the next step from the queue, and for the call's own read if it has one.
+    fn poll_step<'a>(
+        &'a self,
+        cx: &mut Context<'_>,
+        own_read: &mut Option<ReadFuture<'a>>,
+    ) -> Poll<MemberStep> {
+        let now = self.io.now();
+        let mut begins_read = false;
+        let step = self.change(|queue| {
+            let step = queue.poll_member(self.id, cx.waker(), now);
+            begins_read = step.is_pending() && queue.begin_own_read(self.id);
+            step
+        });
+        if begins_read {
+            *own_read = Some(self.read());
+        }
+        let Some(read) = own_read.as_mut().filter(|_| step.is_pending()) else {
+            return step;
+        };
+        let value = ready!(read.as_mut().poll(cx));
+        *own_read = None;
+        match value {
+            Ok(value) => Poll::Ready(MemberStep::Run {
+                value,
+                is_committed: true,
+            }),
+            // A group may still serve it.
+            Err(_) => Poll::Pending,
+        }
+    }
+
     /// Reads the newest committed value of its key, as `get` does.
-    pub(in crate::api::transact) fn read(&self) -> BoxFuture<'_, Result<Option<Bytes>>> {
+    fn read(&self) -> ReadFuture<'_> {
         boxed(async move {
             let call = &mut Call::new(self.io, &self.client.handle.call_options, budget::READ_MS);
             let services = &self.client.shared.read_services;
@@ -144,29 +176,32 @@ impl QueuedCall<'_> {
         self.change(|queue| queue.decide(self.id, write, now));
     }
 
-    /// Adds to a timeout what the call has waited for.
+    /// Adds its cause to a timeout. Returns other errors unchanged.
     fn explain(&self, error: Error) -> Error {
+        let now = self.io.now();
+        let wait = self.change(|queue| queue.describe_wait(self.id, now));
+        let (Error::DeadlineExceeded(_), Some((mut facts, commit))) = (&error, wait) else {
+            return error;
+        };
         let cluster = &self.client.shared.cluster;
         let region = cluster.regions.cached(self.key);
-        if let Some(loss) = region.and_then(|region| region.leader_loss()) {
-            return error.or_last(|| loss);
-        }
-        if cluster.pd.is_lost() {
-            return error.or_last(|| cluster.pd.loss());
-        }
-        let now = self.io.now();
-        let no_response = || cluster.no_response_at(Some(LookupKey::At(self.key)));
-        match (self.change(|queue| queue.wait_of(self.id, now)), error) {
-            (Some(GroupWait::Key(conflict)), Error::DeadlineExceeded(_)) => {
+        let lost_leader = region.and_then(|region| region.leader_loss());
+        facts.lost_server = lost_leader.or_else(|| cluster.pd.is_lost().then(|| cluster.pd.loss()));
+        facts.turn_cause = self.client.shared.key_turns.last_cause(self.key);
+        match facts.cause() {
+            TimeoutCause::Key(conflict) => {
                 Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(Why::Turn, 0, conflict)))
             }
-            (Some(GroupWait::Failure(failure)), error) => error.or_last(|| failure),
-            (Some(GroupWait::Timestamp), error) => error.or_last(|| cluster.pd.loss()),
-            (Some(GroupWait::Store(None)), error) => error.or_last(no_response),
-            (Some(GroupWait::Store(Some(commit))), error) => {
-                commit.explain(error, now).or_last(no_response)
+            TimeoutCause::Failure(failure) => error.or_last(|| failure),
+            TimeoutCause::Pd => error.or_last(|| cluster.pd.loss()),
+            TimeoutCause::Store => {
+                // A commit knows which of its requests is overdue.
+                let error = match commit {
+                    Some(commit) => commit.explain(error, now),
+                    None => error,
+                };
+                error.or_last(|| cluster.no_response_at(Some(LookupKey::At(self.key))))
             }
-            (_, error) => error,
         }
     }
 

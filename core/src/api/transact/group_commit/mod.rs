@@ -13,7 +13,7 @@ pub(super) use self::member::GroupedCall;
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Result, Timestamp, Why, boxed};
 use crate::call::{Call, counted};
-use crate::group::{MemberStep, MemberWork, STALL_TIME};
+use crate::group::{MemberStep, MemberWork, RESPONSE_WAIT};
 use crate::task::until;
 use crate::txn::buffer::KeyWrite;
 
@@ -30,7 +30,8 @@ impl TransactionClient {
     /// `update` may get a value that is not committed yet. It runs again if that commit fails or is
     /// stuck.
     ///
-    /// Clones share their groups if all their options but the timeout are equal. The page "Group
+    /// Clones share their groups if all their options but the timeout are equal. Calls whose
+    /// retries are limited always run alone. The page "Group
     /// commit" of the book has the whole contract.
     ///
     /// ```
@@ -74,8 +75,8 @@ impl TransactionClient {
     }
 
     /// Waits while other calls of this client wait for the shared commit of `start_ts`, which
-    /// `settle` would abort. It waits until the commit has stalled, and leaves half of the call's
-    /// time for its own requests.
+    /// `settle` would abort. It waits no longer than the later calls on its keys do, and leaves
+    /// half of the call's time for its own requests.
     pub(in crate::api) async fn wait_for_shared_commit(
         &self,
         call: &Call<'_>,
@@ -83,7 +84,7 @@ impl TransactionClient {
     ) {
         let now = call.now();
         let time_left = call.deadline().map_or(Duration::MAX, |end| end.since(now));
-        let end = now + STALL_TIME.min(time_left / 2);
+        let end = now + RESPONSE_WAIT.min(time_left / 2);
         let permit = self.shared.shared_commits.enter(start_ts);
         _ = until(call.io(), Some(end), Why::Response, permit.wait()).await;
     }

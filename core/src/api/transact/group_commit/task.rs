@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use futures_util::future::select;
+use futures_util::future::{BoxFuture, select};
 
 use crate::api::transact::attempts::{AttemptMembers, TxnAttempts};
 use crate::api::transaction::{Transaction, TransactionOptions};
@@ -85,13 +85,10 @@ impl GroupTask {
                 Err(_) => break,
             }
             let now = io.now();
-            self.change(|queue| queue.check_slow(self.id, age, now));
-            // The attempt may be reading from a half that is unavailable.
-            if self.note_split() {
-                self.change(|queue| queue.dissolve(self.id));
-            }
+            let spans_regions = self.spans_regions();
+            self.change(|queue| queue.check_slow(self.id, age, spans_regions, now));
         }
-        self.change(|queue| queue.release(self.id));
+        self.change(|queue| queue.release_keys(self.id));
         work.await;
     }
 
@@ -103,35 +100,24 @@ impl GroupTask {
         if ended.is_ok() {
             let size = self.change(|queue| queue.size_of(self.id));
             io.note(TxnMeasure::GroupCommit(size));
-        } else {
-            self.note_split();
         }
         let now = io.now();
-        self.change(|queue| queue.end(self.id, &ended, now));
+        let spans_regions = ended.is_err() && self.spans_regions();
+        self.change(|queue| queue.end(self.id, &ended, spans_regions, now));
     }
 
-    /// Returns whether the group's keys are in several regions by now, and informs the queue if so.
-    fn note_split(&self) -> bool {
-        let Some((first, last)) = self.change(|queue| queue.bounds_of(self.id)) else {
-            return false;
-        };
-        let region = self.client.shared.cluster.regions.cached(&first);
-        let has_split = region.is_some_and(|region| !region.contains(&last));
-        if has_split {
-            self.change(GroupQueue::note_split);
-        }
-        has_split
+    fn spans_regions(&self) -> bool {
+        let regions = &self.client.shared.cluster.regions;
+        let bounds = self.change(|queue| queue.bounds_of(self.id));
+        bounds.is_some_and(|(first, last)| regions.are_cached_apart(&first, &last))
     }
 
     /// Makes the only attempt of a region group.
     async fn commit_once(&self, io: &Io<'_>) -> Result<Committed> {
         // A lock fails the attempt at once, so that the other keys can go on without that one.
-        let waits = plant!(GroupWaitsForLocks => true, else false);
-        let options = base_options().fail_on_locks(!waits).resolve_locks(waits);
-        let mut txn = self.client.begin_with(options.clone()).await?;
-        if self.admit_to_first(io.now()) {
-            txn = self.client.begin_with(options).await?;
-        }
+        let options = base_options().fail_on_locks(true).resolve_locks(false);
+        let options = plant!(GroupWaitsForLocks => base_options(), else options);
+        let txn = self.begin_first(&options).await?;
         self.prepare(io, &txn).await?;
         txn.commit().await
     }
@@ -154,7 +140,8 @@ impl GroupTask {
     /// Reads the keys of the updates, lets their closures run, and buffers all writes.
     async fn prepare(&self, io: &Io<'_>, txn: &Transaction) -> Result<()> {
         let shared_commits = &self.client.shared.shared_commits;
-        let commit = shared_commits.create(self.kind == GroupKind::Region);
+        let has_unrelated_keys = self.kind == GroupKind::Region;
+        let commit = shared_commits.create(has_unrelated_keys);
         let now = io.now();
         let keys = self.change(|queue| queue.begin_attempt(self.id, commit.clone(), now));
         if !keys.is_empty() {
@@ -174,15 +161,9 @@ impl GroupTask {
             [key] => vec![txn.get(key).await?],
             keys => txn.batch_get(keys.to_vec()).await?,
         };
-        if self.kind == GroupKind::Region {
-            // A region group takes no turns, so it would make the calls that do lose each time.
-            let key_turns = &self.client.shared.key_turns;
-            let busy = key_turns.busy_keys(Lane::Exclusive, &keys, keys.len());
-            if !busy.is_empty() {
-                self.change(|queue| queue.separate(self.id, &busy));
-            }
-        }
-        self.change(|queue| queue.offer(self.id, keys, values));
+        let key_turns = &self.client.shared.key_turns;
+        let busy = key_turns.busy_keys(Lane::Exclusive, &keys, keys.len());
+        self.change(|queue| queue.offer(self.id, keys, values, &busy));
         let decided = poll_fn(|cx| self.change(|queue| queue.poll_decided(self.id, cx.waker())));
         let end = plant!(GroupWaitsForPolls => None, else Some(io.now() + CLOSURE_WAIT));
         _ = until(io, end, Why::Application, decided).await;
@@ -195,13 +176,25 @@ impl GroupTask {
 }
 
 impl AttemptMembers for GroupTask {
-    /// Only a group that updates one key admits any. It begins when the last one on its key ends,
-    /// just before the callers of that one call again. Without this step, each group would have
-    /// only half of the callers.
-    fn admit_to_first(&self, now: Instant) -> bool {
-        let has_admitted = self
-            .change(|queue| queue.has_updates(self.id) && queue.admit_to_only_key(self.id, now));
-        plant!(GroupKeepsOldTimestamp => false, else has_admitted)
+    /// A group that updates one key admits the calls that arrive during its first request for a
+    /// timestamp, and then needs a newer one. It begins when the last group on its key ends, just
+    /// before the callers of that one call again. Without this step, each group would have only
+    /// half of the callers.
+    fn begin_first<'a>(
+        &'a self,
+        options: &'a TransactionOptions,
+    ) -> BoxFuture<'a, Result<Transaction>> {
+        boxed(async move {
+            let txn = self.client.begin_with(options.clone()).await?;
+            let now = self.client.handle.driver.now();
+            let has_admitted = self.change(|queue| {
+                queue.has_updates(self.id) && queue.admit_to_only_key(self.id, now)
+            });
+            if plant!(GroupKeepsOldTimestamp => false, else has_admitted) {
+                return self.client.begin_with(options.clone()).await;
+            }
+            Ok(txn)
+        })
     }
 
     fn on_lost(&self, cause: Option<&Error>) {
@@ -212,8 +205,8 @@ impl AttemptMembers for GroupTask {
         self.change(|queue| queue.admit_to_only_key(self.id, now));
     }
 
-    fn remove_late(&self, now: Instant) {
-        self.change(|queue| queue.remove_late(self.id, now));
+    fn remove_too_late(&self, now: Instant) {
+        self.change(|queue| queue.remove_too_late(self.id, now));
     }
 
     fn schedule(&self) -> Option<Schedule> {

@@ -33,14 +33,14 @@ use std::time::Duration;
 
 use self::states::AttemptState;
 pub(crate) use self::states::{
-    AttemptEvent, AttemptStart, AttemptStep, CommitLocks, GrantedLocks, Loss, LostAttempt,
-    PreparedAttempt, Retry, TurnAction,
+    AttemptEvent, AttemptStart, AttemptStep, AttemptWrites, CommitLocks, GrantedLocks, Loss,
+    LostAttempt, PreparedAttempt, Retry, TurnAction, TurnClaim,
 };
 use super::keys::ContendedKeys;
 use super::queue::{Position, TurnKeys};
 use super::retry::{Approach, KeyScope, LossReason, Retries};
 use super::schedule::Schedule;
-use super::tuning::{ARRIVAL_AGE_MAX, EARLY_RUNS_MAX};
+use super::tuning::{ARRIVAL_AGE_DIVISOR, ARRIVAL_AGE_MAX, EARLY_RUNS_MAX, STALL_DIVISOR};
 use super::turns::{CallKind, Lane};
 use crate::base::{Error, Instant};
 
@@ -114,7 +114,7 @@ impl AttemptMachine {
     /// queue. `max_age` is the age up to which a transaction may write.
     pub(crate) fn may_lock_as_of_arrival(&self, max_age: Duration, now: Instant) -> bool {
         let schedule = self.retries.schedule();
-        let is_recent = now < schedule.since + ARRIVAL_AGE_MAX.min(max_age / 2);
+        let is_recent = now < schedule.since + ARRIVAL_AGE_MAX.min(max_age / ARRIVAL_AGE_DIVISOR);
         is_recent && !self.uses_start_ts && schedule.may_use_priority(now)
     }
 
@@ -126,11 +126,11 @@ impl AttemptMachine {
         use {AttemptEvent::*, AttemptState::*};
         Ok(match (self.state, event) {
             (Running(approach), Prepared(attempt)) => self.on_prepared(approach, attempt, now),
-            (Claiming(attempt), TurnTaken(busy)) => {
+            (Claiming(attempt), TurnTaken { busy }) => {
                 self.note_busy_keys(busy);
                 self.commit(Approach::First, attempt, now)
             }
-            (Claiming(_), Yielded(busy, loss)) => {
+            (Claiming(_), Yielded { busy, loss }) => {
                 self.keys.has_several_busy |= busy.as_ref().is_some_and(|keys| keys.len() > 1);
                 self.note_busy_keys(busy);
                 self.on_lost(Approach::First, *loss, now)
@@ -171,12 +171,19 @@ impl AttemptMachine {
         let began = attempt.locked_at.unwrap_or(self.began);
         self.retries.note_run(now.since(began));
         self.commit_began = now;
-        // A transaction that takes its own locks already holds them, and others wait for those.
-        let needs_turn = attempt.has_keys && self.retries.kind() != CallKind::SelfLocking;
-        if approach == Approach::First && needs_turn {
-            return (AttemptState::Claiming(attempt), AttemptStep::TryTurn);
+        let kind = self.retries.kind();
+        let claim = match attempt.writes {
+            // A transaction that takes its own locks already holds them, and others wait for those.
+            _ if approach != Approach::First || kind == CallKind::SelfLocking => None,
+            AttemptWrites::None => None,
+            AttemptWrites::OneKey => Some(TurnClaim::OnlyKey(kind.lane(false))),
+            AttemptWrites::SeveralKeys => Some(TurnClaim::BusyKeys),
+            AttemptWrites::InRange => Some(TurnClaim::Range),
+        };
+        match claim {
+            Some(claim) => (AttemptState::Claiming(attempt), AttemptStep::TryTurn(claim)),
+            None => self.commit(approach, attempt, now),
         }
-        self.commit(approach, attempt, now)
     }
 
     fn note_busy_keys(&mut self, busy: Option<TurnKeys>) {
@@ -188,7 +195,7 @@ impl AttemptMachine {
     /// Commits an attempt that has the turn, or needs none.
     fn commit(&mut self, approach: Approach, attempt: PreparedAttempt, now: Instant) -> Transition {
         self.has_queued |= attempt.locked_at.is_some();
-        if self.is_too_late(now) && attempt.has_keys {
+        if self.is_too_late(now) && attempt.writes != AttemptWrites::None {
             return (AttemptState::Ended, AttemptStep::TimeOut);
         }
         let has_locks = self.commits_with_locks(approach);
@@ -384,7 +391,8 @@ impl AttemptMachine {
         // The previous holder has kept the keys for nearly its whole hold without a commit. This
         // call may get stuck in the same way, and so may every other client that waits for them.
         let hold = self.retries.hold(Lane::Exclusive);
-        let is_stall = locks.was_released || locks.idle >= hold / 5 * 4;
+        let is_stall =
+            locks.was_released || locks.idle >= hold / STALL_DIVISOR * (STALL_DIVISOR - 1);
         if is_stall && self.retries.kind() != CallKind::Blind && !self.has_met_stall {
             self.has_met_stall = true;
             let turns = TurnAction::ReleaseAll;

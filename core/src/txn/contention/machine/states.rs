@@ -35,10 +35,17 @@ pub(super) enum AttemptState {
 pub(crate) enum AttemptEvent {
     /// The closure has succeeded.
     Prepared(PreparedAttempt),
-    /// The attempt may commit. If it has looked for busy keys among several, these are the first.
-    TurnTaken(Option<TurnKeys>),
-    /// Another call has the turn. It has the same busy keys, and the loss.
-    Yielded(Option<TurnKeys>, Box<Loss>),
+    /// The attempt may commit.
+    TurnTaken {
+        /// The first two of its keys that have a queue, if it has looked for those.
+        busy: Option<TurnKeys>,
+    },
+    /// Another call has the turn.
+    Yielded {
+        /// As in `TurnTaken`.
+        busy: Option<TurnKeys>,
+        loss: Box<Loss>,
+    },
     /// The writes are committed.
     Committed,
     /// The closure had no writes, or has failed with an error of its own.
@@ -64,8 +71,8 @@ pub(crate) enum AttemptEvent {
 pub(crate) enum AttemptStep {
     /// Begin a transaction, and run the closure in it.
     Run(AttemptStart),
-    /// Join the queues of the attempt's keys, without waiting.
-    TryTurn,
+    /// Join these queues, without waiting.
+    TryTurn(TurnClaim),
     /// Commit the attempt.
     Commit(CommitLocks),
     /// End the attempt without a commit, as a conflict.
@@ -90,6 +97,28 @@ pub(crate) enum AttemptStep {
     TimeOut,
     /// Fail with this error.
     Fail(Error),
+}
+
+/// The queues that an attempt joins for its commit, if it has not waited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TurnClaim {
+    /// That of its only key, in this lane.
+    OnlyKey(Lane),
+    /// Those of its keys, but only if one of them has a queue. Most transactions never meet
+    /// another, and a queue for each key would cost them time.
+    BusyKeys,
+    /// The exclusive one of a range that it writes: of one that has a queue, or else of the first.
+    Range,
+}
+
+/// The keys that an attempt writes or locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AttemptWrites {
+    None,
+    OneKey,
+    SeveralKeys,
+    /// It is serializable, and writes in a range that it has scanned.
+    InRange,
 }
 
 /// The transaction in which the closure runs.
@@ -136,12 +165,11 @@ pub(crate) enum TurnAction {
 }
 
 /// An attempt whose closure has succeeded.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PreparedAttempt {
     /// The time at which a pessimistic attempt got its first lock, if it has queued for that.
     pub(crate) locked_at: Option<Instant>,
-    /// Whether it writes or locks any key.
-    pub(crate) has_keys: bool,
+    pub(crate) writes: AttemptWrites,
     /// Whether the closure has read its start timestamp, although the call's locks have found a
     /// newer commit. It may rely on one timestamp being both its snapshot and its id in TiKV.
     pub(crate) has_wrong_start_ts: bool,
@@ -206,9 +234,7 @@ impl Loss {
             Error::WriteConflict(conflict) if conflict.reason == ConflictReason::ReadChanged => {
                 LossReason::ReadChanged
             }
-            Error::WriteConflict(conflict) if conflict.conflict_commit_ts.is_zero() => {
-                LossReason::Locked
-            }
+            Error::WriteConflict(conflict) if conflict.is_with_lock() => LossReason::Locked,
             Error::WriteConflict(_) => LossReason::Conflict,
             _ => LossReason::Other,
         });

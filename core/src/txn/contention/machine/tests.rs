@@ -21,7 +21,10 @@ const LOCKING_RANGE: &str = "prepared taken range-changed backed-off joined";
 #[rustfmt::skip]
 const TABLE: &[(&str, &[&str], &str, &str, &str)] = &[
     // Without contention.
-    ("transact", &[], "prepared", "Claiming", "TryTurn"),
+    ("transact", &[], "prepared", "Claiming", "TryTurn(OnlyKey(Exclusive))"),
+    ("put", &[], "prepared", "Claiming", "TryTurn(OnlyKey(Shared))"),
+    ("put", &[], "several-keys", "Claiming", "TryTurn(BusyKeys)"),
+    ("transact", &[], "in-range", "Claiming", "TryTurn(Range)"),
     ("transact", &["prepared"], "taken", "Committing", "Commit(Yield)"),
     ("transact", &["own-limits"], "taken", "Committing", "Commit(Wait)"),
     ("transact", &["prepared taken"], "committed", "Ended", "Return"),
@@ -109,7 +112,12 @@ fn machine_of(call: &str) -> AttemptMachine {
 fn event_of(name: &str) -> AttemptEvent {
     let prepared = PreparedAttempt {
         locked_at: None,
-        has_keys: name != "read-only",
+        writes: match name {
+            "read-only" => AttemptWrites::None,
+            "several-keys" => AttemptWrites::SeveralKeys,
+            "in-range" => AttemptWrites::InRange,
+            _ => AttemptWrites::OneKey,
+        },
         has_wrong_start_ts: name == "wrong-start-ts",
         has_own_limits: name == "own-limits",
     };
@@ -120,9 +128,13 @@ fn event_of(name: &str) -> AttemptEvent {
         last_conflict: None,
     };
     match name {
-        "prepared" | "read-only" | "wrong-start-ts" | "own-limits" => Prepared(prepared),
-        "taken" => TurnTaken(None),
-        "yielded" | "range-yielded" => Yielded(None, loss_of(name)),
+        "prepared" | "read-only" | "several-keys" | "in-range" | "wrong-start-ts"
+        | "own-limits" => Prepared(prepared),
+        "taken" => TurnTaken { busy: None },
+        "yielded" | "range-yielded" => Yielded {
+            busy: None,
+            loss: loss_of(name),
+        },
         "committed" => Committed,
         "nothing" => NothingWritten,
         "backed-off" => BackedOff,
