@@ -206,7 +206,7 @@ mod tests {
     use tikv_proto::kvrpcpb::LockInfo;
 
     use super::*;
-    use crate::base::{Undetermined, WriteConflict};
+    use crate::base::{DeadlineExceeded, Undetermined, Why, WriteConflict};
     use crate::txn::lock::locked;
 
     #[test]
@@ -240,6 +240,8 @@ mod tests {
         let conflict = WriteConflict::new("k".into(), 1.into(), 2.into());
         let conflict = Err(Error::WriteConflict(Box::new(conflict)));
         let lock = Err(locked(&[LockInfo::default().into()]));
+        let timeout = DeadlineExceeded::new(Why::Response, 0, None);
+        let timeout = Err(Error::DeadlineExceeded(Box::new(timeout)));
         for (ended, kind, member, expected) in [
             (&Ok(Committed::default()), Region, "", Return),
             (&unknown, Region, "written", Return),
@@ -251,6 +253,8 @@ mod tests {
             (&lock, Region, "", Requeue),
             (&lock, Key, "", Return),
             (&lock, Key, "deadline", Alone),
+            (&timeout, Key, "deadline", Return),
+            (&timeout, Key, "", Alone),
             (&Err(Error::Closed), Region, "written", Alone),
         ] {
             let facts = EndedMember {

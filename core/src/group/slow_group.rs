@@ -32,7 +32,7 @@ pub(super) enum GroupStage {
     /// The requests of its commit.
     Commit,
     /// Another call of its client, which has the turn or the latch.
-    Turn,
+    LocalWait,
     /// Its next attempt, after it has lost one to another transaction.
     Retry,
 }
@@ -83,7 +83,7 @@ impl SlowGroup {
     pub(super) fn is_stuck(&self) -> bool {
         match self.stage {
             GroupStage::Commit => self.backoff.is_some(),
-            GroupStage::Turn => true,
+            GroupStage::LocalWait => true,
             GroupStage::Timestamp | GroupStage::Read | GroupStage::Retry => false,
         }
     }
@@ -96,7 +96,7 @@ impl SlowGroup {
     }
 
     /// Whether the store seems to be silent, given the shortest timeout of its members. That then
-    /// explains timeouts better than an earlier conflict does.
+    /// explains timeouts better than an earlier error or conflict does.
     pub(super) fn is_silent(&self, member_timeout: Duration) -> bool {
         let has_request = matches!(self.stage, GroupStage::Read | GroupStage::Commit);
         let is_overdue = self.attempt_age >= RESPONSE_WAIT.min(member_timeout / 2);
@@ -128,7 +128,7 @@ impl SlowGroup {
 #[cfg(test)]
 mod tests {
     use super::BackoffCause::{Lock, Store};
-    use super::GroupStage::{Commit, Read, Retry, Timestamp, Turn};
+    use super::GroupStage::{Commit, LocalWait, Read, Retry, Timestamp};
     use super::SlowVerdict::{Continue, Dissolve, Restart, SplitOffWrites};
     use super::*;
 
@@ -160,7 +160,7 @@ mod tests {
             (Timestamp, 999, None, ""),
             (Read, 999, None, "silent"),
             (Read, 999, Some(Store), "releases"),
-            (Turn, 299, None, "stuck"),
+            (LocalWait, 299, None, "stuck"),
             (Retry, 99, None, ""),
             (Retry, 300, None, "too slow, releases"),
         ] {

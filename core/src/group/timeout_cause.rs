@@ -1,5 +1,5 @@
-//! Decides the cause of a member's timeout. A member sends no requests, and often has no group when
-//! its time ends. So the cause is what has delayed its group, or the groups before it.
+//! Decides the cause of a member's timeout. A member sends no write itself, and often has no group
+//! when its time ends. So the cause is what has delayed its group, or the groups before it.
 
 use super::rules::contended_key;
 use super::slow_group::GroupStage;
@@ -35,7 +35,7 @@ pub(crate) struct WaitFacts {
     pub(super) is_overloaded: bool,
     /// The request for which a slow group has waited last, unless one has had a result since.
     pub(super) slow_stage: Option<GroupStage>,
-    /// Whether a group has waited for the turn of its key since a commit.
+    /// Whether its key is stuck. Without any of the errors above, it waits for a turn.
     pub(super) is_stuck: bool,
     /// The stage of the group for which it waits now. That may have only just begun.
     pub(super) stage: Option<GroupStage>,
@@ -62,7 +62,7 @@ impl WaitFacts {
         }
         match self.slow_stage.or(self.stage) {
             Some(GroupStage::Timestamp) => TimeoutCause::Pd,
-            Some(GroupStage::Turn | GroupStage::Retry) => TimeoutCause::Key(None),
+            Some(GroupStage::LocalWait | GroupStage::Retry) => TimeoutCause::Key(None),
             // Without any group, it was too late for one because the store was slow.
             Some(GroupStage::Read | GroupStage::Commit) | None => TimeoutCause::Store,
         }

@@ -51,8 +51,8 @@ macro_rules! transact_fn {
 
 /// Lets the futures of a closure's calls own it together. Only for [`transact_fn`].
 ///
-/// `transact` never waits for the mutex, since its attempts do not overlap. The bound lets the
-/// compiler infer the type of the closure's argument.
+/// The attempts of one call do not overlap, so only calls that share an adapter wait for the mutex.
+/// The bound lets the compiler infer the type of the closure's argument.
 #[doc(hidden)]
 pub fn share_closure<R, F: AsyncFnMut(Transaction) -> R>(body: F) -> Arc<Mutex<F>> {
     Arc::new(Mutex::new(body))

@@ -86,8 +86,8 @@ impl TransactionClient {
     ///   other writers can begin first.
     /// - Each attempt blocks others for at most twice the call's longest attempt plus half a
     ///   second, and never for more than a minute. Then all waiting calls go ahead.
-    /// - A call that has queued goes last near its timeout, and sends no commit in the last tenth
-    ///   of it, or in the last second if that is less. So overload gives
+    /// - A call that has queued goes last near its timeout, and sends no commit in up to the last
+    ///   tenth of it, or in the last second if that is less. So overload gives
     ///   [`Error::DeadlineExceeded`], and rarely an undetermined commit.
     /// - If `body` calls [`start_timestamp`](Transaction::start_timestamp), it loses to every
     ///   commit after that timestamp, also while it waits for a lock. Use

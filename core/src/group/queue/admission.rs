@@ -89,13 +89,13 @@ impl GroupQueue {
             let Some(member) = expected(self.members.get_mut(&next), MEMBER_STAYS) else {
                 continue;
             };
+            let mut state = MemberState::TooLate;
             if member.schedule.may_commit(now) {
-                member.state = MemberState::Admitted;
+                state = MemberState::Admitted;
                 member.group = Some(id);
                 group.members.insert(next);
-            } else {
-                member.state = MemberState::TooLate;
             }
+            member.state.change(state);
         }
         group.members.len() > size
     }

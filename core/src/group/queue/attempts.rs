@@ -124,7 +124,7 @@ impl GroupQueue {
         group.backoff_cause.clear();
         group.stage_between_attempts = match cause {
             Some(_) => GroupStage::Retry,
-            None => GroupStage::Turn,
+            None => GroupStage::LocalWait,
         };
         if cause.is_some_and(is_rolled_back) {
             group.origin = GroupOrigin::RestartAfterStop;

@@ -52,7 +52,13 @@ pub(super) enum MemberState {
 }
 
 impl MemberState {
-    pub(super) fn may_become(&self, next: &MemberState) -> bool {
+    /// Changes the state, and returns the previous one.
+    pub(super) fn change(&mut self, next: MemberState) -> MemberState {
+        debug_assert!(self.may_become(&next), "{self:?} to {next:?}");
+        std::mem::replace(self, next)
+    }
+
+    fn may_become(&self, next: &MemberState) -> bool {
         use MemberState::*;
         match (self, next) {
             (_, Leaving)

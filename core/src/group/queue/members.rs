@@ -162,6 +162,7 @@ impl GroupQueue {
             return;
         };
         let key = member.key.clone();
+        // It was admitted in time, so only its deadline itself keeps the write out now.
         if member
             .schedule
             .deadline

@@ -170,7 +170,7 @@ impl CommitGroup {
             Some(attempt) if attempt.draft.is_some() => GroupStage::Read,
             Some(attempt) if attempt.commit.has_begun() => GroupStage::Commit,
             // It waits for a local latch.
-            Some(_) => GroupStage::Turn,
+            Some(_) => GroupStage::LocalWait,
         }
     }
 }
@@ -273,16 +273,11 @@ impl GroupQueue {
         let Some(member) = expected(self.members.get_mut(&id), MEMBER_STAYS) else {
             return;
         };
-        debug_assert!(
-            member.state.may_become(&state),
-            "{:?} to {state:?}",
-            member.state
-        );
         if state.needs_poll() {
             self.effects.woken.extend(member.waker.take());
         }
         let is_waiting = matches!(state, MemberState::Waiting);
-        let previous = std::mem::replace(&mut member.state, state);
+        let previous = member.state.change(state);
         let group = member.group;
         if is_waiting != matches!(previous, MemberState::Waiting) {
             let key = member.key.clone();

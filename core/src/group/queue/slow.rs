@@ -94,10 +94,13 @@ impl GroupQueue {
     /// Keeps the cause of a group's delay for the errors of the calls that time out.
     fn note_delay(&mut self, id: GroupId, slow: &SlowGroup) {
         self.note_backoff(id);
-        if slow.backoff.is_none() && !matches!(slow.stage, GroupStage::Turn | GroupStage::Retry) {
+        if slow.backoff.is_none()
+            && !matches!(slow.stage, GroupStage::LocalWait | GroupStage::Retry)
+        {
             self.slow_stage = Some(slow.stage);
         }
         if slow.is_silent(shortest_timeout(self.members_of(id))) {
+            self.store_failure = None;
             for key in self.keys_of_members(id) {
                 self.change_key(&key, |calls| calls.conflict = None);
             }

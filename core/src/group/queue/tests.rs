@@ -175,8 +175,11 @@ impl World {
                 self.step(task.index(tasks), Some(Obstacle::Turn))
             }
             Operation::Split(task) if tasks > 0 => {
-                let id = task.get(&self.tasks).group.id;
-                self.queue.check_slow(id, Duration::ZERO, true, self.now);
+                let task = task.get(&self.tasks);
+                if !matches!(task.stage, Stage::Spawned) {
+                    self.queue
+                        .check_slow(task.group.id, Duration::ZERO, true, self.now);
+                }
             }
             _ => {}
         }

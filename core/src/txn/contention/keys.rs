@@ -18,7 +18,8 @@ pub(crate) struct ContendedKeys {
 }
 
 impl ContendedKeys {
-    /// The order in which the next attempt locks them.
+    /// The order in which the next attempt locks them. If the busy key is not among them, the
+    /// call's keys change between attempts and any of them may be busy.
     pub(crate) fn lock_plan(&self) -> LockPlan {
         if self.has_several_busy {
             return LockPlan::new(&self.all, None);

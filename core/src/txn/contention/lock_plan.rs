@@ -13,10 +13,10 @@ use crate::base::{Key, KeyRange};
 /// The end of a [`key_of_range`]. Clients take turns with each other only if they agree on it.
 const RANGE_SUFFIX: &[u8] = b"\0tikv-range-lock";
 
-/// The lock calls of one attempt.
+/// The steps in which an attempt requests its locks.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct LockPlan {
-    /// The keys of each call, in order. The first has one key.
+    /// The keys of each step, in order. The first has one key.
     pub(crate) steps: Vec<Vec<Key>>,
     /// Whether it also waits for other transactions once it holds a key.
     pub(crate) waits_for_all: bool,

@@ -26,6 +26,7 @@
 //! | `schedule` | the times at which a call is old, late, and too late |
 //! | `tuning` | the constants, with their reasons |
 //! | `queue` | the queues of keys: which calls have the turn, and which get it next |
+//! | `waiting` | the decisions of a call that is in a queue |
 //! | `turns` | the lanes of a client, and the wait for a turn |
 //! | `lock_plan` | the order in which an attempt locks several keys |
 //!
@@ -40,6 +41,7 @@ mod retry;
 mod schedule;
 pub(crate) mod tuning;
 mod turns;
+mod waiting;
 
 pub(crate) use keys::ContendedKeys;
 pub(crate) use lock_plan::{LockPlan, key_of_range};
@@ -51,3 +53,4 @@ pub(crate) use queue::{Claim, Position, TurnKeys};
 pub(crate) use retry::{LossReason, Retries};
 pub(crate) use schedule::Schedule;
 pub(crate) use turns::{CallKind, KeyTurn, KeyTurns, Lane};
+pub(crate) use waiting::{HeldPosition, Rejoin};

@@ -140,7 +140,8 @@ impl Retries {
         self.scope
     }
 
-    pub(super) fn set_schedule(&mut self, schedule: Schedule) {
+    pub(super) fn follow_group(&mut self, kind: CallKind, schedule: Schedule) {
+        self.kind = kind;
         self.schedule = schedule.with_run_of(&self.schedule);
     }
 
@@ -305,8 +306,8 @@ impl Retries {
         };
         let left = self.schedule.time_left(now);
         // A run that does not fit has probably waited for a lock, and the next one will be shorter.
-        let spare = left.checked_sub(self.schedule.run()).unwrap_or(left);
-        Some(window.min(BACKOFF_MAX).min(spare / 2).max(BACKOFF_BASE_MIN))
+        let room = left.checked_sub(self.schedule.run()).unwrap_or(left);
+        Some(window.min(BACKOFF_MAX).min(room / 2).max(BACKOFF_BASE_MIN))
     }
 }
 
@@ -408,6 +409,20 @@ mod tests {
                 window,
                 expected_ms.map(ms),
                 "{call}, {count} times {loss:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_racing_call_backs_off_at_random_but_not_past_the_time_at_which_it_is_old() {
+        let random = Random::new(7);
+        let ms = Duration::from_millis;
+        for (now_ms, expected) in [(0, ms(10)..ms(100)), (995, ms(5)..ms(6))] {
+            let now = Instant::from_millis(now_ms);
+            let window = after("transact", &[Conflict], now).backoff(First, Conflict, ms(100), now);
+            assert!(
+                (0..100).all(|_| expected.contains(&window.draw(&random))),
+                "{now_ms} ms"
             );
         }
     }

@@ -9,7 +9,8 @@
 //! | a sixth of it, plus one run | leaves TiKV's queue, which ignores deadlines |
 //! | a tenth of it | sends no commit |
 //!
-//! The spare time is the timeout less two runs of the closure. It depends on no other call.
+//! The spare time is the timeout less two runs of the closure, and at most 10 s. It depends on no
+//! other call.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -51,8 +52,10 @@ impl Schedule {
         }
     }
 
-    /// The schedule of calls that share their attempts; `None` without any. They lock as soon as
-    /// one of them would, and have the last of their deadlines.
+    /// The schedule of calls that share their attempts; `None` without any. They are old as soon as
+    /// one of them is. All other times are those of the call with the last deadline, since the
+    /// group is of use until then. So a group that keeps admitting calls stays young in the queues
+    /// for turns, and does not starve the calls that wait there alone.
     pub(crate) fn of_group(members: impl Iterator<Item = Schedule> + Clone) -> Option<Self> {
         let member_old_from = members.clone().map(|member| member.old_from()).min();
         let last = members.max_by_key(|member| member.deadline.unwrap_or(Instant::FAR_FUTURE))?;
@@ -98,9 +101,9 @@ impl Schedule {
         now >= self.since + OLD_AGE
     }
 
-    /// The delay before an old call returns from a commit under locks. Its caller is the first to
-    /// learn of that commit. If it began again at once, it would win every race from then on, and
-    /// writers without locks would never commit.
+    /// The delay before a call that has needed a second returns from a commit under locks. Its
+    /// caller is the first to learn of that commit. If it began again at once, it would win every
+    /// race from then on, and writers without locks would never commit.
     pub(super) fn delay_after_locks(&self, now: Instant) -> Duration {
         if now < self.since + OLD_AGE || self.is_late(now) {
             return Duration::ZERO;
@@ -171,6 +174,30 @@ mod tests {
                 no_commit,
             ];
             assert_eq!(times.map(|time| time.unwrap().as_millis()), expected);
+        }
+    }
+
+    #[test]
+    fn a_group_is_old_with_its_first_call_and_ends_with_its_last() {
+        let at = Instant::from_millis;
+        for (calls, old_from, deadline) in [
+            ([(0, Some(2_000)), (100, Some(500))], 200, Some(2_000)),
+            ([(0, Some(400)), (100, None)], 100, None),
+        ] {
+            let calls = calls.map(|(since, deadline)| Schedule::new(at(since), deadline.map(at)));
+            let group = Schedule::of_group(calls.into_iter()).unwrap();
+            assert_eq!(group.old_from(), at(old_from));
+            assert_eq!(group.deadline, deadline.map(at));
+        }
+    }
+
+    #[test]
+    fn only_a_call_that_has_needed_a_second_and_has_time_is_delayed_after_its_locks() {
+        for (run, now, expected) in [(5, 999, 0), (5, 1_000, 5), (90, 1_000, 20), (5, 3_500, 0)] {
+            let mut schedule = Schedule::new(Instant::ZERO, Some(Instant::from_millis(4_000)));
+            schedule.note_run(Duration::from_millis(run));
+            let delay = schedule.delay_after_locks(Instant::from_millis(now));
+            assert_eq!(delay.as_millis(), expected, "{run}, {now}");
         }
     }
 }

@@ -28,7 +28,8 @@ pub(super) const UNKNOWN_RUN_DIVISOR: u32 = 5;
 /// The time for which any call may block others, in addition to twice its longest attempt. It is
 /// far above the time of a commit, so that only a stuck call exceeds it.
 pub(crate) const HOLD_MIN: Duration = Duration::from_millis(500);
-/// Shorter than the time for which a write without a timeout waits for a lock.
+/// The longest hold. It is shorter than the time for which a write without a timeout waits for a
+/// lock.
 pub(super) const HOLD_MAX: Duration = Duration::from_secs(60);
 /// The interval at which a call renews its turn while it waits for a lock: twice in the least hold.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
@@ -115,7 +116,7 @@ pub(super) const PRIORITY_TIME: Duration = Duration::from_millis(100);
 pub(super) const ARRIVAL_AGE_MAX: Duration = Duration::from_secs(60);
 /// Nor is one that has used this share of the age up to which a transaction may write.
 pub(super) const ARRIVAL_AGE_DIVISOR: u32 = 2;
-/// The longest delay of an old call after a commit under locks: enough for others to begin first.
+/// The longest delay of a call after a commit under locks: enough for others to begin first.
 pub(super) const DELAY_AFTER_LOCKS_MAX: Duration = Duration::from_millis(20);
 /// The bounds of the time between two lock requests of a late pessimistic call. It keeps its turn
 /// meanwhile, so the upper one is well below the hold.

@@ -1,4 +1,4 @@
-//! The lanes of a client, and the wait for a turn. `queue` makes the decisions.
+//! The lanes of a client, and the wait for a turn. `queue` and `waiting` make the decisions.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::select;
 
 use super::queue::{Claim, Position, Rank, TurnKeys, TurnQueues};
-use super::tuning::{CHECK_DIVISOR, HOLD_MIN, RENEWAL_INTERVAL, SHARED_MAX};
+use super::tuning::{RENEWAL_INTERVAL, SHARED_MAX};
+use super::waiting::TurnWait;
 use crate::base::{Error, Instant, Key, Mutex, Result, Why, earliest};
 use crate::driver::Io;
 use crate::task::{sleep, until};
@@ -190,9 +191,8 @@ impl KeyTurn<'_> {
         self.with(|queues| queues.position(self.id, &self.claim.keys, Waker::noop()))
     }
 
-    /// Waits for the turn, and returns [`Position::Waiting`] if `end` comes first. The call is
-    /// [released](Position::Released) without it if another call's turn exceeds its hold, or
-    /// blocks this one for much longer than its `lock_timeout`.
+    /// Waits for the turn, and returns [`Position::Waiting`] if `end` comes first. The call can
+    /// also be [released](Position::Released) without it, or [stop waiting](TurnWait::next_check).
     ///
     /// # Errors
     ///
@@ -202,7 +202,10 @@ impl KeyTurn<'_> {
         end: Option<Instant>,
         lock_timeout: Option<Duration>,
     ) -> Result<Position> {
-        let entered = self.io.now();
+        let wait = TurnWait {
+            entered: self.io.now(),
+            lock_timeout,
+        };
         let keys = &self.claim.keys;
         loop {
             // The waiters check the limit, since the call in turn may not be polled any more.
@@ -211,20 +214,10 @@ impl KeyTurn<'_> {
                 queues.expire(keys, now);
                 queues.current_turn(keys)
             });
-            let blocked_from = match current {
-                Some((began, _)) => lock_timeout.map(|timeout| began.max(entered) + timeout),
-                // Its keys are free, but the call before it waits for another key.
-                None => Some(entered),
-            };
-            if blocked_from.is_some_and(|at| now >= at + HOLD_MIN) {
+            let Some(check) = wait.next_check(current, now) else {
                 return Ok(Position::Released);
-            }
-            // The next turn may have an earlier limit.
-            let check = earliest(current.map(|(_, limit)| limit), Some(now + HOLD_MIN));
-            let check = earliest(
-                check.max(Some(now + now.since(entered) / CHECK_DIVISOR)),
-                end,
-            );
+            };
+            let check = earliest(Some(check), end);
             let ended = poll_fn(|cx| self.poll_position(cx.waker()));
             match until(self.io, check, Why::Turn, ended).await {
                 Err(Error::DeadlineExceeded(_)) if check == end => return Ok(Position::Waiting),

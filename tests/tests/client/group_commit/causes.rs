@@ -7,7 +7,7 @@ use tikv_core::driver::Measure;
 use tikv_tests::kit::{Record, Wrapper};
 
 use super::*;
-use crate::{fail, fail_once};
+use crate::{clear_rules, fail, fail_once};
 
 /// A client with the option, and the name, the result and the duration of each of its calls.
 async fn measured(
@@ -113,5 +113,27 @@ fn timeouts_name_a_lock_while_it_is_held_and_then_the_silent_store() {
             );
         }
         Ok(ended?)
+    });
+}
+
+#[test]
+fn an_earlier_refusal_does_not_hide_a_silent_store() {
+    calm(&[]).run(async |sim| {
+        let client = grouping(&sim).await?;
+        let _idle = idle_calls(&client);
+        let hurried = client.with_timeout(SECOND / 2);
+        fail(&sim, "Prewrite", Failure::ServerIsBusy);
+        let put = async |index: u32| {
+            sim.sleep(TRIP * index).await;
+            if index == 50 {
+                clear_rules(&sim);
+                fail(&sim, "Prewrite", Failure::Delay(60 * SECOND));
+            }
+            hurried.put("k", "1").await.unwrap_err().to_string()
+        };
+        for error in &join_all((0..200).map(put)).await[150..] {
+            assert!(error.contains("no response"), "{error}");
+        }
+        Ok(())
     });
 }

@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use super::{TxnAttempts, unexpected};
 use crate::api::transaction::{Reservation, Transaction};
-use crate::base::{BackoffKind, Error, Result, Timestamp, Why, boxed};
+use crate::base::{BackoffKind, Result, Timestamp, Why, boxed};
 use crate::task::until;
 use crate::txn::contention::{
     AttemptEvent, AttemptStart, AttemptStep, GrantedLocks, Lane, Loss, Position, Retry, TurnAction,
@@ -42,6 +42,10 @@ impl TxnAttempts<'_> {
                 AttemptStep::Run(start) => break start,
                 AttemptStep::TimeOut => return Err(self.time_out().await),
                 AttemptStep::Fail(error) => return Err(error),
+                AttemptStep::ReleaseAndFail(error) => {
+                    self.turns.release_waiters(&self.machine.keys().lock_plan());
+                    return Err(error);
+                }
                 after_closure => return Err(unexpected(&after_closure)),
             };
         };
@@ -59,10 +63,12 @@ impl TxnAttempts<'_> {
         Ok(txn)
     }
 
-    /// Takes the times of a key group's current members.
+    /// Takes the kind and the times of a key group's current members.
     fn follow_members(&mut self) {
-        if let Some(schedule) = self.members.and_then(|members| members.schedule()) {
-            self.machine.set_schedule(schedule);
+        if let Some(members) = self.members
+            && let Some(schedule) = members.schedule()
+        {
+            self.machine.follow_group(members.call_kind(), schedule);
         }
     }
 
@@ -99,25 +105,24 @@ impl TxnAttempts<'_> {
     }
 
     async fn lock(&mut self) -> Result<AttemptEvent> {
-        match self.request_locks().await {
-            Ok(locks) => Ok(AttemptEvent::Locked(Box::new(locks))),
-            Err(error @ Error::Locked(_)) => Ok(AttemptEvent::LockWaitEnded(error)),
+        let current_ts = self.client.current_timestamp().await?;
+        Ok(match self.request_locks(current_ts).await {
+            Ok(locks) => AttemptEvent::LocksGranted(Box::new(locks)),
             Err(error) if error.is_retryable() => {
                 if let Some(members) = self.members {
                     members.on_lost(Some(&error));
                 }
                 let mut loss = Loss::of_error(error);
                 loss.have_locks_expired = self.have_locks_expired();
-                Ok(AttemptEvent::Lost(loss))
+                AttemptEvent::Lost(loss)
             }
-            Err(error) => Err(error),
-        }
+            Err(error) => AttemptEvent::LocksFailed(error),
+        })
     }
 
-    /// Locks the call's keys in a new reservation.
-    async fn request_locks(&mut self) -> Result<GrantedLocks> {
+    /// Locks the call's keys in a new reservation, whose snapshot is at `current_ts` or later.
+    async fn request_locks(&mut self, current_ts: Timestamp) -> Result<GrantedLocks> {
         let io = self.io;
-        let current_ts = self.client.current_timestamp().await?;
         let start_ts = self.take_arrival().unwrap_or(current_ts);
         let plan = self.machine.keys().lock_plan();
         let hold = self.machine.retries().hold(Lane::Exclusive);
@@ -166,6 +171,7 @@ impl TxnAttempts<'_> {
             (AttemptStart::UnderLocks, Some(reservation)) => {
                 Ok(reservation.begin(&self.client.handle, self.options))
             }
+            (AttemptStart::UnderLocks, None) => Err(unexpected(&start)),
             _ => self.client.begin_with(self.options.clone()).await,
         }
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::base::{Error, Instant, Result};
 use crate::driver::Io;
 use crate::txn::contention::{
-    AttemptMachine, Claim, KeyTurn, KeyTurns, Lane, LockPlan, Position, Retries, TurnKeys,
+    AttemptMachine, Claim, HeldPosition, KeyTurn, KeyTurns, Lane, LockPlan, Position, Rejoin,
+    Retries, TurnKeys,
 };
 
 /// The turns that a call has, or waits for. Dropping it leaves all queues.
@@ -58,15 +59,20 @@ impl<'a> CallTurns<'a> {
             Some(busy) if keys.contains(busy) => slice::from_ref(busy),
             _ => &keys[..],
         };
-        match self.turn_in(lane) {
-            Some(turn) if turn.covers(lane, needed) && turn.position() != Position::Released => {
-                if turn.rank() != rank {
-                    turn.requeue(rank);
-                }
-                turn.position() == Position::InTurn
-            }
-            _ => self.enter(lane, keys, machine.retries()),
+        let Some(turn) = self.turn_in(lane) else {
+            return self.enter(lane, keys, machine.retries());
+        };
+        let held = HeldPosition {
+            position: turn.position(),
+            covers_keys: turn.covers(lane, needed),
+            has_new_rank: turn.rank() != rank,
+        };
+        match held.rejoin() {
+            Rejoin::Stay => {}
+            Rejoin::Requeue => turn.requeue(rank),
+            Rejoin::Enter => return self.enter(lane, keys, machine.retries()),
         }
+        turn.position() == Position::InTurn
     }
 
     /// Waits in a lane that it has [joined](Self::join), as [`KeyTurn::wait`] does.
@@ -95,12 +101,7 @@ impl<'a> CallTurns<'a> {
         };
         self.take_exclusive_turn(machine);
         let turns = [self.attempt_turn.as_ref(), self.lock_turn.as_ref()];
-        let locked = KeyTurn::keep_until(self.io, &turns, first, locked).await;
-        if matches!(locked, Err(Error::Locked(_) | Error::Unavailable(_))) {
-            // Otherwise each waiting call would use up its own budget, one after the other.
-            self.release_waiters(plan);
-        }
-        locked?;
+        KeyTurn::keep_until(self.io, &turns, first, locked).await?;
         self.take_exclusive_turn(machine);
         let lock_turn = self.lock_turn.as_ref();
         Ok(lock_turn.map_or(Position::InTurn, KeyTurn::position))

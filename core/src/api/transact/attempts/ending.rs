@@ -157,7 +157,7 @@ impl TxnAttempts<'_> {
     fn contention(&self, locks: CommitLocks) -> Contention<'_> {
         match (locks, &self.reservation) {
             (CommitLocks::Own, Some(reservation)) => Contention::Reserved(reservation),
-            (CommitLocks::Yield, _) => Contention::Yield,
+            (CommitLocks::FailIfBusy, _) => Contention::Yield,
             (CommitLocks::Own | CommitLocks::Wait, _) => Contention::Wait,
         }
     }
@@ -231,7 +231,14 @@ async fn roll_back(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
     }
     let is_outage = txn.errors().is_in_outage();
     let until = is_outage.then(|| now + CHECK_IN_OUTAGE_MAX);
-    match txn.end(Purpose::CheckLocks, until, Contention::Wait).await {
+    let checked = txn.end(Purpose::CheckLocks, until, Contention::Wait).await;
+    after_lock_check(checked, is_outage)
+}
+
+/// Decides from the result of that check: `None` if the closure's error stands, or the cause for a
+/// retry. `is_outage`: the last call of the closure has failed with a temporary error.
+fn after_lock_check(checked: Result<Committed>, is_outage: bool) -> Result<Option<Error>> {
+    match checked {
         Ok(_) => Ok(None),
         Err(error) if error.is_retryable() => Ok(Some(error)),
         // The closure has probably returned the first error of the same outage. Keep that one.
@@ -239,5 +246,27 @@ async fn roll_back(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
         // The closure has left a statement open.
         Err(Error::InvalidArgument { .. }) => Ok(None),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_of_a_closure_stands_unless_its_locks_are_lost_or_unknown() {
+        let lost = Error::Restart {
+            message: "lock not found".into(),
+        };
+        let open_statement = Error::invalid_argument("a statement is open");
+        for (checked, is_outage, expected) in [
+            (Ok(Committed::default()), false, Ok(None)),
+            (Err(lost.clone()), true, Ok(Some(lost))),
+            (Err(Error::Closed), true, Ok(None)),
+            (Err(open_statement), false, Ok(None)),
+            (Err(Error::Closed), false, Err(Error::Closed)),
+        ] {
+            assert_eq!(after_lock_check(checked, is_outage), expected);
+        }
     }
 }

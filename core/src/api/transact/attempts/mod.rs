@@ -77,6 +77,9 @@ pub(super) trait AttemptMembers: Sync {
     /// Removes the calls that have come too close to their deadlines for a later attempt.
     fn remove_too_late(&self, now: Instant);
 
+    /// The kind of the remaining calls: blind unless one of them is an update.
+    fn call_kind(&self) -> CallKind;
+
     /// The times of the remaining calls, if there are any.
     fn schedule(&self) -> Option<Schedule>;
 }

@@ -31,8 +31,8 @@ impl TransactionClient {
     /// stuck.
     ///
     /// Clones share their groups if all their options but the timeout are equal. Calls whose
-    /// retries are limited always run alone. The page "Group
-    /// commit" of the book has the whole contract.
+    /// retries are limited always run alone. The page "Group commit" of the book has the whole
+    /// contract.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

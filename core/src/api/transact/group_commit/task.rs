@@ -125,12 +125,8 @@ impl GroupTask {
     /// Makes the attempts of a key group, with the loop and the rule of a single call.
     async fn commit_with_retries(&self, io: &Io<'_>) -> Result<Committed> {
         let options = base_options();
-        let kind = if self.change(|queue| queue.has_updates(self.id)) {
-            CallKind::Optimistic
-        } else {
-            CallKind::Blind
-        };
-        let mut attempts = TxnAttempts::new(&self.client, io, &options, kind).shared_by(self);
+        let mut attempts =
+            TxnAttempts::new(&self.client, io, &options, self.call_kind()).shared_by(self);
         let mut body = |txn: Transaction| async move { self.prepare(io, &txn).await };
         let ended = self.client.run_attempts(io, &mut body, &mut attempts);
         let ((), committed) = ended.await??;
@@ -207,6 +203,14 @@ impl AttemptMembers for GroupTask {
 
     fn remove_too_late(&self, now: Instant) {
         self.change(|queue| queue.remove_too_late(self.id, now));
+    }
+
+    fn call_kind(&self) -> CallKind {
+        if self.change(|queue| queue.has_updates(self.id)) {
+            CallKind::Optimistic
+        } else {
+            CallKind::Blind
+        }
     }
 
     fn schedule(&self) -> Option<Schedule> {

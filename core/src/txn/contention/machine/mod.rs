@@ -17,9 +17,9 @@
 //! Joining ─────Joined──────────► Waiting | Running | Locking | Ended
 //! Waiting ─────Waited──────────► Running | Locking | Joining | Leaving | Ended
 //! Leaving ─────Left────────────► Running | Locking | Joining
-//! Locking ─────Locked──────────► Running | BackingOff
+//! Locking ─────LocksGranted────► Running | BackingOff
 //!         ─────Lost────────────► BackingOff
-//!         ─────LockWaitEnded───► BackingOff | Ended
+//!         ─────LocksFailed─────► BackingOff | Ended
 //! ```
 //!
 //! Two ways to `Ended` are not drawn. A step that fails with an error that can't be retried ends
@@ -105,9 +105,9 @@ impl AttemptMachine {
         &self.keys
     }
 
-    /// Takes the times of a group, which change with its members.
-    pub(crate) fn set_schedule(&mut self, schedule: Schedule) {
-        self.retries.set_schedule(schedule);
+    /// Takes the kind and the times of a group, which change with its members.
+    pub(crate) fn follow_group(&mut self, kind: CallKind, schedule: Schedule) {
+        self.retries.follow_group(kind, schedule);
     }
 
     /// Whether its locks may have the timestamp of its arrival, which puts them ahead in TiKV's
@@ -151,13 +151,8 @@ impl AttemptMachine {
                 self.on_position(approach, lane, position, now)
             }
             (Leaving(approach, lane), Left) => self.on_released(approach, lane, now),
-            (Locking(approach), Locked(locks)) => self.on_locked(approach, *locks, now),
-            // The transaction itself does not need the lock of a range's key, so the wait must not
-            // fail it.
-            (Locking(approach), LockWaitEnded(_)) if self.is_for_range() => {
-                self.retry(approach, LossReason::Stalled, None, TurnAction::Leave, now)
-            }
-            (Locking(_), LockWaitEnded(error)) => (Ended, AttemptStep::Fail(error)),
+            (Locking(approach), LocksGranted(locks)) => self.on_locked(approach, *locks, now),
+            (Locking(approach), LocksFailed(error)) => self.on_locks_failed(approach, error, now),
             _ => return Err(UnexpectedEvent),
         })
     }
@@ -172,18 +167,17 @@ impl AttemptMachine {
         self.retries.note_run(now.since(began));
         self.commit_began = now;
         let kind = self.retries.kind();
-        let claim = match attempt.writes {
-            // A transaction that takes its own locks already holds them, and others wait for those.
-            _ if approach != Approach::First || kind == CallKind::SelfLocking => None,
-            AttemptWrites::None => None,
-            AttemptWrites::OneKey => Some(TurnClaim::OnlyKey(kind.lane(false))),
-            AttemptWrites::SeveralKeys => Some(TurnClaim::BusyKeys),
-            AttemptWrites::InRange => Some(TurnClaim::Range),
-        };
-        match claim {
-            Some(claim) => (AttemptState::Claiming(attempt), AttemptStep::TryTurn(claim)),
-            None => self.commit(approach, attempt, now),
+        // A transaction that takes its own locks already holds them, and others wait for those.
+        if approach != Approach::First || kind == CallKind::SelfLocking {
+            return self.commit(approach, attempt, now);
         }
+        let claim = match attempt.writes {
+            AttemptWrites::None => return self.commit(approach, attempt, now),
+            AttemptWrites::OneKey => TurnClaim::OnlyKey(kind.lane(false)),
+            AttemptWrites::SeveralKeys => TurnClaim::BusyKeys,
+            AttemptWrites::InRange => TurnClaim::Range,
+        };
+        (AttemptState::Claiming(attempt), AttemptStep::TryTurn(claim))
     }
 
     fn note_busy_keys(&mut self, busy: Option<TurnKeys>) {
@@ -209,7 +203,7 @@ impl AttemptMachine {
         } else if must_wait {
             AttemptStep::Commit(CommitLocks::Wait)
         } else {
-            AttemptStep::Commit(CommitLocks::Yield)
+            AttemptStep::Commit(CommitLocks::FailIfBusy)
         };
         (AttemptState::Committing(approach), step)
     }
@@ -388,8 +382,9 @@ impl AttemptMachine {
         if self.is_for_range() {
             return (running, AttemptStep::Run(AttemptStart::UnderRangeLock));
         }
-        // The previous holder has kept the keys for nearly its whole hold without a commit. This
-        // call may get stuck in the same way, and so may every other client that waits for them.
+        // The previous holder has kept the keys without a commit for nearly as long as this call
+        // may. This call may get stuck in the same way, and so may every other client that waits
+        // for them.
         let hold = self.retries.hold(Lane::Exclusive);
         let is_stall =
             locks.was_released || locks.idle >= hold / STALL_DIVISOR * (STALL_DIVISOR - 1);
@@ -405,6 +400,26 @@ impl AttemptMachine {
             return self.on_lost(approach, *loss, now);
         }
         (running, AttemptStep::Run(AttemptStart::UnderLocks))
+    }
+
+    #[cold]
+    fn on_locks_failed(&mut self, approach: Approach, error: Error, now: Instant) -> Transition {
+        match error {
+            // The transaction itself does not need the lock of a range's key, so the wait must not
+            // fail it.
+            Error::Locked(_) if self.is_for_range() => self.retry(
+                approach,
+                LossReason::Stalled,
+                None,
+                TurnAction::ReleaseAll,
+                now,
+            ),
+            // Otherwise each waiting call would use up its own budget, one after the other.
+            Error::Locked(_) | Error::Unavailable(_) => {
+                (AttemptState::Ended, AttemptStep::ReleaseAndFail(error))
+            }
+            _ => (AttemptState::Ended, AttemptStep::Fail(error)),
+        }
     }
 
     fn is_for_range(&self) -> bool {

@@ -22,7 +22,7 @@ pub(super) enum AttemptState {
     Joining(Approach, Lane),
     /// It waits there for its turn.
     Waiting(Approach, Lane),
-    /// It leaves the queues without a turn, because a stall has released it.
+    /// It leaves the queues because it was released without a turn.
     Leaving(Approach, Lane),
     /// It locks its keys in TiKV.
     Locking(Approach),
@@ -61,9 +61,9 @@ pub(crate) enum AttemptEvent {
     /// The call has left all queues.
     Left,
     /// The keys are locked.
-    Locked(Box<GrantedLocks>),
-    /// Another transaction has kept a lock for as long as a commit would wait for it.
-    LockWaitEnded(Error),
+    LocksGranted(Box<GrantedLocks>),
+    /// The request for the locks has failed with an error that can't be retried.
+    LocksFailed(Error),
 }
 
 /// The next action of a call.
@@ -97,6 +97,8 @@ pub(crate) enum AttemptStep {
     TimeOut,
     /// Fail with this error.
     Fail(Error),
+    /// End the waits of the other calls for the same key, and fail with this error.
+    ReleaseAndFail(Error),
 }
 
 /// The queues that an attempt joins for its commit, if it has not waited.
@@ -139,7 +141,7 @@ pub(crate) enum CommitLocks {
     Own,
     /// It fails at the lock of a busy key. It would never get a key for which other transactions
     /// wait in TiKV.
-    Yield,
+    FailIfBusy,
     /// It waits for the locks of other transactions, as any commit does.
     Wait,
 }

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
+use tikv_proto::kvrpcpb::LockInfo;
+
 use super::AttemptEvent::*;
 use super::*;
 use crate::base::{ConflictReason, WriteConflict};
+use crate::txn::lock::locked;
 
 /// The events up to the backoff after a first conflict.
 const CONFLICT: &str = "prepared taken conflict";
@@ -25,12 +28,12 @@ const TABLE: &[(&str, &[&str], &str, &str, &str)] = &[
     ("put", &[], "prepared", "Claiming", "TryTurn(OnlyKey(Shared))"),
     ("put", &[], "several-keys", "Claiming", "TryTurn(BusyKeys)"),
     ("transact", &[], "in-range", "Claiming", "TryTurn(Range)"),
-    ("transact", &["prepared"], "taken", "Committing", "Commit(Yield)"),
+    ("transact", &["prepared"], "taken", "Committing", "Commit(FailIfBusy)"),
     ("transact", &["own-limits"], "taken", "Committing", "Commit(Wait)"),
     ("transact", &["prepared taken"], "committed", "Ended", "Return"),
     ("transact", &["prepared taken"], "nothing", "Ended", "Return"),
     ("transact", &[], "nothing", "Ended", "Return"),
-    ("transact", &[], "read-only", "Committing", "Commit(Yield)"),
+    ("transact", &[], "read-only", "Committing", "Commit(FailIfBusy)"),
     ("pessimistic", &[], "prepared", "Committing", "Commit(Wait)"),
     // Losses.
     ("transact", &["prepared"], "yielded", "BackingOff", "BackOff(Keep, at once)"),
@@ -42,7 +45,7 @@ const TABLE: &[(&str, &[&str], &str, &str, &str)] = &[
     ("exhausted put", &["prepared taken"], "conflict", "Ended", "Fail"),
     // Turns.
     ("transact", &[CONFLICT, "backed-off"], "joined", "Running", "Run(Plain)"),
-    ("transact", &[CONFLICT, "backed-off joined"], "prepared", "Committing", "Commit(Yield)"),
+    ("transact", &[CONFLICT, "backed-off joined"], "prepared", "Committing", "Commit(FailIfBusy)"),
     ("transact", &[CONFLICT, "backed-off"], "queued", "Waiting", "Wait(Exclusive)"),
     ("transact", &[WAITING], "in-turn", "Running", "Run(Plain)"),
     ("transact", &[WAITING, "1000"], "waiting", "Joining", "Join(LockRequest(Optimistic))"),
@@ -53,14 +56,15 @@ const TABLE: &[(&str, &[&str], &str, &str, &str)] = &[
     ("transact", &["prepared taken lock-timeout backed-off"], "joined", "Locking", "Lock"),
     ("transact", &[LOCKING], "locked", "Running", "Run(UnderLocks)"),
     ("transact", &[LOCKING], "locks-lost", "BackingOff", "BackOff(Keep, at once)"),
-    ("transact", &[LOCKING], "lock-wait-ended", "Ended", "Fail"),
+    ("transact", &[LOCKING], "lock-wait-ended", "Ended", "ReleaseAndFail"),
+    ("transact", &[LOCKING], "closed", "Ended", "Fail"),
     ("transact", &[LOCKING, "locked"], "prepared", "Committing", "Commit(Own)"),
     ("transact", &[LOCKING, "locked prepared"], "committed", "Ended", "ReturnAfter(0ns)"),
     // A closure that reads its start timestamp.
     ("transact", &[LOCKING], "locked-newer", "Running", "Run(UnderLocks)"),
     ("transact", &[LOCKING, "locked-newer"], "wrong-start-ts", "Committing", "Discard"),
     ("transact", &["prepared taken start-ts-conflict 1000 backed-off joined"], "locked-newer", "BackingOff", "BackOff(Keep)"),
-    // Stalls. A call does without its locks only once, and a blind write never.
+    // Stalls. The stall of another call keeps a call from its locks only once.
     ("transact", &[WAITING], "released", "Leaving", "Leave"),
     ("transact", &[WAITING, "released"], "left", "Running", "Run(Plain)"),
     ("transact", &[WAITING, "released left"], "prepared", "Committing", "Commit(Wait)"),
@@ -73,16 +77,16 @@ const TABLE: &[(&str, &[&str], &str, &str, &str)] = &[
     ("transact", &[LOCKING, "locked prepared"], "expired", "BackingOff", "BackOff(Leave, at once)"),
     // Ranges. A call runs beside the others at most three times.
     ("transact", &[LOCKING_RANGE], "locked", "Running", "Run(UnderRangeLock)"),
-    ("transact", &[LOCKING_RANGE], "lock-wait-ended", "BackingOff", "BackOff(Leave, at once)"),
-    ("transact", &[LOCKING_RANGE, "locked"], "prepared", "Committing", "Commit(Yield)"),
+    ("transact", &[LOCKING_RANGE], "lock-wait-ended", "BackingOff", "BackOff(ReleaseAll, at once)"),
+    ("transact", &[LOCKING_RANGE, "locked"], "prepared", "Committing", "Commit(FailIfBusy)"),
     ("transact", &[LOCKING_RANGE, "locked prepared"], "nothing", "Ended", "ReleaseAndReturn"),
     ("transact", &[RELEASED_FROM_RANGE], "left", "Running", "Run(Plain)"),
     ("transact", &[RELEASED_FROM_RANGE, "left", RELEASED_FROM_RANGE, "left", RELEASED_FROM_RANGE, "left", RELEASED_FROM_RANGE], "left", "Joining", "Join(Exclusive)"),
     // The last tenth of the timeout. Only a call that has queued and has keys gives up.
-    ("transact with a limit", &["399 prepared"], "taken", "Committing", "Commit(Yield)"),
+    ("transact with a limit", &["399 prepared"], "taken", "Committing", "Commit(FailIfBusy)"),
     ("transact with a limit", &[WAITING, "360"], "in-turn", "Ended", "TimeOut"),
     ("transact with a limit", &[WAITING, "in-turn 360"], "prepared", "Ended", "TimeOut"),
-    ("transact with a limit", &[WAITING, "in-turn 360"], "read-only", "Committing", "Commit(Yield)"),
+    ("transact with a limit", &[WAITING, "in-turn 360"], "read-only", "Committing", "Commit(FailIfBusy)"),
     ("transact with a limit", &[WAITING, "in-turn conflict 360 backed-off"], "joined", "Ended", "TimeOut"),
     ("transact with a limit", &[RELEASED_FROM_RANGE, "left 360 prepared"], "taken", "Ended", "TimeOut"),
 ];
@@ -144,8 +148,9 @@ fn event_of(name: &str) -> AttemptEvent {
         "waiting" => Waited(Position::Waiting),
         "released" => Waited(Position::Released),
         "left" => Left,
-        "locked" | "locked-idle" | "locked-newer" => Locked(Box::new(locks)),
-        "lock-wait-ended" => LockWaitEnded(Error::Closed),
+        "locked" | "locked-idle" | "locked-newer" => LocksGranted(Box::new(locks)),
+        "lock-wait-ended" => LocksFailed(locked(&[LockInfo::default().into()])),
+        "closed" => LocksFailed(Error::Closed),
         _ => Lost(loss_of(name)),
     }
 }
@@ -183,7 +188,7 @@ fn describe(step: &AttemptStep) -> String {
             format!("BackOff({:?}, at once)", retry.turns)
         }
         AttemptStep::BackOff(retry) => format!("BackOff({:?})", retry.turns),
-        AttemptStep::Fail(_) => "Fail".into(),
+        AttemptStep::Fail(_) | AttemptStep::ReleaseAndFail(_) => variant_of(step),
         step => format!("{step:?}"),
     }
 }
@@ -222,7 +227,7 @@ fn transitions() -> BTreeSet<[String; 3]> {
 }
 
 #[test]
-fn the_diagram_has_exactly_the_transitions_of_the_table() {
+fn each_row_of_the_table_holds_and_the_diagram_has_exactly_its_transitions() {
     let diagram = include_str!("mod.rs").split("```").nth(1).unwrap();
     let mut drawn = BTreeSet::new();
     let mut from = String::new();

@@ -46,7 +46,8 @@ pub(crate) struct Claim {
 pub(crate) enum Position {
     Waiting,
     InTurn,
-    /// A turn has exceeded its hold: the call's own, or one that it was waiting for.
+    /// It has neither the turn nor a position. A turn has exceeded its hold, or its call has ended
+    /// the waits of all others.
     Released,
 }
 
