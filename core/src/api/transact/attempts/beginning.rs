@@ -41,10 +41,10 @@ impl TxnAttempts<'_> {
                 AttemptStep::Lock => boxed(self.lock()).await?,
                 AttemptStep::Run(start) => break start,
                 AttemptStep::TimeOut => return Err(self.time_out().await),
-                AttemptStep::Fail(error) => return Err(error),
+                AttemptStep::Fail(error) => return Err(*error),
                 AttemptStep::ReleaseAndFail(error) => {
                     self.turns.release_waiters(&self.machine.keys().lock_plan());
-                    return Err(error);
+                    return Err(*error);
                 }
                 after_closure => return Err(unexpected(&after_closure)),
             };
@@ -116,7 +116,7 @@ impl TxnAttempts<'_> {
                 loss.have_locks_expired = self.have_locks_expired();
                 AttemptEvent::Lost(loss)
             }
-            Err(error) => AttemptEvent::LocksFailed(error),
+            Err(error) => AttemptEvent::LocksFailed(Box::new(error)),
         })
     }
 

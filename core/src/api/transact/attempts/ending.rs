@@ -91,7 +91,7 @@ impl TxnAttempts<'_> {
                     txn.abandon();
                     return Err(boxed(self.time_out()).await);
                 }
-                AttemptStep::Fail(error) => return Err(error),
+                AttemptStep::Fail(error) => return Err(*error),
                 before_closure => return Err(unexpected(&before_closure)),
             };
         }
@@ -117,6 +117,7 @@ impl TxnAttempts<'_> {
                 self.enter(Lane::Exclusive, range_key.iter().cloned().collect())
             }
         };
+        let busy = busy.map(Box::new);
         if has_turn {
             return AttemptEvent::TurnTaken { busy };
         }

@@ -142,6 +142,7 @@ impl<'a> TxnAttempts<'a> {
     }
 
     /// Passes an event to the machine, and returns the next step.
+    #[inline]
     fn on(&mut self, event: AttemptEvent, now: Instant) -> Result<AttemptStep> {
         let step = self.machine.on(event, now);
         step.map_err(|refused| unexpected(&refused))
@@ -180,6 +181,7 @@ impl<'a> TxnAttempts<'a> {
 }
 
 /// The error for an event or a step that the machine's table rules out.
+#[cold]
 fn unexpected(found: &dyn std::fmt::Debug) -> Error {
     debug_assert!(false, "{found:?}");
     Error::protocol(format!("the attempts of a call: {found:?}"))

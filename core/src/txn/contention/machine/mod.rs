@@ -87,6 +87,7 @@ impl AttemptMachine {
     }
 
     /// Applies one event, and returns the next step.
+    #[inline]
     pub(crate) fn on(
         &mut self,
         event: AttemptEvent,
@@ -118,6 +119,7 @@ impl AttemptMachine {
         is_recent && !self.uses_start_ts && schedule.may_use_priority(now)
     }
 
+    #[inline]
     fn transition(
         &mut self,
         event: AttemptEvent,
@@ -180,9 +182,9 @@ impl AttemptMachine {
         (AttemptState::Claiming(attempt), AttemptStep::TryTurn(claim))
     }
 
-    fn note_busy_keys(&mut self, busy: Option<TurnKeys>) {
+    fn note_busy_keys(&mut self, busy: Option<Box<TurnKeys>>) {
         if let Some(busy) = busy {
-            self.keys.busy = busy.into_iter().next();
+            self.keys.busy = busy.first().cloned();
         }
     }
 
@@ -280,7 +282,7 @@ impl AttemptMachine {
         let took = now.since(self.commit_began.max(self.began));
         match cause {
             Some(cause) if self.retries.is_exhausted() => {
-                (AttemptState::Ended, AttemptStep::Fail(cause))
+                (AttemptState::Ended, AttemptStep::Fail(Box::new(cause)))
             }
             cause => {
                 let retry = Retry {
@@ -403,8 +405,13 @@ impl AttemptMachine {
     }
 
     #[cold]
-    fn on_locks_failed(&mut self, approach: Approach, error: Error, now: Instant) -> Transition {
-        match error {
+    fn on_locks_failed(
+        &mut self,
+        approach: Approach,
+        error: Box<Error>,
+        now: Instant,
+    ) -> Transition {
+        match *error {
             // The transaction itself does not need the lock of a range's key, so the wait must not
             // fail it.
             Error::Locked(_) if self.is_for_range() => self.retry(

@@ -1,4 +1,5 @@
-//! The states, the events and the steps of the machine.
+//! The states, the events and the steps of the machine. Each call passes several of them, so the
+//! large data of rare ones is boxed.
 
 use std::time::Duration;
 
@@ -38,12 +39,12 @@ pub(crate) enum AttemptEvent {
     /// The attempt may commit.
     TurnTaken {
         /// The first two of its keys that have a queue, if it has looked for those.
-        busy: Option<TurnKeys>,
+        busy: Option<Box<TurnKeys>>,
     },
     /// Another call has the turn.
     Yielded {
         /// As in `TurnTaken`.
-        busy: Option<TurnKeys>,
+        busy: Option<Box<TurnKeys>>,
         loss: Box<Loss>,
     },
     /// The writes are committed.
@@ -63,7 +64,7 @@ pub(crate) enum AttemptEvent {
     /// The keys are locked.
     LocksGranted(Box<GrantedLocks>),
     /// The request for the locks has failed with an error that can't be retried.
-    LocksFailed(Error),
+    LocksFailed(Box<Error>),
 }
 
 /// The next action of a call.
@@ -96,9 +97,9 @@ pub(crate) enum AttemptStep {
     /// Leave the keys to others, and fail at the deadline.
     TimeOut,
     /// Fail with this error.
-    Fail(Error),
+    Fail(Box<Error>),
     /// End the waits of the other calls for the same key, and fail with this error.
-    ReleaseAndFail(Error),
+    ReleaseAndFail(Box<Error>),
 }
 
 /// The queues that an attempt joins for its commit, if it has not waited.

@@ -149,8 +149,8 @@ fn event_of(name: &str) -> AttemptEvent {
         "released" => Waited(Position::Released),
         "left" => Left,
         "locked" | "locked-idle" | "locked-newer" => LocksGranted(Box::new(locks)),
-        "lock-wait-ended" => LocksFailed(locked(&[LockInfo::default().into()])),
-        "closed" => LocksFailed(Error::Closed),
+        "lock-wait-ended" => LocksFailed(locked(&[LockInfo::default().into()]).into()),
+        "closed" => LocksFailed(Error::Closed.into()),
         _ => Lost(loss_of(name)),
     }
 }
