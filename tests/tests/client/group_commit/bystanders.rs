@@ -217,7 +217,7 @@ fn short_timeouts_neither_fail_nor_scatter_the_other_calls() {
             fail(&sim, "Prewrite", Failure::ServerIsBusy);
             let update = async |index: u32| {
                 sim.sleep(WAY / 2 * index).await;
-                let timeout = if index % 5 == 0 {
+                let timeout = if index.is_multiple_of(5) {
                     10 * TRIP
                 } else {
                     SECOND * 5 / 2
