@@ -346,9 +346,11 @@ impl HeldChanges {
         );
         debug_assert!(self.complete <= self.horizon, "the horizon limits a pass");
         debug_assert!(self.max_bytes >= self.limits.memory);
+        // The simulator's checker has to find this bug, with debug assertions as without them.
+        let taken = plant!(FeedResolvedFalls => Timestamp::ZERO, else self.taken);
         let in_memory = self.changes.keys().map(|(commit_ts, ..)| *commit_ts);
         for commit_ts in in_memory.chain(self.first_on_disk()) {
-            debug_assert!(commit_ts > self.taken, "{commit_ts} would be repeated");
+            debug_assert!(commit_ts > taken, "{commit_ts} would be repeated");
             debug_assert!(
                 commit_ts <= self.horizon,
                 "{commit_ts} is above the horizon"

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use tikv_core::{Committed, Key, ProtocolConfig, Result, Transaction, TransactionClient, Update};
 
 use super::caller_thread::CallerThread;
@@ -59,7 +59,8 @@ enum Action {
 
 #[derive(Clone, Debug)]
 struct PlannedCall {
-    start: Duration,
+    /// Whether it begins a few round trips after the others. Such calls are last in the plan.
+    is_later: bool,
     key: String,
     action: Action,
     timeout: Option<Duration>,
@@ -139,7 +140,7 @@ fn trouble_time(round_trip: Duration) -> Duration {
 
 fn plan(trouble: Trouble, round_trip: Duration) -> Vec<PlannedCall> {
     let call = |key: &str, action| PlannedCall {
-        start: Duration::ZERO,
+        is_later: false,
         key: key.into(),
         action,
         timeout: None,
@@ -164,7 +165,7 @@ fn plan(trouble: Trouble, round_trip: Duration) -> Vec<PlannedCall> {
             // The first call waits for the lock by then, and has the latch.
             calls[0].key = BUSY_KEY.into();
             for call in &mut calls[1..] {
-                call.start = round_trip * 4;
+                call.is_later = true;
             }
         }
         Trouble::SlowReads => {
@@ -322,15 +323,19 @@ impl<'a> Load<'a> {
                 None => Ok(()),
             }
         };
-        let ended = join_all(calls.iter().map(|call| self.make_call(call)));
-        let (ended, trouble_ended) = join(ended, end_trouble).await;
+        let (first, later) = calls.split_at(calls.partition_point(|call| !call.is_later));
+        let first = join_all(first.iter().map(|call| self.make_call(call)));
+        // After one timer for all, they begin in one poll and join the same group.
+        let later = async {
+            self.sim.sleep(round_trip(self.sim) * 4).await;
+            join_all(later.iter().map(|call| self.make_call(call))).await
+        };
+        let (mut ended, later, trouble_ended) = join3(first, later, end_trouble).await;
+        ended.extend(later);
         trouble_ended.map(|()| ended)
     }
 
     async fn make_call(&self, call: &PlannedCall) -> EndedCall {
-        if !call.start.is_zero() {
-            self.sim.sleep(call.start).await;
-        }
         let client = match call.timeout {
             Some(timeout) => self.client.with_timeout(timeout),
             None => self.client.clone(),
