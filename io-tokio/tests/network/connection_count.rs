@@ -109,7 +109,8 @@ async fn a_write_that_is_refused_for_its_common_name_is_not_undetermined() {
             let mut config = setup.config();
             config.grpc.max_batch_size = batch_size;
             let raw = config.connect_raw(&setup.pd).await.unwrap();
-            let raw = raw.with_atomic().with_timeout(secs(1));
+            // A timeout could pass while a request is in flight, which is always undetermined.
+            let raw = raw.with_atomic().with_retry_timeout(secs(1));
             raw.get("k").await.unwrap();
             let cluster = setup.cluster.cluster();
             cluster.on_request(|it| (it.command == "RawPut").then_some(Failure::Delay(secs(60))));

@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 pub use self::closure::share_closure;
 pub use self::update::{Update, Updated};
 
-use self::attempts::{AttemptEnd, TxnAttempts};
+use self::attempts::{AttemptEnd, AttemptMembers, TxnAttempts};
 use super::transaction::{Mode, Transaction, TransactionOptions};
 use super::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, OnDrop, Result, Why, boxed};
@@ -221,7 +221,7 @@ impl TransactionClient {
         let options = &options;
         let body = &mut body;
         let call = counted!(self.handle.driver, "transact", |io| {
-            self.retry_call(io, options, kind, body).await
+            self.run_attempts(io, options, kind, None, body).await
         });
         // Otherwise the nested futures count towards the compiler's depth limit in the
         // application, and use more than half of it.
@@ -253,18 +253,22 @@ impl TransactionClient {
         let options = TransactionOptions::optimistic().causal_consistency(true);
         let mut body = |txn: Transaction| async move { txn.write(writes, is_insert).await };
         let ((), committed) = self
-            .retry_call(io, &options, CallKind::Blind, &mut body)
+            .run_attempts(io, &options, CallKind::Blind, None, &mut body)
             .await??;
         Ok(committed)
     }
 
-    /// Makes the attempts of the call of `io` within its timeout, which began with that call. The
-    /// inner result is that of `body`.
-    async fn retry_call<T, E, Fut: Future<Output = Result<T, E>>>(
+    /// Runs attempts until one ends without a conflict, within the timeout of the call of `io`. A
+    /// key group passes its `members`. The inner result is that of `body`.
+    ///
+    /// This is one function, since each further async function around the closure counts towards
+    /// the compiler's depth limit in the application.
+    async fn run_attempts<T, E, Fut: Future<Output = Result<T, E>>>(
         &self,
         io: &Io<'_>,
         options: &TransactionOptions,
         kind: CallKind,
+        members: Option<&dyn AttemptMembers>,
         body: &mut impl FnMut(Transaction) -> Fut,
     ) -> Result<Result<(T, Committed), E>> {
         self.handle.call_options.mark_internal(io);
@@ -276,39 +280,36 @@ impl TransactionClient {
             client.to_mut().handle.options_mut().transact = deadline.clone();
         }
         let _lift = OnDrop(|| deadline.iter().for_each(|deadline| deadline.lift()));
-        let mut attempts = TxnAttempts::new(&client, io, options, kind);
-        let ended = client.run_attempts(io, body, &mut attempts).await;
-        ended.map_err(|error| attempts.explain(error))
-    }
-
-    /// Runs attempts until one ends without a conflict. The inner result is that of `body`.
-    async fn run_attempts<T, E, Fut: Future<Output = Result<T, E>>>(
-        &self,
-        io: &Io<'_>,
-        body: &mut impl FnMut(Transaction) -> Fut,
-        attempts: &mut TxnAttempts<'_>,
-    ) -> Result<Result<(T, Committed), E>> {
-        let mut txn = attempts.begin_first().await?;
-        loop {
+        let mut attempts = TxnAttempts::new(&client, io, options, kind, members);
+        let mut next = attempts.begin_first().await;
+        let error = loop {
+            let txn = match next {
+                Ok(txn) => txn,
+                Err(error) => break error,
+            };
             // The transaction ends with its attempt, even if the closure has kept a clone.
             let end = OnDrop(|| txn.abandon());
-            let retry = match self.run_body(io, body(txn.clone().managed())).await? {
-                Ok(output) => match attempts.end_succeeded(&txn).await? {
-                    AttemptEnd::Finished(committed) => return Ok(Ok((output, committed))),
-                    AttemptEnd::Lost(retry) => retry,
+            let retry = match client.run_body(io, body(txn.clone().managed())).await {
+                Ok(Ok(output)) => match attempts.end_succeeded(&txn).await {
+                    Ok(AttemptEnd::Finished(committed)) => return Ok(Ok((output, committed))),
+                    Ok(AttemptEnd::Lost(retry)) => retry,
+                    Err(error) => break error,
                 },
-                Err(failed) => match attempts.end_failed(&txn).await? {
-                    AttemptEnd::Finished(_) => {
+                Ok(Err(failed)) => match attempts.end_failed(&txn).await {
+                    Ok(AttemptEnd::Finished(_)) => {
                         io.end_as(txn.errors().result_of_closure());
                         return Ok(Err(failed));
                     }
-                    AttemptEnd::Lost(retry) => retry,
+                    Ok(AttemptEnd::Lost(retry)) => retry,
+                    Err(error) => break error,
                 },
+                Err(error) => break error,
             };
             drop(end);
             drop(txn);
-            txn = boxed(attempts.begin_next(*retry)).await?;
-        }
+            next = boxed(attempts.begin_next(*retry)).await;
+        };
+        Err(attempts.explain(error))
     }
 
     /// Runs one attempt of the closure until the deadline.

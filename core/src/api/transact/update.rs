@@ -183,7 +183,7 @@ impl TransactionClient {
             // The write depends only on the version at the start timestamp, and is committed above
             // it.
             let options = TransactionOptions::optimistic().causal_consistency(true);
-            let ended = self.retry_call(io, &options, CallKind::Optimistic, &mut body);
+            let ended = self.run_attempts(io, &options, CallKind::Optimistic, None, &mut body);
             Ok(ended.await?.map(|((previous, write), committed)| {
                 if let Some(call) = grouped {
                     call.count_alone(committed);

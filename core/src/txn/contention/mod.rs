@@ -46,8 +46,8 @@ mod waiting;
 pub(crate) use keys::ContendedKeys;
 pub(crate) use lock_plan::{LockPlan, key_of_range};
 pub(crate) use machine::{
-    AttemptEvent, AttemptMachine, AttemptStart, AttemptStep, AttemptWrites, CommitLocks,
-    GrantedLocks, Loss, LostAttempt, PreparedAttempt, Retry, TurnAction, TurnClaim,
+    AttemptEvent, AttemptLoss, AttemptMachine, AttemptStart, AttemptStep, AttemptWrites,
+    CommitLocks, GrantedLocks, LostAttempt, PreparedAttempt, Retry, TurnAction, TurnClaim,
 };
 pub(crate) use queue::{Claim, Position, TurnKeys};
 pub(crate) use retry::{LossReason, Retries};

@@ -7,7 +7,8 @@ use crate::api::transaction::{Reservation, Transaction};
 use crate::base::{BackoffKind, Result, Timestamp, Why, boxed};
 use crate::task::until;
 use crate::txn::contention::{
-    AttemptEvent, AttemptStart, AttemptStep, GrantedLocks, Lane, Loss, Position, Retry, TurnAction,
+    AttemptEvent, AttemptLoss, AttemptStart, AttemptStep, GrantedLocks, Lane, Position, Retry,
+    TurnAction,
 };
 
 impl TxnAttempts<'_> {
@@ -112,7 +113,7 @@ impl TxnAttempts<'_> {
                 if let Some(members) = self.members {
                     members.on_lost(Some(&error));
                 }
-                let mut loss = Loss::of_error(error);
+                let mut loss = AttemptLoss::of_error(error);
                 loss.have_locks_expired = self.have_locks_expired();
                 AttemptEvent::Lost(loss)
             }

@@ -9,8 +9,8 @@ use crate::commit::Purpose;
 use crate::plant;
 use crate::task::sleep;
 use crate::txn::contention::{
-    AttemptEvent, AttemptStep, AttemptWrites, CommitLocks, ContendedKeys, Lane, Loss, LossReason,
-    LostAttempt, PreparedAttempt, TurnClaim, TurnKeys, key_of_range,
+    AttemptEvent, AttemptLoss, AttemptStep, AttemptWrites, CommitLocks, ContendedKeys, Lane,
+    LossReason, LostAttempt, PreparedAttempt, TurnClaim, TurnKeys, key_of_range,
 };
 
 /// The time limit for checking a failed closure's locks after a temporary error.
@@ -48,7 +48,7 @@ impl TxnAttempts<'_> {
         txn: &Transaction,
     ) -> Result<AttemptEnd> {
         let event = match boxed(roll_back(txn, self.io.now())).await? {
-            Some(cause) => AttemptEvent::Lost(self.lose(txn, Loss::of_error(cause))),
+            Some(cause) => AttemptEvent::Lost(self.lose(txn, AttemptLoss::of_error(cause))),
             None => AttemptEvent::NothingWritten,
         };
         self.end(txn, event).await
@@ -67,13 +67,13 @@ impl TxnAttempts<'_> {
                             self.after_commit(committed)
                         }
                         Err(error) if error.is_retryable() => {
-                            AttemptEvent::Lost(self.lose(txn, Loss::of_error(error)))
+                            AttemptEvent::Lost(self.lose(txn, AttemptLoss::of_error(error)))
                         }
                         Err(error) => return Err(error),
                     }
                 }
                 AttemptStep::Discard => {
-                    AttemptEvent::Lost(self.lose(txn, Loss::new(LossReason::Conflict)))
+                    AttemptEvent::Lost(self.lose(txn, AttemptLoss::new(LossReason::Conflict)))
                 }
                 AttemptStep::BackOff(retry) => return Ok(AttemptEnd::Lost(retry)),
                 AttemptStep::Return => return Ok(AttemptEnd::Finished(committed)),
@@ -122,7 +122,7 @@ impl TxnAttempts<'_> {
             return AttemptEvent::TurnTaken { busy };
         }
         self.arrival = Some(txn.for_update_timestamp());
-        let loss = self.lose_at(txn, Loss::new(LossReason::Yielded), range_key);
+        let loss = self.lose_at(txn, AttemptLoss::new(LossReason::Yielded), range_key);
         AttemptEvent::Yielded { busy, loss }
     }
 
@@ -172,7 +172,7 @@ impl TxnAttempts<'_> {
     }
 
     /// Rolls back an attempt that is to be repeated, and adds its properties to the loss.
-    fn lose(&mut self, txn: &Transaction, loss: Box<Loss>) -> Box<Loss> {
+    fn lose(&mut self, txn: &Transaction, loss: Box<AttemptLoss>) -> Box<AttemptLoss> {
         // Calls that only read a range do not make each other fail, and need not take turns.
         let changed = loss
             .key()
@@ -185,9 +185,9 @@ impl TxnAttempts<'_> {
     fn lose_at(
         &mut self,
         txn: &Transaction,
-        mut loss: Box<Loss>,
+        mut loss: Box<AttemptLoss>,
         range_key: Option<Key>,
-    ) -> Box<Loss> {
+    ) -> Box<AttemptLoss> {
         if let Some(members) = self.members {
             members.on_lost(loss.error.as_ref());
         }

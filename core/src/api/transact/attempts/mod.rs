@@ -91,6 +91,7 @@ impl<'a> TxnAttempts<'a> {
         io: &'a Io<'a>,
         options: &'a TransactionOptions,
         kind: CallKind,
+        members: Option<&'a dyn AttemptMembers>,
     ) -> Self {
         let began = io.began();
         let schedule = Schedule::new(began, client.handle.call_options.deadline(began));
@@ -98,7 +99,7 @@ impl<'a> TxnAttempts<'a> {
             client,
             io,
             options,
-            members: None,
+            members,
             machine: AttemptMachine::new(kind, schedule, io.now()),
             conflicts: Conflicts::default(),
             arrival: None,
@@ -107,12 +108,6 @@ impl<'a> TxnAttempts<'a> {
             reservation: None,
             turns: CallTurns::new(&client.shared.key_turns, io),
         }
-    }
-
-    /// Makes these the attempts of a key group.
-    pub(super) fn shared_by(mut self, members: &'a dyn AttemptMembers) -> Self {
-        self.members = Some(members);
-        self
     }
 
     /// Completes the error that ends the call. A timeout without a cause gets that of the last call

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select};
 
-use crate::api::transact::attempts::{AttemptMembers, TxnAttempts};
+use crate::api::transact::attempts::AttemptMembers;
 use crate::api::transaction::{Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Instant, Key, Mutex, Result, Why, boxed};
@@ -125,10 +125,11 @@ impl GroupTask {
     /// Makes the attempts of a key group, with the loop and the rule of a single call.
     async fn commit_with_retries(&self, io: &Io<'_>) -> Result<Committed> {
         let options = base_options();
-        let mut attempts =
-            TxnAttempts::new(&self.client, io, &options, self.call_kind()).shared_by(self);
+        let kind = self.call_kind();
         let mut body = |txn: Transaction| async move { self.prepare(io, &txn).await };
-        let ended = self.client.run_attempts(io, &mut body, &mut attempts);
+        let ended = self
+            .client
+            .run_attempts(io, &options, kind, Some(self), &mut body);
         let ((), committed) = ended.await??;
         Ok(committed)
     }

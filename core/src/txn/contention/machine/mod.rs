@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use self::states::AttemptState;
 pub(crate) use self::states::{
-    AttemptEvent, AttemptStart, AttemptStep, AttemptWrites, CommitLocks, GrantedLocks, Loss,
+    AttemptEvent, AttemptLoss, AttemptStart, AttemptStep, AttemptWrites, CommitLocks, GrantedLocks,
     LostAttempt, PreparedAttempt, Retry, TurnAction, TurnClaim,
 };
 use super::keys::ContendedKeys;
@@ -228,7 +228,7 @@ impl AttemptMachine {
     }
 
     #[cold]
-    fn on_lost(&mut self, last: Approach, mut loss: Loss, now: Instant) -> Transition {
+    fn on_lost(&mut self, last: Approach, mut loss: AttemptLoss, now: Instant) -> Transition {
         if let Some(attempt) = loss.attempt.take() {
             self.compete_for_keys_of(attempt, loss.reason);
         }
@@ -397,7 +397,7 @@ impl AttemptMachine {
         }
         if self.uses_start_ts && locks.has_newer_commit {
             // It keeps its turn, so that no call of this client commits before its next request.
-            let mut loss = Loss::new(LossReason::Conflict);
+            let mut loss = AttemptLoss::new(LossReason::Conflict);
             loss.error = locks.last_conflict;
             return self.on_lost(approach, *loss, now);
         }

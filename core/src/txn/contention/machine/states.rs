@@ -45,14 +45,14 @@ pub(crate) enum AttemptEvent {
     Yielded {
         /// As in `TurnTaken`.
         busy: Option<Box<TurnKeys>>,
-        loss: Box<Loss>,
+        loss: Box<AttemptLoss>,
     },
     /// The writes are committed.
     Committed,
     /// The closure had no writes, or has failed with an error of its own.
     NothingWritten,
     /// The attempt, or the request for its locks, has ended without effect and can be repeated.
-    Lost(Box<Loss>),
+    Lost(Box<AttemptLoss>),
     /// The backoff is over.
     BackedOff,
     /// The call is in the queues.
@@ -195,7 +195,7 @@ pub(crate) struct GrantedLocks {
 
 /// An attempt, or a request for locks, that is to be repeated.
 #[derive(Debug)]
-pub(crate) struct Loss {
+pub(crate) struct AttemptLoss {
     pub(crate) reason: LossReason,
     pub(crate) error: Option<Error>,
     /// Whether the call had locks, and has exceeded their hold.
@@ -220,10 +220,10 @@ pub(crate) struct LostAttempt {
     pub(crate) has_lock_timeout: bool,
 }
 
-impl Loss {
+impl AttemptLoss {
     /// A loss without an error.
     pub(crate) fn new(reason: LossReason) -> Box<Self> {
-        Box::new(Loss {
+        Box::new(AttemptLoss {
             reason,
             error: None,
             have_locks_expired: false,
@@ -233,7 +233,7 @@ impl Loss {
 
     /// The loss because of a retryable error.
     pub(crate) fn of_error(error: Error) -> Box<Self> {
-        let mut loss = Loss::new(match &error {
+        let mut loss = AttemptLoss::new(match &error {
             Error::WriteConflict(conflict) if conflict.reason == ConflictReason::ReadChanged => {
                 LossReason::ReadChanged
             }

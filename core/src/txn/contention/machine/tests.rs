@@ -155,19 +155,21 @@ fn event_of(name: &str) -> AttemptEvent {
     }
 }
 
-fn loss_of(name: &str) -> Box<Loss> {
+fn loss_of(name: &str) -> Box<AttemptLoss> {
     let mut conflict = WriteConflict::new("k".into(), 1.into(), 2.into());
     let mut loss = match name {
-        "yielded" | "range-yielded" => Loss::new(LossReason::Yielded),
-        "deadlock" => Loss::new(LossReason::Other),
-        "lock-timeout" | "locks-lost" => Loss::of_error(Error::WriteConflict(conflict.into())),
+        "yielded" | "range-yielded" => AttemptLoss::new(LossReason::Yielded),
+        "deadlock" => AttemptLoss::new(LossReason::Other),
+        "lock-timeout" | "locks-lost" => {
+            AttemptLoss::of_error(Error::WriteConflict(conflict.into()))
+        }
         "range-changed" => {
             conflict.reason = ConflictReason::ReadChanged;
-            Loss::of_error(Error::WriteConflict(conflict.into()))
+            AttemptLoss::of_error(Error::WriteConflict(conflict.into()))
         }
         "conflict" | "wide-conflict" | "start-ts-conflict" | "expired" => {
             conflict.conflict_commit_ts = 3.into();
-            Loss::of_error(Error::WriteConflict(conflict.into()))
+            AttemptLoss::of_error(Error::WriteConflict(conflict.into()))
         }
         _ => panic!("there is no event {name}"),
     };
