@@ -70,6 +70,7 @@ pub use api::{
 pub use api::{Backoff, Update, Updated};
 pub use api::{BarrierInfo, GcStatus, StoreState};
 pub use api::{ChangeFeed, WatchRange};
+pub use backoff::Jitter;
 pub use base::committed::{CommitMode, Committed, Outcome};
 pub use base::config::{CircuitBreaker, Priority, ProtocolConfig};
 pub use base::error::commit_token::CommitToken;

@@ -278,6 +278,7 @@ pub mod backoff {
     #[doc(alias = "Backoffer")]
     #[doc(alias("Clone", "Fork", "UpdateUsingForked"))]
     pub use tikv_core::Backoff;
+    pub use tikv_core::Jitter;
     pub use tikv_core::error::BackoffKind;
 }
 
@@ -300,7 +301,8 @@ pub mod feed {
 /// The messages in `proto` are those of TiKV. They change with it, whatever the version of this
 /// crate.
 pub mod request {
-    #[doc(alias("BatchCopStreamResponse", "Close", "MPPStreamResponse"))]
+    #[doc(alias("BatchCopStreamResponse", "Close", "CopStreamResponse"))]
+    #[doc(alias = "MPPStreamResponse")]
     pub use tikv_core::Replies;
     #[doc(alias("RPCContext", "ResponseExt"))]
     pub use tikv_core::Reply;

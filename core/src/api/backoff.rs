@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 
-use crate::backoff::{draw_between, draw_ms};
+use crate::backoff::{Delays, Jitter, draw_ms};
 use crate::base::{BackoffKind, Why};
 use crate::dispatch::ClientHandle;
 use crate::driver::Io;
@@ -49,10 +49,11 @@ pub struct Backoff {
     handle: ClientHandle,
     budget: Duration,
     waited: Duration,
+    jitter: Jitter,
     /// The number of waits of each kind.
     of_kind: [u8; BackoffKind::COUNT],
-    /// The same for the latest pairs of the application's own delays.
-    of_delays: VecDeque<([Duration; 2], u8)>,
+    /// The sequences of the latest pairs of the application's own delays.
+    of_delays: VecDeque<([Duration; 2], Delays)>,
 }
 
 impl Backoff {
@@ -61,9 +62,28 @@ impl Backoff {
             handle,
             budget,
             waited: Duration::ZERO,
+            jitter: Jitter::default(),
             of_kind: [0; BackoffKind::COUNT],
             of_delays: VecDeque::new(),
         }
+    }
+
+    /// Sets the jitter of [`wait_between`](Self::wait_between). Default [`Jitter::Equal`]. The
+    /// delays of [`wait`](Self::wait) keep the jitter of their kind.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # mod tikv { pub mod backoff { pub use tikv_core::Jitter; } }
+    /// use tikv::backoff::Jitter;
+    ///
+    /// # fn example(client: tikv_core::TransactionClient) {
+    /// let backoff = client.backoff(Duration::from_secs(60)).with_jitter(Jitter::Full);
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_jitter(mut self, jitter: Jitter) -> Self {
+        self.jitter = jitter;
+        self
     }
 
     /// Sleeps before the next attempt, as long as the client would after a failure of this `kind`.
@@ -90,9 +110,9 @@ impl Backoff {
     }
 
     /// Sleeps like [`wait`](Self::wait), for a delay that doubles from `first` up to `longest`; it
-    /// stays at `first` if that is the longer one. Up to half of it is left out at random, but it
-    /// is at least 1 ms. The delay of each pair of arguments grows separately (client-go:
-    /// `NewConfig`, `NewBackoffFnCfg` with `EqualJitter`).
+    /// stays at `first` if that is the longer one. By default, up to half of it is left out
+    /// [at random](Self::with_jitter). It is at least 1 ms. The delay of each pair of arguments
+    /// grows separately (client-go: `NewConfig`, `NewBackoffFnCfg`).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -115,7 +135,7 @@ impl Backoff {
     ///
     /// As [`wait`](Self::wait).
     #[doc(alias("BackoffFnCfg", "BackoffWithCfgAndMaxSleep"))]
-    #[doc(alias("BackoffWithMaxSleepTxnLockFast", "EqualJitter"))]
+    #[doc(alias = "BackoffWithMaxSleepTxnLockFast")]
     #[doc(alias("NewBackoffFnCfg", "NewConfig", "SetBackoffFnCfg"))]
     pub async fn wait_between<E>(
         &mut self,
@@ -126,11 +146,10 @@ impl Backoff {
         let pair = [first, longest];
         let known = self.of_delays.iter().position(|it| it.0 == pair);
         let known = known.and_then(|index| self.of_delays.remove(index));
-        let earlier = known.map_or(0, |it| it.1);
-        self.of_delays.push_front((pair, earlier.saturating_add(1)));
+        let mut delays = known.map_or(Delays::new(first.max(DELAY_MIN), longest), |it| it.1);
+        let delay = delays.draw(self.jitter, self.handle.call_options.random());
+        self.of_delays.push_front((pair, delays));
         self.of_delays.truncate(PAIRS_MAX);
-        let (first, random) = (first.max(DELAY_MIN), self.handle.call_options.random());
-        let delay = draw_between(first, longest.max(first), earlier, random);
         self.sleep(delay, cause).await
     }
 
@@ -140,9 +159,10 @@ impl Backoff {
         self.waited
     }
 
-    /// Starts again with the first delays and the whole budget, such as after a success.
+    /// Starts again with the first delays and the whole budget, such as after a success. The jitter
+    /// stays.
     pub fn reset(&mut self) {
-        *self = Backoff::new(self.handle.clone(), self.budget);
+        *self = Backoff::new(self.handle.clone(), self.budget).with_jitter(self.jitter);
     }
 
     async fn sleep<E>(&mut self, delay: Duration, cause: E) -> Result<(), E> {
@@ -165,6 +185,7 @@ impl fmt::Debug for Backoff {
         f.debug_struct("Backoff")
             .field("budget", &self.budget)
             .field("waited", &self.waited)
+            .field("jitter", &self.jitter)
             .finish_non_exhaustive()
     }
 }

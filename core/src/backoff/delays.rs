@@ -1,14 +1,12 @@
 //! The rules for each [`BackoffKind`]: its first delay, its longest delay, its jitter, and whether
 //! it counts against the budget. (client-go: `retry.Config`)
 
-use std::time::Duration;
-
 use crate::base::{BackoffKind, Random};
 
 /// The base and the cap of a kind in milliseconds, and its jitter. Delay n (from 0) is the base
 /// doubled n times, limited to the cap, and jittered.
-const fn spec(kind: BackoffKind) -> (u32, u32, Jitter) {
-    use Jitter::{Equal, None};
+const fn spec(kind: BackoffKind) -> (u32, u32, KindJitter) {
+    use KindJitter::{Equal, None};
     match kind {
         BackoffKind::TikvRpc => (100, 2_000, Equal),
         BackoffKind::TiflashRpc => (100, 2_000, Equal),
@@ -40,21 +38,9 @@ pub(crate) fn draw_ms(kind: BackoffKind, completed: u8, lock_base_ms: u16, rando
     }
     let ms = (u64::from(base_ms) << completed.min(31)).min(u64::from(cap_ms));
     match jitter {
-        Jitter::None => ms,
-        Jitter::Equal => ms / 2 + random.below(ms / 2),
+        KindJitter::None => ms,
+        KindJitter::Equal => ms / 2 + random.below(ms / 2),
     }
-}
-
-/// As [`draw_ms`], for a base and a cap of the application's choice. Half of the delay is random.
-pub(crate) fn draw_between(
-    base: Duration,
-    cap: Duration,
-    completed: u8,
-    random: &Random,
-) -> Duration {
-    let half = base.saturating_mul(1 << completed.min(31)).min(cap) / 2;
-    let micros = u64::try_from(half.as_micros()).unwrap_or(u64::MAX);
-    half + Duration::from_micros(random.below(micros))
 }
 
 /// The first delay of a kind, in milliseconds. Of several deferred backoffs, the one with the
@@ -77,8 +63,8 @@ pub(super) const fn is_lock(kind: BackoffKind) -> bool {
     )
 }
 
-/// client-go also has "full" and "decorrelated", which no kind uses.
-enum Jitter {
+/// The values of [`Jitter`](super::Jitter) that the kinds use.
+enum KindJitter {
     None,
     /// Half of the delay is fixed, the other half is random.
     Equal,

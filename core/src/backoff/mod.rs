@@ -8,6 +8,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `delays` | the table of delays for each `BackoffKind` |
+//! | `jitter` | the delays of an application's own retry loops |
 //! | `budget` | the total backoff time of each operation |
 //! | `backoffer` | the state of one call, and its error when it gives up |
 //! | `service` | the server or leader whose recovery ends a backoff |
@@ -19,12 +20,15 @@
 mod backoffer;
 pub(crate) mod budget;
 mod delays;
+mod jitter;
 mod recoveries;
 mod service;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use backoffer::Backoffer;
-pub(crate) use delays::{base_ms, draw_between, draw_ms, is_requested_wait};
+pub(crate) use delays::{base_ms, draw_ms, is_requested_wait};
+pub(crate) use jitter::Delays;
+pub use jitter::Jitter;
 pub(crate) use recoveries::Recoveries;
 pub(crate) use service::{Awaited, Service, awaited_services};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use tikv_core::Backoff;
 use tikv_core::error::BackoffKind::{self, RegionMiss, TikvRpc, TxnLockFast};
+use tikv_core::{Backoff, Jitter};
 use tikv_mock::sim::Sim;
 
 use crate::{calm, client_with, uneven};
@@ -69,6 +69,45 @@ fn own_delays_have_jitter_that_a_seed_repeats() {
 }
 
 #[test]
+fn each_jitter_has_its_own_range_of_delays() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let of = async |jitter| {
+            let mut backoff = client.backoff(200_000 * MS).with_jitter(jitter);
+            backoff.reset();
+            let wait = async |it: &mut Backoff| it.wait_between(100 * MS, 800 * MS, "cause").await;
+            let mut found = delays(&sim, &mut backoff, wait).await;
+            // The budget has cut the last one.
+            found.pop();
+            found
+        };
+        assert_eq!(of(Jitter::None).await[..5], [100, 200, 400, 800, 800]);
+
+        for (jitter, lowest) in [(Jitter::Full, 1..50), (Jitter::Equal, 400..450)] {
+            let found = of(jitter).await;
+            assert!(found[0] < 100 && found[1] < 200, "{jitter:?}: {found:?}");
+            let (min, max) = (found[3..].iter().min(), found[3..].iter().max());
+            assert!(lowest.contains(min.unwrap()), "{jitter:?}: {found:?}");
+            assert!((750..800).contains(max.unwrap()), "{jitter:?}: {found:?}");
+        }
+
+        let found = of(Jitter::Decorrelated).await;
+        assert!((100..300).contains(&found[0]) && found.contains(&800));
+        for two in found.windows(2) {
+            let longest = (3 * (two[0] + 1)).min(800);
+            assert!((100..=longest).contains(&two[1]), "{found:?}");
+        }
+        assert!(found.windows(2).any(|two| two[1] < two[0] / 2), "{found:?}");
+
+        // The delays of a kind keep their own jitter, here none.
+        let mut backoff = client.backoff(14 * MS).with_jitter(Jitter::Full);
+        let wait = async |it: &mut Backoff| it.wait(RegionMiss, "cause").await;
+        assert_eq!(delays(&sim, &mut backoff, wait).await, [2, 4, 8]);
+        Ok(())
+    });
+}
+
+#[test]
 fn each_pair_of_delays_grows_separately() {
     calm(&[]).run(async |sim| {
         let mut backoff = sim.client().await?.backoff(Duration::MAX);
@@ -96,6 +135,14 @@ fn every_loop_ends() {
             let wait = async |it: &mut Backoff| it.wait_between(first, longest, "cause").await;
             let found = delays(&sim, &mut client.backoff(300 * MS), wait).await;
             assert_eq!(found.len(), waits, "{first:?}, {longest:?}");
+        }
+        for jitter in [Jitter::None, Jitter::Full, Jitter::Decorrelated] {
+            for bound in [zero, max] {
+                let wait = async |it: &mut Backoff| it.wait_between(bound, bound, "cause").await;
+                let mut backoff = client.backoff(300 * MS).with_jitter(jitter);
+                let found = delays(&sim, &mut backoff, wait).await;
+                assert_eq!(found.iter().sum::<u128>(), 300, "{jitter:?}, {bound:?}");
+            }
         }
         for kind in BackoffKind::ALL {
             let wait = async |it: &mut Backoff| it.wait(kind, "cause").await;
