@@ -349,10 +349,16 @@ pub struct TxnConfig {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub safe_window: Duration,
     /// The age at which heartbeats end; the locks expire up to `lock_ttl` later. Pipelined
-    /// transactions have 24 h. Default 1 h (client-go: `MaxTxnTTL`).
+    /// transactions have `max_pipelined_lock_ttl`. Default 1 h (client-go: `MaxTxnTTL`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "MaxTxnTTL")]
     pub max_lock_ttl: Duration,
+    /// The age at which the heartbeats of a pipelined transaction end, whatever `max_lock_ttl` is.
+    /// Its next flush or its commit then fails with [`Error::Restart`]. For more than 24 h, raise
+    /// `max_age`, too. Default 24 h (client-go: `MaxPipelinedTxnTTL`).
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
+    #[doc(alias = "MaxPipelinedTxnTTL")]
+    pub max_pipelined_lock_ttl: Duration,
     /// The age at which a transaction may no longer commit writes. Default 24 h.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "MaxTxnTimeUse")]
@@ -541,6 +547,7 @@ impl Default for TxnConfig {
             one_pc: true,
             safe_window: Duration::from_secs(2),
             max_lock_ttl: Duration::from_secs(3600),
+            max_pipelined_lock_ttl: Duration::from_secs(24 * 3600),
             max_age: Duration::from_secs(24 * 3600),
             max_entry_bytes: 6 * 1024 * 1024,
             max_bytes: 100 * 1024 * 1024,
@@ -609,6 +616,7 @@ impl ProtocolConfig {
             ("requests.write_execution_limit", write_limit),
             ("txn.lock_ttl", txn.lock_ttl),
             ("txn.max_lock_ttl", txn.max_lock_ttl),
+            ("txn.max_pipelined_lock_ttl", txn.max_pipelined_lock_ttl),
             ("txn.max_age", txn.max_age),
         ] {
             at_least_1_ms(name, value)?;

@@ -75,6 +75,7 @@ pub(super) fn cluster(config: &mut ProtocolConfig, rng: &mut SimRng) {
     config.requests.write_execution_limit = config.requests.timeout * 2 / 3;
     config.requests.range_timeout = secs(12..=60);
     config.txn.max_lock_ttl = secs(600..=3_600);
+    config.txn.max_pipelined_lock_ttl = config.txn.max_lock_ttl * 12;
     let interval = secs(5..=60);
     config.regions.refresh_interval = rng.bool().then_some(interval);
     config.regions.preload = rng.bool();

@@ -107,9 +107,10 @@ impl Transaction {
     /// Returns whether heartbeats have stopped extending the transaction's locks, so that other
     /// transactions can take its keys (client-go: `LockCtx.LockExpired`).
     ///
-    /// They end when it is older than [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl),
-    /// when one finds the primary lock gone, or when a flush fails. The result is also `true` while
-    /// none has succeeded for [`lock_ttl`](crate::config::TxnConfig::lock_ttl), until one does.
+    /// They end when it is older than [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl)
+    /// (`max_pipelined_lock_ttl` if it is pipelined), when one finds the primary lock gone, or when
+    /// a flush fails. The result is also `true` while none has succeeded for
+    /// [`lock_ttl`](crate::config::TxnConfig::lock_ttl), until one does.
     /// This call sends no request, and does not learn of the loss of another lock than the primary.
     /// Only the commit checks all locks.
     ///

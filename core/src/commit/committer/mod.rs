@@ -49,7 +49,7 @@ use crate::routing::CachedRegion;
 use crate::task::{Dropped, detached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::debug_info::report_rejected_commit;
-use crate::txn::lock::heartbeat::{MAX_LIFE_PIPELINED, PrimaryLock, keep_alive};
+use crate::txn::lock::heartbeat::{PrimaryLock, keep_alive};
 use crate::txn::lock::ttl::lock_ttl_ms;
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::read_set::ValidationPlan;
@@ -286,7 +286,7 @@ impl Committer {
     fn first_heartbeat(&self, call: &Call<'_>, ttl_left: Duration) -> (PrimaryLock, Instant) {
         let (config, is_flushed) = (&call.config().txn, self.input.flushed.is_some());
         let (delay, max_life) = match (is_flushed, self.input.is_pessimistic()) {
-            (true, _) => (Duration::ZERO, MAX_LIFE_PIPELINED),
+            (true, _) => (Duration::ZERO, config.max_pipelined_lock_ttl),
             // Until its prewrite, the primary's pessimistic lock may have only half its TTL left.
             (false, true) => (ttl_left.min(config.lock_ttl / 2) / 2, config.max_lock_ttl),
             (false, false) => (ttl_left / 2, config.max_lock_ttl),

@@ -31,7 +31,7 @@ use crate::task::{KeyQueues, QueuePermit, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::buffer::MemBuffer;
 use crate::txn::key_error::check_key_error;
-use crate::txn::lock::heartbeat::{Heartbeats, MAX_LIFE_PIPELINED, PrimaryLock, lost_locks};
+use crate::txn::lock::heartbeat::{Heartbeats, PrimaryLock, lost_locks};
 use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::removals::{EARLY_REMOVAL_AFTER, Removals, Unlock};
 use crate::txn::resolver::LockResolver;
@@ -270,7 +270,7 @@ impl Pipeline {
                 start_ts: self.start_ts,
                 is_locked: false,
                 raises_min_commit_ts: true,
-                max_life: MAX_LIFE_PIPELINED,
+                max_life: config.max_pipelined_lock_ttl,
                 margin: config.lock_ttl / 2,
             },
             generation,

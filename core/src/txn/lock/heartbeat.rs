@@ -21,9 +21,6 @@ use crate::plant;
 use crate::routing::CachedRegion;
 use crate::telemetry::metrics::TxnMeasure;
 
-/// The age at which the heartbeats of a pipelined transaction end (client-go:
-/// `maxPipelinedTxnTTL`).
-pub(crate) const MAX_LIFE_PIPELINED: Duration = Duration::from_secs(24 * 3600);
 /// The interval between heartbeats that extend no lock.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -38,7 +35,7 @@ pub(crate) struct PrimaryLock {
     /// data capture do not wait for a transaction that takes hours. Not while it commits: a
     /// heartbeat could raise it above the timestamp that is being fetched.
     pub(crate) raises_min_commit_ts: bool,
-    /// The maximum age of the transaction: `txn.max_lock_ttl`, or [`MAX_LIFE_PIPELINED`].
+    /// The maximum age of the transaction: `txn.max_lock_ttl`, or `txn.max_pipelined_lock_ttl`.
     pub(crate) max_life: Duration,
     /// The lock's remaining lifetime when its first heartbeat is due.
     pub(crate) margin: Duration,

@@ -149,3 +149,33 @@ fn pipelined_dml_failed_by_pk_max_ttl_exceeded() {
         Ok(())
     });
 }
+
+#[test]
+fn the_lifetime_of_a_pipelined_transaction_is_an_option() {
+    // The limit of other transactions neither shortens nor extends it.
+    for (pipelined, others, commits) in [(60, 3_600, false), (3_600, 60, true)] {
+        calm(&[]).run(async |sim| {
+            let client = crate::client_with(&sim, |config| {
+                config.txn.max_pipelined_lock_ttl = pipelined * SECOND;
+                config.txn.max_lock_ttl = others * SECOND;
+            });
+            let txn = begin(&client.await?).await?;
+            txn.put("key", "value").await?;
+            txn.flush().await?;
+            sim.sleep(120 * SECOND).await;
+            match txn.commit().await {
+                Ok(_) => assert!(commits),
+                Err(error) => assert!(
+                    !commits && matches!(error, Error::Restart { .. }),
+                    "{error}"
+                ),
+            }
+            assert_eq!(sim.cluster().get("key").is_some(), commits);
+
+            let zero =
+                crate::client_with(&sim, |it| it.txn.max_pipelined_lock_ttl = Duration::ZERO);
+            assert!(matches!(zero.await, Err(Error::InvalidArgument { .. })));
+            Ok(())
+        });
+    }
+}
