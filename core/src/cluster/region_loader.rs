@@ -483,6 +483,16 @@ impl RegionLoader {
                 reason: reason.label(),
             }),
         }
+        self.load_id(call, id).await
+    }
+
+    /// Loads the region with this id from PD, even if it is cached. (client-go:
+    /// `LocateRegionByIDFromPD`)
+    pub(crate) async fn load_id(
+        &self,
+        call: &mut Call<'_>,
+        id: u64,
+    ) -> Result<Option<Arc<CachedRegion>>> {
         let began = call.now();
         let found = self.pd.region_by_id(call, id).await;
         note_lookup(call, "get_region_by_id", began, found.is_ok());

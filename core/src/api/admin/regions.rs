@@ -325,10 +325,41 @@ impl Regions {
     ///
     /// Harmless.
     #[doc(alias("GetRegionByID", "LocateRegionByID"))]
-    #[doc(alias("LocateRegionByIDFromPD", "NewRegionVerID"))]
+    #[doc(alias = "NewRegionVerID")]
     pub async fn locate_id(&self, id: u64) -> Result<Option<Region>> {
         let run = counted!(self.handle, "locate", LOCATE_MS, |call| {
             let found = self.handle.cluster.regions.locate_id(call, id).await?;
+            Ok(found.as_deref().map(Region::of))
+        });
+        boxed(run).await
+    }
+
+    /// Returns the region with this id as PD has it, even if it is cached. `None` as for
+    /// [`locate_id`](Self::locate_id). The result replaces the cached region, unless that one is
+    /// newer (client-go: `LocateRegionByIDFromPD`, which leaves the cache unchanged).
+    ///
+    /// ```
+    /// # async fn example(regions: tikv_core::Regions) -> tikv_core::Result<()> {
+    /// let cached = regions.locate("user/7").await?;
+    /// let current = regions.reload_id(cached.id).await?;
+    /// if current.is_none_or(|region| region.range != cached.range) {
+    ///     println!("it was split or merged");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// PD did not respond in time, or the region has no available replica.
+    ///
+    /// # Dropping the future
+    ///
+    /// Harmless.
+    #[doc(alias = "LocateRegionByIDFromPD")]
+    pub async fn reload_id(&self, id: u64) -> Result<Option<Region>> {
+        let run = counted!(self.handle, "locate", LOCATE_MS, |call| {
+            let found = self.handle.cluster.regions.load_id(call, id).await?;
             Ok(found.as_deref().map(Region::of))
         });
         boxed(run).await

@@ -32,11 +32,15 @@ pub(super) async fn locate(admin: &mut Admin) -> Result<()> {
             admin.require(region.range.contains(range.start()), || {
                 format!("`locate` of {:?} gave {region:?}", range.start())
             });
-            regions.invalidate(&region);
-            let found = call!(caller, regions.locate_id(region.id)).await?;
+            let found = if admin.round.is_multiple_of(2) {
+                regions.invalidate(&region);
+                call!(caller, regions.locate_id(region.id)).await?
+            } else {
+                call!(caller, regions.reload_id(region.id)).await?
+            };
             // It may have been merged into another one.
             if found.is_some() || admin.sim.is_fault_free() {
-                admin.expect("`locate_id`", found.map(|it| it.id), Some(region.id));
+                admin.expect("a lookup by id", found.map(|it| it.id), Some(region.id));
             }
         }
         1 => {

@@ -116,6 +116,7 @@ const CALLS: &[Row] = table! { it;
     "Regions::locate" => it.client.regions().locate("z"),
     "Regions::locate_end" => it.client.regions().locate_end(..),
     "Regions::locate_id" => it.client.regions().locate_id(999),
+    "Regions::reload_id" => it.client.regions().reload_id(999),
     "Regions::locate_range" => it.client.regions().locate_range(..),
     "Regions::locate_ranges" => it.client.regions().locate_ranges(["a".."z"]),
     "Regions::group_keys" => it.client.regions().group_keys(KEYS),

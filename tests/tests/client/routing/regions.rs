@@ -210,6 +210,25 @@ fn regions_are_found_by_id() {
 }
 
 #[test]
+fn a_reload_by_id_passes_the_cache_and_updates_it() {
+    calm(&["m"]).run(async |sim| {
+        let regions = sim.client().await?.regions();
+        let cached = regions.locate("x").await?;
+        report(&sim, &split_at(&sim, &["p"]));
+        assert_eq!(regions.locate_id(cached.id).await?, Some(cached.clone()));
+
+        let requests = Requests::record(&sim);
+        let current = regions.reload_id(cached.id).await?.expect("it exists");
+        assert_eq!((current.id, &current.range), (cached.id, &("p"..).into()));
+        assert_eq!(regions.locate_id(cached.id).await?.as_ref(), Some(&current));
+        assert_eq!(regions.reload_id(cached.id).await?, Some(current));
+        assert_eq!(requests.count("GetRegionById"), 2);
+        assert_eq!(regions.reload_id(12_345).await?, None);
+        Ok(())
+    });
+}
+
+#[test]
 fn many_ranges_are_looked_up_by_one_request() {
     calm(&["c", "f", "m"]).run(async |sim| {
         let requests = Requests::record(&sim);
