@@ -38,6 +38,7 @@ use crate::wire::{Command, Response, TikvRequest};
 /// - `UnsafeDestroyRange` with an empty bound, from a client without a keyspace;
 /// - a prewrite, a flush or a pessimistic lock request with a mutation whose `op` does not fit it;
 /// - `ResolveLock` with keys but no `start_version`;
+/// - `CoprocessorStream` with another `tp` than 103, that of a query plan;
 /// - `BatchCoprocessor`, `DispatchMppTask`, `CancelMppTask` or `EstablishMppConnection` to a TiKV
 ///   store. A store with the label `batch-coprocessor=true`, as the mock's with a plugin, gets the
 ///   first.
@@ -251,12 +252,45 @@ impl<M: TikvRequest> Request<M> {
     }
 
     /// Returns the responses as a stream: one from each region of [`over`](Self::over), or those of
-    /// a server-streaming call, such as `BatchCoprocessor` and `EstablishMPPConnection`, which go
-    /// to a TiFlash store. They would crash TiKV, so they are not sent there.
+    /// a server-streaming call. `BatchCoprocessor` and `EstablishMPPConnection` go to a TiFlash
+    /// store. They would crash TiKV, so they are not sent there.
     ///
     /// The timeout applies to each region, retries included. Each response of a server's stream has
     /// the timeout `requests.range_timeout`.
-    #[doc(alias("CmdBatchCop", "CmdMPPConn"))]
+    ///
+    /// # The coprocessor's stream
+    ///
+    /// For [`Command::CoprocessorStream`], TiKV runs a plan on one region, and sends the rows in
+    /// parts as it produces them. The `data` of a part is a `StreamResponse` of TiDB's protocol,
+    /// and its `range` has the keys that were scanned for it. A plan without rows has no response.
+    ///
+    /// With [`to_key`](Self::to_key) and [`to_region`](Self::to_region), the request is retried
+    /// like any other until the first response. After that, a lock ends the stream with
+    /// [`Error::Locked`](crate::Error::Locked), and a region error or a lost connection with its
+    /// own error. Send a new request for the keys that are left; it resolves the lock. TiKV also
+    /// ends a stream that outlasts the call's timeout or `requests.range_timeout`. A resource group
+    /// pays only for the first response. [`paged`](Self::paged) requests have none of these limits.
+    ///
+    /// ```
+    /// # mod tikv { pub use tikv_core::wire as request; }
+    /// use tikv::request::{Command, Response};
+    /// # use tikv_core::wire::proto::coprocessor;
+    /// # use tikv_core::{Region, Result, TransactionClient};
+    ///
+    /// # async fn example(client: TransactionClient, region: Region) -> Result<()> {
+    /// # let plan = coprocessor::Request::default();
+    /// // The ranges of `plan` are within the region.
+    /// let mut parts = client.send(Command::CoprocessorStream(plan)).to_region(&region).stream();
+    /// while let Some(part) = parts.try_next().await? {
+    ///     part.refusal.map_or(Ok(()), Err)?;
+    ///     if let Response::CoprocessorStream(part) = part.message {
+    ///         println!("{} bytes of rows from {:?}", part.data.len(), part.range);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias("CmdBatchCop", "CmdCopStream", "CmdMPPConn"))]
     pub fn stream(self) -> Replies<M::Response> {
         Replies {
             replies: self.sender.stream(),

@@ -9,12 +9,14 @@
 //! | `counted` | the count of calls by their result |
 //! | `observe` | interceptors, statistics, metrics and trace events of requests |
 //! | `measure` | metric events that statistics do not include |
+//! | `first_response` | requests to a region that have a stream of responses |
 //! | `late` | lock requests that are still in flight after their timeout |
 //! | `row_limit` | the rows of a read after a request has timed out |
 //! | `source`, `trace` | the request source and the trace context |
 
 mod back_off;
 mod counted;
+mod first_response;
 mod late;
 mod limits;
 mod measure;
@@ -43,6 +45,7 @@ use crate::wire::command::Decoding;
 use crate::wire::{Command, Response};
 
 pub(crate) use self::counted::{counted, counted_stream};
+pub(crate) use self::first_response::StreamRest;
 pub(crate) use self::late::LateRequests;
 pub use self::observe::{InterceptedRequest, Interceptor};
 pub(crate) use self::observe::{Observers, TxnStage};
@@ -276,6 +279,9 @@ impl<'a> Call<'a> {
         reroute: Option<&impl Reroute>,
     ) -> impl Future<Output = Result<Response, TransportError>> + Send {
         async move {
+            if let Command::CoprocessorStream(_) = rpc.command {
+                return boxed(self.first_response(rpc)).await;
+            }
             rpc = self.count(rpc);
             if let Some(observers) = self.observers() {
                 return boxed(self.send_observed(observers, rpc, reroute.map(|it| it as _))).await;

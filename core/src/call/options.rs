@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 use tikv_proto::kvrpcpb;
 
+use super::first_response::StreamRest;
 use super::observe::Observers;
 use super::source::RequestSource;
 use crate::backoff::Recoveries;
@@ -63,6 +64,8 @@ pub(crate) struct CallOptions {
     pub(crate) resource_group: Option<Arc<kvrpcpb::ResourceControlContext>>,
     /// The bytes that each coprocessor request is expected to read.
     pub(crate) predicted_read_bytes: u64,
+    /// Receives the stream of a `CoprocessorStream` request to a region.
+    pub(crate) stream_rest: Option<Arc<StreamRest>>,
     /// The interceptors and statistics, if any.
     pub(super) observers: Option<Arc<Observers>>,
     /// A part of each request's context, encoded.
@@ -142,6 +145,7 @@ impl CallOptions {
             priority: Priority::Normal,
             resource_group: None,
             predicted_read_bytes: 0,
+            stream_rest: None,
             observers: None,
             context: context.encode_to_vec().into(),
         }

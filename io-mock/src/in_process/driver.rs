@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use tikv_core::driver::{Action, Driver, Instant, Reply, Responder, Task, Ticket};
+use tikv_core::wire::Command;
 
 use super::timer_thread::TimerThread;
 use super::{Shared, feed_call};
 use crate::cluster::lock_wait::WaiterId;
-use crate::request::{self, pd_http, spill_file, watch};
+use crate::request::{self, coprocessor_stream, pd_http, spill_file, watch};
 
 /// Drives one client of a [`Cluster`](crate::Cluster), on any runtime or none.
 ///
@@ -93,6 +94,10 @@ impl Driver for LocalDriver {
                 }));
                 Ticket::default()
             }
+            Action::Open(rpc) if matches!(rpc.command, Command::CoprocessorStream(_)) => {
+                reply.complete(coprocessor_stream::open(Arc::new(self.clone()), rpc));
+                Ticket::default()
+            }
             Action::Duplex { rpc, more } => {
                 reply.complete(Reply::Stream(feed_call::open(shared, rpc, more)));
                 Ticket::default()
@@ -157,7 +162,7 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
     use tikv_core::driver::{Endpoint, Io, Rpc, TransportError, TsoRequest, Why};
-    use tikv_core::wire::{Command, Response};
+    use tikv_core::wire::Response;
 
     fn driver() -> Arc<dyn Driver> {
         Cluster::start().driver()

@@ -3,6 +3,7 @@
 //! The simulator, the cluster in process and the gRPC servers call this module.
 //! Deliberately absent: delivery, and any state.
 
+pub(crate) mod coprocessor_stream;
 pub(crate) mod feed;
 pub(crate) mod pd_http;
 mod planted;
@@ -375,6 +376,11 @@ macro_rules! store_calls {
                     cluster.adapt_response(store, &mut response);
                     Ok(response)
                 })*
+                Command::CoprocessorStream(request) => {
+                    cluster.check_reachable(store, request.context.as_deref())?;
+                    let parts = cluster.coprocessor_stream(now_ms, store, &request);
+                    Ok(coprocessor_stream::pack(&parts))
+                }
                 Command::HealthCheck(_) => {
                     cluster.check_reachable(store, None)?;
                     let status = ServingStatus::Serving.into();
@@ -723,7 +729,7 @@ store_messages! {
     Coprocessor PessimisticLock PessimisticRollback CheckTxnStatus TxnHeartBeat CheckSecondaryLocks
     RawCoprocessor FlashbackToVersion PrepareFlashbackToVersion Flush BufferBatchGet
     GetHealthFeedback RawGetKeyTtl RawCompareAndSwap RawChecksum UnsafeDestroyRange SplitRegion
-    MvccGetByKey MvccGetByStartTs GetLockWaitInfo
+    MvccGetByKey MvccGetByStartTs GetLockWaitInfo CoprocessorStream
 }
 
 #[cfg(test)]

@@ -82,6 +82,8 @@ static NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
         Command::EtcdRange(Default::default()),
     ];
     let commands = paths.iter().filter_map(decode).chain(without_descriptor);
-    let unary = commands.filter(|command| !command.is_streamed());
+    // Except over gRPC, the coprocessor's stream is served like a unary call.
+    let is_served = |it: &Command| matches!(it, Command::CoprocessorStream(_));
+    let unary = commands.filter(|command| !command.is_streamed() || is_served(command));
     unary.map(|command| command.label()).collect()
 });

@@ -8,6 +8,7 @@ mod closing;
 mod commits;
 mod composite_deadlines;
 mod contract;
+mod coprocessor_stream;
 mod deadlines;
 mod errors;
 mod feed;

@@ -63,10 +63,11 @@ impl Attribution {
     }
 
     /// Counts one response of a stream.
-    pub(super) fn account_streamed(self, stats: &Stats, bytes: u64) {
+    pub(super) fn account_streamed(self, stats: &Stats, bytes: u64, server: &ServerStats) {
         stats.update(|report| {
             report.traffic.received += bytes;
-            self.account(report, 0, bytes, None);
+            report.server.add(server);
+            self.account(report, 0, bytes, Some(server));
         });
     }
 }

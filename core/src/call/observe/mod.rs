@@ -268,9 +268,15 @@ impl<'a> Call<'a> {
             return opened;
         };
         let attribution = self.attribution(&rpc);
+        let mut is_first = true;
         Ok(ResponseStream::new(opened?.inspect(move |response| {
             if let Ok(response) = response {
-                attribution.account_streamed(&stats, response.encoded_len() as u64);
+                // The whole stream is one request.
+                let server = match std::mem::take(&mut is_first) {
+                    true => server_stats(response, false),
+                    false => details(response).map(ServerStats::from).unwrap_or_default(),
+                };
+                attribution.account_streamed(&stats, response.encoded_len() as u64, &server);
             }
         })))
     }
@@ -357,7 +363,7 @@ fn start_ts(command: &Command) -> Option<u64> {
         Command::Get(request) => request.version,
         Command::BatchGet(request) => request.version,
         Command::Scan(request) => request.version,
-        Command::Coprocessor(request) => request.start_ts,
+        Command::Coprocessor(request) | Command::CoprocessorStream(request) => request.start_ts,
         Command::BufferBatchGet(request) => request.version,
         Command::Flush(request) => request.start_ts,
         Command::Prewrite(request) => request.start_version,
@@ -379,6 +385,7 @@ fn details(response: &Response) -> Option<&kvrpcpb::ExecDetailsV2> {
         Response::Get(response) => &response.exec_details_v2,
         Response::BatchGet(response) => &response.exec_details_v2,
         Response::Coprocessor(response) => &response.exec_details_v2,
+        Response::CoprocessorStream(response) => &response.exec_details_v2,
         Response::BufferBatchGet(response) => &response.exec_details_v2,
         Response::Flush(response) => &response.exec_details_v2,
         Response::Prewrite(response) => &response.exec_details_v2,

@@ -156,7 +156,7 @@ fn read(response: &Response, all_versions: bool) -> (u64, Duration) {
         Response::Scan(_) | Response::ScanPage(_) => {
             (response.encoded_len() as u64, Duration::ZERO)
         }
-        Response::Coprocessor(response) => {
+        Response::Coprocessor(response) | Response::CoprocessorStream(response) => {
             let own = executed(&response.exec_details_v2, response.data.len());
             // The top-level details do not include those of the batched regions.
             response.batch_responses.iter().fold(own, |sum, part| {

@@ -38,6 +38,7 @@ impl Destination {
 /// Checks that the command supports the destination, and a single or a streamed response.
 pub(super) fn check(command: &Command, to: &Destination, as_stream: bool) -> Result<()> {
     let needs_a_region = matches!(to, Destination::Key(_) | Destination::Region(..));
+    let is_plan_stream = matches!(command, Command::CoprocessorStream(_));
     let problem = match to {
         _ if matches!(command, Command::ChangeData(_)) => {
             "can crash TiKV, and is not sent: use `TransactionClient::watch`"
@@ -45,10 +46,10 @@ pub(super) fn check(command: &Command, to: &Destination, as_stream: bool) -> Res
         Destination::Missing => {
             "has no destination: call `to_key`, `to_region`, `to_store` or `over`"
         }
-        _ if matches!(command, Command::CoprocessorStream(_)) => {
-            "is not supported: send a `coprocessor::Request` to each region"
+        Destination::Ranges(_) if is_plan_stream => {
+            "can't go over ranges: send it to each region, or use a `paged` request"
         }
-        _ if command.is_streamed() && !matches!(to, Destination::Store(_)) => {
+        _ if command.is_streamed() && !is_plan_stream && !matches!(to, Destination::Store(_)) => {
             "can only go to a store"
         }
         _ if command.is_streamed() && !as_stream => "has many responses: read them by `stream`",
@@ -70,6 +71,9 @@ pub(super) fn check(command: &Command, to: &Destination, as_stream: bool) -> Res
 pub(super) fn check_paging(command: &Command, to: &Destination, follows_pages: bool) -> Result<()> {
     let is_over_ranges = matches!(to, Destination::Ranges(_));
     let problem = match command {
+        Command::CoprocessorStream(request) if !request.tasks.is_empty() => {
+            "can't have `tasks`, which TiKV would ignore"
+        }
         _ if follows_pages && !is_over_ranges => "is `paged`, which needs `over`",
         Command::Coprocessor(request) if is_over_ranges && request.max_keys_read != 0 => {
             "can't have `max_keys_read` over ranges"
@@ -102,7 +106,11 @@ mod tests {
         });
         let mpp = || Command::from(tikv_proto::mpp::EstablishMppConnectionRequest::default());
         let cancel = || Command::from(tikv_proto::mpp::CancelTaskRequest::default());
-        let old = Command::CoprocessorStream(coprocessor::Request::default());
+        let stream = || Command::CoprocessorStream(coprocessor::Request::default());
+        let with_tasks = Command::CoprocessorStream(coprocessor::Request {
+            tasks: vec![Default::default()],
+            ..Default::default()
+        });
         for (command, to, as_stream, problem) in [
             (get(), key(), false, ""),
             (get(), key(), true, ""),
@@ -118,7 +126,11 @@ mod tests {
             (mpp(), key(), true, "can only go to a store"),
             (cancel(), store(), false, ""),
             (cancel(), key(), false, "can only go to a store"),
-            (old, store(), true, "is not supported"),
+            (stream(), store(), true, ""),
+            (stream(), key(), true, ""),
+            (stream(), key(), false, "has many responses"),
+            (stream(), over(), true, "can't go over ranges"),
+            (with_tasks, key(), true, "can't have `tasks`"),
         ] {
             let checked = check(&command, &to, as_stream);
             let refused = checked.and(check_paging(&command, &to, false)).err();

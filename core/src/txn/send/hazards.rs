@@ -37,11 +37,18 @@ pub(super) fn check_content(command: &Command, has_keyspace: bool) -> Result<()>
         Command::ResolveLock(request) if !request.keys.is_empty() && request.start_version == 0 => {
             "has keys but no transaction; set `start_version`"
         }
+        // TiKV's handlers of the other types, for statistics and checksums, panic in a stream.
+        Command::CoprocessorStream(request) if request.tp != DAG => {
+            "has no plan of the type DAG; set `tp` to 103, or send a `coprocessor::Request`"
+        }
         _ => return Ok(()),
     };
     let message = format!("{} would crash TiKV: it {problem}", command.label());
     Err(Error::invalid_argument(message))
 }
+
+/// The type of a coprocessor request that has a query plan.
+const DAG: i64 = 103;
 
 const NO_WRITE: &str =
     "has a pessimistic lock or a rollback as a mutation; set its `op` to a write or to `Lock`";
@@ -167,7 +174,16 @@ mod tests {
                 ..Default::default()
             })
         };
+        let stream = |tp| {
+            Command::CoprocessorStream(tikv_proto::coprocessor::Request {
+                tp,
+                ..Default::default()
+            })
+        };
         for (command, has_keyspace, is_valid) in [
+            (stream(103), false, true),
+            (stream(104), false, false),
+            (stream(105), false, false),
             (destroy("a", "b"), false, true),
             (destroy("a", ""), false, false),
             (destroy("", "b"), false, false),

@@ -8,6 +8,7 @@
 //! | `pages` | the position of a paged coprocessor request |
 //! | `properties` | the timestamps of a message, and whether it may be retried |
 //! | `ranges` | the key ranges in a message |
+//! | `streams` | requests that have a stream of responses |
 //! | `tiflash` | failover among the replicas on TiFlash |
 
 mod destination;
@@ -15,6 +16,7 @@ mod hazards;
 mod pages;
 mod properties;
 mod ranges;
+mod streams;
 mod tiflash;
 
 use std::collections::VecDeque;
@@ -49,7 +51,7 @@ use crate::dispatch::{
 };
 use crate::driver::{Endpoint, Io};
 use crate::routing::{CachedRegion, RegionError, RegionVerId, in_order};
-use crate::task::{Unordered, attached, until};
+use crate::task::{Unordered, attached};
 use crate::wire::{Command, Response};
 
 /// The response to a [`Request`](crate::Request), with its origin (client-go: `ResponseExt`,
@@ -199,26 +201,28 @@ impl Sender {
             sender.handle.check_open()?;
             let mut call = Call::new(io, &sender.handle.call_options, budget::READ_MS);
             sender.check_store(&call).await?;
-            let exact;
-            let to = match &sender.to {
-                Destination::Key(key) => To::RegionOf(LookupKey::At(key)),
-                Destination::Region(version, start) => {
-                    exact = sender.locate_version(&mut call, *version, start).await?;
-                    To::Region(&exact)
-                }
-                Destination::Store(store) => {
-                    return sender.send_to_store(&mut call, *store).await;
-                }
-                Destination::Tiflash(region, peers) => {
-                    return sender.send_to_tiflash(&mut call, *region, peers).await;
-                }
-                Destination::Missing | Destination::Ranges(_) => {
-                    return Err(Error::invalid_argument("no single destination"));
-                }
-            };
-            let request = |_: &CachedRegion| sender.command.clone();
-            Ok(sender.send_to_region(&mut call, to, request).await?.1)
+            sender.send_to_destination(&mut call).await
         }))
+    }
+
+    async fn send_to_destination(&self, call: &mut Call<'_>) -> Result<Reply<Response>> {
+        let exact;
+        let to = match &self.to {
+            Destination::Key(key) => To::RegionOf(LookupKey::At(key)),
+            Destination::Region(version, start) => {
+                exact = self.locate_version(call, *version, start).await?;
+                To::Region(&exact)
+            }
+            Destination::Store(store) => return self.send_to_store(call, *store).await,
+            Destination::Tiflash(region, peers) => {
+                return self.send_to_tiflash(call, *region, peers).await;
+            }
+            Destination::Missing | Destination::Ranges(_) => {
+                return Err(Error::invalid_argument("no single destination"));
+            }
+        };
+        let request = |_: &CachedRegion| self.command.clone();
+        Ok(self.send_to_region(call, to, request).await?.1)
     }
 
     pub(crate) fn stream(self) -> BoxStream<'static, Result<Reply<Response>>> {
@@ -392,7 +396,9 @@ impl Sender {
                 }
             };
             let (region, mut message) = result.map_err(|failed| self.error(failed))?;
-            if let Response::Coprocessor(response) = &mut message {
+            if let Response::Coprocessor(response) | Response::CoprocessorStream(response) =
+                &mut message
+            {
                 let latest = response.latest_buckets_version;
                 cluster.regions.refresh_buckets(call.io(), &region, latest);
                 if let Some(lock) = response.locked.take() {
@@ -437,7 +443,9 @@ impl Sender {
         lock: kvrpcpb::LockInfo,
     ) -> Result<()> {
         let ts = match &self.command {
-            Command::Coprocessor(request) => request.start_ts.into(),
+            Command::Coprocessor(request) | Command::CoprocessorStream(request) => {
+                request.start_ts.into()
+            }
             _ => Timestamp::MAX,
         };
         options.met_lock = true;
@@ -518,68 +526,6 @@ impl Sender {
                 }))
             }
         }
-    }
-
-    /// Sends the request to a store that responds with a stream.
-    async fn open(
-        self,
-        io: Arc<Io<'static>>,
-    ) -> Result<impl Stream<Item = Result<Reply<Response>>> + Send + 'static> {
-        let sender = self;
-        let Destination::Store(id) = sender.to else {
-            return Err(Error::invalid_argument(
-                "a streaming request needs `to_store`",
-            ));
-        };
-        sender.handle.check_open()?;
-        let mut call = Call::new(&io, &sender.handle.call_options, budget::READ_MS);
-        if let Command::BatchCoprocessor(request) = &sender.command {
-            call.note_regions(sender.command.label(), || request.regions.len());
-        }
-        let timeout = call.config().requests.range_timeout;
-        sender.check_reached(&mut call).await?;
-        let to = sender.handle.cluster.stores.endpoint(&call, id).await?;
-        sender.preflight(&call, id, &to).await?;
-        let deadline = call.request_deadline(call.now(), timeout)?;
-        let stores = &sender.handle.cluster.stores;
-        let responses = stores.open(&mut call, &to, sender.command.clone(), deadline);
-        let responses = responses
-            .await
-            .map_err(|error| call.or_timeout(to.failure(error)))?;
-        let attempts = call.attempts();
-        drop(call);
-        let responses = stream::try_unfold(
-            (sender, io, responses),
-            move |(sender, io, mut responses)| async move {
-                let deadline = Some(io.now() + timeout);
-                let next = until(&io, deadline, Why::Response, responses.next());
-                let cause = || {
-                    sender
-                        .handle
-                        .cluster
-                        .stores
-                        .table
-                        .get_or_add(id)
-                        .timeout_error()
-                };
-                let next = next.await.map_err(|it| it.or_last(cause))?.transpose();
-                let next = next.map_err(|error| error.at(Some(id)))?;
-                let call = Call::new(&io, &sender.handle.call_options, budget::READ_MS)
-                    .with_deadline(None);
-                sender.check_safe_point(&call).await?;
-                drop(call);
-                Ok(next.map(|message| (message, (sender, io, responses))))
-            },
-        );
-        Ok(responses.map_ok(move |message| Reply {
-            refusal: message.refusal_text().map(rejection),
-            message,
-            region: None,
-            ranges: Vec::new(),
-            store: id,
-            address: to.address().clone(),
-            attempts,
-        }))
     }
 
     fn reply(&self, call: &Call<'_>, region: Option<u64>, message: Response) -> Reply<Response> {

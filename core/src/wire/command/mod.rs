@@ -281,6 +281,7 @@ macro_rules! catalogue {
             fn take_region_error(&mut self) -> Option<errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.take_region_error(), )*
+                    Response::CoprocessorStream(response) => response.take_region_error(),
                     _ => None,
                 }
             }
@@ -288,6 +289,7 @@ macro_rules! catalogue {
             fn region_error(&self) -> Option<&errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.region_error(), )*
+                    Response::CoprocessorStream(response) => response.region_error(),
                     _ => None,
                 }
             }
@@ -295,6 +297,7 @@ macro_rules! catalogue {
             fn region_error_mut(&mut self) -> Option<&mut errorpb::Error> {
                 match self {
                     $( Response::$variant(response) => response.region_error_mut(), )*
+                    Response::CoprocessorStream(response) => response.region_error_mut(),
                     _ => None,
                 }
             }
@@ -448,7 +451,7 @@ catalogue! {
         Compact: "/tikvpb.Tikv/Compact", kvrpcpb::CompactRequest, kvrpcpb::CompactResponse;
         GetTiFlashSystemTable: "/tikvpb.Tikv/GetTiFlashSystemTable", kvrpcpb::TiFlashSystemTableRequest, kvrpcpb::TiFlashSystemTableResponse;
         GetRegionProperties: "/debugpb.Debug/GetRegionProperties", debugpb::GetRegionPropertiesRequest, debugpb::GetRegionPropertiesResponse;
-        // Streamed responses. The first is useful only for plans that outlast a request timeout.
+        // Streamed responses.
         CoprocessorStream [context]: "/tikvpb.Tikv/CoprocessorStream", coprocessor::Request, coprocessor::Response;
         BatchCoprocessor [context]: "/tikvpb.Tikv/BatchCoprocessor", coprocessor::BatchRequest, coprocessor::BatchResponse;
         EstablishMppConnection: "/tikvpb.Tikv/EstablishMPPConnection", mpp::EstablishMppConnectionRequest, mpp::MppDataPacket;

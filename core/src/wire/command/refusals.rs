@@ -25,7 +25,7 @@ impl Response {
             .or(by_field!(error, of_text; RawGet RawGetKeyTtl RawChecksum RawCompareAndSwap RawPut RawBatchPut
                 RawDelete RawBatchDelete RawDeleteRange RawCoprocessor DeleteRange UnsafeDestroyRange MvccGetByKey
                 MvccGetByStartTs FlashbackToVersion PrepareFlashbackToVersion))
-            .or(by_field!(other_error, of_text; Coprocessor BatchCoprocessor))
+            .or(by_field!(other_error, of_text; Coprocessor CoprocessorStream BatchCoprocessor))
     }
 }
 

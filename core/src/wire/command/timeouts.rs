@@ -29,7 +29,7 @@ impl Response {
             || by_field!(error, text; RawGet RawGetKeyTtl RawChecksum RawCompareAndSwap RawPut RawBatchPut
                 RawDelete RawBatchDelete MvccGetByKey MvccGetByStartTs FlashbackToVersion
                 PrepareFlashbackToVersion)
-            || by_field!(other_error, text; Coprocessor)
+            || by_field!(other_error, text; Coprocessor CoprocessorStream)
     }
 }
 

@@ -98,7 +98,7 @@ pub trait CoprocessorPlugin: Send + Sync {
     /// Handles any other call of `tikvpb.Tikv` that stores do not implement, such as MPP, by its
     /// path. A unary call returns the first message, a streaming call returns all. Nothing has been
     /// checked. The client sends MPP requests only to stores with the label `engine=tiflash`.
-    /// Streaming calls arrive only over gRPC, not from an in-process client.
+    /// These streaming calls arrive only over gRPC, not from an in-process client.
     #[doc(alias = "HandleBatchCop")]
     fn call(
         &self,

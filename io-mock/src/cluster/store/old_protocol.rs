@@ -84,7 +84,9 @@ fn drop_unknown_fields(version: ServerVersion, command: &mut Command) {
         Command::Get(it) if lacks(Feature::CommitTsOfReads) => it.need_commit_ts = false,
         Command::BatchGet(it) if lacks(Feature::CommitTsOfReads) => it.need_commit_ts = false,
         Command::RawCompareAndSwap(it) if lacks(Feature::CompareAndDelete) => it.delete = false,
-        Command::Coprocessor(it) if lacks(Feature::CoprocessorLimits) => {
+        Command::Coprocessor(it) | Command::CoprocessorStream(it)
+            if lacks(Feature::CoprocessorLimits) =>
+        {
             (it.max_keys_read, it.paging_size_bytes) = (0, 0);
         }
         Command::Prewrite(it) if lacks(Feature::SharedLocks) => read_as_puts(&mut it.mutations),

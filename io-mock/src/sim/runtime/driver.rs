@@ -9,8 +9,9 @@ use tikv_core::driver::{
     Action, CallResult, Driver, Endpoint, Event, FeedMeasure, Instant, Measure, Responder, Task,
     Ticket,
 };
+use tikv_core::wire::Command;
 
-use crate::request::{spill_file, watch};
+use crate::request::{coprocessor_stream, spill_file, watch};
 use crate::sim::client_id::ClientId;
 use crate::sim::real_driver::RealDriver;
 use crate::sim::runtime::feed_call;
@@ -193,6 +194,12 @@ impl Driver for SimDriver {
                 shared.lock().poll_watch(id, &address, watch)
             }));
             // No action has this number.
+            return Ticket::default();
+        }
+        if let Action::Open(rpc) = action
+            && let Command::CoprocessorStream(_) = rpc.command
+        {
+            reply.complete(coprocessor_stream::open(Arc::new(self.clone()), rpc));
             return Ticket::default();
         }
         if let Action::Duplex { rpc, more } = action {

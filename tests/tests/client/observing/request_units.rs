@@ -9,6 +9,7 @@ use tikv_core::{Error, RequestSource, ResourceGroup, Timestamp};
 use tikv_proto::{coprocessor, kvrpcpb};
 
 use super::{Tap, detailed, plan, respond_once};
+use crate::coprocessor_stream::Parts;
 use crate::{Requests, calm, leader_of};
 
 fn counted(ru_v2: kvrpcpb::Ruv2) -> kvrpcpb::ExecDetailsV2 {
@@ -103,9 +104,6 @@ fn bypass_ruv2_follows_request_info_bypass() {
     });
 }
 
-/// `CoprocessorStream` is not supported: the stream of a coprocessor request has one response for
-/// each region.
-///
 /// (client-go: `TestCopStreamResponseRecvBypass`)
 #[test]
 fn cop_stream_response_recv_bypass() {
@@ -122,11 +120,20 @@ fn cop_stream_response_recv_bypass() {
             ..Default::default()
         };
         let exempt = (RequestSource::internal("others"), (0, 0, 0));
-        for (source, expected) in [("select".into(), (1, 2, 3)), exempt] {
-            respond_once(&sim, Response::Coprocessor(response.clone()));
-            let request = client.send(plan(&client).await?).over(["a".."b"]);
-            let mut replies = request.request_source(source).stats(&stats).stream();
-            assert_eq!(replies.try_next().await?.unwrap().message, response);
+        let parts = Parts(vec![response.clone(); 2]);
+        sim.with_cluster(|cluster, _| cluster.set_coprocessor_plugin(Some(parts.into())));
+        // Two responses to one request.
+        for (source, expected) in [("select".into(), (1, 4, 6)), exempt] {
+            let request = client.send(Command::CoprocessorStream(plan(&client).await?));
+            let mut replies = request
+                .to_key("a")
+                .request_source(source)
+                .stats(&stats)
+                .stream();
+            for _ in 0..2 {
+                let part = replies.try_next().await?.unwrap().message;
+                assert_eq!(part, Response::CoprocessorStream(response.clone()));
+            }
             let units = stats.take().request_units;
             let UnitCounters {
                 read_requests,

@@ -202,10 +202,7 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
         Response::RawBatchGet(response) => pairs(&mut response.pairs, v),
         Response::RawScan(response) => pairs(&mut response.kvs, v),
         Response::RawBatchScan(response) => pairs(&mut response.kvs, v),
-        Response::Coprocessor(response) => coprocessor(response, v),
-        Response::CoprocessorStream(response) => {
-            let error = response.region_error.iter_mut();
-            error.for_each(|error| region_error(error, v));
+        Response::Coprocessor(response) | Response::CoprocessorStream(response) => {
             coprocessor(response, v);
         }
         Response::PessimisticLock(response) => key_errors(&mut response.errors, v),

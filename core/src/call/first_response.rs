@@ -1,0 +1,66 @@
+//! Treats the first response of a stream as the response to its request. So a request for a stream
+//! gets the retries and the choice of replicas of any other request to a region.
+
+use std::fmt;
+
+use futures_util::StreamExt;
+
+use super::Call;
+use crate::base::{Error, Mutex, TransportError, Why};
+use crate::driver::{ResponseStream, Rpc};
+use crate::task::until;
+use crate::wire::Response;
+
+/// The responses that follow the first one of the last attempt. It is in the options of the call,
+/// since any other place would enlarge the future of each request.
+#[derive(Default)]
+pub(crate) struct StreamRest(Mutex<Option<ResponseStream>>);
+
+impl StreamRest {
+    /// `None` if the stream has ended without any response.
+    pub(crate) fn take(&self) -> Option<ResponseStream> {
+        self.0.lock().take()
+    }
+}
+
+impl fmt::Debug for StreamRest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StreamRest")
+    }
+}
+
+impl Call<'_> {
+    /// Opens the stream of a coprocessor request, and waits for its first response until the
+    /// request's deadline. A stream without responses gives an empty one.
+    pub(super) async fn first_response(
+        &mut self,
+        rpc: Rpc<'_>,
+    ) -> Result<Response, TransportError> {
+        let rest = self.call_options.stream_rest.as_deref();
+        drop(rest.and_then(StreamRest::take));
+        let received = self.open_and_receive(rpc).await;
+        self.ended_at = self.now();
+        let Some((first, responses)) = received? else {
+            return Ok(Response::CoprocessorStream(Default::default()));
+        };
+        if let Some(rest) = rest {
+            *rest.0.lock() = Some(responses);
+        }
+        Ok(first)
+    }
+
+    async fn open_and_receive(
+        &mut self,
+        rpc: Rpc<'_>,
+    ) -> Result<Option<(Response, ResponseStream)>, TransportError> {
+        let mut responses = self.open(rpc).await?;
+        match until(self.io, Some(rpc.deadline), Why::Response, responses.next()).await {
+            Ok(first) => Ok(first.transpose()?.map(|first| (first, responses))),
+            Err(Error::Closed) => Err(TransportError::Closed { sent: true }),
+            Err(_) => Err(TransportError::Deadline {
+                address: rpc.via.unwrap_or(rpc.to).address().clone(),
+                sent: true,
+            }),
+        }
+    }
+}
