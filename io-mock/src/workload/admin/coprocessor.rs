@@ -2,6 +2,7 @@
 //! their ranges must be covered once, however regions change.
 
 use bytes::Bytes;
+use tikv_core::wire::{self, Command};
 use tikv_core::{Error, Isolation, Key, KeyRange, Region, ReplicaRead, Result};
 use tikv_proto::coprocessor::{self, Request, Response};
 use tikv_proto::kvrpcpb::RawCoprocessorRequest;
@@ -44,6 +45,20 @@ impl CoprocessorPlugin for Plugin {
             range,
             ..Default::default()
         })
+    }
+
+    /// One response for each key.
+    fn coprocessor_stream(
+        &self,
+        context: &PluginRequest<'_>,
+        request: &Request,
+    ) -> Option<Vec<Response>> {
+        let all = self.coprocessor(context, request)?.data;
+        let part = |index| Response {
+            data: all.slice(index..=index),
+            ..Default::default()
+        };
+        Some((0..all.len()).map(part).collect())
     }
 
     fn raw_coprocessor(
@@ -145,6 +160,50 @@ pub(super) async fn list(admin: &mut Admin) -> Result<()> {
     }
     admin.expect("a coprocessor request", found, expected);
     common.expect_sent(admin);
+    Ok(())
+}
+
+/// Lists the constant rows of one region as a stream, from any replica.
+pub(super) async fn stream(admin: &mut Admin) -> Result<()> {
+    let (client, caller) = (admin.transactions().await?, admin.caller());
+    let (regions, range) = (client.regions(), Table::CONSTANT.some_range(&mut admin.rng));
+    let region = call!(caller, regions.locate(range.start())).await?;
+    let range = range.intersect(&region.range);
+    let (start, end) = (
+        range.start().clone(),
+        range.end().cloned().unwrap_or_default(),
+    );
+    let request = client.send(Command::CoprocessorStream(Request {
+        tp: DAG,
+        start_ts: call!(caller, client.current_timestamp()).await?.as_u64(),
+        ranges: vec![coprocessor::KeyRange {
+            start: start.into(),
+            end: end.into(),
+        }],
+        ..Default::default()
+    }));
+    let mut replies = request
+        .replica_read(ReplicaRead::Mixed)
+        .to_region(&region)
+        .stream();
+    let (caller, mut found) = (admin.caller_of_steps(), Vec::new());
+    loop {
+        match call!(caller, replies.try_next()).await {
+            Ok(Some(reply)) => {
+                reply.refusal.map_or(Ok(()), Err)?;
+                if let wire::Response::CoprocessorStream(part) = reply.message {
+                    found.push(part.data.to_vec());
+                }
+            }
+            Ok(None) => break,
+            // Another client may have split the region.
+            Err(Error::Region(_)) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+    }
+    let keys = admin.data.constant.keys().filter(|key| range.contains(key));
+    let expected = keys.filter_map(|key| Some(vec![*key.last()?]));
+    admin.expect("a coprocessor's stream", found, expected.collect());
     Ok(())
 }
 

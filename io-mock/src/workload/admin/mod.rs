@@ -24,8 +24,9 @@
 //! | `data` | the keys, and the check that nothing else was deleted |
 //! | `client` | a client's connections, and the errors that its calls may return |
 //! | `raw`, `snapshots`, `deletions`, `locks`, `regions`, `pd` | the calls |
-//! | `options`, `coprocessor`, `limits` | the calls with options, and with small limits |
+//! | `options`, `coprocessor`, `backoff`, `limits` | the calls with options, or small limits |
 
+mod backoff;
 mod client;
 mod coprocessor;
 mod data;
@@ -166,10 +167,12 @@ enum Task {
     CommitOptions,
     RawCoprocessor,
     Coprocessor,
+    CoprocessorStream,
     Tiflash,
     ExceedSizes,
     ExceedQueues,
     NextGeneration,
+    BackOff,
 }
 
 impl Task {
@@ -200,6 +203,8 @@ impl Task {
                 40 => (Task::ExceedSizes, layout.has_transactions()),
                 41..44 => (Task::ExceedQueues, layout.has_transactions()),
                 44 => (Task::NextGeneration, layout.has_transactions()),
+                45 => (Task::CoprocessorStream, layout.has_transactions()),
+                46 => (Task::BackOff, layout.has_transactions()),
                 _ => (Task::InspectLocks, layout.has_transactions()),
             };
             if is_possible {
@@ -234,6 +239,8 @@ impl Task {
             Task::CommitOptions => Box::pin(options::commit(admin)).await,
             Task::RawCoprocessor => Box::pin(coprocessor::raw(admin)).await,
             Task::Coprocessor => Box::pin(coprocessor::list(admin)).await,
+            Task::CoprocessorStream => Box::pin(coprocessor::stream(admin)).await,
+            Task::BackOff => Box::pin(backoff::wait(admin)).await,
             Task::Tiflash => Box::pin(coprocessor::to_tiflash(admin)).await,
             Task::ExceedSizes => Box::pin(limits::exceed_sizes(admin)).await,
             Task::ExceedQueues => Box::pin(limits::exceed_queues(admin)).await,
