@@ -262,8 +262,8 @@ async fn err_conn() {
     );
 }
 
-/// An error while receiving fails what is in flight, and the next request has a new stream. There
-/// is no panic to recover from here. (client-go: `TestPanicInRecvLoop`)
+/// An error while receiving fails what is in flight, and the next request has a new stream.
+/// `network/connector.rs` tests a panic while receiving. (client-go: `TestPanicInRecvLoop`)
 #[tokio::test(start_paused = true)]
 async fn error_in_recv_loop() {
     let setup = Setup::with(|grpc| grpc.connections = 1).await;
@@ -344,6 +344,19 @@ async fn timeout_and_cancellation() {
         })
         .await;
     }
+}
+
+/// (client-go: `TestWriteBatchCommandsEntryProgress`,
+/// `TestFormatBatchRequestTimeoutReasonNormalizesObservedSentNS`)
+#[tokio::test(start_paused = true)]
+async fn the_text_of_a_timeout_says_whether_the_request_was_sent() {
+    let setup = Setup::new().await;
+    let text = async || setup.ask(100).await.unwrap_err().to_string();
+    let sent = format!("no response from {} within the deadline", setup.address);
+    setup.pause_store().await;
+    assert_eq!(text().await, sent);
+    setup.break_connections().await;
+    assert_eq!(text().await, format!("{sent} (the request was not sent)"));
 }
 
 /// (client-go: `TestSendRequestAsyncAndCloseClientOnHandle`,

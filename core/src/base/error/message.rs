@@ -139,8 +139,13 @@ impl Display for Unescaped<'_, TransportError> {
             TransportError::Connect { address, message } => {
                 write!(f, "cannot connect to {address}: {message}")
             }
-            TransportError::Deadline { address, .. } => {
-                write!(f, "no response from {address} within the deadline")
+            TransportError::Deadline { address, sent } => {
+                let unsent = if *sent {
+                    ""
+                } else {
+                    " (the request was not sent)"
+                };
+                write!(f, "no response from {address} within the deadline{unsent}")
             }
             TransportError::Broken {
                 address, message, ..
