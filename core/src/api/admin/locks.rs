@@ -326,12 +326,16 @@ impl Locks {
     ///     lock: LockInfo,
     ///     context: &mut Context,
     /// ) -> Result<()> {
+    ///     // TiKV may report a lock that the context lists. Without a wait, the read would spin.
+    ///     let mut listed = context.resolved_locks.iter().chain(&context.committed_locks);
+    ///     let was_listed = listed.any(|txn| *txn == lock.lock_version);
     ///     let resolved = client.locks().resolve_for_read(version, [Lock::from(lock)]).await?;
     ///     context.resolved_locks.extend(resolved.ignore.iter().map(|txn| txn.as_u64()));
     ///     context.committed_locks.extend(resolved.access.iter().map(|txn| txn.as_u64()));
-    ///     if let Some(wait) = resolved.wait {
-    ///         // Most locks are gone long before they expire.
-    ///         client.runtime().sleep(wait.min(std::time::Duration::from_millis(20))).await;
+    ///     // Most locks are gone long before they expire.
+    ///     let longest = std::time::Duration::from_millis(20);
+    ///     if let Some(wait) = resolved.wait.or(was_listed.then_some(longest)) {
+    ///         client.runtime().sleep(wait.min(longest)).await;
     ///     }
     ///     Ok(())
     /// }
