@@ -200,7 +200,8 @@ async fn times_to_live(client: &RawClient) -> Result<()> {
     Ok(())
 }
 
-fn is_ttl_off(error: &Error) -> bool {
+/// Whether TiKV has refused a call because it keeps no TTLs.
+pub fn is_ttl_off(error: &Error) -> bool {
     matches!(error, Error::Aborted { .. }) && error.to_string().contains("ttl is not enabled")
 }
 

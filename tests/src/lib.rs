@@ -6,5 +6,6 @@ mod depth;
 pub mod golden;
 pub mod kit;
 pub mod planted_bugs;
+pub mod raw_api;
 pub mod searches;
 pub mod seeds;

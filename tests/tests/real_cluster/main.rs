@@ -18,6 +18,7 @@
 
 mod anomalies;
 mod basics;
+mod coprocessor;
 mod feed;
 mod gc;
 mod locking;
@@ -26,11 +27,15 @@ mod pd;
 mod raw;
 mod reads;
 mod recovery;
+mod safe_timestamps;
+mod shared_locks;
 mod transfers;
 mod writes;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use tikv::driver::ProtocolConfig;
 use tikv::{
     Config, Connector, KeyRange, RawClient, Result, Timestamp, TransactionClient,
     TransactionOptions,
@@ -39,6 +44,7 @@ use tikv_mock::Cluster;
 use tikv_mock::network::Network;
 use tikv_mock::server::GrpcCluster;
 use tikv_tests::conformance::if_supported;
+use tikv_tests::kit::Wrapper;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -100,6 +106,7 @@ impl Target {
     async fn in_virtual_time() -> (Self, GrpcCluster) {
         let network = Network::new();
         let builder = GrpcCluster::builder().server_version(&*mock_version());
+        let builder = builder.resolved_ts_interval(Duration::from_secs(1));
         let served = builder.network(&network).start().await.expect("it starts");
         let connector = Connector::new(move |to| network.connect(to.address(), None));
         let target = Target {
@@ -108,6 +115,30 @@ impl Target {
             _mock: None,
         };
         (target, served)
+    }
+
+    /// The real cluster, or else one in virtual time: for a test that waits, on one thread.
+    async fn without_real_waits() -> (Self, Option<GrpcCluster>) {
+        if variable("TEST_PD_ADDRS").is_some() {
+            return (Self::new().await, None);
+        }
+        println!("running on tikv-mock: TEST_PD_ADDRS is not set");
+        tokio::time::pause();
+        let (target, served) = Self::in_virtual_time().await;
+        (target, Some(served))
+    }
+
+    /// A client whose actions pass through a wrapper of its driver.
+    async fn wrapped(
+        &self,
+        wrap: impl FnOnce(Wrapper) -> Wrapper,
+        change: impl FnOnce(&mut ProtocolConfig),
+    ) -> Result<TransactionClient> {
+        let driver = wrap(Wrapper::new(self.client().await?.driver()));
+        let mut config = ProtocolConfig::default();
+        config.keyspace = self.config.keyspace.clone();
+        change(&mut config);
+        TransactionClient::connect_on(Arc::new(driver), self.pd.clone(), config).await
     }
 
     async fn client(&self) -> Result<TransactionClient> {

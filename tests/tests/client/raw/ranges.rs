@@ -7,6 +7,7 @@ use std::time::Duration;
 use tikv_core::{Checksum, ColumnFamily, Error, KeyRange, KvPair, ProtocolConfig, RawClient};
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::region::errors::region_not_found;
+use tikv_tests::raw_api::{self, checksum_of, parts};
 
 use super::{calm_raw, pairs, rows, split_raw_at};
 use crate::{Requests, WAY};
@@ -106,26 +107,6 @@ fn delete_range() {
     });
 }
 
-/// The checksum as its definition says, bit by bit.
-fn checksum_of<K: AsRef<[u8]>>(rows: impl IntoIterator<Item = (K, K)>) -> (u64, u64, u64) {
-    let mut sum = (0, 0, 0);
-    for (key, value) in rows {
-        let pair = [key.as_ref(), value.as_ref()].concat();
-        let crc = pair.iter().fold(!0, |crc, byte| {
-            (0..8).fold(crc ^ u64::from(*byte), |crc, _| match crc & 1 {
-                0 => crc >> 1,
-                _ => crc >> 1 ^ 0xC96C_5795_D787_0F42,
-            })
-        });
-        sum = (sum.0 ^ !crc, sum.1 + 1, sum.2 + pair.len() as u64);
-    }
-    sum
-}
-
-fn parts(sum: Checksum) -> (u64, u64, u64) {
-    (sum.crc64_xor, sum.keys, sum.bytes)
-}
-
 #[test]
 fn raw_checksum() {
     const ROWS: [(&str, &str); 6] = [
@@ -164,38 +145,10 @@ fn raw_checksum() {
 /// What client-go's tests of a real cluster do with 20,480 keys.
 #[test]
 fn many_rows_in_many_regions() {
-    const ROWS: usize = 20_480;
-    let row = |n: usize| (format!("key@{n}"), format!("value@{n}"));
-    for (run, prefix_bytes) in [(calm_raw(&[]), 0), (calm_raw(&[]).keyspace("shop"), 4)] {
-        run.run(async move |sim| {
-            let raw = sim.raw_client().await?;
-            raw.batch_put((0..ROWS).map(row)).await?;
-            for n in (0..ROWS).step_by(1_024) {
-                let border = raw.codec().encode_region_key(row(n).0.as_bytes());
-                let border = bytes::Bytes::copy_from_slice(&border);
-                sim.with_cluster(|cluster, now_ms| {
-                    let region = cluster.regions().find(&border).expect("no gaps").meta.id;
-                    for part in cluster.split(now_ms, region, &[border]) {
-                        assert!(cluster.send_region_heartbeat(part));
-                    }
-                });
-            }
-
-            let found = raw.scan("key@0"..).limit(10_240).into_vec().await?;
-            assert_eq!(found.len(), 10_240);
-            assert!(
-                found
-                    .iter()
-                    .all(|row| row.value().strip_prefix(b"value@")
-                        == row.key().strip_prefix(b"key@"))
-            );
-            assert!(found.windows(2).all(|two| two[0].key() < two[1].key()));
-            // The keyspace's prefix counts as bytes. It cancels out of the CRCs, because there is
-            // an even number of rows of each length.
-            let mut all = checksum_of((0..ROWS).map(row));
-            all.2 += prefix_bytes * ROWS as u64;
-            assert_eq!(parts(raw.checksum(..).await?), all);
-            raw.delete_range("key@".."key@~").await?;
+    for run in [calm_raw(&[]), calm_raw(&[]).keyspace("shop")] {
+        run.run(async |sim| {
+            let (raw, other) = (sim.raw_client().await?, sim.raw_client().await?);
+            raw_api::many_rows(&raw, &other, "").await?;
             assert_eq!(rows(&raw).await?, []);
             Ok(())
         });
