@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tikv_core::driver::Driver;
 use tikv_core::{Error, ProtocolConfig, TransactionClient, TransactionOptions};
+use tikv_tests::kit::Wrapper;
 
 use crate::{Requests, calm, lock_on, two_phase};
 
@@ -139,6 +140,34 @@ fn flushed_writes_are_not_read_after_closing() {
         assert_eq!(txn.get("k").await, Err(Error::Closed));
         assert_eq!(txn.key_exists("k").await, Err(Error::Closed));
         assert_eq!(txn.batch_get(["k"]).await, Err(Error::Closed));
+        Ok(())
+    });
+}
+
+/// (client-go: `TestBackgroundRunner`)
+#[test]
+fn periodic_work_ends_with_closing_and_no_work_starts_afterwards() {
+    calm(&[]).run(async |sim| {
+        let driver = Arc::new(Wrapper::new(Arc::new(sim.driver())));
+        let (pd, config) = (sim.pd_endpoints(), ProtocolConfig::default());
+        let interval = config.stores.refresh_interval;
+        let client = TransactionClient::connect_on(driver.clone(), pd, config).await?;
+        client.put("k", "1").await?;
+        let seen = Requests::record(&sim);
+        sim.sleep(3 * interval + interval / 2).await;
+        assert_eq!(seen.count("GetAllStores"), 3);
+
+        client.clone().close(Duration::from_secs(1)).await;
+        let spawned = driver.spawned_tasks();
+        seen.take();
+        assert!(matches!(client.put("k", "2").await, Err(Error::Closed)));
+        assert!(matches!(client.get("k").await, Err(Error::Closed)));
+        sim.sleep(Duration::from_secs(600)).await;
+        assert_eq!(
+            (driver.spawned_tasks(), driver.running_tasks()),
+            (spawned, 0)
+        );
+        assert_eq!(seen.take().len(), 0);
         Ok(())
     });
 }

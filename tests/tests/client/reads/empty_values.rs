@@ -122,3 +122,26 @@ fn a_write_filter_tells_an_empty_value_from_a_deletion() {
         Ok(())
     });
 }
+
+/// (client-go: `TestValueEntry`)
+#[test]
+fn an_empty_value_has_its_commit_timestamp() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin().await?;
+        txn.batch_put([("empty", ""), ("full", "x")]).await?;
+        let commit_ts = txn.commit().await?.commit_ts.expect("it has written");
+        let keys = ["empty", "full", "missing"];
+        let stored = |value: &'static str| Some((Bytes::from(value), commit_ts));
+        let expected = [stored(""), stored("x"), None];
+        let snapshot = client.snapshot().await?;
+        assert_eq!(snapshot.batch_get_with_commit_ts(keys).await?, expected);
+        // From the cache, and from the store.
+        for snapshot in [snapshot, client.snapshot().await?] {
+            for (key, expected) in keys.iter().zip(&expected) {
+                assert_eq!(&snapshot.get_with_commit_ts(*key).await?, expected);
+            }
+        }
+        Ok(())
+    });
+}

@@ -342,3 +342,37 @@ fn replica_read_adjuster() {
         Ok(())
     });
 }
+
+/// (client-go: `TestGetOptions`, `TestBatchGetOptions`)
+#[test]
+fn only_reads_with_commit_ts_request_the_commit_timestamp() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let commit_ts = put_keys(&client, &["a", "b"]).await?;
+        let requests = Requests::record(&sim);
+        // A new snapshot has nothing in its cache.
+        let snapshot = || client.snapshot_at(commit_ts);
+        let stored = |value: &'static str| Some((Bytes::from(value), commit_ts));
+        assert_eq!(snapshot().get("a").await?, some("a"));
+        assert_eq!(snapshot().get_with_commit_ts("a").await?, stored("a"));
+        assert_eq!(
+            snapshot().batch_get(["a", "b"]).await?,
+            [some("a"), some("b")]
+        );
+        let both = snapshot().batch_get_with_commit_ts(["a", "b"]).await?;
+        assert_eq!(both, [stored("a"), stored("b")]);
+        let flags = requests.select(|request| match &request.message {
+            Command::Get(it) => Some(("Get", it.need_commit_ts)),
+            Command::BatchGet(it) => Some(("BatchGet", it.need_commit_ts)),
+            _ => None,
+        });
+        let expected = [
+            ("Get", false),
+            ("Get", true),
+            ("BatchGet", false),
+            ("BatchGet", true),
+        ];
+        assert_eq!(flags, expected);
+        Ok(())
+    });
+}
