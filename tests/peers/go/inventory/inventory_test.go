@@ -29,7 +29,7 @@ func TestNewAndRemovedNamesAreReportedAndWritten(t *testing.T) {
 			type Store = l.Store
 			type private struct{}
 			func (private) Close() {}
-			func Open() { const Local = 1 }`,
+			func Open(from, to string) (err error) { const Local = 1 }`,
 		"internal/locate/store.go": `package locate
 			type Store interface{ Address() string }
 			func Internal() {}`,
@@ -43,6 +43,8 @@ func TestNewAndRemovedNamesAreReportedAndWritten(t *testing.T) {
 		"client-go-api-map.tsv": "# header\nkv\tfunc\tGone\tn/a\twhy\t\nkv\tfunc\tOpen\tconnect\t\t\n",
 		"client-go-metrics.tsv": "metrics\tvalue\tRequests\trequests\t\t\n",
 		"client-go-tests.tsv":   "",
+		"client-go-signatures.tsv": "kv\tfield\tOptions.Limit\tint\nkv\tfunc\tOpen\tfunc(string) (error)\n" +
+			"kv\tmethod\tStore.Address\tfunc() (string)\n",
 	})
 	want := `new kv field Options.Limit
 new kv method Store.Address
@@ -51,6 +53,9 @@ new kv type Store
 removed kv func Gone
 client-go-api-map.tsv: 5 in client-go, 5 differences
 client-go-metrics.tsv: 1 in client-go, 0 differences
+new kv func Open func(string, string) (error)
+removed kv func Open func(string) (error)
+client-go-signatures.tsv: 3 in client-go, 2 differences
 new kv/kv_test.go suite/TestOpen
 client-go-tests.tsv: 1 in client-go, 1 differences
 `
@@ -58,7 +63,7 @@ client-go-tests.tsv: 1 in client-go, 1 differences
 	for _, write := range []bool{false, true} {
 		var out strings.Builder
 		count, err := run(checkout, data, write, &out)
-		if got := strings.ReplaceAll(out.String(), "\t", " "); err != nil || count != 6 || got != want {
+		if got := strings.ReplaceAll(out.String(), "\t", " "); err != nil || count != 8 || got != want {
 			t.Fatalf("%d differences, %v:\n%s", count, err, got)
 		}
 	}

@@ -1,5 +1,5 @@
-// Inventory compares the exported names and the tests in a checkout of client-go with the tables
-// in tests/tests/data, and prints each difference. It exits with 1 if there is one.
+// Inventory compares the exported names, their signatures and the tests in a checkout of client-go
+// with the tables in tests/tests/data, and prints each difference. It exits with 1 if there is one.
 //
 //	go run ./inventory [-write] CHECKOUT
 //
@@ -41,18 +41,22 @@ func run(checkout, data string, write bool, out io.Writer) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	var names, metrics []string
+	var names, metrics, signatures []string
 	for _, symbol := range module.symbols() {
 		if symbol.folder == "metrics" {
 			metrics = append(metrics, symbol.key())
 		} else {
 			names = append(names, symbol.key())
 		}
+		if symbol.signature != "" {
+			signatures = append(signatures, symbol.key()+"\t"+symbol.signature)
+		}
 	}
 	differences := 0
 	for _, t := range []table{
 		{file: "client-go-api-map.tsv", keyColumns: 3, keys: names, pending: "pending\t\t"},
 		{file: "client-go-metrics.tsv", keyColumns: 3, keys: metrics, pending: "pending\t\t"},
+		{file: "client-go-signatures.tsv", keyColumns: 4, keys: signatures},
 		{file: "client-go-tests.tsv", keyColumns: 2, keys: module.tests(), pending: "pending"},
 	} {
 		path := filepath.Join(data, t.file)

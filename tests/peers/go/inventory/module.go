@@ -5,6 +5,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
 	"maps"
 	"os"
@@ -18,8 +19,9 @@ const modulePath = "github.com/tikv/client-go/v2"
 // A module holds the parsed files of client-go by their paths, for all build tags.
 type module map[string]*ast.File
 
-// A symbol is an exported name. The kinds are func, type, value, method and field.
-type symbol struct{ folder, kind, name string }
+// A symbol is an exported name. The kinds are func, type, value, method and field. Types and
+// values have no signature.
+type symbol struct{ folder, kind, name, signature string }
 
 func (s symbol) key() string { return s.folder + "\t" + s.kind + "\t" + s.name }
 
@@ -91,7 +93,7 @@ func (m module) symbols() []symbol {
 		for _, s := range declared {
 			member, ok := strings.CutPrefix(s.name, target.name+".")
 			if ok && s.folder == target.folder && !found[target] {
-				found[symbol{alias.folder, s.kind, alias.name + "." + member}] = true
+				found[symbol{alias.folder, s.kind, alias.name + "." + member, s.signature}] = true
 			}
 		}
 	}
@@ -114,10 +116,10 @@ func (m module) declarations() ([]symbol, map[symbol]symbol) {
 			continue
 		}
 		folder := path.Dir(name)
-		add := func(kind, owner string, names ...*ast.Ident) {
+		add := func(kind, owner, signature string, names ...*ast.Ident) {
 			for _, name := range names {
 				if name.IsExported() {
-					declared = append(declared, symbol{folder, kind, owner + name.Name})
+					declared = append(declared, symbol{folder, kind, owner + name.Name, signature})
 				}
 			}
 		}
@@ -127,26 +129,49 @@ func (m module) declarations() ([]symbol, map[symbol]symbol) {
 				return true
 			case *ast.FuncDecl:
 				if node.Recv == nil {
-					add("func", "", node.Name)
+					add("func", "", signatureOf(node.Type), node.Name)
 				} else {
-					add("method", typeName(node.Recv.List[0].Type)+".", node.Name)
+					add("method", typeName(node.Recv.List[0].Type)+".", signatureOf(node.Type), node.Name)
 				}
 			case *ast.ValueSpec:
-				add("value", "", node.Names...)
+				add("value", "", "", node.Names...)
 			case *ast.TypeSpec:
-				add("type", "", node.Name)
+				add("type", "", "", node.Name)
 				kind, members := membersOf(node.Type)
 				for _, member := range members {
-					add(kind, node.Name.Name+".", member.Names...)
+					add(kind, node.Name.Name+".", signatureOf(member.Type), member.Names...)
 				}
 				if node.Assign.IsValid() {
-					aliases[symbol{folder, "type", node.Name.Name}] = resolve(file, folder, node.Type)
+					aliases[symbol{folder, "type", node.Name.Name, ""}] = resolve(file, folder, node.Type)
 				}
 			}
 			return false
 		})
 	}
 	return declared, aliases
+}
+
+// signatureOf returns a type in one line, without the names of parameters and results.
+func signatureOf(expression ast.Expr) string {
+	function, ok := expression.(*ast.FuncType)
+	if !ok {
+		return types.ExprString(expression)
+	}
+	signature := "func(" + typesOf(function.Params) + ")"
+	if function.Results != nil {
+		signature += " (" + typesOf(function.Results) + ")"
+	}
+	return signature
+}
+
+func typesOf(list *ast.FieldList) string {
+	var all []string
+	for _, field := range list.List {
+		for range max(1, len(field.Names)) {
+			all = append(all, signatureOf(field.Type))
+		}
+	}
+	return strings.Join(all, ", ")
 }
 
 func membersOf(definition ast.Expr) (string, []*ast.Field) {
@@ -163,7 +188,7 @@ func membersOf(definition ast.Expr) (string, []*ast.Field) {
 func resolve(file *ast.File, folder string, expression ast.Expr) symbol {
 	selector, ok := expression.(*ast.SelectorExpr)
 	if !ok {
-		return symbol{folder, "type", typeName(expression)}
+		return symbol{folder, "type", typeName(expression), ""}
 	}
 	for _, imported := range file.Imports {
 		importPath := strings.Trim(imported.Path.Value, `"`)
@@ -172,7 +197,7 @@ func resolve(file *ast.File, folder string, expression ast.Expr) symbol {
 			name = imported.Name.Name
 		}
 		if name == typeName(selector.X) {
-			return symbol{strings.TrimPrefix(importPath, modulePath+"/"), "type", selector.Sel.Name}
+			return symbol{strings.TrimPrefix(importPath, modulePath+"/"), "type", selector.Sel.Name, ""}
 		}
 	}
 	return symbol{}

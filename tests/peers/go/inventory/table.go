@@ -13,7 +13,7 @@ type table struct {
 	keyColumns int
 	// The key columns of the rows that it must have.
 	keys []string
-	// The other columns of a new row.
+	// The other columns of a new row, if the table has any.
 	pending string
 }
 
@@ -31,10 +31,14 @@ func (t table) regenerate(old string) (string, []string) {
 			rows[strings.Join(columns[:min(t.keyColumns, len(columns))], "\t")] = line
 		}
 	}
-	for _, key := range slices.Sorted(slices.Values(t.keys)) {
+	// A name may have another signature for each build tag.
+	for _, key := range slices.Compact(slices.Sorted(slices.Values(t.keys))) {
 		row, known := rows[key]
 		if !known {
-			row = key + "\t" + t.pending
+			row = key
+			if t.pending != "" {
+				row += "\t" + t.pending
+			}
 			changes = append(changes, "new\t"+key)
 		}
 		lines = append(lines, row)
