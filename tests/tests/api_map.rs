@@ -51,13 +51,24 @@ fn every_path_in_the_tables_is_public() {
 
 #[test]
 fn the_book_gives_the_reason_for_each_name_that_is_not_built() {
+    assert_listed("## Not built", "\tnot built: ");
+}
+
+#[test]
+fn the_book_gives_the_equivalent_of_each_name_that_has_only_that() {
+    assert_listed("## By other means", "\tby other means: ");
+}
+
+/// Checks that the table under a heading has exactly the names whose rows have a mark.
+fn assert_listed(heading: &str, mark: &str) {
     let page = include_str!("../../docs/src/client-go-map.md");
-    let (_, list) = page.split_once("## Not built").unwrap();
+    let (_, rest) = page.split_once(heading).unwrap();
+    let list = rest.split("\n## ").next().unwrap_or_default();
     let listed = Vec::from_iter(list.lines().flat_map(|row| {
         let names = row.split('|').nth(1).unwrap_or_default();
         names.split('`').skip(1).step_by(2)
     }));
-    let rows = NAMES.lines().filter(|row| row.contains("\tnot built: "));
+    let rows = NAMES.lines().filter(|row| row.contains(mark));
     let names = Vec::from_iter(rows.filter_map(|row| row.split('\t').nth(2)));
     for name in &names {
         assert!(listed.iter().any(|it| name.contains(it)), "{name}");

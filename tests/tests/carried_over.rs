@@ -4,7 +4,9 @@
 //!
 //! The tables are in `tests/tests/data`. The last column of a row is `path::function` or `n/a:
 //! reason`. A test of client-go is carried over once: one test has its name. A test that checks a
-//! part of it at another level has a name of its own, and stands in the same row.
+//! part of it at another level has a name of its own, and stands in the same row. After the tests,
+//! `; differs: how` marks a row that asserts another behaviour than the original, and `; in part:
+//! what` one that checks less.
 //!
 //! - `client-go-tests.tsv`: all tests of client-go at `b75f6ef`.
 //! - `server-tests.tsv`: a selection of the servers' tests.
@@ -15,6 +17,7 @@
 //! rows are `pending`, and fail the tests until they are filled in. The names, fields too, are in
 //! `client-go-api-map.tsv`, whose paths a test compiles from outside the crate, and in
 //! `client-go-metrics.tsv`, whose metrics and labels a test looks for in a scrape.
+//! `client-go-signatures.tsv` is generated, so that `just parity` also reports a changed signature.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -75,6 +78,12 @@ fn fate(text: &str) -> Result<Fate, String> {
             false => Err("why not?".to_owned()),
         };
     }
+    let marked = ["; differs: ", "; in part: "].map(|mark| text.split_once(mark));
+    let text = match marked.into_iter().flatten().next() {
+        Some((tests, note)) if note.len() > 5 => tests,
+        _ if text.contains(';') => return Err(format!("{text}: no known mark with a reason")),
+        _ => text,
+    };
     let tests = text.split(", ").map(|test| {
         let (path, function) = test.rsplit_once("::").ok_or("not `path::function`")?;
         Ok((path.to_owned(), function.to_owned()))
@@ -276,7 +285,10 @@ fn a_row_has_one_of_two_fates() {
     let carried = fate("core/src/wire/tso/mod.rs::one, core/src/base/time.rs::two");
     let one = ("core/src/wire/tso/mod.rs".to_owned(), "one".to_owned());
     let two = ("core/src/base/time.rs".to_owned(), "two".to_owned());
-    assert_eq!(carried, Ok(Fate::Carried(vec![one, two])));
+    assert_eq!(carried, Ok(Fate::Carried(vec![one.clone(), two])));
+    let marked = fate("core/src/wire/tso/mod.rs::one; differs: it waits, and retries");
+    assert_eq!(marked, Ok(Fate::Carried(vec![one])));
+    assert!(fate("a.rs::one; differs: ").is_err() && fate("a.rs::one; weaker: somehow").is_err());
     for nonsense in ["", "pending", "pending: later", "n/a: no", "some words"] {
         assert!(fate(nonsense).is_err(), "{nonsense}");
     }

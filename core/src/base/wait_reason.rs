@@ -40,10 +40,11 @@ backoff_kinds! {
     TiflashRpc = "tiflashRPC",
     /// The locks of an async commit could not be resolved yet. client-go also uses this kind for
     /// writes, which back off as [`TxnLockFast`](Self::TxnLockFast) here.
+    #[doc(alias = "BoTxnLock")]
     TxnLock = "txnLock",
     /// A read, a prewrite or a flush found the lock of a live transaction. The first delay is
     /// [`lock_backoff`](crate::config::TxnConfig::lock_backoff).
-    #[doc(alias("BoTxnLock", "BoTxnLockFast", "BoTxnNotFound"))]
+    #[doc(alias("BoTxnLockFast", "BoTxnNotFound"))]
     TxnLockFast = "txnLockFast",
     /// A pessimistic transaction found a key locked or written by others repeatedly.
     LockTaken = "lockTaken",
