@@ -1,13 +1,10 @@
 //! The TiKV client protocol, deterministic and without I/O.
 //!
-//! This crate never opens a socket, reads a clock, starts a thread or draws an unseeded random
-//! number. Its async functions pass each [`driver::Action`] to a driver, which performs it and
-//! returns a [`driver::Reply`]. Applications use it through a driver crate: `tikv` against real
-//! clusters, `tikv-mock` against simulated ones. The same application code runs on both.
+#![doc = include_str!("../README.md")]
 //!
-//! Start with [`TransactionClient`] or [`RawClient`]. To write a driver, see [`driver`],
-//! [`batch_commands`], [`tso`] and [`wire`]. The book's page on architecture describes the private
-//! modules.
+//! Start with [`TransactionClient`] or [`RawClient`], and with [`driver::Stepper`] to step them. To
+//! write a driver, see [`driver`], [`batch_commands`], [`tso`] and [`wire`]. The book's page on
+//! architecture describes the private modules.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(

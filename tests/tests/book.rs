@@ -253,7 +253,8 @@ fn printed_code_is_that_of_tested_files() {
     let readme = read("README.md");
     let (_, after_example) = readme.split_once("```rust\n").expect("there is an example");
     let readme = ("README.md".to_owned(), after_example.to_owned());
-    for (name, text) in pages().into_iter().chain([readme]) {
+    let of_core = ("core/README.md".to_owned(), read("core/README.md"));
+    for (name, text) in pages().into_iter().chain([readme, of_core]) {
         assert!(
             !text.contains("{{#include"),
             "{name}: GitHub shows no includes"

@@ -1,113 +1,97 @@
-//! A minimal driver, to which the book's page on drivers refers. It calls the simulated cluster as a function, and
-//! starts a thread for each sleep and background task.
+//! A minimal driver, to which the book's page on drivers refers. It steps the core by hand in
+//! virtual time, and calls the simulated cluster as a function.
 
-use std::sync::{Arc, Mutex};
-use std::thread;
-use std::time::UNIX_EPOCH;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use tikv_core::driver::*;
+use tikv_core::driver::{Action, Driver, Instant, Reply, Stepper};
 use tikv_core::wire::Response;
-use tikv_core::{ProtocolConfig, Timestamp, TransactionClient};
+use tikv_core::{ProtocolConfig, RawClient, TransactionClient};
+use tikv_mock::cluster::error::GrpcError;
+use tikv_mock::cluster::lock_wait::CommandReply;
 use tikv_mock::cluster::{self, ClusterState};
 use tikv_mock::request;
-
-struct Threads(World);
-
-impl Driver for Threads {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        match action {
-            Action::Send(rpc) => reply.complete(Reply::response(self.0.answer(rpc))),
-            Action::Timestamp(_) => reply.complete(Reply::Timestamp(Ok(self.0.timestamp()))),
-            Action::Sleep { until, .. } => {
-                let pause = until - self.now();
-                thread::spawn(move || {
-                    thread::sleep(pause);
-                    reply.complete(Reply::Woke);
-                });
-            }
-            // Something that later versions of the core ask for: a dropped responder fails the call.
-            _ => drop(reply),
-        }
-        Ticket::default()
-    }
-
-    fn cancel(&self, _: Ticket) {} // Late replies do no harm here.
-
-    fn spawn(&self, task: Task) {
-        thread::spawn(|| pollster::block_on(task));
-    }
-
-    fn now(&self) -> Instant {
-        Instant::ZERO + self.0.started.elapsed()
-    }
-
-    fn seed(&self) -> u64 {
-        7 // A real driver asks the system.
-    }
-}
-
-/// The simulated cluster, and when the driver started.
-struct World {
-    cluster: Mutex<ClusterState>,
-    started: std::time::Instant,
-}
-
-impl World {
-    fn answer(&self, rpc: Rpc<'_>) -> Result<Response, TransportError> {
-        let mut cluster = self.cluster.lock().unwrap();
-        let answer = match rpc.to.store_id() {
-            Some(id) => request::handle_store_request(&mut cluster, now_ms(), id, rpc.to_command()),
-            None => request::handle_pd_request(&mut cluster, now_ms(), 0, rpc.to_command()),
-        };
-        answer.map_err(|error| TransportError::Status {
-            address: rpc.to.address().clone(),
-            code: 2,
-            message: error.message.into(),
-        })
-    }
-
-    fn timestamp(&self) -> Timestamp {
-        let mut cluster = self.cluster.lock().unwrap();
-        cluster.pd_mut().next_tso(now_ms()).into()
-    }
-}
-
-fn now_ms() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
-}
-
 use tikv_tests::conformance;
 
-fn driver() -> (Arc<Threads>, Vec<String>) {
-    let cluster = ClusterState::new(cluster::Config::default(), now_ms());
-    let members = cluster.pd().members().iter();
-    let urls = members.flat_map(|member| member.client_urls.clone());
-    let urls = urls.collect();
-    let world = World {
-        cluster: Mutex::new(cluster),
-        started: std::time::Instant::now(),
-    };
-    (Arc::new(Threads(world)), urls)
+/// The time of the cluster's clock at the start.
+const EPOCH_MS: u64 = 1_700_000_000_000;
+
+/// Runs an application, which gets a driver and PD's addresses, on an empty cluster.
+fn run<T: 'static>(
+    application: impl AsyncFnOnce(Arc<dyn Driver>, Vec<String>) -> T + 'static,
+) -> T {
+    let mut cluster = ClusterState::new(cluster::Config::default(), EPOCH_MS);
+    let pd = cluster.pd().members()[0].client_urls.clone();
+    let mut stepper = Stepper::new(7); // A real driver asks the system for its seed.
+    let driver = stepper.driver();
+    stepper.start(async move { application(driver, pd).await });
+
+    // The requests that wait for a lock in a store.
+    let mut waiting = BTreeMap::new();
+    loop {
+        let now_ms = EPOCH_MS + stepper.now().as_millis();
+        while let Some((ticket, action)) = stepper.poll_action() {
+            let reply = match action {
+                Action::Send(rpc) => {
+                    let (address, command) = (rpc.to.address().clone(), rpc.to_command());
+                    let result = match rpc.to.store_id() {
+                        Some(id) => request::start_store_request(&mut cluster, now_ms, id, command),
+                        None => request::handle_pd_request(&mut cluster, now_ms, 0, command)
+                            .map(CommandReply::Ready),
+                    };
+                    match result {
+                        Ok(CommandReply::Ready(response)) => reply_of(&address, Ok(response)),
+                        Err(error) => reply_of(&address, Err(error)),
+                        Ok(CommandReply::Waiting(waiter)) => {
+                            waiting.insert(waiter, (ticket, address));
+                            continue;
+                        }
+                    }
+                }
+                Action::Timestamp(_) => {
+                    Reply::Timestamp(Ok(cluster.pd_mut().next_tso(now_ms).into()))
+                }
+                // Streams, HTTP requests, and whatever later versions of the core add.
+                _ => {
+                    stepper.decline(ticket).unwrap();
+                    continue;
+                }
+            };
+            stepper.handle_reply(ticket, reply).unwrap();
+        }
+        for (waiter, result) in request::take_finished_waits(&mut cluster, now_ms) {
+            let (ticket, address) = waiting.remove(&waiter).unwrap();
+            let reply = reply_of(&address, result);
+            stepper.handle_reply(ticket, reply).unwrap();
+        }
+        if let Some((_, result)) = stepper.poll_result() {
+            return result;
+        }
+        let of_cluster = cluster.next_timer_ms();
+        let of_cluster = of_cluster.map(|ms| Instant::from_millis(ms.max(now_ms) - EPOCH_MS));
+        let next = stepper.poll_timeout().into_iter().chain(of_cluster).min();
+        stepper.handle_timeout(next.unwrap()).unwrap();
+    }
+}
+
+fn reply_of(address: &Arc<str>, result: Result<Response, GrpcError>) -> Reply {
+    Reply::response(result.map_err(|error| request::to_transport_error(address, error)))
 }
 
 #[test]
 fn the_driver_of_the_book_passes_the_suite_of_all_drivers() {
-    let (driver, pd) = driver();
-    pollster::block_on(async {
-        let config = ProtocolConfig::default();
-        let client = TransactionClient::connect_on(driver, pd, config).await?;
+    let result = run(async |driver, pd| {
+        let client = TransactionClient::connect_on(driver, pd, ProtocolConfig::default()).await?;
         conformance::transactions(&client).await
-    })
-    .unwrap();
+    });
+    result.unwrap();
 }
 
 #[test]
 fn raw_calls_pass_as_well() {
-    let (driver, pd) = driver();
-    pollster::block_on(async {
-        let config = ProtocolConfig::default();
-        let client = tikv_core::RawClient::connect_on(driver, pd, config).await?;
+    let result = run(async |driver, pd| {
+        let client = RawClient::connect_on(driver, pd, ProtocolConfig::default()).await?;
         conformance::raw(&client).await
-    })
-    .unwrap();
+    });
+    result.unwrap();
 }

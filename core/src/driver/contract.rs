@@ -13,7 +13,8 @@ use crate::telemetry::trace::TraceCategories;
 /// Background work of the core.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Identifies a started action, by numbers that the driver chooses, for [`Driver::cancel`].
+/// Identifies a started action, by numbers that the driver chooses, for [`Driver::cancel`]. A
+/// [`Stepper`](super::Stepper) also identifies its calls by tickets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64, pub u64);
 

@@ -1,6 +1,13 @@
 //! The interface between the protocol and its runtime. A driver owns the sockets, the clock, the
 //! tasks and the seed; the core owns every decision.
 //!
+//! There are two ways to run the core:
+//!
+//! - Step it by hand with a [`Stepper`]: poll its actions, and pass it replies and the time. That
+//!   needs no runtime. The [crate's front page](crate) has an example.
+//! - Implement [`Driver`] on the tasks and timers of a runtime, so that applications can await
+//!   calls on any thread.
+//!
 //! # The contract
 //!
 //! - [`Driver::start`] receives one [`Action`] and a [`Responder`], and returns without waiting.
@@ -100,6 +107,7 @@
 // responder        delivers a reply to the waiting task
 // request_stream   the request side of a bidirectional call
 // spill_file       the temporary file of a change feed
+// stepper          `Stepper`: a driver that its user steps by hand
 // io               `Io`: the core's side, which turns actions into futures
 // perform          the future of one action
 // endpoint_health  the slowness signals of a store, which its `Endpoint` holds
@@ -118,6 +126,7 @@ mod request_stream;
 pub(crate) mod responder;
 pub(crate) mod search_rounds;
 mod spill_file;
+mod stepper;
 pub(crate) mod task_progress;
 #[cfg(test)]
 pub(crate) mod test_driver;
@@ -140,6 +149,7 @@ pub use io::Io;
 pub use request_stream::{RequestSender, RequestStream};
 pub use responder::{Responder, SlowCallWatch};
 pub use spill_file::SpillFile;
+pub use stepper::Stepper;
 
 /// Another name for [`Why`]: the reason for a wait.
 pub type WaitReason = Why;

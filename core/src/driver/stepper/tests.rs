@@ -1,0 +1,297 @@
+//! The steps of a stepper, and its wrong uses. `tests/tests/book_driver.rs` runs whole clients.
+
+use std::future::{pending, poll_fn};
+use std::path::Path;
+use std::task::Poll;
+
+use futures_util::FutureExt;
+
+use super::*;
+use crate::base::{OnDrop, TransportError, Why};
+use crate::driver::{Endpoint, HttpCall, Io, RequestStream, Rpc, TsoRequest};
+use crate::wire::{Command, HttpRequest, Response};
+
+type Sent = std::result::Result<Response, TransportError>;
+
+const DEADLINE: Instant = Instant::from_millis(100);
+
+fn start_request(stepper: &mut Stepper<Sent>, deadline: Instant) -> Ticket {
+    let driver = stepper.driver();
+    stepper.start(send(driver, deadline))
+}
+
+async fn send(driver: Arc<dyn Driver>, deadline: Instant) -> Sent {
+    let (to, command) = (Endpoint::store(1, "s1"), Command::Get(Default::default()));
+    let rpc = Rpc::new(&to, &command, deadline);
+    Io::new(&driver, "get").send(rpc).await
+}
+
+/// A stepper whose user has polled one request, with the tickets of the call and of the action.
+fn with_polled_request() -> (Stepper<Sent>, Ticket, Ticket) {
+    let mut stepper = Stepper::new(7);
+    let call = start_request(&mut stepper, DEADLINE);
+    let (action, _) = stepper.poll_action().unwrap();
+    (stepper, call, action)
+}
+
+fn response() -> Reply {
+    Reply::response(Ok(Response::Get(Default::default())))
+}
+
+fn timed_out(sent: bool) -> Sent {
+    let address = "s1".into();
+    Err(TransportError::Deadline { address, sent })
+}
+
+#[track_caller]
+fn assert_refused(result: Result<()>, cause: &str) {
+    match result {
+        Err(Error::InvalidArgument { message }) => assert!(message.contains(cause), "{message}"),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn replies_may_come_in_any_order() {
+    let mut stepper = Stepper::new(7);
+    let calls = [(); 2].map(|()| start_request(&mut stepper, DEADLINE));
+    let actions = [(); 2].map(|()| stepper.poll_action().unwrap().0);
+    assert!(stepper.poll_action().is_none() && stepper.poll_result().is_none());
+    for index in [1, 0] {
+        stepper.handle_reply(actions[index], response()).unwrap();
+        let (call, result) = stepper.poll_result().unwrap();
+        assert_eq!((call, result.is_ok()), (calls[index], true));
+    }
+    assert_eq!(stepper.poll_timeout(), None);
+}
+
+#[test]
+fn a_request_fails_at_its_deadline_and_counts_as_sent_if_it_was_polled() {
+    let (mut stepper, polled, action) = with_polled_request();
+    assert_eq!(stepper.poll_timeout(), Some(DEADLINE));
+    stepper.handle_timeout(Instant::from_millis(99)).unwrap();
+    assert_eq!(stepper.poll_result(), None);
+
+    let unpolled = start_request(&mut stepper, DEADLINE);
+    stepper.handle_timeout(DEADLINE).unwrap();
+    assert_eq!(stepper.poll_result(), Some((polled, timed_out(true))));
+    assert_eq!(stepper.poll_result(), Some((unpolled, timed_out(false))));
+    assert!(stepper.poll_action().is_none());
+    assert_eq!(stepper.handle_reply(action, response()), Ok(()), "late");
+}
+
+#[test]
+fn a_second_reply_is_refused() {
+    let (mut stepper, _, action) = with_polled_request();
+    stepper.handle_reply(action, response()).unwrap();
+    assert_refused(stepper.handle_reply(action, response()), "has one already");
+    assert_refused(stepper.decline(action), "has one already");
+    assert!(stepper.poll_result().unwrap().1.is_ok());
+}
+
+#[test]
+fn a_reply_of_another_kind_is_refused_and_changes_nothing() {
+    let (mut stepper, _, action) = with_polled_request();
+    let cause = "needs `Reply::Response`, not `Reply::Woke`";
+    assert_refused(stepper.handle_reply(action, Reply::Woke), cause);
+    assert_eq!(stepper.poll_result(), None);
+    stepper.handle_reply(action, response()).unwrap();
+    assert!(stepper.poll_result().unwrap().1.is_ok());
+}
+
+#[test]
+fn other_tickets_are_refused() {
+    let (mut stepper, call, action) = with_polled_request();
+    start_request(&mut stepper, DEADLINE);
+    assert_eq!(stepper.poll_result(), None);
+    let unpolled = Ticket(action.0, action.1 + 2);
+    for ticket in [call, unpolled, Ticket::default(), Ticket(0, 99)] {
+        assert_refused(stepper.handle_reply(ticket, response()), "`poll_action`");
+    }
+    assert_eq!(stepper.poll_action().unwrap().0, unpolled);
+    assert_refused(stepper.cancel(action), "`start`");
+}
+
+#[test]
+fn time_only_moves_forward() {
+    let mut stepper = Stepper::<()>::new(7);
+    stepper.handle_timeout(DEADLINE).unwrap();
+    stepper.handle_timeout(DEADLINE).unwrap();
+    for wrong in [Instant::ZERO, Instant::FAR_FUTURE] {
+        assert_refused(stepper.handle_timeout(wrong), "monotonic");
+    }
+    assert_eq!(
+        (stepper.now(), stepper.driver().now()),
+        (DEADLINE, DEADLINE)
+    );
+}
+
+#[test]
+fn a_cancelled_call_has_no_result_and_its_reply_is_ignored() {
+    let (mut stepper, call, action) = with_polled_request();
+    stepper.cancel(call).unwrap();
+    assert_refused(stepper.cancel(call), "running call");
+    assert_eq!(stepper.poll_timeout(), None);
+    assert_refused(stepper.handle_reply(action, Reply::Woke), "needs");
+    stepper.handle_reply(action, response()).unwrap();
+    assert_refused(stepper.handle_reply(action, response()), "has one already");
+    assert_eq!(stepper.poll_result(), None);
+
+    // Its request is not returned if it has not been polled.
+    let call = start_request(&mut stepper, DEADLINE);
+    assert_eq!(stepper.poll_timeout(), Some(Instant::ZERO));
+    stepper.cancel(call).unwrap();
+    assert!(stepper.poll_action().is_none());
+
+    // The user can't know that a call has ended before polling its result.
+    let call = stepper.start(async { timed_out(false) });
+    assert_eq!(stepper.poll_timeout(), Some(Instant::ZERO));
+    stepper.cancel(call).unwrap();
+    assert_eq!(stepper.poll_result(), None);
+}
+
+#[test]
+fn only_a_request_that_was_not_polled_can_be_withdrawn() {
+    let (mut stepper, _, polled) = with_polled_request();
+    start_request(&mut stepper, DEADLINE);
+    assert_eq!(stepper.poll_result(), None);
+    let driver = stepper.driver();
+    assert!(!driver.withdraw(polled));
+    assert!(driver.withdraw(Ticket(polled.0, polled.1 + 2)));
+    assert!(stepper.poll_action().is_none());
+}
+
+#[test]
+fn a_declined_request_may_have_been_sent() {
+    let (mut stepper, _, action) = with_polled_request();
+    stepper.decline(action).unwrap();
+    let error = stepper.poll_result().unwrap().1.unwrap_err();
+    assert!(error.may_have_been_sent());
+}
+
+#[test]
+fn each_kind_of_action_is_returned_unchanged_and_ends_at_its_deadline() {
+    let mut stepper = Stepper::new(7);
+    let driver = stepper.driver();
+    let performed = std::rc::Rc::new(std::cell::RefCell::new(String::new()));
+    let latest = performed.clone();
+    stepper.start(async move {
+        let (to, via) = (Endpoint::store(1, "s1"), Endpoint::store(2, "s2"));
+        let (command, context) = (Command::Get(Default::default()), Default::default());
+        let rpc = Rpc::new(&to, &command, DEADLINE);
+        let rpc = rpc.with_via(&via).with_context(&context);
+        let (url, via) = (&Arc::from("pd1"), &Arc::from("pd2"));
+        let request = &TsoRequest {
+            url: url.clone(),
+            cluster_id: 1,
+            group: None,
+            deadline: DEADLINE,
+        };
+        let (http, more) = (HttpRequest::get("/"), &RequestStream::new().1);
+        let http = HttpCall {
+            url,
+            request: &http,
+            deadline: DEADLINE,
+        };
+        let (io, mut replies) = (Io::new(&driver, "all"), Vec::new());
+        for action in [
+            Action::Send(rpc),
+            Action::Open(rpc),
+            Action::Duplex { rpc, more },
+            Action::Timestamp(request),
+            Action::ForwardedTimestamp { request, via },
+            Action::Http(http),
+            Action::CreateSpillFile(Path::new("folder")),
+        ] {
+            latest.replace(format!("{action:?}"));
+            replies.push(format!("{:?}", io.perform(action).await));
+        }
+        replies
+    });
+    while let Some((ticket, action)) = stepper.poll_action() {
+        assert_eq!(format!("{action:?}"), *performed.borrow());
+        match action {
+            Action::CreateSpillFile(_) => stepper.decline(ticket).unwrap(),
+            _ => stepper.handle_timeout(DEADLINE).unwrap(),
+        }
+    }
+    let expected = [
+        ("Response", "s2"),
+        ("Stream", "s2"),
+        ("Stream", "s2"),
+        ("Timestamp", "pd1"),
+        ("Timestamp", "pd2"),
+        ("Http", "pd1"),
+    ];
+    let expected = expected.map(|(variant, address)| {
+        format!("Some({variant}(Err(Deadline {{ address: {address:?}, sent: true }})))")
+    });
+    let replies = stepper.poll_result().unwrap().1;
+    assert_eq!(replies, [&expected[..], &["None".into()]].concat());
+}
+
+#[test]
+fn sleeps_are_timers_and_background_tasks_run() {
+    let mut stepper = Stepper::<()>::new(7);
+    Io::new(&stepper.driver(), "parent").spawn("child", async |io| {
+        io.sleep_until(DEADLINE, Why::Heartbeat).await;
+        io.sleep_until(Instant::ZERO, Why::Heartbeat).await;
+        io.sleep_until(Instant::FAR_FUTURE, Why::Heartbeat).await;
+    });
+    // A timer in the past is due now.
+    for _ in 0..2 {
+        assert!(stepper.poll_action().is_none());
+        assert_eq!(stepper.poll_timeout(), Some(DEADLINE));
+        stepper.handle_timeout(DEADLINE).unwrap();
+    }
+    assert_eq!(stepper.poll_timeout(), None);
+}
+
+#[test]
+fn a_call_that_never_waits_does_not_hold_up_the_others() {
+    let (mut stepper, _, action) = with_polled_request();
+    stepper.start(poll_fn(|cx| {
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }));
+    assert_eq!(stepper.poll_timeout(), Some(Instant::ZERO));
+    stepper.handle_reply(action, response()).unwrap();
+    assert!(stepper.poll_result().unwrap().1.is_ok());
+}
+
+#[test]
+fn dropping_the_stepper_closes_its_driver_and_drops_all_tasks() {
+    let mut stepper = Stepper::<()>::new(7);
+    let driver = stepper.driver();
+    let mut elsewhere = Box::pin(send(driver.clone(), DEADLINE));
+    assert_eq!(elsewhere.as_mut().now_or_never(), None);
+    assert!(stepper.poll_action().is_some());
+    let (first, second) = (driver.clone(), driver.clone());
+    let spawns = OnDrop(move || {
+        let kept = second.clone();
+        first.spawn(Box::pin(async move { drop(kept) }));
+    });
+    stepper.start(async move {
+        let _spawns = spawns;
+        pending().await
+    });
+    drop(stepper);
+
+    let closed = |sent| Some(Err(TransportError::Closed { sent }));
+    assert_eq!(elsewhere.now_or_never(), closed(true));
+    let mut later = Box::pin(send(driver.clone(), DEADLINE));
+    assert_eq!(later.as_mut().now_or_never(), None);
+    assert_eq!(later.now_or_never(), closed(false));
+    assert_eq!(Arc::strong_count(&driver), 1);
+}
+
+#[test]
+fn each_client_has_a_seed_of_its_own() {
+    let seeds = |seed| {
+        let driver = Stepper::<()>::new(seed).driver();
+        [driver.seed(), driver.seed()]
+    };
+    assert_eq!(seeds(7), seeds(7));
+    let all = [seeds(7), seeds(8)].concat();
+    assert_eq!(std::collections::BTreeSet::from_iter(all).len(), 4);
+}
