@@ -30,6 +30,8 @@ impl Address {
         if is_port_or_empty || host.contains('*') || (port.is_none() && host != rest) {
             return Err(invalid());
         }
+        // `Authority` cuts a host at the first colon, or after its brackets, whatever follows.
+        let host = port.and(rest.rsplit_once(':')).map_or(host, |it| it.0);
         let host = host.to_ascii_lowercase();
         Ok(Address { host, port })
     }
@@ -117,6 +119,13 @@ mod tests {
         ] {
             let to = map.as_ref().unwrap().get(&Address::parse(address).unwrap());
             assert_eq!(to.map(|to| to.to_string()).as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn no_part_of_a_host_is_dropped() {
+        for text in ["a:1", "[::1]", "[::1]:1", "a[::1]:1", "[::1]a:1"] {
+            assert_eq!(Address::parse(text).unwrap().to_string(), text);
         }
     }
 
