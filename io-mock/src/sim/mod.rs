@@ -27,6 +27,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `fault_plan`, `config` | the faults, the cluster and the network that a seed draws |
+//! | `rng`, `choices` | the random streams, and the draws that an input of the fuzzer dictates |
 //! | `timing` | the timing and the limits of real servers, for the built-in workloads |
 //! | `digest`, `trace` | digest, coverage, event log, HTML timeline |
 //! | `protocol_checks` | checks of the requests that clients send |
@@ -43,6 +44,7 @@
 //! thread or the order of a hash map. A digest of all events shows it: two runs of one seed have
 //! equal digests.
 
+pub(crate) mod choices;
 mod client_id;
 mod config;
 mod context;

@@ -10,6 +10,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use crate::sim::choices::{self, CHOICE_BOUND, StreamChoices};
 use crate::sim::digest::Digest;
 
 /// Parts per million, the unit of all probabilities.
@@ -22,6 +23,8 @@ pub(crate) const ALWAYS: Ppm = 1_000_000;
 #[derive(Clone, Debug)]
 pub struct SimRng {
     rand: oorandom::Rand64,
+    /// The draws that an input of the fuzzer dictates, and the number of draws so far.
+    chosen: Option<(StreamChoices, u64)>,
 }
 
 impl SimRng {
@@ -32,17 +35,32 @@ impl SimRng {
         let state = u128::from(seed) << 64 | u128::from(digest.value());
         SimRng {
             rand: oorandom::Rand64::new(state),
+            chosen: choices::of_stream(name).map(|choices| (choices, 0)),
         }
+    }
+
+    /// The choice for the next draw, if it has one. The generator advances all the same, so that
+    /// the other draws do not change.
+    fn next_choice(&mut self) -> Option<u64> {
+        let (choices, draws) = self.chosen.as_mut()?;
+        *draws += 1;
+        choices.get(&(*draws - 1)).copied().map(u64::from)
     }
 
     /// A uniformly distributed number.
     pub fn next_u64(&mut self) -> u64 {
-        self.rand.rand_u64()
+        // A choice only changes it, since workloads use these numbers as unique values.
+        self.rand.rand_u64() ^ self.next_choice().unwrap_or(0)
     }
 
     /// A number below `bound`, which must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.rand.rand_range(0..bound)
+        let (drawn, choices) = (self.rand.rand_range(0..bound), u64::from(CHOICE_BOUND));
+        match self.next_choice() {
+            None => drawn,
+            Some(choice) if bound <= choices => choice % bound,
+            Some(choice) => (u128::from(choice) * u128::from(bound) / u128::from(choices)) as u64,
+        }
     }
 
     /// An index into `len` elements, which must not be 0.
@@ -121,6 +139,20 @@ mod tests {
         assert_ne!(first(7, "network"), first(8, "network"));
         assert_ne!(first(7, "network"), first(7, "scheduler"));
         assert_eq!(first(7, "network"), first(7, "network"));
+    }
+
+    #[test]
+    fn a_choice_replaces_one_draw() {
+        let draws = |name| {
+            let mut rng = SimRng::stream(7, name);
+            [10, 10, 1_280, 10].map(|bound| rng.below(bound))
+        };
+        let (plain, other) = (draws("network"), draws("scheduler"));
+        let chosen = std::sync::Arc::new([(1, 13), (2, 127)].into());
+        choices::with([("network".into(), chosen)].into(), || {
+            assert_eq!(draws("network"), [plain[0], 3, 1_270, plain[3]]);
+            assert_eq!(draws("scheduler"), other);
+        });
     }
 
     #[test]

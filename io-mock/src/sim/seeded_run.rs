@@ -144,6 +144,17 @@ impl SeededRun {
         self.allow(Faults::none())
     }
 
+    /// Gives each allowed fault an event at every message or call, or at every tick of the fault
+    /// phase. The [list of events](SimConfig::fault_events) then decides alone what happens.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn without_chance_in_faults(mut self) -> Self {
+        const TICKS: u32 = 1_024;
+        let allowed = self.allowed.unwrap_or(Faults::none());
+        let tick = self.config.fault_duration / TICKS;
+        self.config.faults = super::fault_plan::list::EnabledFaults::always(allowed, tick);
+        self
+    }
+
     /// Gives the servers a timing and limits.
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn timing(mut self, timing: Timing) -> Self {

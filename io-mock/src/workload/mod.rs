@@ -77,6 +77,7 @@ pub mod gc;
 mod group_commit;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod healing;
+mod input;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod mixed;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -7,6 +7,7 @@
 //! sim --seeds 0..200 --server-version 8.5.7  on one version, in place of drawn versions and upgrades
 //! sim --seed 7 --event-log out.txt  one run with all that happens, line by line
 //! sim --seed 7 --html out.html  one run as a drawing
+//! sim --input FILE --html out.html  the run of an input of the fuzz target `simulation`
 //! sim --seeds 0..200 --mutate NAME  the same with a mistake built in, which must be found
 //! sim --mutate list                 which mistakes there are
 //! sim --mutate all                  which run finds each of them, and by which rule
@@ -24,7 +25,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::BufWriter;
 use std::ops::Range;
 use std::panic;
@@ -35,16 +36,17 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Instant;
 
-use clap::Parser;
+use clap::{ArgGroup, Parser};
 use tikv_core::planted_bug::COMPILED_IN;
 use tikv_mock::ServerVersion;
-use tikv_mock::sim::{self, Coverage, Failure, FaultEvent, Faults, Report, RunLimits};
+use tikv_mock::sim::{self, Coverage, Failure, FaultEvent, Faults, Report, RunLimits, SeededRun};
 use tikv_mock::workload::Workload;
 use tikv_tests::planted_bugs::{Mistake, NOT_COMPILED_IN, Row, SEEDS};
 use tikv_tests::{searches, seeds};
 
 /// Runs workloads in the deterministic simulator.
 #[derive(Clone, Debug, Parser)]
+#[command(group = ArgGroup::new("single").args(["seed", "input"]))]
 struct Options {
     /// One seed; prints what it draws before it runs.
     #[arg(long, conflicts_with = "seeds")]
@@ -52,6 +54,9 @@ struct Options {
     /// Many seeds, `A..B` without B.
     #[arg(long, value_parser = range)]
     seeds: Option<Range<u64>>,
+    /// Inputs of the fuzz target `simulation`, in place of seeds. Each describes a whole run.
+    #[arg(long, num_args = 1.., value_name = "FILE", conflicts_with_all = DRAWN_BY_SEEDS)]
+    input: Vec<PathBuf>,
     /// admin, append, bank, busy-keys, combined, feed, gc, group-commit, healing, mixed, pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable, txn-register or write-skew.
     #[arg(long, default_value_t = Workload::Bank)]
     workload: Workload,
@@ -81,11 +86,11 @@ struct Options {
     /// Allow only these fault events, as FAULT:NUMBER, separated by commas, or `none`.
     #[arg(long, value_parser = fault_events)]
     fault_events: Option<FaultEventList>,
-    /// Write everything that happens here, line by line. For one seed.
-    #[arg(long, requires = "seed")]
+    /// Write everything that happens here, line by line. For one seed or input.
+    #[arg(long, requires = "single")]
     event_log: Option<PathBuf>,
-    /// Draw the run here, as an HTML page. For one seed.
-    #[arg(long, requires = "seed")]
+    /// Draw the run here, as an HTML page. For one seed or input.
+    #[arg(long, requires = "single")]
     html: Option<PathBuf>,
     /// Leave a failing run as large as it is.
     #[arg(long)]
@@ -97,6 +102,18 @@ struct Options {
     #[arg(long)]
     jobs: Option<usize>,
 }
+
+/// The options that change the run of a seed. An input has its own values for them.
+const DRAWN_BY_SEEDS: [&str; 8] = [
+    "seeds",
+    "workload",
+    "faults",
+    "server_version",
+    "server_timing",
+    "max_clients",
+    "max_operations",
+    "fault_events",
+];
 
 fn main() -> ExitCode {
     let options = Options::parse();
@@ -124,6 +141,9 @@ fn main() -> ExitCode {
         Ok(mistake) => mistake,
         Err(error) => return usage(&error),
     };
+    if !options.input.is_empty() {
+        return inputs(&options, mistake);
+    }
     match (options.seed, &options.seeds) {
         (Some(seed), _) => one(&options, mistake, seed),
         (None, Some(seeds)) => {
@@ -294,22 +314,12 @@ fn one(options: &Options, mistake: Option<Mistake>, seed: u64) -> ExitCode {
     let (workload, limits) = (options.workload, options.limits(mistake));
     let version = options.version(mistake);
     let server_timing = options.server_timing(mistake);
-    let mut simulation = workload.simulation_with(server_timing, version, seed, &limits);
-    println!("seed {seed} {workload}\n{}", simulation.config());
-    if let Some(versions) = simulation.drawn_versions() {
-        println!("{versions}");
-    }
-    for (path, is_html) in [(&options.event_log, false), (&options.html, true)] {
-        let Some(path) = path else { continue };
-        let file = match File::create(path) {
-            Ok(file) => BufWriter::new(file),
-            Err(error) => return usage(&format!("{}: {error}", path.display())),
-        };
-        simulation = match is_html {
-            true => simulation.html_timeline(file),
-            false => simulation.event_log(file),
-        };
-    }
+    let simulation = workload.simulation_with(server_timing, version, seed, &limits);
+    print_configuration(workload, &simulation);
+    let simulation = match Records::create(options) {
+        Ok(records) => records.attach(simulation),
+        Err(error) => return usage(&error),
+    };
     match Mistake::with(mistake, || workload.try_run(simulation)) {
         Ok(report) => {
             println!("{report}");
@@ -328,6 +338,76 @@ fn one(options: &Options, mistake: Option<Mistake>, seed: u64) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn print_configuration(workload: Workload, simulation: &SeededRun) {
+    let config = simulation.config();
+    println!("seed {} {workload}\n{config}", config.seed);
+    if let Some(versions) = simulation.drawn_versions() {
+        println!("{versions}");
+    }
+}
+
+/// The files that a single run is written to.
+struct Records {
+    event_log: Option<BufWriter<File>>,
+    html: Option<BufWriter<File>>,
+}
+
+impl Records {
+    fn create(options: &Options) -> Result<Self, String> {
+        let create = |path: &PathBuf| match File::create(path) {
+            Ok(file) => Ok(BufWriter::new(file)),
+            Err(error) => Err(format!("{}: {error}", path.display())),
+        };
+        Ok(Records {
+            event_log: options.event_log.as_ref().map(create).transpose()?,
+            html: options.html.as_ref().map(create).transpose()?,
+        })
+    }
+
+    fn attach(self, mut simulation: SeededRun) -> SeededRun {
+        if let Some(file) = self.event_log {
+            simulation = simulation.event_log(file);
+        }
+        if let Some(file) = self.html {
+            simulation = simulation.html_timeline(file);
+        }
+        simulation
+    }
+}
+
+/// Makes the runs of the fuzzer's inputs, one after the other.
+fn inputs(options: &Options, mistake: Option<Mistake>) -> ExitCode {
+    let is_single = options.input.len() == 1;
+    if !is_single && (options.event_log.is_some() || options.html.is_some()) {
+        return usage("--event-log and --html are for one input");
+    }
+    let (started, mut sum) = (Instant::now(), Sum::default());
+    for (index, path) in options.input.iter().enumerate() {
+        let input = match fs::read(path) {
+            Ok(input) => input,
+            Err(error) => return usage(&format!("{}: {error}", path.display())),
+        };
+        let records = match Records::create(options) {
+            Ok(records) => records,
+            Err(error) => return usage(&error),
+        };
+        let prepare = |workload, simulation: SeededRun| {
+            if is_single {
+                print_configuration(workload, &simulation);
+            }
+            let replay = format!("just replay-input {}", path.display());
+            records.attach(simulation.replay_command(replay))
+        };
+        let result = Mistake::with(mistake, || Workload::run_input(&input, prepare));
+        sum.tell(index, result, &extra(options));
+        if sum.failed > 0 && !options.keep_going {
+            break;
+        }
+    }
+    sum.conclude(started, options.input.len());
+    ExitCode::from(u8::from(sum.failed > 0))
 }
 
 /// What else the command to replay a failure needs.

@@ -15,7 +15,7 @@ const RELEASED: [(&str, usize); 9] = [
     ("real_driver", 21),
     ("request", 7),
     ("sim", 10),
-    ("workload", 31),
+    ("workload", 32),
 ];
 
 #[test]

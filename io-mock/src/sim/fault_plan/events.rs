@@ -140,6 +140,15 @@ impl FaultEvents {
         happens
     }
 
+    /// Whether any further event of a fault may happen.
+    pub(crate) fn has_more(&self, fault: Fault) -> bool {
+        let number = self.counts.get(&fault).copied().unwrap_or(0);
+        self.only.as_ref().is_none_or(|only| {
+            let next = only.range(FaultEvent { fault, number }..).next();
+            next.is_some_and(|event| event.fault == fault)
+        })
+    }
+
     /// The events that happened, and when.
     pub(crate) fn happened(&self) -> &[(Instant, FaultEvent)] {
         &self.happened

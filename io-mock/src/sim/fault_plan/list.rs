@@ -200,6 +200,15 @@ faults! {
     KeyspaceDisabled = "keyspace disabled",
 }
 
+#[cfg(any(test, feature = "workloads"))]
+impl Fault {
+    /// Whether it happens at intervals. The others hit a message or a call.
+    pub(crate) fn recurs(self) -> bool {
+        let any = &mut SimRng::stream(0, self.name());
+        matches!(draw_intensity(self, any), Intensity::MeanInterval(_))
+    }
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
@@ -325,6 +334,18 @@ impl EnabledFaults {
         });
         EnabledFaults {
             intensities: enabled.collect(),
+        }
+    }
+
+    /// Enables faults that hit every message and call, or recur once a `tick` on average.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn always(faults: Faults, tick: Duration) -> Self {
+        let intensity = |fault: Fault| match fault.recurs() {
+            true => (fault, Intensity::MeanInterval(tick)),
+            false => (fault, Intensity::Probability(crate::sim::rng::ALWAYS)),
+        };
+        EnabledFaults {
+            intensities: faults.iter().map(intensity).collect(),
         }
     }
 

@@ -51,7 +51,7 @@ impl SimState {
 
     /// Injects a recurring fault and schedules the next one.
     pub(crate) fn inject(&mut self, fault: Fault) {
-        if self.phase != Phase::Faults {
+        if self.phase != Phase::Faults || !self.fault_events.has_more(fault) {
             return;
         }
         let mean = self.config.faults.mean_interval(fault);
