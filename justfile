@@ -55,6 +55,11 @@ replay seed *args:
     mkdir -p target/sim
     cargo run --release -p tikv-tests --features mutations --bin sim -- --seed {{ seed }} --event-log target/sim/{{ seed }}.txt --html target/sim/{{ seed }}.html {{ args }}
 
+# The same for an input of the fuzz target `simulation`
+replay-input file *args:
+    mkdir -p target/sim
+    cargo run --release -p tikv-tests --features mutations --bin sim -- --input {{ quote(file) }} --event-log target/sim/input.txt --html target/sim/input.html {{ args }}
+
 # Random calls on the client and on the model of its API, optimized; one case for each seed
 model cases="10000" first_seed="0":
     TIKV_MODEL_CASES={{ cases }} TIKV_MODEL_SEED={{ first_seed }} cargo test --release -p tikv-tests --test model agrees
@@ -67,7 +72,7 @@ sim-driver seeds="0..1000" workloads="bank,raw-register":
 mutants *args:
     cargo mutants -p tikv-core {{ args }}
 
-# A fuzz target (codec, frame, operation) for some seconds
+# A fuzz target (codec, frame, operation, parser, simulation) for some seconds, on stable Rust; or `keep TARGET`
 fuzz target seconds="60":
     .ci/fuzz {{ target }} {{ seconds }}
 

@@ -1,5 +1,5 @@
-//! Calls of an application, answered with what the input says: what an honest cluster would say,
-//! nothing, another error, or nonsense.
+//! Calls of an application, with the responses that the input chooses: those of an honest cluster,
+//! none, an error, or nonsense.
 
 #![no_main]
 

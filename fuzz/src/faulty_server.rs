@@ -1,21 +1,21 @@
-//! Who answers a [`World`](crate::world::World): a simulated cluster, as honest as the script lets
-//! it be.
+//! The servers of a [`World`](crate::world::World): a simulated cluster, as honest as the script
+//! lets it be.
 //!
 //! Each request takes a byte of the script, which says what becomes of it: it is served; it is
-//! lost, or its answer is; the cluster changes first; the answer is damaged, empty, of another
+//! lost, or its response is; the cluster changes first; the response is damaged, empty, of another
 //! kind, a region error, a key error, or bytes that the script provides. After the last byte
-//! everything is served, or refused for good, and what is pending must end.
+//! everything is served, or refused for good, and every call must end.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use tikv_core::Timestamp;
 use tikv_core::codec::encode;
 use tikv_core::driver::{Instant, Rpc, TransportError, TsoRequest};
 use tikv_core::wire::{Command, Response};
+use tikv_core::{KeyMode, Timestamp};
 use tikv_mock::cluster::{ClusterState, Config};
 use tikv_mock::request;
 use tikv_proto::{errorpb, kvrpcpb, metapb, pdpb};
@@ -25,11 +25,33 @@ use crate::script::Script;
 /// The wall clock at the start of a run, in milliseconds.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
+/// The name of the cluster's keyspace, if it has one.
+pub const KEYSPACE: &str = "fuzz";
+
+/// A [`Server`] that the application, its world and the calls of change feeds share.
+#[derive(Clone, Debug)]
+pub struct SharedServer(Arc<Mutex<Server>>);
+
+impl SharedServer {
+    /// Three stores and two members of PD. With a `keyspace`, they have API v2, and the keys that
+    /// the script makes up have the prefix of that mode.
+    pub fn new(script: Script, keyspace: Option<KeyMode>) -> Self {
+        SharedServer(Arc::new(Mutex::new(Server::new(script, keyspace))))
+    }
+
+    /// Gives access to the server.
+    pub fn lock(&self) -> MutexGuard<'_, Server> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// A cluster and the script.
 #[derive(Debug)]
 pub struct Server {
-    cluster: ClusterState,
+    pub(crate) cluster: ClusterState,
     script: Script,
+    /// The prefix of the application's keyspace; empty without one.
+    prefix: Vec<u8>,
     /// Whether the script has begun.
     is_faulty: bool,
     /// Whether, after the script, nobody can be reached.
@@ -41,16 +63,21 @@ pub struct Server {
 type Answer = Result<Response, TransportError>;
 
 impl Server {
-    /// Three stores, two members of PD, and a region per key that the script splits off.
-    pub fn new(mut script: Script) -> Self {
+    fn new(mut script: Script, keyspace: Option<KeyMode>) -> Self {
         let config = Config {
             pd_members: 2,
+            api_version: keyspace.map_or(kvrpcpb::ApiVersion::V1, |_| kvrpcpb::ApiVersion::V2),
             ..Config::default()
         };
         let mut cluster = ClusterState::new(config, EPOCH_MS);
         let drawn = script.byte_or_zero();
-        let splits: Vec<Bytes> = ["b", "d"].map(|key| encode(key.as_bytes())).to_vec();
-        let first = cluster.regions().ids().next();
+        let prefix = keyspace.map_or(Vec::new(), |mode| {
+            let id = cluster.ensure_keyspace(EPOCH_MS, KEYSPACE);
+            let [_, id @ ..] = id.expect("the name is valid").to_be_bytes();
+            [if mode == KeyMode::Raw { b"r" } else { b"x" }, &id[..]].concat()
+        });
+        let splits = [b"b", b"d"].map(|key| encode(&[&prefix[..], key].concat()));
+        let first = cluster.regions().find(&splits[0]).map(|it| it.meta.id);
         if let Some(first) = first.filter(|_| drawn & 1 == 1) {
             cluster.split(EPOCH_MS, first, &splits);
         }
@@ -71,6 +98,7 @@ impl Server {
         Server {
             cluster,
             script,
+            prefix,
             is_faulty: false,
             ends_in_silence,
             addresses,
@@ -88,7 +116,12 @@ impl Server {
         self.is_faulty = true;
     }
 
-    /// When an answer that is given now arrives.
+    /// The store that listens at an address.
+    pub(crate) fn store_at(&self, address: &str) -> Option<u64> {
+        self.addresses.get(address).copied()
+    }
+
+    /// The time at which a response that is sent now arrives.
     pub fn arrival(&mut self, now: Instant) -> Instant {
         let millis = match self.fate() {
             Some(byte @ 0xF0..) => u64::from(byte & 0x0F) * 4_000,
@@ -99,7 +132,7 @@ impl Server {
     }
 
     /// The next byte of the script, `None` before it has begun and after its end.
-    fn fate(&mut self) -> Option<u8> {
+    pub(crate) fn fate(&mut self) -> Option<u8> {
         if self.is_faulty {
             self.script.byte()
         } else {
@@ -111,8 +144,8 @@ impl Server {
         self.is_faulty && self.ends_in_silence
     }
 
-    /// Answers a request.
-    pub fn answer(&mut self, now: Instant, rpc: Rpc<'_>) -> Answer {
+    /// Responds to a request.
+    pub fn respond(&mut self, now: Instant, rpc: Rpc<'_>) -> Answer {
         let address = rpc.to.address();
         let Some(fate) = self.fate() else {
             return if self.is_silent() {
@@ -149,11 +182,7 @@ impl Server {
             11 => Err(TransportError::Closed {
                 sent: fate & 64 != 0,
             }),
-            12 => {
-                let len = usize::from(self.script.byte_or_zero());
-                let bytes = Bytes::copy_from_slice(self.script.take(len));
-                read(rpc, bytes)
-            }
+            12 => read(rpc, self.arbitrary_bytes()),
             13 => read(rpc, Bytes::new()),
             14 => Ok(Response::GetMembers(pdpb::GetMembersResponse::default())),
             15 => {
@@ -166,7 +195,7 @@ impl Server {
             }
             17 => {
                 let honest = self.serve(now, rpc)?;
-                self.damage(rpc, &honest)
+                read(rpc, self.damaged(honest.encode()))
             }
             _ => {
                 self.change(now, fate);
@@ -175,24 +204,24 @@ impl Server {
         }
     }
 
-    /// Answers a wish for a timestamp.
+    /// Responds to a request for a timestamp.
     pub fn timestamp(
         &mut self,
         now: Instant,
-        wish: &TsoRequest,
+        request: &TsoRequest,
     ) -> Result<Timestamp, TransportError> {
         let honest = Timestamp::from_u64(self.cluster.pd_mut().next_tso(millis(now)));
         let Some(fate) = self.fate() else {
             return if self.is_silent() {
-                Err(refused(&wish.url))
+                Err(refused(&request.url))
             } else {
                 Ok(honest)
             };
         };
         match fate % 16 {
-            0 => Err(refused(&wish.url)),
+            0 => Err(refused(&request.url)),
             1 => Err(TransportError::Deadline {
-                address: wish.url.clone(),
+                address: request.url.clone(),
                 sent: true,
             }),
             2 => Ok(Timestamp::from_u64(self.script.number())),
@@ -210,8 +239,8 @@ impl Server {
         let command = rpc.to_command();
         let now_ms = millis(now);
         let answer = match rpc.to.store_id() {
-            Some(_) => match self.addresses.get(address) {
-                Some(&store) => {
+            Some(_) => match self.store_at(address) {
+                Some(store) => {
                     request::handle_store_request(&mut self.cluster, now_ms, store, command)
                 }
                 None => return Err(refused(address)),
@@ -239,7 +268,7 @@ impl Server {
         let store = *self.script.pick(&stores);
         match fate / 20 % 6 {
             0 => {
-                let key = encode(self.script.pick(&KEYS).as_bytes());
+                let key = encode(&self.key());
                 self.cluster.split(now_ms, region, &[key]);
             }
             1 => {
@@ -318,16 +347,26 @@ impl Server {
         }
     }
 
-    fn region(&mut self) -> metapb::Region {
-        let bound = |script: &mut Script| match script.byte_or_zero() % 8 {
+    /// One of the application's keys, as a store has it.
+    fn key(&mut self) -> Bytes {
+        let key = self.script.pick(&KEYS).as_bytes();
+        [&self.prefix, key].concat().into()
+    }
+
+    /// A bound of a region.
+    fn bound(&mut self) -> Bytes {
+        match self.script.byte_or_zero() % 8 {
             0 => Bytes::new(),
             1 => Bytes::from_static(b"no encoded key"),
-            _ => encode(script.pick(&KEYS).as_bytes()),
-        };
+            _ => encode(&self.key()),
+        }
+    }
+
+    fn region(&mut self) -> metapb::Region {
         metapb::Region {
             id: self.script.number() % 16,
-            start_key: bound(&mut self.script),
-            end_key: bound(&mut self.script),
+            start_key: self.bound(),
+            end_key: self.bound(),
             region_epoch: Some(metapb::RegionEpoch {
                 conf_ver: self.script.number() % 4,
                 version: self.script.number() % 8,
@@ -343,20 +382,23 @@ impl Server {
         let key = match rpc.command {
             Command::Get(get) => get.key.clone(),
             Command::Commit(commit) => commit.keys.first().cloned().unwrap_or_default(),
-            _ => Bytes::copy_from_slice(self.script.pick(&KEYS).as_bytes()),
+            _ => self.key(),
         };
         let mut error = kvrpcpb::KeyError::default();
         let ts = self.script.number();
-        match self.script.byte_or_zero() % 12 {
+        let kind = self.script.byte_or_zero();
+        match kind % 12 {
             0..=2 => {
                 error.locked = Some(Box::new(kvrpcpb::LockInfo {
-                    primary_lock: Bytes::copy_from_slice(self.script.pick(&KEYS).as_bytes()),
+                    primary_lock: self.key(),
                     lock_version: ts,
                     key,
                     lock_ttl: u64::from(self.script.byte_or_zero()) << 6,
                     txn_size: self.script.number() % 40,
                     lock_type: i32::from(self.script.byte_or_zero() % 8),
                     min_commit_ts: self.script.number(),
+                    use_async_commit: kind >= 128,
+                    secondaries: (0..kind / 64).map(|_| self.key()).collect(),
                     ..Default::default()
                 }));
             }
@@ -393,9 +435,15 @@ impl Server {
         error
     }
 
-    /// A few bytes of an honest answer are not what they were.
-    fn damage(&mut self, rpc: Rpc<'_>, honest: &Response) -> Answer {
-        let mut bytes = honest.encode().to_vec();
+    /// Up to 255 bytes of the script.
+    pub(crate) fn arbitrary_bytes(&mut self) -> Bytes {
+        let len = usize::from(self.script.byte_or_zero());
+        Bytes::copy_from_slice(self.script.take(len))
+    }
+
+    /// Changes a few bytes of a message.
+    pub(crate) fn damaged(&mut self, honest: Bytes) -> Bytes {
+        let mut bytes = honest.to_vec();
         for _ in 0..self.script.byte_or_zero() % 3 + 1 {
             let place = usize::from(self.script.byte_or_zero());
             let flip = self.script.byte_or_zero();
@@ -403,7 +451,7 @@ impl Server {
                 *byte ^= flip;
             }
         }
-        read(rpc, bytes.into())
+        bytes.into()
     }
 }
 
@@ -422,11 +470,12 @@ const WORDS: [&str; 8] = [
     "something else",
 ];
 
-fn millis(now: Instant) -> u64 {
+/// The cluster's clock.
+pub(crate) fn millis(now: Instant) -> u64 {
     EPOCH_MS + now.as_millis()
 }
 
-fn refused(address: &Arc<str>) -> TransportError {
+pub(crate) fn refused(address: &Arc<str>) -> TransportError {
     TransportError::Connect {
         address: address.clone(),
         message: "refused".into(),
@@ -492,6 +541,36 @@ fn with_key_error(command: &Command, error: kvrpcpb::KeyError) -> Response {
         }),
         Command::ResolveLock(_) => Response::ResolveLock(kvrpcpb::ResolveLockResponse {
             error: boxed(),
+            ..Default::default()
+        }),
+        Command::PessimisticLock(_) => {
+            Response::PessimisticLock(kvrpcpb::PessimisticLockResponse {
+                errors: vec![error],
+                ..Default::default()
+            })
+        }
+        Command::PessimisticRollback(_) => {
+            Response::PessimisticRollback(kvrpcpb::PessimisticRollbackResponse {
+                errors: vec![error],
+                ..Default::default()
+            })
+        }
+        Command::Flush(_) => Response::Flush(kvrpcpb::FlushResponse {
+            errors: vec![error],
+            ..Default::default()
+        }),
+        Command::TxnHeartBeat(_) => Response::TxnHeartBeat(kvrpcpb::TxnHeartBeatResponse {
+            error: boxed(),
+            ..Default::default()
+        }),
+        Command::CheckSecondaryLocks(_) => {
+            Response::CheckSecondaryLocks(kvrpcpb::CheckSecondaryLocksResponse {
+                error: boxed(),
+                ..Default::default()
+            })
+        }
+        Command::ScanLock(_) => Response::ScanLock(kvrpcpb::ScanLockResponse {
+            locks: error.locked.iter().map(|lock| (**lock).clone()).collect(),
             ..Default::default()
         }),
         other => other

@@ -1,90 +1,52 @@
-//! A driver in virtual time whose requests are answered by a [`Server`].
+//! Steps the core in virtual time, with the replies of a [`SharedServer`].
 //!
-//! Everything happens in one order, given by the input: answers come after as many milliseconds as
-//! the script says, sleeps end on time, and nothing else makes time pass. What is pending when
-//! nothing can happen any more hangs, which is a panic here.
+//! Everything happens in one order, given by the input: a reply arrives after as many milliseconds
+//! as the script says, and timers fire on time. An application that has not ended when nothing can
+//! happen any more hangs, which is a panic here.
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Wake, Waker};
+use std::sync::Arc;
 use std::time::Duration;
 
+use tikv_core::Runtime;
 use tikv_core::batch_commands::frame::Answer;
-use tikv_core::driver::{
-    Action, Driver, Instant, Payload, Received, Reply, Responder, Task, Ticket,
-};
+use tikv_core::driver::{Action, Driver, Instant, Payload, Received, Reply, Stepper, Ticket};
 use tikv_core::wire::Response;
 
-use crate::faulty_server::Server;
-use crate::script::Script;
+use crate::faulty_feed;
+use crate::faulty_server::SharedServer;
 
-/// So many things may happen in one run. An honest end takes a small part of it: every wait of the
-/// protocol has a budget.
-const EVENTS_MAX: u64 = 300_000;
-/// So many of the last ones are named in the panic.
-const LATELY: u64 = 60;
+/// The number of actions and timers in one run. A run that ends takes a small part of it: every
+/// wait of the protocol has a budget.
+const STEPS_MAX: u64 = 300_000;
+/// The panic names the actions of so many last steps.
+const STEPS_SHOWN: u64 = 60;
 
-/// The driver. A clone drives the same world.
-#[derive(Clone)]
+/// A stepper, its servers, and the replies that are on their way.
 pub struct World {
-    state: Arc<Mutex<State>>,
-}
-
-struct State {
-    now: Instant,
-    server: Server,
-    /// By when they happen; what happens at once, in the order in which it was asked for.
-    events: BTreeMap<(Instant, u64), (Responder, Reply)>,
-    happened: u64,
-    started: u64,
-    spawned: Vec<Task>,
-    /// What was asked for last, once there is reason to think that it never ends.
-    lately: Vec<String>,
-}
-
-/// Says whether any task is to be polled.
-#[derive(Default)]
-struct Woken(AtomicBool);
-
-impl Wake for Woken {
-    fn wake(self: Arc<Self>) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+    stepper: Stepper<()>,
+    server: SharedServer,
+    /// By their time of arrival, and then by the step that has sent their request.
+    replies: BTreeMap<(Instant, u64), (Ticket, Reply)>,
+    steps: u64,
+    last_actions: Vec<String>,
 }
 
 impl World {
-    /// A world whose answers are taken from `script`.
-    pub fn new(script: Script) -> Self {
-        let state = State {
-            now: Instant::ZERO,
-            server: Server::new(script),
-            events: BTreeMap::new(),
-            happened: 0,
-            started: 0,
-            spawned: Vec::new(),
-            lately: Vec::new(),
-        };
+    /// Creates a world with these servers.
+    pub fn new(server: SharedServer) -> Self {
         World {
-            state: Arc::new(Mutex::new(state)),
+            stepper: Stepper::new(7),
+            server,
+            replies: BTreeMap::new(),
+            steps: 0,
+            last_actions: Vec::new(),
         }
     }
 
     /// The driver of a client in this world.
     pub fn driver(&self) -> Arc<dyn Driver> {
-        Arc::new(self.clone())
-    }
-
-    /// Where PD is.
-    pub fn pd(&self) -> Vec<String> {
-        self.lock().server.pd_urls()
-    }
-
-    /// From now on the script decides what is answered.
-    pub fn begin_faults(&self) {
-        self.lock().server.begin_faults();
+        self.stepper.driver()
     }
 
     /// Runs an application to its end.
@@ -92,56 +54,68 @@ impl World {
     /// # Panics
     ///
     /// If it never ends.
-    pub fn block_on<T>(&self, application: impl Future<Output = T>) -> T {
-        let mut application = pin!(application);
-        let mut background: Vec<Task> = Vec::new();
-        let woken = Arc::new(Woken::default());
-        let waker = Waker::from(woken.clone());
-        let mut cx = Context::from_waker(&waker);
-        loop {
-            woken.0.store(false, Ordering::Relaxed);
-            if let Poll::Ready(output) = application.as_mut().poll(&mut cx) {
-                return output;
-            }
-            background.retain_mut(|task| task.as_mut().poll(&mut cx).is_pending());
-            let spawned = std::mem::take(&mut self.lock().spawned);
-            let is_quiet = spawned.is_empty() && !woken.0.load(Ordering::Relaxed);
-            background.extend(spawned);
-            if is_quiet {
-                let (responder, reply) = self.lock().next_event();
-                responder.complete(reply);
+    pub fn run(mut self, application: impl Future<Output = ()> + 'static) {
+        self.stepper.start(application);
+        while self.stepper.poll_result().is_none() {
+            self.steps += 1;
+            assert!(
+                self.steps <= STEPS_MAX,
+                "it goes on for ever, at {:?} with {}",
+                self.stepper.now(),
+                self.last_actions.join(", ")
+            );
+            if !self.perform_next_action() {
+                self.advance();
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Lets the servers handle an action, and sends their reply on its way. Returns `false` if
+    /// there is none.
+    fn perform_next_action(&mut self) -> bool {
+        let (now, runtime) = (self.stepper.now(), Runtime::new(self.driver()));
+        let Some((ticket, action)) = self.stepper.poll_action() else {
+            return false;
+        };
+        if self.steps + STEPS_SHOWN > STEPS_MAX {
+            self.last_actions.push(match action {
+                Action::Send(rpc) => format!("{} to {}", rpc.command.label(), rpc.to),
+                other => format!("{other:?}"),
+            });
+        }
+        let reply = match action {
+            Action::Send(rpc) => {
+                let response = self.server.lock().respond(now, rpc);
+                Reply::Response(response.map(|response| received(response, now)))
+            }
+            Action::Timestamp(request) => {
+                Reply::Timestamp(self.server.lock().timestamp(now, request))
+            }
+            Action::Duplex { rpc, more } => {
+                Reply::Stream(faulty_feed::open(&self.server, runtime, rpc, more))
+            }
+            _ => {
+                self.stepper.decline(ticket).expect("it has no reply yet");
+                return true;
+            }
+        };
+        let arrival = self.server.lock().arrival(now);
+        self.replies.insert((arrival, self.steps), (ticket, reply));
+        true
     }
-}
 
-impl Driver for World {
-    fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        self.lock().start(action, reply)
-    }
-
-    fn cancel(&self, Ticket(at, number): Ticket) {
-        let cancelled = self
-            .lock()
-            .events
-            .remove(&(Instant::from_nanos(at), number));
-        drop(cancelled);
-    }
-
-    fn spawn(&self, task: Task) {
-        self.lock().spawned.push(task);
-    }
-
-    fn now(&self) -> Instant {
-        self.lock().now
-    }
-
-    fn seed(&self) -> u64 {
-        7
+    /// Advances the time to the next timer or reply, and delivers that reply.
+    fn advance(&mut self) {
+        let arrival = self.replies.first_key_value().map(|(key, _)| key.0);
+        let next = self.stepper.poll_timeout().into_iter().chain(arrival).min();
+        let next = next.expect("the application waits, and nothing will ever happen");
+        self.stepper.handle_timeout(next).expect("it is not past");
+        if arrival == Some(next)
+            && let Some((_, (ticket, reply))) = self.replies.pop_first()
+        {
+            let handled = self.stepper.handle_reply(ticket, reply);
+            handled.expect("each action has one reply, of its kind");
+        }
     }
 }
 
@@ -157,54 +131,4 @@ fn received(response: Response, sent_at: Instant) -> Received {
         slow_score: None,
     };
     Received::new(Payload::Encoded(answer), Duration::ZERO)
-}
-
-impl State {
-    /// Answers an action when its time has come.
-    fn start(&mut self, action: Action<'_>, responder: Responder) -> Ticket {
-        if self.happened + LATELY > EVENTS_MAX {
-            self.lately.push(match action {
-                Action::Send(rpc) => format!("{} to {}", rpc.command.label(), rpc.to),
-                other => format!("{other:?}"),
-            });
-        }
-        let (at, reply) = match action {
-            Action::Send(rpc) => {
-                let reply = self.server.answer(self.now, rpc);
-                let at = self.server.arrival(self.now).min(rpc.deadline);
-                (
-                    at,
-                    Reply::Response(reply.map(|response| received(response, self.now))),
-                )
-            }
-            Action::Timestamp(request) => {
-                let reply = self.server.timestamp(self.now, request);
-                let at = self.server.arrival(self.now).min(request.deadline);
-                (at, Reply::Timestamp(reply))
-            }
-            Action::Sleep { until, why: _ } => (until, Reply::Woke),
-            other => panic!("no such action is known here: {other:?}"),
-        };
-        self.started += 1;
-        let at = at.max(self.now);
-        self.events.insert((at, self.started), (responder, reply));
-        Ticket(at.as_nanos(), self.started)
-    }
-
-    /// Lets the next thing happen.
-    fn next_event(&mut self) -> (Responder, Reply) {
-        let Some(((at, _), event)) = self.events.pop_first() else {
-            panic!("something is pending, and nothing will ever happen");
-        };
-        self.happened += 1;
-        if self.happened > EVENTS_MAX {
-            panic!(
-                "it goes on for ever, at {:?} with {}",
-                self.now,
-                self.lately.join(", ")
-            );
-        }
-        self.now = self.now.max(at);
-        event
-    }
 }

@@ -113,6 +113,8 @@ planted_bugs! {
     CommitWithoutTimestamp = "commit-without-timestamp",
     /// Does not get a new timestamp before the prewrites of an async or one-phase commit.
     PrewriteWithoutTimestamp = "prewrite-without-timestamp",
+    /// Reports a definite failure when the response to a one-phase commit was lost.
+    FailAfterLostOnePhase = "fail-after-lost-one-phase",
     /// Commits an async commit at the lowest `min_commit_ts` of its locks instead of the highest.
     CommitAtLowestMinimum = "commit-at-lowest-minimum",
     /// Omits a key from the secondaries in the primary lock of an async commit.

@@ -1,14 +1,23 @@
-//! The wrong validations of the planted bugs.
+//! The wrong outcomes and validations of the planted bugs.
 
 use std::sync::Arc;
 
 use super::Committer;
 use crate::backoff::budget;
 use crate::base::planted_bug::{Bug, planted};
-use crate::base::{Result, Timestamp};
+use crate::base::{CommitMode, Result, Timestamp};
 use crate::call::Call;
 use crate::commit::phase::CommitEvent;
 use crate::replica::Isolation;
+
+pub(super) fn definite(ended: (CommitEvent, CommitMode)) -> (CommitEvent, CommitMode) {
+    match ended {
+        (CommitEvent::PrewriteUncertain(error), mode @ CommitMode::OnePhase) => {
+            (CommitEvent::PrewriteFailed(error), mode)
+        }
+        other => other,
+    }
+}
 
 pub(super) async fn validate(
     it: &Arc<Committer>,

@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
-use super::Committer;
+use super::{Committer, planted};
 use crate::backoff::budget;
 use crate::base::{BackoffKind, CommitMode, Error, Instant, Mutex, Result, Why, boxed};
 use crate::call::{Call, TxnStage};
@@ -67,7 +67,8 @@ impl Committer {
                 }
                 Err(_) => boxed(self.outcome_after_failure(&call, error)).await,
             };
-            return (event, progress.modes.mode());
+            let ended = (event, progress.modes.mode());
+            return plant!(FailAfterLostOnePhase => planted::definite(ended), else ended);
         };
         match progress.outcome() {
             PrewriteOutcome::Locked => (CommitEvent::Prewritten, CommitMode::TwoPhase),
