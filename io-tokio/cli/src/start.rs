@@ -46,7 +46,7 @@ impl Start {
     /// As [`parse`](Self::parse), for a snapshot. An export prints its time, so a missing zone is
     /// only a warning. A snapshot of 1970 would be an empty backup.
     pub(crate) fn parse_snapshot(text: &str) -> Result<Start, String> {
-        let text = unquoted(text).trim_start_matches('-');
+        let text = unquoted(unquoted(text).trim_start_matches('-'));
         if text
             .parse()
             .is_ok_and(|it| Timestamp::from_u64(it).physical_ms() < PLAUSIBLE_FROM_MS)
@@ -77,7 +77,7 @@ impl Start {
 
 /// A copy of `checkpoint_str` has quotes, and a time from the log of a server has brackets.
 fn unquoted(text: &str) -> &str {
-    text.trim().trim_matches(['"', '[', ']'])
+    text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '[' | ']'))
 }
 
 /// Parses a time of RFC 3339, also without its seconds or its time of day, and as TiKV, PostgreSQL,
@@ -148,7 +148,9 @@ mod tests {
                 Start::parse(same).unwrap()
             );
         }
-        for text in ["0", "600", "1769850000", "1769850000000", "2026-13-01", ""] {
+        let padded = ["[ 600 ]", "-[600]", "- 600"];
+        let others = ["0", "600", "1769850000", "1769850000000", "2026-13-01", ""];
+        for text in padded.into_iter().chain(others) {
             assert!(Start::parse_snapshot(text).is_err(), "{text}");
         }
     }
@@ -175,6 +177,7 @@ mod tests {
             ("0", Start::At(Timestamp::ZERO)),
             ("463000000000000001", exact),
             (" \"463000000000000001\"\n", exact),
+            ("[ 463000000000000001 ]", exact),
             ("2026-01-31T09:00:00Z", nine),
             ("2026-01-31 09:00:00z", nine),
             ("2026-01-31T14:30:00+05:30", nine),
