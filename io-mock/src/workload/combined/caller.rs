@@ -300,7 +300,9 @@ impl Txn {
         let (began, delayed) = (run.sim.now(), run.disturbances.delayed());
         let output = call.await;
         let took = run.sim.now() - began;
-        let others = run.message_time() + run.disturbances.delayed_since(delayed);
+        // Without latency, only the store's writes take time: the lock, and a rollback before it.
+        let writes = run.sim.timing().write_max() * 2;
+        let others = run.message_time() + writes + run.disturbances.delayed_since(delayed);
         if let Some(wait) = wait.filter(|wait| took > *wait + others && run.disturbances.is_calm())
         {
             let what = format!("`{name}` may wait for {wait:?}, and took {took:?} without faults");
