@@ -34,8 +34,9 @@ use crate::base::{Error, Instant, Result};
 ///
 /// The stepper keeps all timers. It never returns [`Action::Sleep`], and an action that has no
 /// reply by its deadline fails with [`TransportError::Deadline`](super::TransportError::Deadline).
-/// So a lost response needs no call of yours. The same seed and the same steps give the same
-/// actions.
+/// So you need not report a lost response. The stepper does not report such failures, or cancelled
+/// actions, to you either: if you keep a table of requests in flight, remove each at its deadline.
+/// The same seed and the same steps give the same actions.
 ///
 /// The [crate's front page](crate) has a whole commit. This is a client whose PD never responds:
 ///
@@ -66,6 +67,16 @@ use crate::base::{Error, Instant, Result};
 /// Calls run inside the methods that take `&mut self`, which also pass on their panics. A call need
 /// not be `Send`, so the stepper is not: create it on the thread that steps it.
 ///
+/// # Channels, streams and timers
+///
+/// A [`ResponseStream`](super::ResponseStream) must wake its reader when a response arrives, as any
+/// `Stream` must. The receiver of an async channel does that. The stepper can't interrupt your wait
+/// in step 3, so poll again after each message that you send to a stream or to a call.
+///
+/// After each poll, also take the new requests of a [`RequestStream`](super::RequestStream), such
+/// as with `next().now_or_never()`. For timers and tasks inside a call, use the client's
+/// [`Runtime`](crate::Runtime), since tokio's work only on its runtime.
+///
 /// # Dropping it
 ///
 /// Drops its calls and the background work of its clients, as if the process had ended. To finish
@@ -94,7 +105,8 @@ impl<T: 'static> Stepper<T> {
     /// clients can share it.
     ///
     /// It records no logs or metrics, and does not claim to [space
-    /// timestamps](Driver::spaces_timestamps). To change that, wrap it in a driver of your own.
+    /// timestamps](Driver::spaces_timestamps). To change that, wrap it in a driver of your own, as
+    /// the book shows for changing requests.
     pub fn driver(&self) -> Arc<dyn Driver> {
         self.queue.clone()
     }
@@ -123,9 +135,9 @@ impl<T: 'static> Stepper<T> {
     /// or its result polled.
     pub fn cancel(&mut self, call: Ticket) -> Result<()> {
         if !self.tasks.cancel(call) {
-            return Err(Error::invalid_argument(format!(
-                "{call:?} is not that of a running call; pass a ticket of `start`, at most once"
-            )));
+            return Err(Error::invalid_argument(
+                "the call is unknown or finished; `cancel` needs a ticket from `start`",
+            ));
         }
         self.tasks.run();
         Ok(())
@@ -133,7 +145,7 @@ impl<T: 'static> Stepper<T> {
 
     /// Returns the result of a call that has ended, in the order in which they have ended.
     pub fn poll_result(&mut self) -> Option<(Ticket, T)> {
-        self.tasks.run();
+        self.run();
         self.tasks.next_result()
     }
 
@@ -144,35 +156,41 @@ impl<T: 'static> Stepper<T> {
     /// come in any order.
     pub fn poll_action(&mut self) -> Option<(Ticket, Action<'_>)> {
         self.polled = None;
-        self.tasks.run();
+        self.run();
         let (ticket, action) = self.queue.next_action()?;
         Some((ticket, self.polled.insert(action).as_action()))
     }
 
     /// Passes the reply to an action. [`Action`] says which kind of [`Reply`] each needs.
     ///
-    /// A reply is ignored if the deadline of its action has passed, or no call waits for it any
-    /// more. The response to another kind of request counts as a malformed response of the server.
+    /// A reply is ignored if its action has timed out, or no call waits for it any more. The
+    /// response to another kind of request counts as a malformed response of the server.
     ///
     /// # Errors
     ///
     /// [`Error::InvalidArgument`]: the ticket is not from [`poll_action`](Self::poll_action), its
     /// action has a reply already, or the reply is of another kind than the action needs. Nothing
-    /// changes then, so the right reply can follow.
+    /// changes then, so the right reply can follow. After the action's deadline, a second reply
+    /// can't be told from a late one, and is ignored too.
     pub fn handle_reply(&mut self, action: Ticket, reply: Reply) -> Result<()> {
-        self.queue.end(action, Some(reply))
+        self.queue.complete(action, Some(reply))
     }
 
-    /// Reports that you do not perform an action, such as one of a kind that you do not know.
-    /// [`Action`] says what the client does without each: it is like dropping a
-    /// [`Responder`](super::Responder).
+    /// Ends an action of a kind that you do not know or support, like dropping its
+    /// [`Responder`](super::Responder). [`Action`] says what the client does without the optional
+    /// kinds.
+    ///
+    /// [`Action::Send`], [`Action::Open`] and [`Action::Timestamp`] are not optional. They then
+    /// count as sent on a connection that broke, and are retried. To report a request that was not
+    /// sent, reply with [`TransportError::Connect`](super::TransportError::Connect); to fail its
+    /// call at once, with [`TransportError::Refused`](super::TransportError::Refused).
     ///
     /// # Errors
     ///
     /// [`Error::InvalidArgument`]: the ticket is not from [`poll_action`](Self::poll_action), or
     /// its action has a reply already.
     pub fn decline(&mut self, action: Ticket) -> Result<()> {
-        self.queue.end(action, None)
+        self.queue.complete(action, None)
     }
 
     /// Returns the time of the next timer, or `None` if there is none. Any other step can change
@@ -180,15 +198,18 @@ impl<T: 'static> Stepper<T> {
     ///
     /// A connected client always has timers, for its periodic work.
     pub fn poll_timeout(&mut self) -> Option<Instant> {
-        self.tasks.run();
+        self.run();
         match self.tasks.is_idle() {
             true => self.queue.next_timeout(),
             false => Some(self.now()),
         }
     }
 
-    /// Advances the time to `now`, and fires the timers that are due. This is the only clock of
-    /// the clients: with a real clock, also call it before you start a call or pass a reply.
+    /// Advances the time to `now`. This is the only clock of the clients: with a real clock, also
+    /// call it before you start a call or pass a reply.
+    ///
+    /// The timers that are due fire at the next poll. Replies that you pass before it are still in
+    /// time, so a loop that was delayed does not lose the responses that it has received.
     ///
     /// # Errors
     ///
@@ -196,16 +217,29 @@ impl<T: 'static> Stepper<T> {
     /// [`Instant::FAR_FUTURE`].
     #[doc(alias("advance", "advance_to"))]
     pub fn handle_timeout(&mut self, now: Instant) -> Result<()> {
-        if now < self.now() || now == Instant::FAR_FUTURE {
+        if now == Instant::FAR_FUTURE {
+            return Err(Error::invalid_argument(
+                "the time can't advance to `Instant::FAR_FUTURE`, which means never",
+            ));
+        }
+        if now < self.now() {
             return Err(Error::invalid_argument(format!(
-                "the time can't move from {:?} to {now:?}; use a monotonic clock",
-                self.now()
+                "the time can't go back by {:?}; use a monotonic clock",
+                self.now().since(now)
             )));
         }
         // Earlier steps take effect at their own time, whether or not a poll has followed them.
         self.tasks.run();
-        self.queue.advance_to(now);
+        self.queue.set_now(now);
         Ok(())
+    }
+
+    /// Lets the calls handle their replies first, and then the timers that are due.
+    fn run(&mut self) {
+        self.tasks.run();
+        if self.queue.fire_timers() {
+            self.tasks.run();
+        }
     }
 }
 

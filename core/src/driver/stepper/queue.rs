@@ -7,8 +7,9 @@
 //! Responders and tasks are completed and dropped without the lock, since that runs foreign code.
 
 use std::collections::BTreeMap;
-use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
+use std::{iter, mem};
 
 use super::queued_action::{ExpectedReply, QueuedAction, variant_of};
 use crate::base::{Error, Instant, Mutex, Result, TransportError};
@@ -16,14 +17,18 @@ use crate::driver::action::{Action, Reply};
 use crate::driver::contract::{Driver, Task, Ticket};
 use crate::driver::responder::Responder;
 
+/// The difference between the seeds of two clients. It is large, so that steppers with consecutive
+/// seeds do not give their clients the same ones.
+const SEED_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
+
 pub(super) struct ActionQueue(Mutex<Actions>);
 
 #[derive(Default)]
 struct Actions {
     now: Instant,
     next_seed: u64,
-    /// The number of the last ticket.
-    last_number: u64,
+    /// The numbers of the tickets so far.
+    numbers: Range<u64>,
     is_closed: bool,
     /// The actions that a task waits for.
     waiting: BTreeMap<TicketKey, (ExpectedReply, Responder)>,
@@ -48,8 +53,11 @@ fn ticket_of((deadline, number): TicketKey) -> Ticket {
 
 impl ActionQueue {
     pub(super) fn new(seed: u64) -> Self {
+        // Steppers with different seeds then refuse each other's tickets.
+        let first_number = seed.wrapping_mul(SEED_STEP) / 2 + 1;
         ActionQueue(Mutex::new(Actions {
             next_seed: seed,
+            numbers: first_number..first_number,
             ..Actions::default()
         }))
     }
@@ -80,7 +88,7 @@ impl ActionQueue {
     }
 
     /// Ends an action with the user's reply, or without one.
-    pub(super) fn end(&self, ticket: Ticket, reply: Option<Reply>) -> Result<()> {
+    pub(super) fn complete(&self, ticket: Ticket, reply: Option<Reply>) -> Result<()> {
         let responder = self.0.lock().take_responder(ticket, reply.as_ref())?;
         if let Some((responder, reply)) = responder.zip(reply) {
             responder.complete(reply);
@@ -88,13 +96,16 @@ impl ActionQueue {
         Ok(())
     }
 
-    /// Sets the time, and ends the actions whose deadline that is or has passed.
-    pub(super) fn advance_to(&self, now: Instant) {
+    pub(super) fn set_now(&self, now: Instant) {
         self.0.lock().now = now;
-        self.end_until(now, |address, sent| TransportError::Deadline {
+    }
+
+    /// Ends the actions whose deadline is now or has passed. Returns whether there were any.
+    pub(super) fn fire_timers(&self) -> bool {
+        self.end_until(self.now(), |address, sent| TransportError::Deadline {
             address,
             sent,
-        });
+        })
     }
 
     /// Ends all actions, and refuses later actions and tasks.
@@ -107,34 +118,40 @@ impl ActionQueue {
     }
 
     /// Ends the actions with deadlines up to `last`. `error` gets the address of an action's
-    /// server, and whether the user may have sent the request.
-    fn end_until(&self, last: Instant, error: fn(Arc<str>, bool) -> TransportError) {
+    /// server, and whether the user may have sent the request. Returns whether a task waited for
+    /// any.
+    fn end_until(&self, last: Instant, error: fn(Arc<str>, bool) -> TransportError) -> bool {
         let mut ended = Vec::new();
         let mut guard = self.0.lock();
         let actions = &mut *guard;
         for ((_, number), (expected, responder)) in take_until(&mut actions.waiting, last) {
             let is_sent = actions.unpolled.remove(&number).is_none();
-            let reply = expected.fallback(|address| error(address, is_sent));
+            let reply = expected.error_reply(|address| error(address, is_sent));
             ended.push((responder, reply));
         }
         take_until(&mut actions.cancelled, last);
         drop(guard);
+        let has_ended_any = !ended.is_empty();
         for (responder, reply) in ended {
             responder.complete(reply);
         }
+        has_ended_any
     }
 }
 
 /// Takes the entries with deadlines up to `last`.
-fn take_until<V>(map: &mut BTreeMap<TicketKey, V>, last: Instant) -> BTreeMap<TicketKey, V> {
-    let later = map.split_off(&(last, u64::MAX));
-    mem::replace(map, later)
+fn take_until<V>(map: &mut BTreeMap<TicketKey, V>, last: Instant) -> Vec<(TicketKey, V)> {
+    let take_first = || {
+        let first = map.first_entry().filter(|entry| entry.key().0 <= last)?;
+        Some(first.remove_entry())
+    };
+    iter::from_fn(take_first).collect()
 }
 
 impl Actions {
     fn new_key(&mut self, deadline: Instant) -> TicketKey {
-        self.last_number += 1;
-        (deadline, self.last_number)
+        self.numbers.end += 1;
+        (deadline, self.numbers.end - 1)
     }
 
     /// Checks that the user may end an action like this, and removes it. Returns `None` if no task
@@ -151,17 +168,17 @@ impl Actions {
             !matches!(expected, ExpectedReply::Woke) && !self.unpolled.contains_key(&number)
         };
         let Some(expected) = expected.filter(is_polled) else {
-            let is_late = deadline <= self.now && (1..=self.last_number).contains(&number);
+            let is_late = deadline <= self.now && self.numbers.contains(&number);
             return is_late.then_some(None).ok_or_else(|| {
-                Error::invalid_argument(format!(
-                    "no action with {ticket:?} waits for a reply: it has one already, or the \
-                     ticket is not from `poll_action` of this stepper"
-                ))
+                Error::invalid_argument(
+                    "no action with this ticket waits for a reply: it has one already, or the \
+                     ticket is not from `poll_action` of this stepper",
+                )
             });
         };
         if let Some(passed) = reply.map(variant_of).filter(|it| *it != expected.variant()) {
             return Err(Error::invalid_argument(format!(
-                "the action with {ticket:?} needs `Reply::{}`, not `Reply::{passed}`",
+                "the action needs `Reply::{}`, not `Reply::{passed}`",
                 expected.variant()
             )));
         }
@@ -176,7 +193,7 @@ impl Driver for ActionQueue {
         let mut actions = self.0.lock();
         if actions.is_closed {
             drop(actions);
-            reply.complete(expected.fallback(|_| TransportError::Closed { sent: false }));
+            reply.complete(expected.error_reply(|_| TransportError::Closed { sent: false }));
             return Ticket::default();
         }
         let key @ (_, number) = actions.new_key(deadline);
@@ -224,11 +241,9 @@ impl Driver for ActionQueue {
     }
 
     fn seed(&self) -> u64 {
-        // Steppers with consecutive seeds must not give their clients the same ones.
-        const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
         let mut actions = self.0.lock();
         let seed = actions.next_seed;
-        actions.next_seed = seed.wrapping_add(STEP);
+        actions.next_seed = seed.wrapping_add(SEED_STEP);
         seed
     }
 }

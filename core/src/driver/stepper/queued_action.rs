@@ -133,7 +133,7 @@ impl ExpectedReply {
     }
 
     /// The reply if the user has passed none. `error` gets the address of the server.
-    pub(super) fn fallback(self, error: impl FnOnce(Arc<str>) -> TransportError) -> Reply {
+    pub(super) fn error_reply(self, error: impl FnOnce(Arc<str>) -> TransportError) -> Reply {
         match self {
             Self::Response(address) => Reply::Response(Err(error(address))),
             Self::Stream(address) => Reply::Stream(Err(error(address))),

@@ -81,6 +81,20 @@ fn a_request_fails_at_its_deadline_and_counts_as_sent_if_it_was_polled() {
 }
 
 #[test]
+fn a_delayed_loop_keeps_the_responses_that_it_has_received() {
+    let (mut stepper, _, first) = with_polled_request();
+    start_request(&mut stepper, DEADLINE);
+    let (second, _) = stepper.poll_action().unwrap();
+    for (ms, action) in [(500, first), (501, second)] {
+        stepper.handle_timeout(Instant::from_millis(ms)).unwrap();
+        stepper.handle_reply(action, response()).unwrap();
+    }
+    for _ in 0..2 {
+        assert!(stepper.poll_result().unwrap().1.is_ok());
+    }
+}
+
+#[test]
 fn a_second_reply_is_refused() {
     let (mut stepper, _, action) = with_polled_request();
     stepper.handle_reply(action, response()).unwrap();
@@ -105,7 +119,10 @@ fn other_tickets_are_refused() {
     start_request(&mut stepper, DEADLINE);
     assert_eq!(stepper.poll_result(), None);
     let unpolled = Ticket(action.0, action.1 + 2);
-    for ticket in [call, unpolled, Ticket::default(), Ticket(0, 99)] {
+    let mut other = Stepper::new(8);
+    start_request(&mut other, DEADLINE);
+    let foreign = other.poll_action().unwrap().0;
+    for ticket in [call, unpolled, foreign, Ticket::default()] {
         assert_refused(stepper.handle_reply(ticket, response()), "`poll_action`");
     }
     assert_eq!(stepper.poll_action().unwrap().0, unpolled);
@@ -117,9 +134,8 @@ fn time_only_moves_forward() {
     let mut stepper = Stepper::<()>::new(7);
     stepper.handle_timeout(DEADLINE).unwrap();
     stepper.handle_timeout(DEADLINE).unwrap();
-    for wrong in [Instant::ZERO, Instant::FAR_FUTURE] {
-        assert_refused(stepper.handle_timeout(wrong), "monotonic");
-    }
+    assert_refused(stepper.handle_timeout(Instant::ZERO), "back by 100ms");
+    assert_refused(stepper.handle_timeout(Instant::FAR_FUTURE), "never");
     assert_eq!(
         (stepper.now(), stepper.driver().now()),
         (DEADLINE, DEADLINE)
@@ -130,7 +146,7 @@ fn time_only_moves_forward() {
 fn a_cancelled_call_has_no_result_and_its_reply_is_ignored() {
     let (mut stepper, call, action) = with_polled_request();
     stepper.cancel(call).unwrap();
-    assert_refused(stepper.cancel(call), "running call");
+    assert_refused(stepper.cancel(call), "unknown or finished");
     assert_eq!(stepper.poll_timeout(), None);
     assert_refused(stepper.handle_reply(action, Reply::Woke), "needs");
     stepper.handle_reply(action, response()).unwrap();
@@ -180,7 +196,7 @@ fn each_kind_of_action_is_returned_unchanged_and_ends_at_its_deadline() {
         let (command, context) = (Command::Get(Default::default()), Default::default());
         let rpc = Rpc::new(&to, &command, DEADLINE);
         let rpc = rpc.with_via(&via).with_context(&context);
-        let (url, via) = (&Arc::from("pd1"), &Arc::from("pd2"));
+        let (url, via) = (&Arc::<str>::from("pd1"), &Arc::from("pd2"));
         let request = &TsoRequest {
             url: url.clone(),
             cluster_id: 1,
@@ -238,12 +254,11 @@ fn sleeps_are_timers_and_background_tasks_run() {
         io.sleep_until(Instant::ZERO, Why::Heartbeat).await;
         io.sleep_until(Instant::FAR_FUTURE, Why::Heartbeat).await;
     });
+    assert!(stepper.poll_action().is_none());
+    assert_eq!(stepper.poll_timeout(), Some(DEADLINE));
+    stepper.handle_timeout(DEADLINE).unwrap();
     // A timer in the past is due now.
-    for _ in 0..2 {
-        assert!(stepper.poll_action().is_none());
-        assert_eq!(stepper.poll_timeout(), Some(DEADLINE));
-        stepper.handle_timeout(DEADLINE).unwrap();
-    }
+    assert_eq!(stepper.poll_timeout(), Some(DEADLINE));
     assert_eq!(stepper.poll_timeout(), None);
 }
 
