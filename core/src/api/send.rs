@@ -267,9 +267,10 @@ impl<M: TikvRequest> Request<M> {
     /// With [`to_key`](Self::to_key) and [`to_region`](Self::to_region), the request is retried
     /// like any other until the first response. After that, a lock ends the stream with
     /// [`Error::Locked`](crate::Error::Locked), and a region error or a lost connection with its
-    /// own error. Send a new request for the keys that are left; it resolves the lock. TiKV also
-    /// ends a stream that outlasts the call's timeout or `requests.range_timeout`. A resource group
-    /// pays only for the first response. [`paged`](Self::paged) requests have none of these limits.
+    /// own error. Send a new request for the keys that are left; it resolves the lock. The call's
+    /// timeout applies to the whole stream, and TiKV also ends one that outlasts
+    /// `requests.range_timeout`. An attempt timeout does not apply. A resource group pays only for
+    /// the first response. [`paged`](Self::paged) requests have none of these limits.
     ///
     /// ```
     /// # mod tikv { pub use tikv_core::wire as request; }

@@ -1,13 +1,18 @@
 //! Coprocessor requests whose results arrive as a stream.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
+use tikv_core::driver::{Action, Reply, ResponseStream};
 use tikv_core::wire::{Command, Response};
 use tikv_core::{Error, KeyRange, Replies, Result, TransactionClient};
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use tikv_mock::cluster::region::errors::region_not_found;
 use tikv_mock::{Cluster, Failure};
 use tikv_proto::{coprocessor, kvrpcpb};
+use tikv_tests::kit::Wrapper;
 
 use crate::locking::abandoned_locks::{prewrite, send};
 use crate::{Requests, calm, fail, fail_once, report, split_at, writing};
@@ -154,6 +159,43 @@ fn the_request_is_retried_until_its_first_response() {
         let late = keys(request.timeout(Duration::from_secs(1)).stream()).await;
         assert!(matches!(late, Err(Error::DeadlineExceeded(_))), "{late:?}");
         assert_eq!(sim.now() - began, Duration::from_secs(1));
+        Ok(())
+    });
+}
+
+#[test]
+fn the_timeout_ends_a_stream_that_stalls_and_no_attempt_timeout_does() {
+    calm(&[]).run(async |sim| {
+        let limit_ms = Arc::new(AtomicU64::new(0));
+        let sent = limit_ms.clone();
+        let driver = Wrapper::new(Arc::new(sim.driver())).on_start(move |inner, action, reply| {
+            let Action::Open(rpc) = action else {
+                return inner.start(action, reply);
+            };
+            let limit = rpc.context.map(|it| it.attempt.max_execution_duration_ms);
+            sent.store(limit.unwrap_or(0), Relaxed);
+            let first = stream::iter([Ok(Response::CoprocessorStream(Default::default()))]);
+            let parts = ResponseStream::new(first.chain(stream::pending()));
+            reply.complete(Reply::Stream(Ok(parts)));
+            Wrapper::HANDLED
+        });
+        let (driver, pd) = (Arc::new(driver), sim.pd_endpoints());
+        let client = TransactionClient::connect_on(driver, pd, Default::default()).await?;
+        let region = client.regions().locate("a").await?;
+        let leader = region.leader.as_ref().expect("it is led");
+        let timeout = Duration::from_secs(1);
+        for request in [
+            request(&client).await?.to_peer(&region, leader),
+            request(&client).await?.to_key("a"),
+        ] {
+            let (request, began) = (request.attempt_timeout(timeout / 10), sim.now());
+            let mut parts = request.timeout(timeout).stream();
+            assert!(parts.try_next().await?.is_some());
+            let late = parts.try_next().await;
+            assert!(matches!(late, Err(Error::DeadlineExceeded(_))), "{late:?}");
+            assert_eq!(sim.now() - began, timeout);
+        }
+        assert!(limit_ms.load(Relaxed) > 500, "{limit_ms:?}");
         Ok(())
     });
 }

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use super::{Destination, Reply, Sender};
 use crate::backoff::budget;
 use crate::base::error::refusal::rejection;
-use crate::base::{Error, Result, Why};
+use crate::base::{Error, Instant, Result, Why};
 use crate::call::{Call, StreamRest};
 use crate::driver::{Io, ResponseStream};
 use crate::routing::RegionError;
@@ -62,16 +62,23 @@ impl Sender {
             address: to.address().clone(),
             attempts: call.attempts(),
         };
+        // The streams of TiFlash may outlast the timeout.
+        let is_of_tikv = matches!(self.command, Command::CoprocessorStream(_));
+        let end = call.deadline().filter(|_| is_of_tikv);
         drop(call);
-        Ok(self.receive(io, origin, responses))
+        Ok(self.receive(io, origin, end, responses))
     }
 
     /// Retries the request until its first response has neither a region error nor a lock.
     async fn open_at_region(mut self, io: Arc<Io<'static>>) -> Result<ReplyStream> {
         let rest = Arc::new(StreamRest::default());
-        self.handle.options_mut().stream_rest = Some(rest.clone());
+        let options = self.handle.options_mut();
+        options.stream_rest = Some(rest.clone());
+        // TiKV would apply it to the whole stream, which can't move to another replica then.
+        options.set_reads(|reads| reads.attempt_timeout = None);
         let mut call = Call::new(&io, &self.handle.call_options, budget::READ_MS);
         let first = self.send_to_destination(&mut call).await?;
+        let end = call.deadline();
         drop(call);
         let Some(responses) = rest.take() else {
             return Ok(stream::empty().boxed());
@@ -88,13 +95,19 @@ impl Sender {
             address: first.address.clone(),
             attempts: first.attempts,
         };
-        let later = self.receive(io, origin, responses);
+        let later = self.receive(io, origin, end, responses);
         let later = later.map(|reply| reply.and_then(check_later_response));
         Ok(stream::iter([Ok(first)]).chain(later).boxed())
     }
 
-    /// Waits for each response for up to `requests.range_timeout`.
-    fn receive(self, io: Arc<Io<'static>>, from: Origin, responses: ResponseStream) -> ReplyStream {
+    /// Waits for each response for up to `requests.range_timeout`, and no longer than until `end`.
+    fn receive(
+        self,
+        io: Arc<Io<'static>>,
+        from: Origin,
+        end: Option<Instant>,
+        responses: ResponseStream,
+    ) -> ReplyStream {
         let (id, timeout) = (
             from.store,
             self.handle.call_options.config.requests.range_timeout,
@@ -102,7 +115,7 @@ impl Sender {
         let responses = stream::try_unfold(
             (self, io, responses),
             move |(sender, io, mut responses)| async move {
-                let deadline = Some(io.now() + timeout);
+                let deadline = end.into_iter().chain([io.now() + timeout]).min();
                 let next = until(&io, deadline, Why::Response, responses.next());
                 let stores = &sender.handle.cluster.stores.table;
                 let cause = || stores.get_or_add(id).timeout_error();
@@ -134,7 +147,7 @@ fn check_later_response(mut reply: Reply<Response>) -> Result<Reply<Response>> {
     let Response::CoprocessorStream(response) = &mut reply.message else {
         let label = reply.message.label();
         return Err(Error::protocol(format!(
-            "{} answered with {label}",
+            "{} responded with {label}",
             reply.address
         )));
     };
