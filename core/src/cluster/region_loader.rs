@@ -501,6 +501,10 @@ impl RegionLoader {
             .and_then(|found| self.decode(found))
             .filter(|found| !found.range.is_empty())
         else {
+            // It has been merged into another one.
+            if let Lookup::Hit(gone) | Lookup::Reload(gone) = self.cache.lookup_id(id, call.now()) {
+                self.invalidate(gone.ver_id(), call.now());
+            }
             return Ok(None);
         };
         let mode = InsertMode {

@@ -229,6 +229,21 @@ fn a_reload_by_id_passes_the_cache_and_updates_it() {
 }
 
 #[test]
+fn a_reload_by_id_removes_a_merged_region_from_the_cache() {
+    calm(&["m"]).run(async |sim| {
+        let regions = sim.client().await?.regions();
+        let ids = [regions.locate("a").await?.id, regions.locate("x").await?.id];
+        assert!(sim.cluster().merge_at("x"));
+        let merged = sim.with_cluster(|cluster, _| cluster.regions().ids().collect::<Vec<_>>());
+        report(&sim, &merged);
+        let gone = ids.into_iter().find(|id| !merged.contains(id)).unwrap();
+        assert_eq!(regions.reload_id(gone).await?, None);
+        assert_eq!(regions.locate_id(gone).await?, None);
+        Ok(())
+    });
+}
+
+#[test]
 fn many_ranges_are_looked_up_by_one_request() {
     calm(&["c", "f", "m"]).run(async |sim| {
         let requests = Requests::record(&sim);
