@@ -5,7 +5,10 @@
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(
-    // libFuzzer's hook would abort at a panic, before the simulator can report it with its run.
-    init: drop(std::panic::take_hook()),
+    init: {
+        // libFuzzer's hook would abort at a panic, before the simulator can report it with its run.
+        drop(std::panic::take_hook());
+        tikv_fuzz::simulation::init();
+    },
     |data: &[u8]| tikv_fuzz::simulation::run(data)
 );

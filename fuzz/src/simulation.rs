@@ -15,6 +15,12 @@ static BUG: LazyLock<Option<Bug>> = LazyLock::new(|| {
     bug
 });
 
+/// Reads `TIKV_FUZZ_MUTATE`. Call it before the fuzzer starts, which would blame a mistyped name on
+/// its first input.
+pub fn init() {
+    LazyLock::force(&BUG);
+}
+
 /// Makes the run that the input describes.
 ///
 /// # Panics

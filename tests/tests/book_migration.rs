@@ -117,6 +117,7 @@ impl Driver for Rewriter {
 async fn a_wrapped_driver_changes_requests() -> Result<()> {
     let cluster = Cluster::start();
     let (client, pd) = (cluster.client().await?, cluster.pd_endpoints());
+    let config = ProtocolConfig::default();
     client.put("k", "value").await?;
     // ANCHOR: rewrite
     let rewrite = |command: &Command| {
@@ -129,7 +130,7 @@ async fn a_wrapped_driver_changes_requests() -> Result<()> {
     };
     let inner = client.driver();
     let driver = Arc::new(Rewriter { inner, rewrite });
-    let changed = TransactionClient::connect_on(driver, pd, ProtocolConfig::default()).await?;
+    let changed = TransactionClient::connect_on(driver, pd, config).await?;
     // ANCHOR_END: rewrite
     for (client, value) in [(client, "value"), (changed, "")] {
         let rows = client.snapshot().await?.scan(..).into_vec().await?;
@@ -177,8 +178,9 @@ fn several_calls_share_a_deadline() {
 fn a_second_client_has_other_options() {
     Simulation::seed(1).start_without_faults().run(async |sim| {
         let (client, pd) = (sim.client().await?, sim.pd_endpoints());
+        let config = ProtocolConfig::default();
         // ANCHOR: other_options
-        let mut config = ProtocolConfig::default();
+        let mut config = config.clone();
         config.oracle.low_resolution_interval = Duration::from_secs(60);
         let other = TransactionClient::connect_on(client.driver(), pd, config).await?;
         // ANCHOR_END: other_options

@@ -354,8 +354,9 @@ pub struct TxnConfig {
     #[doc(alias = "MaxTxnTTL")]
     pub max_lock_ttl: Duration,
     /// The age at which the heartbeats of a pipelined transaction end, whatever `max_lock_ttl` is.
-    /// Its next flush or its commit then fails with [`Error::Restart`]. For more than 24 h, raise
-    /// `max_age`, too. Default 24 h (client-go: `MaxPipelinedTxnTTL`).
+    /// The first heartbeat that is due after that age makes later flushes and the commit fail with
+    /// [`Error::Restart`]. For more than 24 h, raise `max_age`, too.
+    /// Default 24 h (client-go: `MaxPipelinedTxnTTL`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     #[doc(alias = "MaxPipelinedTxnTTL")]
     pub max_pipelined_lock_ttl: Duration,

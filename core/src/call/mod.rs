@@ -269,8 +269,8 @@ impl<'a> Call<'a> {
         self.send_or_reroute(rpc, None::<&NoReroute>)
     }
 
-    /// As [`send`](Self::send). If the request has to wait for its connection, `reroute` looks for a
-    /// better address meanwhile.
+    /// As [`send`](Self::send). If the request has to wait for its connection, `reroute` looks for
+    /// a better address meanwhile.
     #[expect(clippy::manual_async_fn, reason = "it would keep the request twice")]
     pub(crate) fn send_or_reroute(
         &mut self,

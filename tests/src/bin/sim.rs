@@ -4,22 +4,21 @@
 //! sim --seed 7                      one run, its configuration first
 //! sim --seeds 0..200                many runs, one line each
 //! sim                               the seeds that failed once, from tests/seeds.txt
-//! sim --seeds 0..200 --server-version 8.5.7  on one version, in place of drawn versions and upgrades
-//! sim --seed 7 --event-log out.txt  one run with all that happens, line by line
-//! sim --seed 7 --html out.html  one run as a drawing
-//! sim --input FILE --html out.html  the run of an input of the fuzz target `simulation`
-//! sim --seeds 0..200 --mutate NAME  the same with a mistake built in, which must be found
-//! sim --mutate list                 which mistakes there are
-//! sim --mutate all                  which run finds each of them, and by which rule
-//! sim --search all                  the checks that need many runs; or one of them, by name
+//! sim --seeds 0..200 --server-version 8.5.7  on one version, in place of drawn versions and
+//! upgrades sim --seed 7 --event-log out.txt  one run with all that happens, line by line sim
+//! --seed 7 --html out.html  one run as a drawing sim --input FILE --html out.html  the run of an
+//! input of the fuzz target `simulation` sim --seeds 0..200 --mutate NAME  the same with a mistake
+//! built in, which must be found sim --mutate list                 which mistakes there are sim
+//! --mutate all                  which run finds each of them, and by which rule sim --search all
+//! the checks that need many runs; or one of them, by name
 //! ```
 //!
 //! `--mutate` and `--search` need the planted bugs, which a release build has only with the feature
 //! `mutations`. Under `cargo run`, the program builds and runs itself again with that feature.
 //! Started without Cargo, it fails with an error that names the feature.
 //!
-//! The first run that fails is made smaller: fewer clients, operations and fault events. The command that
-//! repeats the smaller run is printed.
+//! The first run that fails is made smaller: fewer clients, operations and fault events. The
+//! command that repeats the smaller run is printed.
 //!
 //! Ends with 0 if every run was well, with 1 if one was not, with 2 if the call makes no sense.
 
@@ -57,14 +56,16 @@ struct Options {
     /// Inputs of the fuzz target `simulation`, in place of seeds. Each describes a whole run.
     #[arg(long, num_args = 1.., value_name = "FILE", conflicts_with_all = DRAWN_BY_SEEDS)]
     input: Vec<PathBuf>,
-    /// admin, append, bank, busy-keys, combined, feed, gc, group-commit, healing, mixed, pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable, txn-register or write-skew.
+    /// admin, append, bank, busy-keys, combined, feed, gc, group-commit, healing, mixed,
+    /// pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable,
+    /// txn-register or write-skew.
     #[arg(long, default_value_t = Workload::Bank)]
     workload: Workload,
     /// Allow only these faults, by name, separated by commas.
     #[arg(long)]
     faults: Option<Faults>,
-    /// The version of all servers: a release such as 8.5.7, or master. By default the seed draws versions and
-    /// upgrades; with --mutate, the default is the version that shows the mistake.
+    /// The version of all servers: a release such as 8.5.7, or master. By default the seed draws
+    /// versions and upgrades; with --mutate, the default is the version that shows the mistake.
     #[arg(long, value_name = "VERSION")]
     server_version: Option<ServerVersion>,
     /// Whether the seed draws the timing and the limits of real servers. By default it does, except
@@ -401,6 +402,7 @@ fn inputs(options: &Options, mistake: Option<Mistake>) -> ExitCode {
             records.attach(simulation.replay_command(replay))
         };
         let result = Mistake::with(mistake, || Workload::run_input(&input, prepare));
+        print!("{}: ", path.display());
         sum.tell(index, result, &extra(options));
         if sum.failed > 0 && !options.keep_going {
             break;
