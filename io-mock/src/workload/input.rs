@@ -254,11 +254,11 @@ mod tests {
         assert_eq!(events(&[lost, 100]), base);
         let start_of_faults = base.iter().position(|it| it.contains("faults begin"));
         for change in [
-            [lost, 20, 0],
-            [stream("network"), 60, 0],
-            [stream("client 1"), 6, 1],
+            &[lost, 20, 0][..],
+            &[stream("network"), 100, 0, 0],
+            &[stream("client 1"), 6, 1],
         ] {
-            let changed = events(&[&[lost, 100][..], &change].concat());
+            let changed = events(&[&[lost, 100][..], change].concat());
             let first_difference = base.iter().zip(&changed).position(|(a, b)| a != b);
             assert!(first_difference > start_of_faults, "{change:?}");
         }

@@ -186,10 +186,12 @@ fn the_timeout_ends_a_stream_that_stalls_and_no_attempt_timeout_does() {
         let timeout = Duration::from_secs(1);
         for request in [
             request(&client).await?.to_peer(&region, leader),
-            request(&client).await?.to_key("a"),
+            request(&client)
+                .await?
+                .to_key("a")
+                .attempt_timeout(timeout / 10),
         ] {
-            let (request, began) = (request.attempt_timeout(timeout / 10), sim.now());
-            let mut parts = request.timeout(timeout).stream();
+            let (mut parts, began) = (request.timeout(timeout).stream(), sim.now());
             assert!(parts.try_next().await?.is_some());
             let late = parts.try_next().await;
             assert!(matches!(late, Err(Error::DeadlineExceeded(_))), "{late:?}");
