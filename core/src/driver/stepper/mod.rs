@@ -199,10 +199,10 @@ impl<T: 'static> Stepper<T> {
     /// A connected client always has timers, for its periodic work.
     pub fn poll_timeout(&mut self) -> Option<Instant> {
         self.run();
-        match self.tasks.is_idle() {
-            true => self.queue.next_timeout(),
-            false => Some(self.now()),
+        if !self.tasks.is_idle() {
+            return Some(self.now());
         }
+        self.queue.next_timeout()
     }
 
     /// Advances the time to `now`. This is the only clock of the clients: with a real clock, also
