@@ -11,3 +11,11 @@ use futures_util::future::BoxFuture;
 pub(crate) fn boxed<'a, F: Future + Send + 'a>(future: F) -> BoxFuture<'a, F::Output> {
     Box::pin(future)
 }
+
+/// As [`boxed`], for a large future on a hot path. It is created inside its box, and not copied.
+#[inline(never)]
+pub(crate) fn boxed_with<'a, F: Future + Send + 'a>(
+    create: impl FnOnce() -> F,
+) -> BoxFuture<'a, F::Output> {
+    Box::<F>::into_pin(Box::write(Box::new_uninit(), create()))
+}

@@ -36,7 +36,7 @@ mod unit_warnings;
 mod units;
 pub(crate) mod wait_reason;
 
-pub(crate) use boxed::boxed;
+pub(crate) use boxed::{boxed, boxed_with};
 pub(crate) use committed::{CommitMode, Committed, Outcome};
 pub(crate) use config::{CircuitBreaker, Priority, ProtocolConfig, TxnConfig};
 pub(crate) use error::commit_token::CommitToken;

@@ -17,7 +17,7 @@ use super::task_progress::TaskProgress;
 use crate::backoff::Backoffer;
 use crate::base::error::limit;
 use crate::base::{
-    BackoffKind, Error, Instant, Mutex, OnDrop, Timestamp, TransportError, Why, boxed,
+    BackoffKind, Error, Instant, Mutex, OnDrop, Timestamp, TransportError, Why, boxed_with,
 };
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::telemetry::metrics::{CallResult, EndedCall, Measure, ResultCell};
@@ -494,7 +494,7 @@ where
     let io = Io::begin(DriverRef::Task(task.clone()), label, driver.now(), false);
     // Periodic work runs as long as its client, which does not make it slow.
     io.reported_slow.store(true, Ordering::Relaxed);
-    driver.spawn(boxed(async move {
+    driver.spawn(boxed_with(move || async move {
         let mut work = pin!(work(io));
         poll_fn(|cx| match task.weak.upgrade() {
             // Keeps the driver alive during the poll.

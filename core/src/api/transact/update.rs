@@ -1,6 +1,6 @@
 //! `update`: reads, changes and writes one key in one call.
 
-use std::fmt;
+use std::{fmt, slice};
 
 use bytes::Bytes;
 
@@ -173,12 +173,14 @@ impl TransactionClient {
                 return Ok(updated);
             }
             let mut body = |txn: Transaction| async move {
-                let previous = txn.get(key).await?;
+                let previous = txn.get_once(key).await?;
                 let write = change.lock()(previous.clone())?.into_write();
-                if let Some(value) = &write {
-                    txn.write(&[(key.clone(), value.clone())], false).await?;
-                }
-                Ok::<_, E>((previous, write))
+                let Some(value) = write else {
+                    return Ok::<_, E>((previous, None));
+                };
+                let write = (key.clone(), value);
+                txn.write(slice::from_ref(&write), false).await?;
+                Ok((previous, Some(write.1)))
             };
             // The write depends only on the version at the start timestamp, and is committed above
             // it.

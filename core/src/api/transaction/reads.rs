@@ -38,6 +38,15 @@ impl Transaction {
         Ok(found.await?.map(value))
     }
 
+    /// As [`get`](Self::get), in a transaction that reads no key twice. It caches no more values.
+    pub(in crate::api) fn get_once(
+        &self,
+        key: &Key,
+    ) -> impl Future<Output = Result<Option<Bytes>>> {
+        self.inner.reads.lock().reader.stop_caching();
+        self.get(key.clone())
+    }
+
     /// Reads the values of many keys, in the order of `keys`, which may contain duplicates
     /// (client-go: `BatchGet`).
     ///

@@ -210,8 +210,8 @@ impl Reservation {
     pub(super) async fn take_over(
         &self,
         io: &Io<'_>,
-        mut input: CommitInput,
-    ) -> Result<CommitInput> {
+        mut input: Box<CommitInput>,
+    ) -> Result<Box<CommitInput>> {
         let keys = input
             .mutations
             .items()

@@ -273,7 +273,7 @@ impl MemBuffer {
     /// Seals the writes so far, so that reads share them without a copy. They can't be overwritten
     /// in place afterwards, and their memory is not reused while a reader holds a part.
     ///
-    /// Called once, when the transaction is about to commit.
+    /// Called when the transaction is about to commit.
     pub fn seal(&mut self) {
         self.table.seal();
         self.log.seal();

@@ -34,8 +34,9 @@ impl<'a> CallTurns<'a> {
     pub(super) fn enter(&mut self, lane: Lane, keys: TurnKeys, retries: &Retries) -> bool {
         // It must not wait for its own turn.
         *self.turn_in(lane) = None;
-        let claim = self.claim(lane, keys, retries);
-        let (turn, has_turn) = self.key_turns.enter(self.io, lane, claim);
+        let now = self.io.now();
+        let claim = claim(lane, keys, retries, now);
+        let (turn, has_turn) = self.key_turns.enter(self.io, lane, claim, now);
         *self.turn_in(lane) = Some(turn.with_timeout(retries.schedule().timeout()));
         has_turn
     }
@@ -163,16 +164,8 @@ impl<'a> CallTurns<'a> {
         let attempt_turn = self.attempt_turn.as_ref();
         if !attempt_turn.is_some_and(|turn| turn.renew(hold)) {
             let keys = machine.keys().of_turn(Lane::Exclusive);
-            let claim = self.claim(Lane::Exclusive, keys, machine.retries());
+            let claim = claim(Lane::Exclusive, keys, machine.retries(), self.io.now());
             self.attempt_turn = Some(self.key_turns.take_at_once(self.io, claim));
-        }
-    }
-
-    fn claim(&self, lane: Lane, keys: TurnKeys, retries: &Retries) -> Claim {
-        Claim {
-            keys,
-            rank: retries.schedule().rank(self.io.now()),
-            hold: retries.hold(lane),
         }
     }
 
@@ -181,5 +174,13 @@ impl<'a> CallTurns<'a> {
             Lane::Exclusive | Lane::Shared => &mut self.attempt_turn,
             Lane::LockRequest(_) => &mut self.lock_turn,
         }
+    }
+}
+
+fn claim(lane: Lane, keys: TurnKeys, retries: &Retries, now: Instant) -> Claim {
+    Claim {
+        keys,
+        rank: retries.schedule().rank(now),
+        hold: retries.hold(lane),
     }
 }
