@@ -1,8 +1,7 @@
 //! Child processes in which any panic is a failure, also one that is caught.
 
-use std::process::{self, Command};
 use std::time::Duration;
-use std::{env, io, panic, thread};
+use std::{io, panic, process, thread};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tracing::Level;
@@ -11,6 +10,7 @@ use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::prelude::*;
 
 use super::stage::Kind;
+use crate::child;
 
 /// Runs the current test for each kind of cluster, in the processes of [`in_child`].
 pub(super) fn in_children(test: impl Fn(Kind)) {
@@ -24,23 +24,13 @@ pub(super) fn in_children(test: impl Fn(Kind)) {
 
 /// Runs the current test in two new processes. One of them has a recorder and a subscriber.
 pub(super) fn in_child(test: impl FnOnce()) {
-    const VARIABLE: &str = "TIKV_TEST_TELEMETRY";
-    if let Ok(telemetry) = env::var(VARIABLE) {
+    if let Some(telemetry) = child::argument() {
         prepare(telemetry == "on");
         return test();
     }
-    let failures = ["off", "on"].map(|telemetry| {
-        let ended = Command::new(env::current_exe().unwrap())
-            .args(["--nocapture", "--exact", thread::current().name().unwrap()])
-            .env(VARIABLE, telemetry)
-            .output()
-            .unwrap();
-        let has_passed = String::from_utf8_lossy(&ended.stdout).contains("ok. 1 passed");
-        let printed = String::from_utf8_lossy(&ended.stderr);
-        match has_passed && ended.status.success() {
-            true => String::new(),
-            false => format!("with telemetry {telemetry}: {}\n{printed}", ended.status),
-        }
+    let failures = ["off", "on"].map(|telemetry| match child::run(telemetry) {
+        Ok(()) => String::new(),
+        Err(failure) => format!("with telemetry {telemetry}: {failure}"),
     });
     assert!(failures.concat().is_empty(), "{}", failures.concat());
 }

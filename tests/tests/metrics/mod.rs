@@ -13,6 +13,7 @@ mod connections;
 mod feeds;
 mod liveness;
 mod locks;
+mod recorders;
 mod routing;
 mod threads;
 

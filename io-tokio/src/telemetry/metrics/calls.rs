@@ -1,8 +1,9 @@
 //! The metrics of calls, and of their waits.
 
-use std::collections::BTreeSet;
 use std::sync::RwLock;
 
+use foldhash::fast::FixedState;
+use hashbrown::HashSet;
 use tikv_core::driver::{BackoffKind, CallResult, EndedCall, Measure};
 
 use super::series::{Series, scope};
@@ -32,11 +33,11 @@ metrics! {
 /// The types of calls that have a series for every result: `increase()` misses the first failure
 /// unless its series exists before it.
 #[derive(Debug)]
-pub(super) struct CallTypes(RwLock<BTreeSet<&'static str>>);
+pub(super) struct CallTypes(RwLock<HashSet<&'static str, FixedState>>);
 
 impl CallTypes {
     pub(super) fn new() -> Self {
-        CallTypes(RwLock::new(COMMON_CALLS.into()))
+        CallTypes(RwLock::new(COMMON_CALLS.into_iter().collect()))
     }
 
     pub(super) fn record(&self, series: &Series, ended: &EndedCall) {

@@ -1,31 +1,46 @@
-//! The keys of a driver's series, so that a known series costs no allocation and no lock.
+//! The keys of a driver's series, so that a known series costs no allocation and no lock. Each
+//! thread keeps its own handles beside them.
 
 use std::cell::RefCell;
+use std::hash::BuildHasher;
 use std::sync::{Arc, Mutex, Weak};
 
+use foldhash::quality::FixedState;
 use hashbrown::HashTable;
 use metrics::Key;
 
+use super::handles::Handles;
 use crate::runtime::sync::lock;
 
 /// Owns one copy of each key for all threads, since a large cluster has thousands of series.
 #[derive(Debug, Default)]
 pub(super) struct KeyCache(Arc<Mutex<KeyTable>>);
 
-#[derive(Debug)]
-pub(super) struct CachedKey {
-    pub(super) hash: u64,
-    pub(super) name: &'static str,
-    pub(super) key: Key,
-}
+type KeyTable = HashTable<(SeriesId, Arc<Key>)>;
 
-type KeyTable = HashTable<Arc<CachedKey>>;
+/// A hash of the address of a metric's description, and of the values of its labels. The values
+/// themselves are not compared: in a full cache, the chance that two have the same hash is 10⁻¹⁰.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct SeriesId(u64);
+
+impl SeriesId {
+    #[inline]
+    pub(super) fn new<M>(metric: &M, values: &[&str]) -> Self {
+        let hasher = FixedState::default();
+        let mut hash = hasher.hash_one(std::ptr::from_ref(metric).addr());
+        // One hash for each value: in a single hash, foldhash mixes successive strings too weakly.
+        for value in values {
+            hash = hasher.hash_one((hash, value.as_bytes()));
+        }
+        SeriesId(hash)
+    }
+}
 
 /// The keys of one cache that a thread has used.
 struct KeysOfThread {
     /// Keeps the address of the cache from being reused.
     cache: Weak<Mutex<KeyTable>>,
-    keys: KeyTable,
+    keys: HashTable<(SeriesId, (Arc<Key>, Handles))>,
 }
 
 thread_local! {
@@ -35,31 +50,22 @@ thread_local! {
 }
 
 impl KeyCache {
-    /// Calls `act` with a key, if this thread has it. Returns whether it did.
-    pub(super) fn with(
-        &self,
-        hash: u64,
-        is_same: impl Fn(&CachedKey) -> bool,
-        act: &dyn Fn(&Key),
-    ) -> bool {
+    /// Calls `act` with a key and its handles, if this thread has it. Returns whether it did.
+    #[inline]
+    pub(super) fn with(&self, id: SeriesId, act: impl Fn(&Key, &mut Handles)) -> bool {
         let found = OF_THREAD.try_with(|caches| {
-            let caches = caches.try_borrow().ok()?;
-            let keys = &caches[self.search(&caches).ok()?].keys;
-            keys.find(hash, |it| is_same(it)).map(|it| act(&it.key))
+            let mut caches = caches.try_borrow_mut().ok()?;
+            let index = self.search(&caches).ok()?;
+            let (_, (key, handles)) = caches[index].keys.find_mut(id.0, |it| it.0 == id)?;
+            act(key, handles);
+            Some(())
         });
         found.is_ok_and(|found| found.is_some())
     }
 
     /// Adds a key for this thread.
-    pub(super) fn insert(&self, new: CachedKey, is_same: impl Fn(&CachedKey) -> bool) {
-        let insert = |keys: &mut KeyTable, new: Arc<CachedKey>| {
-            if keys.len() >= KEYS_MAX {
-                keys.clear();
-            }
-            let entry = keys.entry(new.hash, |it| is_same(it), |it| it.hash);
-            entry.or_insert(new).get().clone()
-        };
-        let shared = insert(&mut lock(&self.0), Arc::new(new));
+    pub(super) fn insert(&self, id: SeriesId, key: Key) {
+        let shared = get_or_insert(&mut lock(&self.0), id, Arc::new(key)).clone();
         _ = OF_THREAD.try_with(|caches| {
             let Ok(mut caches) = caches.try_borrow_mut() else {
                 return;
@@ -69,11 +75,11 @@ impl KeyCache {
                 caches.retain(|it| it.cache.strong_count() > 0);
             }
             let index = self.search(&caches).unwrap_or_else(|index| {
-                let (cache, keys) = (Arc::downgrade(&self.0), KeyTable::new());
+                let (cache, keys) = (Arc::downgrade(&self.0), HashTable::new());
                 caches.insert(index, KeysOfThread { cache, keys });
                 index
             });
-            insert(&mut caches[index].keys, shared);
+            get_or_insert(&mut caches[index].keys, id, (shared, Handles::default()));
         });
     }
 
@@ -82,21 +88,52 @@ impl KeyCache {
     }
 }
 
+/// Returns the entry of a series, which is `new` if it has none. A full table is emptied first.
+fn get_or_insert<T>(table: &mut HashTable<(SeriesId, T)>, id: SeriesId, new: T) -> &T {
+    if table.len() >= KEYS_MAX {
+        table.clear();
+    }
+    let entry = table.entry(id.0, |it| it.0 == id, |it| it.0.0);
+    &entry.or_insert((id, new)).into_mut().1
+}
+
 /// Bounds the cache: the application chooses request sources, and stores come and go.
 const KEYS_MAX: usize = 50_000;
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
+    fn similar_labels_give_different_ids() {
+        static METRICS: [u8; 2] = [0; 2];
+        let repeated = (0..40).flat_map(|len| ["a", "1", "\0"].map(|it| it.repeat(len)));
+        let numbers = (0..150).flat_map(|n| [format!("{n}"), format!("10.0.0.{n}:20160")]);
+        let values = BTreeSet::from_iter(repeated.chain(numbers));
+        let mut ids = Vec::new();
+        for first in &values {
+            for second in &values {
+                ids.extend(
+                    METRICS
+                        .iter()
+                        .map(|it| SeriesId::new(it, &[first, second]).0),
+                );
+            }
+        }
+        ids.sort_unstable();
+        assert!(ids.is_sorted_by(|a, b| a < b));
+    }
+
+    #[test]
     fn a_thread_keeps_the_keys_of_its_drivers_apart_and_forgets_dropped_ones() {
-        let has_key = |cache: &KeyCache| cache.with(7, |_| true, &|_| ());
+        let id = SeriesId::new(&KEYS_MAX, &["value"]);
+        let has_key = |cache: &KeyCache| cache.with(id, |_, _| ());
         let filled = || {
-            let (cache, hash, name) = (KeyCache::default(), 7, "name");
+            let cache = KeyCache::default();
             assert!(!has_key(&cache));
-            let key = Key::from_name(name);
-            cache.insert(CachedKey { hash, name, key }, |_| true);
+            cache.insert(id, Key::from_name("name"));
             cache
         };
         let kept = filled();

@@ -1,8 +1,8 @@
 //! Passes metric events to the `metrics` facade, and so to the recorder that the application has
 //! installed. Names and labels are those of client-go, so that its dashboards work.
 //!
-//! `series` writes to the facade, with the keys of `key_cache`. Each other file defines and records
-//! the metrics of one subject.
+//! `series` writes to the facade, with the caches of `key_cache` and `handles`; the latter depends
+//! on `global_recorder`. Each other file defines and records the metrics of one subject.
 
 #[macro_use]
 mod series;
@@ -12,6 +12,8 @@ mod calls;
 mod cluster;
 mod connections;
 mod feeds;
+mod global_recorder;
+mod handles;
 mod key_cache;
 mod requests;
 mod routing;
@@ -102,6 +104,7 @@ impl Metrics {
     /// Sets the gauges of the driver, and rewrites the series that must outlast an idle timeout.
     /// `before` is the previous reading.
     pub(crate) fn record_driver(&self, now: &IoStats, before: &IoStats) {
+        global_recorder::check();
         connections::record_driver(&self.series, now, before);
         self.calls.keep_alive(&self.series);
         admin::keep_alive(&self.series);

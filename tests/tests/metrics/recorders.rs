@@ -1,0 +1,239 @@
+//! The driver reuses the handles of a global recorder. Each update must still reach the series that
+//! a lookup would have returned.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use std::{panic, thread};
+
+use futures_util::future::try_join_all;
+use metrics::{
+    Counter, CounterFn, Gauge, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString,
+    Unit,
+};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+use metrics_util::MetricKindMask;
+use tikv::TransactionClient;
+use tracing::Instrument;
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
+
+use super::scene::{Exporter, Scene, recorder, sleep_ms};
+use crate::child;
+
+/// A counter and a histogram of the caller's task, and a histogram of the connection's task.
+const OF_GETS: [&str; 3] = [
+    "async_send_req_total{result=ok}",
+    "txn_cmd_duration_seconds_count{type=get}",
+    "batch_request_stage_duration_seconds_count{stage=done}",
+];
+
+/// Runs a test on a paused clock, in a process that has no global recorder yet.
+fn in_new_process(test: impl AsyncFnOnce(TransactionClient)) {
+    if child::argument().is_none() {
+        return child::run("").unwrap_or_else(|failure| panic!("{failure}"));
+    }
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().start_paused(true).build().unwrap();
+    runtime.block_on(async {
+        let scene = Scene::small().await;
+        let client = scene.client().await;
+        get(&client, 3).await;
+        test(client).await;
+    });
+}
+
+/// Installs the global recorder, and waits until the driver has found it.
+async fn install(recorder: impl Recorder + Sync + 'static) {
+    assert!(metrics::set_global_recorder(recorder).is_ok());
+    sleep_ms(1100).await;
+}
+
+async fn get(client: &TransactionClient, calls: u64) {
+    let calls = (0..calls).map(|_| client.get("k"));
+    try_join_all(calls).await.unwrap();
+}
+
+#[track_caller]
+fn expect_gets(exporter: &Exporter, gets: u64) {
+    exporter.expect(&OF_GETS.map(|series| (series, gets)));
+}
+
+/// Adds the name of the current span as a label, and counts the lookups of one counter.
+struct SpanLabels(PrometheusRecorder);
+
+static LOOKUPS: AtomicU64 = AtomicU64::new(0);
+
+fn with_span(key: &Key) -> Key {
+    let span = tracing::Span::current().metadata();
+    key.with_extra_labels(Vec::from_iter(span.map(|it| Label::new("span", it.name()))))
+}
+
+impl Recorder for SpanLabels {
+    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+    fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+    fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
+        if key.name().ends_with("async_send_req_total") {
+            LOOKUPS.fetch_add(1, Ordering::Relaxed);
+        }
+        self.0.register_counter(&with_span(key), metadata)
+    }
+
+    fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
+        self.0.register_gauge(key, metadata)
+    }
+
+    fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
+        self.0.register_histogram(&with_span(key), metadata)
+    }
+}
+
+#[test]
+fn a_series_is_looked_up_at_most_once_in_10_ms() {
+    in_new_process(async |client| {
+        let global = recorder();
+        let exporter = Exporter(global.handle());
+        install(SpanLabels(global)).await;
+        let began = Instant::now();
+        get(&client, 500).await;
+        let (lookups, time) = (LOOKUPS.load(Ordering::Relaxed), began.elapsed());
+        assert!(
+            u128::from(lookups) <= 1 + time.as_millis() / 10,
+            "{lookups} in {time:?}"
+        );
+        expect_gets(&exporter, 500);
+    });
+}
+
+#[test]
+fn a_late_recorder_gets_every_update_from_its_installation_on() {
+    in_new_process(async |client| {
+        let global = recorder();
+        let exporter = Exporter(global.handle());
+        get(&client, 1).await;
+        metrics::set_global_recorder(global).unwrap();
+        get(&client, 2).await;
+        expect_gets(&exporter, 2);
+        sleep_ms(1100).await;
+        get(&client, 2).await;
+        expect_gets(&exporter, 4);
+    });
+}
+
+#[test]
+fn local_recorders_at_one_address_each_get_their_own_updates() {
+    in_new_process(async |client| {
+        let global = recorder();
+        let exporter = Exporter(global.handle());
+        install(global).await;
+        for round in 1..=5 {
+            get(&client, 1).await;
+            for gets in 1..=3 {
+                let local = recorder();
+                let _installed = metrics::set_default_local_recorder(&local);
+                // The driver must not take this one for the global recorder.
+                sleep_ms(if round % 2 == 0 { 1100 } else { 0 }).await;
+                get(&client, gets).await;
+                expect_gets(&Exporter(local.handle()), gets);
+            }
+            expect_gets(&exporter, round);
+        }
+    });
+}
+
+#[test]
+fn a_series_that_was_removed_as_idle_returns_with_its_next_update() {
+    const IDLE: Duration = Duration::from_millis(15);
+    in_new_process(async |client| {
+        let global = PrometheusBuilder::new().idle_timeout(MetricKindMask::ALL, Some(IDLE));
+        let global = global.build_recorder();
+        let exporter = Exporter(global.handle());
+        install(global).await;
+        for gets in 1..=3 {
+            get(&client, gets).await;
+            expect_gets(&exporter, gets);
+            // The exporter has the system's clock.
+            thread::sleep(2 * IDLE);
+            let scrape = exporter.scrape();
+            assert_eq!(OF_GETS.map(|series| scrape.sum(series)), [None; 3]);
+        }
+    });
+}
+
+#[test]
+fn labels_that_a_recorder_takes_from_the_current_span_stay_right() {
+    in_new_process(async |client| {
+        let own_spans = Targets::new().with_target(module_path!(), LevelFilter::INFO);
+        tracing_subscriber::registry().with(own_spans).init();
+        let global = recorder();
+        let exporter = Exporter(global.handle());
+        install(SpanLabels(global)).await;
+        let (cart, order) = (tracing::info_span!("cart"), tracing::info_span!("order"));
+        for _ in 0..5 {
+            let of_cart = get(&client, 2).instrument(cart.clone());
+            tokio::join!(of_cart, get(&client, 3).instrument(order.clone()));
+        }
+        exporter.expect(&[
+            ("async_send_req_total{span=cart}", 10),
+            ("async_send_req_total{span=order}", 15),
+            ("txn_cmd_duration_seconds_count{type=get,span=cart}", 10),
+            ("txn_cmd_duration_seconds_count{type=get,span=order}", 15),
+        ]);
+    });
+}
+
+/// Returns counters that panic when they are dropped.
+struct PanickingHandles;
+
+struct PanickingCounter;
+
+static DROPPED: AtomicU64 = AtomicU64::new(0);
+
+impl Recorder for PanickingHandles {
+    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+    fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+    fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn register_counter(&self, _: &Key, _: &Metadata<'_>) -> Counter {
+        Counter::from_arc(Arc::new(PanickingCounter))
+    }
+
+    fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {
+        Gauge::noop()
+    }
+
+    fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
+        Histogram::noop()
+    }
+}
+
+impl CounterFn for PanickingCounter {
+    fn increment(&self, _: u64) {}
+    fn absolute(&self, _: u64) {}
+}
+
+impl Drop for PanickingCounter {
+    fn drop(&mut self) {
+        DROPPED.fetch_add(1, Ordering::Relaxed);
+        panic::resume_unwind(Box::new("a handle is dropped"));
+    }
+}
+
+#[test]
+fn a_handle_that_panics_when_its_thread_ends_does_not_abort_the_process() {
+    if child::argument().is_none() {
+        return child::run("").unwrap();
+    }
+    let calling = thread::spawn(|| {
+        in_new_process(async |client| {
+            install(PanickingHandles).await;
+            get(&client, 3).await;
+        });
+        DROPPED.load(Ordering::Relaxed)
+    });
+    let before_the_end = calling.join().unwrap();
+    assert!(DROPPED.load(Ordering::Relaxed) > before_the_end);
+}
