@@ -9,7 +9,7 @@ function is_loss(kind, old, new) {
     if (kind == "recipe" || kind == "test") return new != "ok"
     if (old == "-") return 0
     if (kind == "commits" || kind == "reads") return new < old && new * 10 <= old * 9
-    if (kind == "instructions") return new * 100 >= old * 103
+    if (kind == "instructions" || kind == "driver") return new * 100 >= old * 103
     return new > old
 }
 

@@ -11,6 +11,8 @@ fn only_a_listed_loss_passes() {
     for (kind, old, new, accepted, status) in [
         ("instructions", "1000", "1029", "", 0),
         ("instructions", "1000", "1030", "", 1),
+        ("driver", "1000", "1029", "", 0),
+        ("driver", "1000", "1030", "", 1),
         ("commits", "100", "90.1", "", 0),
         ("commits", "100", "90", "", 1),
         ("commits", "0", "0", "", 0),
