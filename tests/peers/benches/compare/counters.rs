@@ -66,3 +66,21 @@ pub async fn increment(client: &tikv::TransactionClient, keys: &[String]) -> tik
     let options = tikv::TransactionOptions::optimistic().causal_consistency(true);
     client.transact_with(options, body).await
 }
+
+/// Increments keys with this client's pessimistic transactions.
+pub async fn increment_with_locks(
+    client: &tikv::TransactionClient,
+    keys: &[String],
+) -> tikv::Result<()> {
+    let body = async |txn: tikv::Transaction| {
+        for (key, old) in keys
+            .iter()
+            .zip(txn.batch_get_for_update(keys.to_vec()).await?)
+        {
+            txn.put(key.clone(), plus_one(old.as_deref())).await?;
+        }
+        Ok(())
+    };
+    let options = tikv::TransactionOptions::pessimistic().causal_consistency(true);
+    client.transact_with(options, body).await
+}

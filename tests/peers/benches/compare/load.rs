@@ -37,6 +37,8 @@ pub enum Client {
     Tikv,
     /// This client with group commit; only if it is named
     TikvGroup,
+    /// This client with pessimistic transactions; only for busy keys
+    TikvPessimistic,
     /// This client with metrics, from `--metrics-program`; only if it is named
     TikvMetrics,
     /// Another release of this client, from `--release-program`; only if it is named
@@ -66,11 +68,27 @@ pub enum Client {
 }
 
 impl Client {
+    /// Whether it is a configuration of this client, whose ratios to the best peer are printed.
+    pub fn is_own(self) -> bool {
+        matches!(
+            self,
+            Client::Tikv | Client::TikvGroup | Client::TikvPessimistic | Client::TikvMetrics
+        )
+    }
+
+    pub fn is_peer(self) -> bool {
+        let is_release = matches!(self, Client::TikvRelease | Client::TikvReleaseGroup);
+        !self.is_own() && !is_release && self != Client::Compat
+    }
+
     /// Whether it takes part in rows of this kind.
     pub fn runs(self, work: Work) -> bool {
         match self {
             Client::GoTuned | Client::GoCausal => matches!(work, Work::Ycsb(_)),
-            Client::GoPessimistic | Client::GoFair | Client::TikvClientPessimistic => {
+            Client::TikvPessimistic
+            | Client::GoPessimistic
+            | Client::GoFair
+            | Client::TikvClientPessimistic => {
                 matches!(work, Work::Busy(_))
             }
             Client::Tikv
@@ -148,7 +166,7 @@ pub enum Operation {
 impl Load {
     pub async fn run(self) {
         match self.client {
-            Client::Tikv => self.report(Own::connect).await,
+            Client::Tikv | Client::TikvPessimistic => self.report(Own::connect).await,
             Client::TikvMetrics => crate::recorder::record(self.report(Own::connect)).await,
             Client::TikvGroup => self.report(Own::connect_with_group_commit).await,
             Client::TikvClient | Client::TikvClientPessimistic => {
@@ -203,7 +221,10 @@ impl Load {
     ) -> Latencies {
         let (work, callers) = (self.work, self.callers);
         let end = Instant::now() + Duration::from_secs_f64(seconds);
-        let is_pessimistic = self.client == Client::TikvClientPessimistic;
+        let is_pessimistic = matches!(
+            self.client,
+            Client::TikvPessimistic | Client::TikvClientPessimistic
+        );
         let start = |caller: usize| {
             let shared = shared.clone();
             tokio::spawn(async move {
@@ -269,7 +290,12 @@ impl Own {
 }
 
 impl Operate for Own {
-    async fn increment(&self, keys: Vec<String>, _: bool) {
+    async fn increment(&self, keys: Vec<String>, is_pessimistic: bool) {
+        if is_pessimistic {
+            return counters::increment_with_locks(&self.client, &keys)
+                .await
+                .unwrap();
+        }
         counters::increment(&self.client, &keys).await.unwrap();
     }
 

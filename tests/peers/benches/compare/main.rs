@@ -53,8 +53,9 @@
 //!
 //! Four clients increment one counter, one of ten, or all ten, and the sum is checked afterwards.
 //! All commit in one phase with causal consistency. This client calls `update`, or an optimistic
-//! `transact` for ten keys. The others repeat an optimistic transaction at once after a conflict,
-//! or lock the keys: `go-pessimistic`, `go-fair` and `tikv-client-pessimistic`.
+//! `transact` for ten keys. The others repeat an optimistic transaction at once after a conflict.
+//! These lock the keys instead: `tikv-pessimistic`, which is this client with
+//! `batch_get_for_update`, `go-pessimistic`, `go-fair` and `tikv-client-pessimistic`.
 //!
 //! # Group commit
 //!
@@ -64,8 +65,8 @@
 //! just compare --delay 2ms --only ycsb-a,ycsb-f --callers 256 --clients tikv-group,tikv,go-causal
 //! ```
 //!
-//! `tikv-group` is this client after `with_group_commit`. If it is first in `--clients`, the ratios
-//! and the table of the best peer are about it. Neither it nor `tikv` counts as a peer.
+//! `tikv-group` is this client after `with_group_commit`. Like each configuration of this client,
+//! it gets its own table of ratios to the best peer, and does not count as a peer.
 //!
 //! `put` writes 100 bytes to different keys of one region, and `put-spread` at random to 100
 //! regions. These are split before each measurement and are not merged afterwards. Each client
@@ -193,7 +194,7 @@ struct Args {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "tikv,go,go-tuned,go-pessimistic,go-fair,tikv-client,tikv-client-pessimistic,compat"
+        default_value = "tikv,tikv-pessimistic,go,go-tuned,go-pessimistic,go-fair,tikv-client,tikv-client-pessimistic,compat"
     )]
     clients: Vec<Client>,
     /// The numbers of callers, in place of those that the rows have.
@@ -409,21 +410,19 @@ impl Run<'_> {
             let mut columns = vec!["per second", "ratio", "p50, µs", "p99, µs", cpu];
             columns.extend(self.args.store_pid.map(|_| "store's CPU, µs"));
             print_header(&columns);
-            let mut against_best = Vec::new();
+            let mut measured = Vec::new();
             for row in rows {
-                let measured = self.print_row(row, clients, threads).await?;
-                against_best.extend(self.against_best(row, &measured));
+                measured.push(self.print_row(row, clients, threads).await?);
             }
-            if !against_best.is_empty() {
-                let option = match clients[0] {
-                    Client::TikvGroup => " with group commit",
-                    _ => "",
-                };
-                println!(
-                    "\nThis client{option} to the best peer: medians (lowest and highest round)\n"
-                );
-                print_header(&["throughput", "p99", cpu, "share of the limit"]);
-                println!("{}", against_best.join("\n"));
+            for own in (0..clients.len()).filter(|index| clients[*index].is_own()) {
+                let against_best = |(row, measured)| self.against_best(row, measured, own);
+                let lines = Vec::from_iter(rows.iter().zip(&measured).filter_map(against_best));
+                if !lines.is_empty() {
+                    let subject = names[own].replacen("this", "This", 1);
+                    println!("\n{subject} to the best peer: medians (lowest and highest round)\n");
+                    print_header(&["throughput", "p99", cpu, "share of the limit"]);
+                    println!("{}", lines.join("\n"));
+                }
             }
         }
         Ok(())
@@ -474,8 +473,8 @@ impl Run<'_> {
         Ok(measured)
     }
 
-    /// The row of the table of ratios, if this client and a peer were measured.
-    fn against_best(&self, row: &Row, measured: &Measured<'_>) -> Option<String> {
+    /// The row of the table of ratios for client number `own`, if a peer was measured.
+    fn against_best(&self, row: &Row, measured: &Measured<'_>, own: usize) -> Option<String> {
         let show = |Ratio {
                         peer,
                         median,
@@ -487,15 +486,15 @@ impl Run<'_> {
         let share = match (row.work, self.delay) {
             (Work::Ycsb(workload), Some(delay)) => {
                 let limit = summary::limit(workload, row.callers, delay.measured[1]);
-                let rate = measured.medians(|it| it.rate)[measured.own()?];
+                let rate = measured.medians(|it| it.rate)[own];
                 format!("{:.0} %", 100.0 * rate / limit)
             }
             _ => String::new(),
         };
         let cells = [
-            show(measured.to_best(|it| it.rate, true)?),
-            show(measured.to_best(|it| it.p99, false)?),
-            show(measured.to_best(|it| it.cpu, false)?),
+            show(measured.to_best(own, |it| it.rate, true)?),
+            show(measured.to_best(own, |it| it.p99, false)?),
+            show(measured.to_best(own, |it| it.cpu, false)?),
             share,
         ];
         let cells = cells.join(" | ");
@@ -570,6 +569,7 @@ impl Run<'_> {
             client,
             Client::Tikv
                 | Client::TikvGroup
+                | Client::TikvPessimistic
                 | Client::TikvMetrics
                 | Client::TikvRelease
                 | Client::TikvReleaseGroup
@@ -673,6 +673,7 @@ fn name(client: Client) -> &'static str {
     match client {
         Client::Tikv => "this client",
         Client::TikvGroup => "this client with group commit",
+        Client::TikvPessimistic => "this client with pessimistic transactions",
         Client::TikvMetrics => "this client with metrics",
         Client::TikvRelease => "the other release",
         Client::TikvReleaseGroup => "the other release with group commit",

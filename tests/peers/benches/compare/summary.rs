@@ -42,30 +42,11 @@ impl Measured<'_> {
         self.rounds.iter().map(of).collect()
     }
 
-    /// The index of this client, if it is measured. It has group commit only if that is first.
-    pub fn own(&self) -> Option<usize> {
-        match self.clients {
-            [Client::TikvGroup, ..] => Some(0),
-            all => all.iter().position(|it| *it == Client::Tikv),
-        }
-    }
-
-    /// The ratio to the peer with the best median. `None` without this client or without a peer.
-    pub fn to_best(&self, figure: Figure, is_higher_better: bool) -> Option<Ratio> {
-        let (own, medians) = (self.own()?, self.medians(figure));
+    /// The ratio of client number `own` to the peer with the best median. `None` without a peer.
+    pub fn to_best(&self, own: usize, figure: Figure, is_higher_better: bool) -> Option<Ratio> {
+        let medians = self.medians(figure);
         let score = |index: &usize| medians[*index] * if is_higher_better { 1.0 } else { -1.0 };
-        let is_peer = |index: &usize| {
-            !matches!(
-                self.clients[*index],
-                Client::Tikv
-                    | Client::TikvGroup
-                    | Client::TikvMetrics
-                    | Client::TikvRelease
-                    | Client::TikvReleaseGroup
-                    | Client::Compat
-            )
-        };
-        let peers = (0..self.clients.len()).filter(is_peer);
+        let peers = (0..self.clients.len()).filter(|index| self.clients[*index].is_peer());
         let best = peers.max_by(|a, b| score(a).total_cmp(&score(b)))?;
         let pairs = self.rounds[own].iter().zip(&self.rounds[best]);
         let ratios = pairs.map(|(own, best)| figure(own) / figure(best));
