@@ -158,8 +158,13 @@ impl<'d> Io<'d> {
 
     /// Records that a batch is complete, if progress is recorded.
     pub(crate) fn advance(&self) {
+        self.advance_at(self.now());
+    }
+
+    /// As [`advance`](Self::advance), for a caller that has just read the clock.
+    pub(crate) fn advance_at(&self, now: Instant) {
         if let Some(progress) = self.progress() {
-            progress.advance(self.now());
+            progress.advance(now);
         }
     }
 

@@ -1,6 +1,6 @@
 //! `update`: reads, changes and writes one key in one call.
 
-use std::{fmt, slice};
+use std::fmt;
 
 use bytes::Bytes;
 
@@ -173,14 +173,16 @@ impl TransactionClient {
                 return Ok(updated);
             }
             let mut body = |txn: Transaction| async move {
-                let previous = txn.get_once(key).await?;
-                let write = change.lock()(previous.clone())?.into_write();
-                let Some(value) = write else {
+                txn.stop_caching();
+                let previous = txn.get(key).await?;
+                let Some(value) = change.lock()(previous.clone())?.into_write() else {
                     return Ok::<_, E>((previous, None));
                 };
-                let write = (key.clone(), value);
-                txn.write(slice::from_ref(&write), false).await?;
-                Ok((previous, Some(write.1)))
+                // The value is moved in and out, since its first clone would allocate.
+                let writes = [(key.clone(), value)];
+                txn.write(&writes, false).await?;
+                let [(_, value)] = writes;
+                Ok((previous, Some(value)))
             };
             // The write depends only on the version at the start timestamp, and is committed above
             // it.

@@ -38,13 +38,9 @@ impl Transaction {
         Ok(found.await?.map(value))
     }
 
-    /// As [`get`](Self::get), in a transaction that reads no key twice. It caches no more values.
-    pub(in crate::api) fn get_once(
-        &self,
-        key: &Key,
-    ) -> impl Future<Output = Result<Option<Bytes>>> {
+    /// Keeps the values of later reads out of the cache, for a transaction that reads no key twice.
+    pub(in crate::api) fn stop_caching(&self) {
         self.inner.reads.lock().reader.stop_caching();
-        self.get(key.clone())
     }
 
     /// Reads the values of many keys, in the order of `keys`, which may contain duplicates

@@ -102,7 +102,12 @@ impl TxnAttempts<'_> {
         let mut range_key = None;
         let has_turn = match claim {
             TurnClaim::OnlyKey(lane) => {
-                only_key(txn).is_none_or(|key| self.enter(lane, [key].into()))
+                let mut buffer = txn.buffer();
+                // The commit seals the buffer anyway, and then the key needs no copy.
+                buffer.seal();
+                let key = buffer.iter_with_flags(..).next().map(|it| it.to_key());
+                drop(buffer);
+                key.is_none_or(|key| self.enter(lane, [key].into()))
             }
             // None of its keys has a queue, so it need not copy them.
             TurnClaim::BusyKeys if self.client.shared.key_turns.is_idle() => true,
@@ -243,15 +248,6 @@ fn after_lock_check(checked: Result<Committed>, is_outage: bool) -> Result<Optio
         Err(Error::InvalidArgument { .. }) => Ok(None),
         Err(error) => Err(error),
     }
-}
-
-/// The key for [`TurnClaim::OnlyKey`].
-fn only_key(txn: &Transaction) -> Option<Key> {
-    let mut buffer = txn.buffer();
-    // The commit seals the buffer anyway, and then the key needs no copy.
-    buffer.seal();
-    let entry = buffer.iter_with_flags(..).next()?;
-    Some(entry.to_key())
 }
 
 #[cfg(test)]
