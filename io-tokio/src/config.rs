@@ -189,6 +189,13 @@ pub struct MetricsConfig {
     /// Whether `batch_pending_requests` is a histogram by `target`, as in client-go. Default
     /// `false`: it is one gauge.
     pub pending_requests_histogram: bool,
+    /// Whether updates in the application's tasks reuse the global recorder's counters and
+    /// histograms for 10 ms, as those in the client's own tasks do. Default `false`: each such update
+    /// looks up its series.
+    ///
+    /// It saves CPU time. Leave it off if the recorder takes labels from the current span or from a
+    /// task-local, since updates would get the labels of other calls.
+    pub reuse_handles: bool,
 }
 
 #[cfg(feature = "metrics")]
@@ -198,6 +205,7 @@ impl Default for MetricsConfig {
             prefix: "tikv_client_".into(),
             labels: BTreeMap::new(),
             pending_requests_histogram: false,
+            reuse_handles: false,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The instructions of everyday calls through the tokio driver, over gRPC to `tikv-mock`.
 //!
 //! ```text
-//! .ci/measure . driver/
+//! .ci/measure . driver
 //! ```
 //!
 //! That script builds this source with and without the feature `metrics` of `tikv`, and also with
@@ -11,6 +11,8 @@
 //! callers share one thread, and no two use the same key at a time. A figure is the mean of 3,200
 //! calls after a warm-up. The profiles stay beside the program, for `callgrind_annotate`.
 
+#![allow(unexpected_cfgs, reason = "only `.ci/measure` sets them")]
+
 use std::any::type_name_of_val;
 use std::error::Error;
 use std::hint::black_box;
@@ -19,13 +21,14 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
-use tikv::{Key, TransactionClient, Update};
+use tikv::{Config, Key, TransactionClient, Update};
 use tikv_mock::server::GrpcCluster;
 use tokio::runtime::Builder;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 const CASES: [&str; 5] = ["get", "put", "update", "transact", "scan"];
+const REUSE_HANDLES: &str = "reuse_handles";
 const CALLERS: u64 = 64;
 const KEYS: u64 = 150 * CALLERS;
 const VALUE: &[u8] = &[7; 100];
@@ -37,7 +40,7 @@ fn main() -> ExitCode {
     let args = Vec::from_iter(std::env::args().skip(1));
     let args = Vec::from_iter(args.iter().map(String::as_str));
     let result = match args[..] {
-        ["client", pd, case] => run_client(pd, case),
+        ["client", pd, case, option] => run_client(pd, case, option),
         // `cargo test --all-targets` runs this program too, but without `--bench`.
         _ if args.contains(&"--bench") => report(&args),
         _ => Ok(()),
@@ -66,8 +69,9 @@ fn report(args: &[&str]) -> Result {
         let cluster = runtime.block_on(GrpcCluster::builder().start())?;
         let pd = cluster.pd_address().to_string();
         runtime.block_on(load(&pd))?;
-        let (instructions, name) = count_instructions(&pd, case)?;
-        println!("driver\t{name}\t{}", instructions / CALLS);
+        if count_instructions(&pd, case, "")? && cfg!(not(without_reuse_handles)) {
+            count_instructions(&pd, case, REUSE_HANDLES)?;
+        }
         runtime.block_on(cluster.stop());
     }
     Ok(())
@@ -83,16 +87,16 @@ async fn load(pd: &str) -> Result {
     Ok(())
 }
 
-/// Runs the client. Returns the instructions of its calls, and the name that it prints.
-fn count_instructions(pd: &str, case: &str) -> Result<(u64, String)> {
+/// Runs the client, and prints the instructions of a call. Returns whether it has metrics.
+fn count_instructions(pd: &str, case: &str, option: &str) -> Result<bool> {
     let program = std::env::current_exe()?;
-    let profile = program.with_extension(format!("{case}.callgrind"));
+    let profile = program.with_extension(format!("{case}{option}.callgrind"));
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--quiet", "--collect-atstart=no"])
         .arg(format!("--toggle-collect={}", type_name_of_val(&counted)))
         .arg(format!("--callgrind-out-file={}", profile.display()))
         .arg(&program)
-        .args(["client", pd, case])
+        .args(["client", pd, case, option])
         .output()
         .map_err(|error| format!("can't start valgrind: {error}"))?;
     if !output.status.success() {
@@ -100,8 +104,15 @@ fn count_instructions(pd: &str, case: &str) -> Result<(u64, String)> {
     }
     let profile = std::fs::read_to_string(profile)?;
     let total = profile.lines().find_map(|it| it.strip_prefix("totals: "));
-    let total = total.ok_or("the profile has no total")?.parse()?;
-    Ok((total, String::from_utf8(output.stdout)?))
+    let total: u64 = total.ok_or("the profile has no total")?.parse()?;
+    let has_metrics = String::from_utf8(output.stdout)?.contains("calls_total");
+    let configuration = match option {
+        REUSE_HANDLES => " with metrics and reuse_handles",
+        _ if has_metrics => " with metrics",
+        _ => "",
+    };
+    println!("driver\t{case}{configuration}\t{}", total / CALLS);
+    Ok(has_metrics)
 }
 
 /// Callgrind counts the instructions inside this function, which it finds by its name.
@@ -110,8 +121,8 @@ fn counted(work: &dyn Fn() -> Result) -> Result {
     black_box(work())
 }
 
-/// Makes the calls with the recorder that the book advises, and prints the name of the figure.
-fn run_client(pd: &str, case: &str) -> Result {
+/// Makes the calls with the recorder that the book advises, and prints its series.
+fn run_client(pd: &str, case: &str, option: &str) -> Result {
     let case = CASES
         .into_iter()
         .find(|it| *it == case)
@@ -121,7 +132,7 @@ fn run_client(pd: &str, case: &str) -> Result {
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &buckets)?
         .install_recorder()?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let client = runtime.block_on(tikv::connect(pd))?;
+    let client = runtime.block_on(config(option).connect(pd))?;
     let client = client.with_timeout(Duration::from_secs(60));
     let run = |calls| -> Result {
         runtime.block_on(repeat(&client, case, calls))?;
@@ -132,9 +143,18 @@ fn run_client(pd: &str, case: &str) -> Result {
     run(0..WARM_UP_CALLS)?;
     counted(&|| run(WARM_UP_CALLS..WARM_UP_CALLS + CALLS))?;
     runtime.block_on(client.close(Duration::from_secs(30)));
-    let has_metrics = recorder.render().contains("calls_total");
-    print!("{case}{}", if has_metrics { " with metrics" } else { "" });
+    print!("{}", recorder.render());
     Ok(())
+}
+
+#[cfg_attr(without_reuse_handles, allow(unused))]
+fn config(option: &str) -> Config {
+    let mut config = Config::default();
+    #[cfg(not(without_reuse_handles))]
+    if option == REUSE_HANDLES {
+        config.metrics.reuse_handles = true;
+    }
+    config
 }
 
 async fn repeat(client: &TransactionClient, case: &'static str, calls: Range<u64>) -> Result {
@@ -144,7 +164,7 @@ async fn repeat(client: &TransactionClient, case: &'static str, calls: Range<u64
             for n in calls.step_by(CALLERS as usize) {
                 call(&client, case, n).await?;
             }
-            tikv::Result::Ok(())
+            Ok::<_, tikv::Error>(())
         })
     };
     for caller in Vec::from_iter((0..CALLERS).map(start_caller)) {

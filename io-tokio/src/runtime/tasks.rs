@@ -12,6 +12,18 @@ use tokio_util::task::TaskTracker;
 
 use super::drop_guarded::DropGuarded;
 
+#[cfg(feature = "metrics")]
+tokio::task_local! {
+    static IN_TASK: ();
+}
+
+/// Whether the current task is of a driver, and not of the application.
+#[cfg(feature = "metrics")]
+#[inline]
+pub(crate) fn is_in_task() -> bool {
+    IN_TASK.try_with(|()| ()).is_ok()
+}
+
 /// A set of tasks.
 #[derive(Clone, Debug)]
 pub(crate) struct Tasks {
@@ -69,6 +81,8 @@ impl Tasks {
         future: F,
     ) -> impl Future<Output = ()> + use<F> {
         let stop = self.stop.clone();
+        #[cfg(feature = "metrics")]
+        let future = IN_TASK.scope((), future);
         async move {
             tokio::select! {
                 biased;

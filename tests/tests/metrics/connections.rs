@@ -1,5 +1,6 @@
 //! The metrics of connections and batch streams.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tikv_mock::Failure;
 use tikv_mock::network::Link;
 use tikv_mock::server::GrpcCluster;
 
-use super::scene::{Exporter, Scene, sleep_ms};
+use super::scene::{Exporter, Scene, Selector, sleep_ms};
 
 scenarios!(
     streams_count_their_requests,
@@ -241,4 +242,40 @@ async fn a_panic_of_a_stream_is_counted(exporter: Exporter) {
     })
     .await;
     exporter.expect(&[(r#"panic_total{type="batch-recv-loop"}"#, 1)]);
+}
+
+#[test]
+fn the_connections_of_a_store_that_has_left_are_reset_and_become_idle_series() {
+    super::scene::run(async |exporter| {
+        let scene = Scene::start(GrpcCluster::builder().stores(3)).await;
+        let raw = scene.raw_client().await;
+        raw.get("a").await.unwrap();
+        let state = |address: SocketAddr| format!("grpc_connection_state{{store_ip={address}}}");
+        sleep_ms(1100).await;
+        let mut stores = scene.served.stores();
+        let (store, address) = stores.find(|it| exporter.sum(&state(it.1)) > 0.0).unwrap();
+
+        scene.served.stop_store(store).await;
+        scene.served.with(|cluster, now| {
+            assert!(cluster.set_store_offline(store) && cluster.remove_store(now, store));
+        });
+        sleep_ms(60_000).await;
+        exporter.expect(&[(&state(address), 0)]);
+
+        // An exporter that has dropped its idle series is like a new one.
+        let empty = super::scene::recorder();
+        let _installed = metrics::set_default_local_recorder(&empty);
+        sleep_ms(2100).await;
+        let scrape = Exporter(empty.handle()).scrape();
+        assert!(scrape.sum("store_info").is_some());
+        let names_it = |series: &Selector| {
+            series
+                .labels
+                .values()
+                .flatten()
+                .any(|it| *it == address.to_string())
+        };
+        let left = Vec::from_iter(scrape.samples.iter().filter(|it| names_it(&it.0)));
+        assert!(left.is_empty(), "{left:?}");
+    });
 }

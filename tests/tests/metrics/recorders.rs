@@ -1,8 +1,8 @@
 //! The driver reuses the handles of a global recorder. Each update must still reach the series that
 //! a lookup would have returned.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{panic, thread};
 
@@ -29,15 +29,27 @@ const OF_GETS: [&str; 3] = [
     "batch_request_stage_duration_seconds_count{stage=done}",
 ];
 
-/// Runs a test on a paused clock, in a process that has no global recorder yet.
-fn in_new_process(test: impl AsyncFnOnce(TransactionClient)) {
-    if child::argument().is_none() {
-        return child::run("").unwrap_or_else(|failure| panic!("{failure}"));
+/// Runs a test without and with `metrics.reuse_handles`, each in a process of its own.
+fn in_new_processes(test: impl AsyncFnOnce(TransactionClient)) {
+    if child::argument().is_some() {
+        return with_client(test);
     }
+    for argument in ["default", "reuse"] {
+        child::run(argument).unwrap_or_else(|failure| panic!("{argument}: {failure}"));
+    }
+}
+
+fn reuses_handles() -> bool {
+    child::argument().is_some_and(|it| it == "reuse")
+}
+
+/// Runs a test on a paused clock, with a client that has made calls without a recorder.
+fn with_client(test: impl AsyncFnOnce(TransactionClient)) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).build().unwrap();
     runtime.block_on(async {
-        let scene = Scene::small().await;
+        let mut scene = Scene::small().await;
+        scene.config.metrics.reuse_handles = reuses_handles();
         let client = scene.client().await;
         get(&client, 3).await;
         test(client).await;
@@ -60,26 +72,36 @@ fn expect_gets(exporter: &Exporter, gets: u64) {
     exporter.expect(&OF_GETS.map(|series| (series, gets)));
 }
 
-/// Adds the name of the current span as a label, and counts the lookups of one counter.
-struct SpanLabels(PrometheusRecorder);
+/// Adds the current span and tenant as labels, and keeps the keys of all lookups.
+struct ContextLabels(PrometheusRecorder);
 
-static LOOKUPS: AtomicU64 = AtomicU64::new(0);
+static LOOKUPS: Mutex<Vec<Key>> = Mutex::new(Vec::new());
 
-fn with_span(key: &Key) -> Key {
-    let span = tracing::Span::current().metadata();
-    key.with_extra_labels(Vec::from_iter(span.map(|it| Label::new("span", it.name()))))
+tokio::task_local! {
+    static TENANT: &'static str;
 }
 
-impl Recorder for SpanLabels {
+fn with_context(key: &Key) -> Key {
+    LOOKUPS.lock().unwrap().push(key.clone());
+    let span = tracing::Span::current().metadata();
+    let span = span.map(|it| Label::new("span", it.name()));
+    let tenant = TENANT.try_with(|it| Label::new("tenant", *it)).ok();
+    key.with_extra_labels(Vec::from_iter(span.into_iter().chain(tenant)))
+}
+
+fn lookups_of(name: &str, label: &str) -> u128 {
+    let is_it =
+        |key: &&Key| key.name().ends_with(name) && key.labels().any(|it| it.value() == label);
+    LOOKUPS.lock().unwrap().iter().filter(is_it).count() as u128
+}
+
+impl Recorder for ContextLabels {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
-        if key.name().ends_with("async_send_req_total") {
-            LOOKUPS.fetch_add(1, Ordering::Relaxed);
-        }
-        self.0.register_counter(&with_span(key), metadata)
+        self.0.register_counter(&with_context(key), metadata)
     }
 
     fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
@@ -87,30 +109,36 @@ impl Recorder for SpanLabels {
     }
 
     fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
-        self.0.register_histogram(&with_span(key), metadata)
+        self.0.register_histogram(&with_context(key), metadata)
     }
 }
 
 #[test]
 fn a_series_is_looked_up_at_most_once_in_10_ms() {
-    in_new_process(async |client| {
+    in_new_processes(async |client| {
         let global = recorder();
         let exporter = Exporter(global.handle());
-        install(SpanLabels(global)).await;
+        install(ContextLabels(global)).await;
         let began = Instant::now();
         get(&client, 500).await;
-        let (lookups, time) = (LOOKUPS.load(Ordering::Relaxed), began.elapsed());
-        assert!(
-            u128::from(lookups) <= 1 + time.as_millis() / 10,
-            "{lookups} in {time:?}"
-        );
-        expect_gets(&exporter, 500);
+        for _ in 0..20 {
+            let puts = (0..10).map(|n| client.put(format!("a{n}"), "v"));
+            try_join_all(puts).await.unwrap();
+        }
+        let most = 1 + began.elapsed().as_millis() / 10;
+        assert!(lookups_of("batch_request_stage_duration_seconds", "done") <= most);
+        assert!(lookups_of("one_pc_txn_counter", "ok") <= most);
+        match lookups_of("txn_cmd_duration_seconds", "get") {
+            lookups if reuses_handles() => assert!(lookups <= most, "{lookups} > {most}"),
+            lookups => assert_eq!(lookups, 500),
+        }
+        exporter.expect(&[(OF_GETS[0], 700), (OF_GETS[1], 500), (OF_GETS[2], 700)]);
     });
 }
 
 #[test]
 fn a_late_recorder_gets_every_update_from_its_installation_on() {
-    in_new_process(async |client| {
+    in_new_processes(async |client| {
         let global = recorder();
         let exporter = Exporter(global.handle());
         get(&client, 1).await;
@@ -125,7 +153,7 @@ fn a_late_recorder_gets_every_update_from_its_installation_on() {
 
 #[test]
 fn local_recorders_at_one_address_each_get_their_own_updates() {
-    in_new_process(async |client| {
+    in_new_processes(async |client| {
         let global = recorder();
         let exporter = Exporter(global.handle());
         install(global).await;
@@ -147,7 +175,7 @@ fn local_recorders_at_one_address_each_get_their_own_updates() {
 #[test]
 fn a_series_that_was_removed_as_idle_returns_with_its_next_update() {
     const IDLE: Duration = Duration::from_millis(15);
-    in_new_process(async |client| {
+    in_new_processes(async |client| {
         let global = PrometheusBuilder::new().idle_timeout(MetricKindMask::ALL, Some(IDLE));
         let global = global.build_recorder();
         let exporter = Exporter(global.handle());
@@ -164,24 +192,34 @@ fn a_series_that_was_removed_as_idle_returns_with_its_next_update() {
 }
 
 #[test]
-fn labels_that_a_recorder_takes_from_the_current_span_stay_right() {
-    in_new_process(async |client| {
+fn by_default_a_recorder_can_take_labels_from_the_current_span_and_task() {
+    if child::argument().is_none() {
+        return child::run("default").unwrap();
+    }
+    with_client(async |client| {
         let own_spans = Targets::new().with_target(module_path!(), LevelFilter::INFO);
         tracing_subscriber::registry().with(own_spans).init();
         let global = recorder();
         let exporter = Exporter(global.handle());
-        install(SpanLabels(global)).await;
-        let (cart, order) = (tracing::info_span!("cart"), tracing::info_span!("order"));
+        install(ContextLabels(global)).await;
         for _ in 0..5 {
-            let of_cart = get(&client, 2).instrument(cart.clone());
-            tokio::join!(of_cart, get(&client, 3).instrument(order.clone()));
+            tokio::join!(
+                get(&client, 1).instrument(tracing::info_span!("cart")),
+                get(&client, 2).instrument(tracing::info_span!("order")),
+                TENANT.scope("small", get(&client, 3)),
+                TENANT.scope("large", get(&client, 4)),
+            );
         }
-        exporter.expect(&[
-            ("async_send_req_total{span=cart}", 10),
-            ("async_send_req_total{span=order}", 15),
-            ("txn_cmd_duration_seconds_count{type=get,span=cart}", 10),
-            ("txn_cmd_duration_seconds_count{type=get,span=order}", 15),
-        ]);
+        let labels = ["span=cart", "span=order", "tenant=small", "tenant=large"];
+        for (label, gets) in labels.into_iter().zip([5, 10, 15, 20]) {
+            exporter.expect(&[
+                (&format!("async_send_req_total{{{label}}}"), gets),
+                (
+                    &format!("txn_cmd_duration_seconds_count{{type=get,{label}}}"),
+                    gets,
+                ),
+            ]);
+        }
     });
 }
 
@@ -225,10 +263,10 @@ impl Drop for PanickingCounter {
 #[test]
 fn a_handle_that_panics_when_its_thread_ends_does_not_abort_the_process() {
     if child::argument().is_none() {
-        return child::run("").unwrap();
+        return child::run("reuse").unwrap();
     }
     let calling = thread::spawn(|| {
-        in_new_process(async |client| {
+        with_client(async |client| {
             install(PanickingHandles).await;
             get(&client, 3).await;
         });

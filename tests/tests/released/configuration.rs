@@ -140,6 +140,9 @@ fn each_later_option_sets_its_own_field() {
     check("grpc.max_read_bytes = '17MiB'", &|it| {
         it.grpc.max_read_bytes = 17 << 20
     });
+    check("metrics.reuse_handles = true", &|it| {
+        it.metrics.reuse_handles = true
+    });
     check("metrics.pending_requests_histogram = true", &|it| {
         it.metrics.pending_requests_histogram = true
     });

@@ -1,5 +1,8 @@
 //! Passes the events of a pool to the metrics. Without the feature `metrics` it does nothing.
 
+#[cfg(feature = "metrics")]
+use std::{collections::BTreeSet, sync::Arc};
+
 use tikv_core::batch_commands::mux::Done;
 use tikv_core::driver::Instant;
 
@@ -62,13 +65,16 @@ impl Pool {
         }
     }
 
-    /// Sets the gauges of the connections.
+    /// Sets the gauges of the connections, given the addresses of the known stores.
     #[cfg(feature = "metrics")]
-    pub(crate) fn record_connections(&self) {
+    pub(crate) fn record_connections(&self, known: &BTreeSet<Arc<str>>) {
         let (readings, is_closed) = {
             let state = crate::runtime::sync::lock(&self.state);
             (state.mux.connections().collect::<Vec<_>>(), state.closed)
         };
-        self.meter.record_connections(&readings, is_closed);
+        if is_closed {
+            return self.meter.record_connections(&readings, true);
+        }
+        self.meter.refresh(&readings, known);
     }
 }

@@ -366,7 +366,7 @@ impl Pool {
         }
         self.note_done(self.metrics_now(), &ended);
         #[cfg(feature = "metrics")]
-        self.record_connections();
+        self.record_connections(&Default::default());
         complete_all(&mut ended);
     }
 

@@ -101,6 +101,16 @@ impl Stores {
         readings.of_gauges.keys().filter_map(id).collect()
     }
 
+    /// The current addresses of those stores.
+    pub(super) fn addresses(&self) -> BTreeSet<Arc<str>> {
+        let address = |gauge: &GaugeId| match gauge {
+            GaugeId::Info(_, address) => Some(address.clone()),
+            _ => None,
+        };
+        let readings = lock(&self.readings);
+        readings.of_gauges.keys().filter_map(address).collect()
+    }
+
     pub(super) fn count_flow(&self, store: u64, is_leader: bool) {
         lock(&self.flows).entry(store).or_default()[usize::from(is_leader)] += 1;
     }

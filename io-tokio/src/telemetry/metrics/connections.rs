@@ -1,5 +1,6 @@
 //! The metrics of the connections to stores, and of their BatchCommands streams.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -104,6 +105,16 @@ struct History {
     last_head_at: Option<Instant>,
     sent_at: Option<Instant>,
     connections: Vec<ConnectionHistory>,
+    address: AddressState,
+}
+
+/// Whether a client knows a store at the address of a pool.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum AddressState {
+    NeverKnown,
+    Known,
+    /// The store has left, and the gauges of the connections are 0.
+    Left,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -134,6 +145,7 @@ impl PoolMeter {
                 last_head_at: None,
                 sent_at: None,
                 connections: vec![ConnectionHistory::default(); connections.max(1)],
+                address: AddressState::NeverKnown,
             }),
         }
     }
@@ -180,6 +192,27 @@ impl PoolMeter {
             // One task receives, and owns the stream.
             PoolEvent::Panicked => series.count(&PANICS, ["batch-recv-loop"], 1),
             PoolEvent::Recycled(began) => series.time(&RESET, [], now.since(began)),
+        }
+    }
+
+    /// Sets the gauges of the connections, given the addresses of the known stores. Those of a store
+    /// that has left are reset once, and then left to the idle timeout.
+    pub(crate) fn refresh(&self, readings: &[ConnectionReading], known: &BTreeSet<Arc<str>>) {
+        let is_connected = readings
+            .iter()
+            .any(|it| it.status == ConnectionStatus::Ready);
+        let mut history = lock(&self.history);
+        let before = history.address;
+        history.address = match before {
+            _ if known.contains(&self.target) => AddressState::Known,
+            AddressState::NeverKnown => AddressState::NeverKnown,
+            _ if is_connected => AddressState::Known,
+            _ => AddressState::Left,
+        };
+        let has_left = history.address == AddressState::Left;
+        drop(history);
+        if !has_left || before != AddressState::Left {
+            self.record_connections(readings, has_left);
         }
     }
 

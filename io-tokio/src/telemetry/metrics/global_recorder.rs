@@ -1,4 +1,4 @@
-//! Tells the global recorder from one that is local to a thread, which the facade does not do.
+//! Distinguishes the global recorder from one that is local to a thread. The facade does not.
 
 use std::cell::Cell;
 use std::hash::BuildHasher;
@@ -33,8 +33,9 @@ impl RecorderId {
     }
 }
 
-/// Looks for the global recorder, if this thread has another recorder than at its last check.
-pub(super) fn check() {
+/// Finds the global recorder, if this thread's recorder differs from that of its last check. It
+/// then waits for a short-lived thread, which happens once or twice in most programs.
+pub(super) fn detect() {
     let current = metrics::with_recorder(RecorderId::of);
     if current.is_global() || CHECKED.replace(Some(current)) == Some(current) {
         return;

@@ -5,18 +5,17 @@
 //!
 //! | condition | reason |
 //! |---|---|
-//! | it is of the global recorder, and that is the current one | a local recorder can't be told from its successor at the same address |
-//! | the current span is the same | a recorder may add labels from it, as `metrics-tracing-context` does |
+//! | it is of the global recorder, and that is the current one | a local recorder may have replaced another at the same address |
+//! | the update is in a task of the driver and in no span, or `metrics.reuse_handles` is on | a recorder may take labels from the application's task or span, as `metrics-tracing-context` does |
 //! | the lookup is recent | the recorder may have removed the series as idle |
 
 use std::time::{Duration, Instant};
 
 use metrics::{Counter, Histogram, Recorder};
-use tracing::level_filters::LevelFilter;
-use tracing::span::Id;
 
 use super::global_recorder::RecorderId;
-use crate::runtime::thread_end;
+use crate::config::MetricsConfig;
+use crate::runtime::{tasks, thread_end};
 
 /// The handle of one series on one thread. A series uses only the field of its type.
 #[derive(Default)]
@@ -31,7 +30,6 @@ pub(super) struct CachedHandle<H>(Option<Lookup<H>>);
 struct Lookup<H> {
     handle: H,
     recorder: RecorderId,
-    span: Option<Id>,
     /// On the system's clock, which recorders use even while tokio's is paused.
     expires_at: Instant,
 }
@@ -53,24 +51,21 @@ impl<H> CachedHandle<H> {
     /// Calls `update` with a handle of the current recorder, which `register` looks up if needed.
     pub(super) fn with(
         &mut self,
+        config: &MetricsConfig,
         register: impl FnOnce(&dyn Recorder) -> H,
         update: impl FnOnce(&H),
     ) {
         metrics::with_recorder(|recorder| {
             let id = RecorderId::of(recorder);
-            // An ending thread may have lost the subscriber's thread-locals.
-            if !id.is_global() || thread_end::is_ending() {
+            if !id.is_global() || (!config.reuse_handles && may_have_context()) {
                 return update(&register(recorder));
             }
-            let (span, now) = (current_span(), Instant::now());
-            let is_valid =
-                |it: &Lookup<H>| it.recorder == id && it.span == span && now < it.expires_at;
+            let now = Instant::now();
             let lookup = match &mut self.0 {
-                Some(lookup) if is_valid(lookup) => lookup,
+                Some(lookup) if lookup.recorder == id && now < lookup.expires_at => lookup,
                 stale => stale.insert(Lookup {
                     handle: register(recorder),
                     recorder: id,
-                    span,
                     expires_at: now + HANDLE_LIFETIME,
                 }),
             };
@@ -79,14 +74,26 @@ impl<H> CachedHandle<H> {
     }
 }
 
+/// Whether the recorder may see a task or a span of the application.
 #[inline]
-fn current_span() -> Option<Id> {
-    if LevelFilter::current() == LevelFilter::OFF {
-        return None;
-    }
-    tracing::dispatcher::get_default(|subscriber| subscriber.current_span().id().cloned())
+fn may_have_context() -> bool {
+    // An ending thread may have lost the subscriber's thread-locals.
+    !tasks::is_in_task() || thread_end::is_ending() || is_in_span()
 }
 
-/// The time for which a handle is reused. A recorder that removes a series within this time after
-/// an update, which no usable idle timeout does, loses the updates until the next lookup.
+#[cfg(feature = "tracing")]
+fn is_in_span() -> bool {
+    use tracing::level_filters::LevelFilter;
+    LevelFilter::current() != LevelFilter::OFF
+        && tracing::dispatcher::get_default(|it| it.current_span().id().is_some())
+}
+
+/// Without that feature, the tasks of the driver enter no span.
+#[cfg(not(feature = "tracing"))]
+fn is_in_span() -> bool {
+    false
+}
+
+/// The time for which a handle is reused. A recorder that removes a series although it is in use
+/// loses the updates until the next lookup.
 const HANDLE_LIFETIME: Duration = Duration::from_millis(10);

@@ -19,6 +19,7 @@ mod requests;
 mod routing;
 mod txn;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tikv_core::driver::{AdminMeasure, CallResult, Event, Measure, RoutingMeasure};
@@ -104,7 +105,7 @@ impl Metrics {
     /// Sets the gauges of the driver, and rewrites the series that must outlast an idle timeout.
     /// `before` is the previous reading.
     pub(crate) fn record_driver(&self, now: &IoStats, before: &IoStats) {
-        global_recorder::check();
+        global_recorder::detect();
         connections::record_driver(&self.series, now, before);
         self.calls.keep_alive(&self.series);
         admin::keep_alive(&self.series);
@@ -114,6 +115,11 @@ impl Metrics {
         }
         self.series.rewrite_kept();
         self.series.record_postponed();
+    }
+
+    /// The addresses of the stores that a client knows.
+    pub(crate) fn store_addresses(&self) -> BTreeSet<Arc<str>> {
+        self.stores.addresses()
     }
 
     /// Resets the gauges after the driver has closed.
