@@ -259,7 +259,7 @@ fn the_connections_of_a_store_that_has_left_are_reset_and_become_idle_series() {
         scene.served.with(|cluster, now| {
             assert!(cluster.set_store_offline(store) && cluster.remove_store(now, store));
         });
-        sleep_ms(60_000).await;
+        sleep_ms(120_000).await;
         exporter.expect(&[(&state(address), 0)]);
 
         // An exporter that has dropped its idle series is like a new one.

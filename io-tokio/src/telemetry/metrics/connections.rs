@@ -105,16 +105,8 @@ struct History {
     last_head_at: Option<Instant>,
     sent_at: Option<Instant>,
     connections: Vec<ConnectionHistory>,
-    address: AddressState,
-}
-
-/// Whether a client knows a store at the address of a pool.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum AddressState {
-    NeverKnown,
-    Known,
-    /// The store has left, and the gauges of the connections are 0.
-    Left,
+    /// The successive refreshes without a connection, and without a known store at the address.
+    absences: u32,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -145,7 +137,7 @@ impl PoolMeter {
                 last_head_at: None,
                 sent_at: None,
                 connections: vec![ConnectionHistory::default(); connections.max(1)],
-                address: AddressState::NeverKnown,
+                absences: 0,
             }),
         }
     }
@@ -201,18 +193,18 @@ impl PoolMeter {
         let is_connected = readings
             .iter()
             .any(|it| it.status == ConnectionStatus::Ready);
-        let mut history = lock(&self.history);
-        let before = history.address;
-        history.address = match before {
-            _ if known.contains(&self.target) => AddressState::Known,
-            AddressState::NeverKnown => AddressState::NeverKnown,
-            _ if is_connected => AddressState::Known,
-            _ => AddressState::Left,
+        let is_present = is_connected || known.contains(&self.target);
+        let absences = {
+            let absences = &mut lock(&self.history).absences;
+            *absences = if is_present {
+                0
+            } else {
+                absences.saturating_add(1)
+            };
+            *absences
         };
-        let has_left = history.address == AddressState::Left;
-        drop(history);
-        if !has_left || before != AddressState::Left {
-            self.record_connections(readings, has_left);
+        if absences <= ABSENCES_MAX {
+            self.record_connections(readings, absences == ABSENCES_MAX);
         }
     }
 
@@ -348,6 +340,10 @@ const STATES: [(ConnectionStatus, &str); 4] = [
     (ConnectionStatus::Ready, "READY"),
     (ConnectionStatus::TransientFailure, "TRANSIENT_FAILURE"),
 ];
+
+/// The refreshes, one a second, after which a store has left. A new store is unknown until a client
+/// next lists the stores.
+const ABSENCES_MAX: u32 = 60;
 
 /// The latency above which the tail histograms record (client-go: `batchSendTailLatThreshold`).
 const TAIL: Duration = Duration::from_millis(20);
