@@ -247,7 +247,8 @@ async fn a_panic_of_a_stream_is_counted(exporter: Exporter) {
 #[test]
 fn the_connections_of_a_store_that_has_left_are_reset_and_become_idle_series() {
     super::scene::run(async |exporter| {
-        let scene = Scene::start(GrpcCluster::builder().stores(3)).await;
+        let mut scene = Scene::start(GrpcCluster::builder().stores(3)).await;
+        scene.config.forwarding = true;
         let raw = scene.raw_client().await;
         raw.get("a").await.unwrap();
         let state = |address: SocketAddr| format!("grpc_connection_state{{store_ip={address}}}");
@@ -255,7 +256,17 @@ fn the_connections_of_a_store_that_has_left_are_reset_and_become_idle_series() {
         let mut stores = scene.served.stores();
         let (store, address) = stores.find(|it| exporter.sum(&state(it.1)) > 0.0).unwrap();
 
+        // Connections that forward to the store have the address of a proxy, which stays.
         scene.served.stop_store(store).await;
+        raw.with_timeout(SECOND).get("a").await.unwrap_err();
+        sleep_ms(1100).await;
+        let (direct, forwarded) = (address.to_string(), format!("-to-{store}"));
+        let has_label = |series: &Selector, end: &str| {
+            series.labels.values().flatten().any(|it| it.ends_with(end))
+        };
+        let samples = exporter.scrape().samples;
+        assert!(samples.iter().any(|it| has_label(&it.0, &forwarded)));
+
         scene.served.with(|cluster, now| {
             assert!(cluster.set_store_offline(store) && cluster.remove_store(now, store));
         });
@@ -268,13 +279,7 @@ fn the_connections_of_a_store_that_has_left_are_reset_and_become_idle_series() {
         sleep_ms(2100).await;
         let scrape = Exporter(empty.handle()).scrape();
         assert!(scrape.sum("store_info").is_some());
-        let names_it = |series: &Selector| {
-            series
-                .labels
-                .values()
-                .flatten()
-                .any(|it| *it == address.to_string())
-        };
+        let names_it = |series| has_label(series, &direct) || has_label(series, &forwarded);
         let left = Vec::from_iter(scrape.samples.iter().filter(|it| names_it(&it.0)));
         assert!(left.is_empty(), "{left:?}");
     });

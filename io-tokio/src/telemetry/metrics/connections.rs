@@ -94,7 +94,8 @@ pub(crate) struct PoolMeter {
     target: Arc<str>,
     /// The store that executes the requests.
     store: u64,
-    is_forwarded: bool,
+    /// The address of that store, if the target is a proxy.
+    forward_to: Option<Arc<str>>,
     history: Mutex<History>,
 }
 
@@ -105,7 +106,7 @@ struct History {
     last_head_at: Option<Instant>,
     sent_at: Option<Instant>,
     connections: Vec<ConnectionHistory>,
-    /// The successive refreshes without a connection, and without a known store at the address.
+    /// The successive refreshes without a connection, in which the store or its proxy was unknown.
     absences: u32,
 }
 
@@ -131,7 +132,7 @@ impl PoolMeter {
             series,
             target: to.address().clone(),
             store: forward_to.unwrap_or(to).store_id().unwrap_or_default(),
-            is_forwarded: forward_to.is_some(),
+            forward_to: forward_to.map(|it| it.address().clone()),
             history: Mutex::new(History {
                 head_at: Instant::ZERO,
                 last_head_at: None,
@@ -193,7 +194,8 @@ impl PoolMeter {
         let is_connected = readings
             .iter()
             .any(|it| it.status == ConnectionStatus::Ready);
-        let is_present = is_connected || known.contains(&self.target);
+        let mut addresses = self.forward_to.iter().chain([&self.target]);
+        let is_present = is_connected || addresses.all(|it| known.contains(it));
         let absences = {
             let absences = &mut lock(&self.history).absences;
             *absences = if is_present {
@@ -211,7 +213,7 @@ impl PoolMeter {
     /// Sets the gauges of the connections. All states are 0 after the pool `is_closed`.
     pub(crate) fn record_connections(&self, readings: &[ConnectionReading], is_closed: bool) {
         for (conn, reading) in readings.iter().enumerate() {
-            let id = match self.is_forwarded {
+            let id = match self.forward_to.is_some() {
                 true => format!("{}-to-{}", self.target, self.store),
                 false => format!("{}-{conn}", self.target),
             };
@@ -329,7 +331,7 @@ impl PoolMeter {
 
     /// Passes the labels of a stream.
     fn with_labels(&self, conn: usize, record: impl FnOnce([&str; 3])) {
-        let forward = if self.is_forwarded { "1" } else { "0" };
+        let forward = if self.forward_to.is_some() { "1" } else { "0" };
         record([&self.target, &decimal(conn as u64), forward]);
     }
 }
