@@ -82,10 +82,8 @@ pub struct Checksum {
     /// The CRC-64/XZ of each key followed by its value, all combined by XOR.
     pub crc64_xor: u64,
     /// The number of keys.
-    #[doc(alias = "TotalKvs")]
     pub keys: u64,
     /// The total size of the keys and values, in bytes.
-    #[doc(alias = "TotalBytes")]
     pub bytes: u64,
 }
 

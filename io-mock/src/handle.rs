@@ -154,7 +154,6 @@ impl Cluster {
     /// # Errors
     ///
     /// PD does not respond, which only a test can cause.
-    #[doc(alias("NewLocalOracle", "NewTestTiKVStore"))]
     pub async fn client(&self) -> Result<TransactionClient> {
         let config = self.client_config();
         TransactionClient::connect_on(self.driver(), self.pd_endpoints(), config).await
@@ -171,7 +170,6 @@ impl Cluster {
     }
 
     /// Creates the driver of a new client, for a client with a custom configuration.
-    #[doc(alias = "MockClient")]
     pub fn driver(&self) -> Arc<dyn Driver> {
         self.host.clone().new_driver()
     }
@@ -222,7 +220,6 @@ impl Cluster {
     }
 
     /// Splits a region: a new one starts at this key.
-    #[doc(alias = "Split")]
     pub fn split_at(&self, key: impl Into<Key>) {
         let key = self.stored(key);
         self.with(|cluster, now_ms| by_key::split(cluster, now_ms, &key));
@@ -231,7 +228,6 @@ impl Cluster {
     /// Splits a range into `count` parts with equally many committed keys, or into one for each key
     /// if it has fewer. Regions start at each part and at the end of the range; existing boundaries
     /// stay (client-go: `SplitKeys`).
-    #[doc(alias = "SplitKeys")]
     pub fn split_evenly(&self, range: impl Into<KeyRange>, count: usize) {
         let (range, prefix) = (range.into(), self.stored(Key::EMPTY));
         let keys: Vec<Key> = self.with(|cluster, _| {
@@ -363,7 +359,6 @@ impl Cluster {
 
     /// Leaves PD without a leader until the result is dropped: timestamp requests and region
     /// lookups fail.
-    #[doc(alias = "Disable")]
     pub fn stop_pd(&self) -> Outage {
         let led = self.with(|cluster, now_ms| {
             let leader = cluster.pd().leader();
@@ -401,7 +396,6 @@ impl Cluster {
     }
 
     /// Fails the next request for the region of a key.
-    #[doc(alias = "EnableFailpoints")]
     pub fn fail_next(&self, key: impl Into<Key>, failure: Failure) {
         let key = self.stored(key);
         self.with(|cluster, _| cluster.fail_next(&key, failure));
@@ -440,7 +434,6 @@ impl Cluster {
     ///
     /// Raw values can have a TTL only in a [keyspace](crate::ClusterBuilder::keyspace), or with
     /// [`raw_ttl`](crate::ClusterBuilder::raw_ttl).
-    #[doc(alias = "AddOffset")]
     pub fn advance_time(&self, by: Duration) {
         self.host.advance_time(by);
     }
@@ -452,7 +445,6 @@ impl Cluster {
     /// # Panics
     ///
     /// A [hook](Cluster::on_request) calls this.
-    #[doc(alias = "Cluster")]
     pub fn with<T>(&self, act: impl FnOnce(&mut ClusterState, u64) -> T) -> T {
         assert_outside_hook();
         let (mut act, mut result) = (Some(act), None);

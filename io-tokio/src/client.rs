@@ -95,7 +95,6 @@ impl Config {
     /// # Dropping the future
     ///
     /// No client is left behind.
-    #[doc(alias = "NewKVStore")]
     pub async fn connect(self, pd: impl Into<Endpoints>) -> Result<TransactionClient> {
         self.connect_on(Handle::current(), pd.into()).await
     }
@@ -122,7 +121,6 @@ impl Config {
     /// # Dropping the future
     ///
     /// No client is left behind.
-    #[doc(alias = "NewClientWithOpts")]
     pub async fn connect_raw(self, pd: impl Into<Endpoints>) -> Result<RawClient> {
         self.connect_raw_on(Handle::current(), pd.into()).await
     }

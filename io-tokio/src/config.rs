@@ -41,15 +41,12 @@ use crate::net::tls::Tls;
 #[doc(alias("ClientOpt", "DefaultConfig", "Option"))]
 pub struct Config {
     /// TLS. Default none: connections are plain.
-    #[doc(alias = "Security")]
     pub tls: Option<Tls>,
     /// The [keyspace](Keyspace) whose keys the client reads and writes, for clusters with API
     /// version 2. Default none, for clusters with API version 1 (client-go: `WithKeyspace`,
     /// `WithAPIVersion`).
     ///
     /// An address can name it as well: `tikv://pd0:2379?keyspace=shop`.
-    #[doc(alias("NewCodecPDClientWithKeyspace", "WithAPIVersion"))]
-    #[doc(alias("WithCodec", "WithKeyspace"))]
     pub keyspace: Option<Keyspace>,
     /// The timeout of connecting to the cluster. Default 10 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
@@ -60,9 +57,6 @@ pub struct Config {
     pub timeout: Option<Duration>,
     /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`). With any
     /// other value, the budgets also apply to calls with a timeout.
-    #[doc(alias("CommitMaxBackoff", "CommitSecondaryMaxBackoff"))]
-    #[doc(alias("DefBackOffWeight", "DefaultVars", "PrewriteMaxBackoff"))]
-    #[doc(alias = "TsoMaxBackoff")]
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another
     /// member of PD. Default off (client-go: `EnableForwarding`).
@@ -71,12 +65,9 @@ pub struct Config {
     /// safe point are forwarded. Those for keyspaces, resource groups and PD's metadata storage
     /// need its leader, and those to the timestamp microservice need its primary. The client
     /// returns to the leader once it can reach it again.
-    #[doc(alias = "EnableForwarding")]
     pub forwarding: bool,
     /// Whether requests with a resource group wait for request units of it. Default on. If it is
     /// off, only TiKV applies their group (client-go: `EnableResourceControl`).
-    #[doc(alias("DisableResourceControl", "EnableResourceControl"))]
-    #[doc(alias = "UnsetResourceControlInterceptor")]
     pub resource_control: bool,
     /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then,
     /// whatever their options say, and there is no fair locking. Default off (client-go: the build
@@ -84,17 +75,14 @@ pub struct Config {
     pub next_gen: bool,
     /// The zone of this process. Requests to a store with another `zone` label count as cross-zone
     /// traffic. It does not affect the choice of replicas. Default none (client-go: `ZoneLabel`).
-    #[doc(alias = "ZoneLabel")]
     pub zone: Option<String>,
     /// Connections.
-    #[doc(alias("TiKVClient", "WithGRPCDialOptions"))]
     pub grpc: GrpcConfig,
     /// Opens connections, and adds headers to calls. Default: TCP, and no headers. It can't be set
     /// in a file.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub connector: Connector,
     /// Requests to PD.
-    #[doc(alias("PDClient", "WithPDOptions"))]
     pub pd: PdConfig,
     /// Timestamps.
     pub oracle: OracleConfig,
@@ -180,7 +168,6 @@ pub struct Config {
 pub struct MetricsConfig {
     /// The prefix of metric names. Default `tikv_client_`. Existing dashboards expect
     /// `tikv_client_go_` or `tidb_tikvclient_` (client-go: `InitMetrics`).
-    #[doc(alias = "Namespace")]
     pub prefix: String,
     /// Constant labels that are added to every metric. Default none (client-go:
     /// `InitMetricsWithConstLabels`). A metric that has a label of the same name, such as `store`,
@@ -225,7 +212,6 @@ pub struct GrpcConfig {
     /// The first request opens one. The client opens further ones for many or large requests in
     /// flight, and when those that are open do not respond. They share one queue: while a
     /// connection is stalled or broken, requests prefer the others. The limit is 64.
-    #[doc(alias = "GrpcConnectionCount")]
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).
     ///
@@ -238,14 +224,11 @@ pub struct GrpcConfig {
     /// [`Priority::High`](tikv_core::Priority::High), and the lock, commit and clean-up requests
     /// that are exempt from `stores.max_in_flight`, neither wait nor count. Default none: no limit
     /// (client-go: `max-concurrency-request-limit`).
-    #[doc(alias = "DefMaxConcurrencyRequestLimit")]
-    #[doc(alias = "MaxConcurrencyRequestLimit")]
     pub max_in_flight: Option<usize>,
     /// The compression of requests to TiKV. Default [`Compression::None`]
     /// (client-go: `grpc-compression-type`).
     ///
     /// Whether TiKV compresses its responses is its own setting, `server.grpc-compression-type`.
-    #[doc(alias = "GrpcCompressionType")]
     pub compression: Compression,
     /// The timeout of one attempt to connect, up to the server's first HTTP/2 frame. Default 5 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
@@ -258,7 +241,6 @@ pub struct GrpcConfig {
     /// responds to pings itself. Without a response in `keepalive_timeout`, the connection is
     /// replaced, but not before the earlier requests of the stream have timed out.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "GrpcKeepAliveTime")]
     pub keepalive_interval: Duration,
     /// The time for which a connection may make no progress after a ping. On Linux, it also limits
     /// how long sent bytes may stay unacknowledged (`TCP_USER_TIMEOUT`). Default 3 s (client-go:
@@ -268,7 +250,6 @@ pub struct GrpcConfig {
     /// proxy that already has them can still deliver a request after the client has repeated it.
     /// That is harmless for transactions, but a raw write may be applied late.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias("GetGrpcKeepAliveTimeout", "GrpcKeepAliveTimeout"))]
     pub keepalive_timeout: Duration,
     /// The time without a request after which connections are closed. They open again with the next
     /// one. Default 3 min.
@@ -278,7 +259,6 @@ pub struct GrpcConfig {
     /// is read. All streams of a connection share 2 GiB. Default 128 MiB. Change feeds use at most
     /// 2 MiB.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
-    #[doc(alias("DefGrpcInitialWindowSize", "GrpcInitialWindowSize"))]
     pub window_bytes: u32,
     /// The largest response to a scan or `batch_get` that requests more than one row, in bytes.
     /// Default 0: no limit.
@@ -378,7 +358,6 @@ impl GrpcConfig {
 
 impl Config {
     /// Encrypts every connection.
-    #[doc(alias("ToTLSConfig", "WithSecurity"))]
     pub fn with_tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
         self
@@ -415,7 +394,6 @@ impl Config {
     /// # Errors
     ///
     /// [`Error::InvalidArgument`] that names the option.
-    #[doc(alias = "Valid")]
     pub fn validate(&self) -> Result<()> {
         let refused = |message: String| Err(Error::invalid_argument(message));
         let grpc = &self.grpc;

@@ -62,12 +62,7 @@ fn the_book_gives_the_equivalent_of_each_name_that_has_only_that() {
 /// Checks that the table under a heading has exactly the names whose rows have a mark.
 fn assert_listed(heading: &str, mark: &str) {
     let page = include_str!("../../docs/src/client-go-map.md");
-    let (_, rest) = page.split_once(heading).unwrap();
-    let list = rest.split("\n## ").next().unwrap_or_default();
-    let listed = Vec::from_iter(list.lines().flat_map(|row| {
-        let names = row.split('|').nth(1).unwrap_or_default();
-        names.split('`').skip(1).step_by(2)
-    }));
+    let listed = first_column(page, heading);
     let rows = NAMES.lines().filter(|row| row.contains(mark));
     let names = Vec::from_iter(rows.filter_map(|row| row.split('\t').nth(2)));
     for name in &names {
@@ -78,23 +73,33 @@ fn assert_listed(heading: &str, mark: &str) {
     }
 }
 
+/// The quoted names in the first column of the table under a heading.
+fn first_column<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
+    let (_, rest) = page.split_once(heading).unwrap();
+    let section = rest.split("\n## ").next().unwrap_or_default();
+    Vec::from_iter(section.lines().flat_map(|row| {
+        let names = row.split('|').nth(1).unwrap_or_default();
+        names.split('`').skip(1).step_by(2)
+    }))
+}
+
 #[test]
-fn a_search_of_the_documentation_finds_each_name() {
+fn a_search_of_the_documentation_finds_the_types_and_the_everyday_names() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let core = read_all(&root.join("core/src"));
     let drivers = read_all(&root.join("io-tokio/src")) + &read_all(&root.join("io-mock/src"));
     let (of_core, of_drivers) = (aliases(&core), aliases(&drivers));
     // As in rustdoc's search.
     let plain = |name: &str| name.replace('_', "").to_lowercase();
+    let mut everyday = everyday_names();
     let mut missing = BTreeSet::new();
     for row in NAMES.lines().skip(1) {
         let [_, kind, symbol, target, ..] = row.split('\t').collect::<Vec<_>>()[..] else {
             panic!("too few columns: {row}");
         };
         let name = words(symbol).last().unwrap();
-        let is_display = kind == "method" && ["Error", "String"].contains(&name);
         // Generated messages can't have aliases.
-        if target == "n/a" || target.starts_with("request::proto") || is_display {
+        if target == "n/a" || target.starts_with("request::proto") {
             continue;
         }
         let is_in_module = WHOLE_MODULES.iter().any(|it| target.starts_with(it));
@@ -106,11 +111,38 @@ fn a_search_of_the_documentation_finds_each_name() {
                 || of_drivers.contains(&(name, item))
                 || is_kept && of_core.contains(&(name, item))
         };
-        if !words(target).any(is_found) {
+        if words(target).any(is_found) {
+            everyday.remove(name);
+        } else if kind == "type" && is_type(target) {
             missing.insert(format!("add #[doc(alias = {name:?})] to {target}"));
         }
     }
     assert!(missing.is_empty(), "{missing:#?}");
+    assert!(everyday.is_empty(), "these need an alias: {everyday:#?}");
+}
+
+/// The functions, methods and errors of client-go in the book's tables "Calls" and "Errors".
+fn everyday_names() -> BTreeSet<&'static str> {
+    let page = include_str!("../../docs/src/client-go-map.md");
+    let cells = ["## Calls", "## Errors"].map(|heading| first_column(page, heading));
+    let listed = BTreeSet::from_iter(cells.into_iter().flatten().flat_map(words));
+    let rows = NAMES.lines().filter_map(|row| {
+        let [_, kind, symbol, target, ..] = row.split('\t').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let name = words(symbol).last()?;
+        let is_call_or_error = ["func", "method"].contains(&kind) || name.starts_with("Err");
+        (is_call_or_error && target != "n/a" && listed.contains(name)).then_some(name)
+    });
+    let names = BTreeSet::from_iter(rows);
+    assert!(names.len() > 40, "the tables were not found: {names:?}");
+    names
+}
+
+/// Whether a path ends in a type or a trait.
+fn is_type(path: &str) -> bool {
+    let item = path.rsplit("::").next().unwrap_or(path);
+    item.starts_with(char::is_uppercase) && !is_member(path)
 }
 
 /// Whether a path ends in a method, field or variant of a type.

@@ -98,7 +98,6 @@ impl Backoff {
     /// # Dropping the future
     ///
     /// The whole delay counts against the budget.
-    #[doc(alias = "Backoff")]
     pub async fn wait<E>(&mut self, kind: BackoffKind, cause: E) -> Result<(), E> {
         let options = &self.handle.call_options;
         let lock_base = options.config.txn.lock_backoff.as_millis();
@@ -134,9 +133,7 @@ impl Backoff {
     /// # Dropping the future
     ///
     /// As [`wait`](Self::wait).
-    #[doc(alias("BackoffFnCfg", "BackoffWithCfgAndMaxSleep"))]
-    #[doc(alias = "BackoffWithMaxSleepTxnLockFast")]
-    #[doc(alias("NewBackoffFnCfg", "NewConfig", "SetBackoffFnCfg"))]
+    #[doc(alias = "NewBackoffFnCfg")]
     pub async fn wait_between<E>(
         &mut self,
         first: Duration,
@@ -154,7 +151,6 @@ impl Backoff {
     }
 
     /// Returns the sum of the delays so far. The time of the attempts does not count.
-    #[doc(alias = "GetTotalSleep")]
     pub fn waited(&self) -> Duration {
         self.waited
     }

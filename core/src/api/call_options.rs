@@ -8,16 +8,12 @@ macro_rules! call_options {
         setters! { $form $change
             /// a priority for its requests, which affects their order in the queues in this process
             /// and in TiKV (client-go: `SetPriority`).
-            #[doc(alias = "SetPriority")]
             with_priority set_priority priority
             (to: crate::base::config::Priority) call_options => call_options.set_priority(to);
 
             /// a source for its requests: a name, such as `"ddl"`, that labels them in TiKV's
             /// metrics. For reads the label also has the type of replica, and whether the request
             /// is a retry (client-go: `SetRequestSourceType`).
-            #[doc(alias("InputRequestSource", "RequestSourceKey"))]
-            #[doc(alias("SetRequestSourceType", "WithInternalSourceAndTaskType"))]
-            #[doc(alias = "WithInternalSourceType")]
             with_request_source set_request_source request_source
             (source: impl Into<crate::call::RequestSource>) call_options => call_options.set_source(&source.into());
 
@@ -33,14 +29,12 @@ macro_rules! call_options {
             /// status checks and heartbeats do not wait for units, because other transactions would
             /// wait for their locks. While PD is unreachable, each client that already uses the
             /// group continues at the group's full rate.
-            #[doc(alias("SetResourceGroupName", "WithResourceGroupName"))]
             with_resource_group set_resource_group resource_group
             (name: impl Into<String>) call_options => call_options.set_resource_group(name.into());
 
             /// a resource tag for its requests, by which TiKV aggregates their cost in its top
             /// statements. It can be any bytes, such as the digest of a statement
             /// (client-go: `SetResourceGroupTag`).
-            #[doc(alias("ResourceGroupTag", "SetResourceGroupTag"))]
             with_resource_tag set_resource_tag resource_tag
             (tag: impl Into<bytes::Bytes>) call_options => {
                 let tag = tag.into();
@@ -48,7 +42,6 @@ macro_rules! call_options {
             };
 
             /// the trace that its requests belong to (client-go: `ContextWithTraceID`).
-            #[doc(alias = "ContextWithTraceID")]
             with_trace set_trace trace
             (trace: crate::call::TraceContext) call_options => call_options.set_context(|context| {
                 context.trace_id = trace.id;
@@ -58,8 +51,6 @@ macro_rules! call_options {
             /// a multiplier of the backoff budget of its calls, which overrides the client's
             /// [`backoff_weight`](crate::ProtocolConfig::backoff_weight)
             /// (client-go: `Variables.BackOffWeight`). The budget then applies even with a timeout.
-            #[doc(alias("BackOffWeight", "NewBackofferWithVars", "NewVariables"))]
-            #[doc(alias("SetVars", "Variables"))]
             with_backoff_weight set_backoff_weight backoff_weight
             (weight: std::num::NonZeroU32) call_options => {
                 std::sync::Arc::make_mut(&mut call_options.config).backoff_weight = weight;
@@ -77,7 +68,6 @@ macro_rules! call_options {
             /// Background work, pessimistic lock waits and the wait for `set_commit_after` are not
             /// affected. `transact` still starts again after a conflict, but returns these errors,
             /// also for a live lock.
-            #[doc(alias = "NewNoopBackoff")]
             with_retries set_retries retries
             (on: bool) call_options => call_options.retries = on;
             /// a limit on the time for which each request is retried, from its first failure on. It
@@ -95,10 +85,6 @@ macro_rules! call_options {
             /// an additional [`Interceptor`](crate::interceptor::Interceptor) of its requests. It
             /// is the innermost: it sees requests after the existing interceptors, and responses
             /// before them (client-go: `AddRPCInterceptor`).
-            #[doc(alias("AddRPCInterceptor", "ChainRPCInterceptors", "Link"))]
-            #[doc(alias("NewRPCInterceptorChain", "RPCInterceptorChain"))]
-            #[doc(alias("ResourceGroupTagger", "SetRPCInterceptor"))]
-            #[doc(alias("SetResourceGroupTagger", "WithRPCInterceptor", "Wrap"))]
             with_interceptor add_interceptor interceptor
             (interceptor: impl crate::interceptor::Interceptor) call_options => {
                 call_options.set_observers(|observers| observers.add_interceptor(interceptor));
@@ -106,10 +92,6 @@ macro_rules! call_options {
 
             /// [`Stats`](crate::stats::Stats) that collect the cost of its calls, and replace any
             /// earlier ones (client-go: `SetRuntimeStats`).
-            #[doc(alias("CommitDetailCtxKey", "ExecDetailsKey"))]
-            #[doc(alias("InterceptedPDClient", "LockKeysDetailCtxKey"))]
-            #[doc(alias("NewInterceptedPDClient", "RUDetailsCtxKey"))]
-            #[doc(alias = "SetRuntimeStats")]
             with_stats set_stats stats
             (stats: &crate::telemetry::stats::Stats) call_options => {
                 call_options.set_observers(|observers| observers.set_stats(stats));
@@ -167,14 +149,12 @@ macro_rules! client_methods {
         impl $Client {
             /// Returns the id of the cluster, which PD reported when the client connected
             /// (client-go: `ClusterID`, `GetClusterID`).
-            #[doc(alias = "GetClusterID")]
             pub fn cluster_id(&self) -> u64 {
                 self.handle.cluster.pd.cluster_id()
             }
 
             /// Returns whether [`close`](Self::close) was called on this client or a clone
             /// (client-go: `IsClose`).
-            #[doc(alias("IsClose", "LoadShuttingDown"))]
             pub fn is_closed(&self) -> bool {
                 self.handle.cluster.background.is_closed()
             }
@@ -185,7 +165,6 @@ macro_rules! client_methods {
             /// # Dropping the future
             ///
             /// Harmless.
-            #[doc(alias = "Ctx")]
             pub async fn closed(&self) {
                 self.handle.cluster.background.closed().await;
             }
@@ -194,14 +173,13 @@ macro_rules! client_methods {
             /// delays add up to at most `budget`. That is no deadline: the time of the attempts
             /// comes on top. The client's timeout and `backoff_weight` do not apply to it
             /// (client-go: `NewBackoffer`).
-            #[doc(alias("NewBackoffer", "ResetMaxSleep"))]
+            #[doc(alias = "NewBackoffer")]
             pub fn backoff(&self, budget: std::time::Duration) -> crate::api::Backoff {
                 crate::api::Backoff::new(self.handle.clone(), budget)
             }
 
             /// Returns the conversion between this client's keys and those that TiKV and PD have
             /// (client-go: `GetCodec`).
-            #[doc(alias = "GetCodec")]
             pub fn codec(&self) -> crate::base::KeyspaceCodec {
                 crate::base::KeyspaceCodec(self.handle.cluster.regions.codec())
             }

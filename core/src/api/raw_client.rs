@@ -214,7 +214,6 @@ impl RawClient {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
-    #[doc(alias = "GetKeyTTL")]
     pub async fn ttl(&self, key: impl Into<Key>) -> Result<Option<Ttl>> {
         self.ttl_of(key.into()).await
     }
@@ -558,14 +557,12 @@ impl RawClient {
     }
 
     /// Returns the API for the cluster's regions and stores.
-    #[doc(alias = "GetRegionCache")]
     pub fn regions(&self) -> Regions {
         let handle = self.handle.clone();
         Regions::new(handle)
     }
 
     /// Returns the API of PD, which manages the cluster.
-    #[doc(alias = "GetPDClient")]
     pub fn pd(&self) -> Pd {
         let handle = self.handle.clone();
         Pd { handle }
@@ -586,10 +583,6 @@ impl RawClient {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("CmdGetKeyTTL", "CmdRawBatchDelete", "CmdRawBatchGet"))]
-    #[doc(alias("CmdRawBatchPut", "CmdRawChecksum", "CmdRawCompareAndSwap"))]
-    #[doc(alias("CmdRawDelete", "CmdRawDeleteRange", "CmdRawGet"))]
-    #[doc(alias("CmdRawGetKeyTTL", "CmdRawPut", "CmdRawScan"))]
     pub fn send<M: TikvRequest>(&self, message: M) -> Request<M> {
         let services = ReadServices::new(self.handle.cluster.clone());
         Request::new(self.handle.clone(), Arc::new(services), message)

@@ -59,7 +59,6 @@ impl Runtime {
 
     /// Spawns a task. It keeps running when the handle or the client is dropped, until it ends or
     /// the driver is closed.
-    #[doc(alias("Go", "WithRecovery"))]
     pub fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,

@@ -146,7 +146,7 @@ impl<M: TikvRequest> Request<M> {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("GetTiKVRPCContext", "SendReq", "SendReqAsync", "SendReqCtx"))]
+    #[doc(alias = "SendReq")]
     pub fn to_region(self, region: &Region) -> Self {
         let start = region.range.start().clone();
         self.to(Destination::Region(region.ver_id(), start))
@@ -166,7 +166,6 @@ impl<M: TikvRequest> Request<M> {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "CallDebugRPC")]
     pub fn to_store(self, store: u64) -> Self {
         self.to(Destination::Store(store))
     }
@@ -196,8 +195,6 @@ impl<M: TikvRequest> Request<M> {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("CallRPC", "SendRequest", "SendRequestAsync", "SetContext"))]
-    #[doc(alias = "SetContextNoAttach")]
     pub fn to_peer(mut self, region: &Region, peer: &Peer) -> Self {
         self.sender.handle.options_mut().set_context(|context| {
             context.region_id = region.id;
@@ -220,7 +217,6 @@ impl<M: TikvRequest> Request<M> {
     /// These ranges replace those in the message. If it has any, reaching beyond them is
     /// [invalid](crate::Error::InvalidArgument). Before a deletion, read the warning at
     /// [`KeyRange`].
-    #[doc(alias = "NewNotifyDeleteRangeTask")]
     pub fn over<R: Into<KeyRange>>(self, ranges: impl IntoIterator<Item = R>) -> Self {
         let ranges = ranges.into_iter().map(Into::into).collect();
         self.to(Destination::Ranges(ranges))
@@ -291,7 +287,7 @@ impl<M: TikvRequest> Request<M> {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("CmdBatchCop", "CmdCopStream", "CmdMPPConn"))]
+    #[doc(alias = "CmdCopStream")]
     pub fn stream(self) -> Replies<M::Response> {
         Replies {
             replies: self.sender.stream(),
@@ -335,7 +331,6 @@ impl Request<coprocessor::Request> {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("OnSendFailForTiFlash", "StoreTp"))]
     pub fn to_tiflash(self, region: &Region, filter: impl Fn(&Store) -> bool) -> Self {
         let peers = Regions::new(self.sender.handle.clone()).tiflash_peers(region, filter);
         let peers = peers.into_iter().map(Peer::to_wire).collect();
@@ -424,7 +419,6 @@ impl<T> Replies<T> {
     /// # Dropping the future
     ///
     /// Loses no response.
-    #[doc(alias = "Recv")]
     pub async fn try_next(&mut self) -> Result<Option<Reply<T>>> {
         self.next().await.transpose()
     }

@@ -80,7 +80,6 @@ impl TransactionClient {
     /// # Dropping the future
     ///
     /// No client is created.
-    #[doc(alias("SetOracle", "SetTiKVClient"))]
     pub async fn connect_on(
         driver: Arc<dyn Driver>,
         pd: impl Into<Endpoints>,
@@ -129,7 +128,6 @@ impl TransactionClient {
     }
 
     /// Returns the driver. Clients that connect on it share the connections of this one.
-    #[doc(alias("GetClient", "GetTiKVClient"))]
     pub fn driver(&self) -> Arc<dyn Driver> {
         self.handle.driver.clone()
     }
@@ -198,7 +196,7 @@ impl TransactionClient {
     /// # Dropping the future
     ///
     /// No transaction begins.
-    #[doc(alias("Begin", "NewTiKVTxn"))]
+    #[doc(alias = "Begin")]
     pub async fn begin_with(&self, options: TransactionOptions) -> Result<Transaction> {
         let is_plain = options.start_ts.is_none() && options.mode != Mode::Pipelined;
         let label = if is_plain { "timestamp" } else { "begin" };
@@ -253,7 +251,7 @@ impl TransactionClient {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("GetSnapshot", "NewTiKVSnapshot"))]
+    #[doc(alias = "GetSnapshot")]
     pub fn snapshot_at(&self, version: Timestamp) -> Snapshot {
         Snapshot {
             driver: self.driver(),
@@ -311,7 +309,6 @@ impl TransactionClient {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
-    #[doc(alias("GetTimestamp", "GetTimestampAsync", "GetTimestampWithRetry"))]
     pub async fn current_timestamp(&self) -> Result<Timestamp> {
         let timestamp = counted!(self.handle, "timestamp", TSO_MS, |call| {
             new_timestamp(&self.handle.cluster.oracle, call).await
@@ -320,29 +317,24 @@ impl TransactionClient {
     }
 
     /// Returns the API for the cluster's regions and stores.
-    #[doc(alias("GetRegionCache", "NewCodecPDClient", "NewRegionCache"))]
     pub fn regions(&self) -> Regions {
         let handle = self.handle.clone();
         Regions::new(handle)
     }
 
     /// Returns the timestamp oracle, for low-resolution, safe and external timestamps.
-    #[doc(alias("GetOracle", "NewPdOracle"))]
     pub fn oracle(&self) -> Oracle {
         let handle = self.handle.clone();
         Oracle { handle }
     }
 
     /// Returns the API of PD, which manages the cluster.
-    #[doc(alias("GetPDClient", "GetSafePointKV", "NewPDClient", "PDClient"))]
     pub fn pd(&self) -> Pd {
         let handle = self.handle.clone();
         Pd { handle }
     }
 
     /// Returns the API that scans and resolves the locks in the cluster.
-    #[doc(alias("GetLockResolver", "NewLockResolver", "NewLockResolverProb"))]
-    #[doc(alias = "NewRegionLockResolver")]
     pub fn locks(&self) -> Locks {
         let (handle, services) = (self.handle.clone(), self.shared.read_services.clone());
         Locks { handle, services }
@@ -363,26 +355,6 @@ impl TransactionClient {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("BatchGet", "BatchResolveLock", "CheckTxnStatus", "Cleanup"))]
-    #[doc(alias("ClientHelper", "CmdBatchGet", "CmdBatchRollback"))]
-    #[doc(alias("CmdBroadcastTxnStatus", "CmdBufferBatchGet"))]
-    #[doc(alias("CmdCheckSecondaryLocks", "CmdCheckTxnStatus", "CmdCleanup"))]
-    #[doc(alias("CmdCommit", "CmdCompact", "CmdCop"))]
-    #[doc(alias("CmdDebugGetRegionProperties", "CmdDeleteRange"))]
-    #[doc(alias("CmdFlashbackToVersion", "CmdFlush", "CmdGet"))]
-    #[doc(alias("CmdGetHealthFeedback", "CmdGetTiFlashSystemTable"))]
-    #[doc(alias("CmdLockWaitInfo", "CmdMPPAlive", "CmdMPPCancel"))]
-    #[doc(alias("CmdMPPTask", "CmdMvccGetByKey", "CmdMvccGetByStartTs"))]
-    #[doc(alias("CmdPessimisticLock", "CmdPessimisticRollback"))]
-    #[doc(alias("CmdPrepareFlashbackToVersion", "CmdPrewrite"))]
-    #[doc(alias("CmdResolveLock", "CmdScan", "CmdScanLock", "CmdSplitRegion"))]
-    #[doc(alias("CmdStoreSafeTS", "CmdTxnHeartBeat", "CmdUnsafeDestroyRange"))]
-    #[doc(alias("CodecClient", "Commit", "DecodeResponse", "DeleteRange"))]
-    #[doc(alias("EncodeRequest", "NewClientHelper", "NewRegionRequestSender"))]
-    #[doc(alias("NewRequest", "PessimisticLock", "PessimisticRollback"))]
-    #[doc(alias("Prewrite", "ResolveLock", "ReverseScan", "Rollback", "Scan"))]
-    #[doc(alias("ScanLock", "SendRequest", "SendRequestAsync"))]
-    #[doc(alias("SendTxnHeartBeat", "SendTxnHeartbeat", "TxnHeartBeat"))]
     pub fn send<M: TikvRequest>(&self, message: M) -> Request<M> {
         let services = self.shared.read_services.clone();
         Request::new(self.handle.clone(), services, message)
@@ -419,7 +391,6 @@ impl TransactionClient {
     ///
     /// The first poll closes the client. Background work continues until the last client is
     /// dropped.
-    #[doc(alias = "StoreShuttingDown")]
     pub async fn close(self, grace: Duration) -> Closed {
         close(&self.handle, grace).await
     }

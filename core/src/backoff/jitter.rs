@@ -12,18 +12,14 @@ use crate::base::Random;
 #[non_exhaustive]
 pub enum Jitter {
     /// Exactly the full delay.
-    #[doc(alias = "NoJitter")]
     None,
     /// Between zero and the full delay.
-    #[doc(alias = "FullJitter")]
     Full,
     /// Between half of the full delay and all of it. The default.
     #[default]
-    #[doc(alias = "EqualJitter")]
     Equal,
     /// Between the first delay and three times the previous one, and at most the longest. The
     /// delays grow on average, but one may be shorter than the one before.
-    #[doc(alias = "DecorrJitter")]
     Decorrelated,
 }
 

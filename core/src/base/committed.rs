@@ -21,10 +21,8 @@ pub enum CommitMode {
 #[non_exhaustive]
 pub struct Committed {
     /// The commit timestamp; `None` if there was nothing to write.
-    #[doc(alias("GetCommitTS", "GetOnePCCommitTS"))]
     pub commit_ts: Option<Timestamp>,
     /// The commit protocol: 2PC, async commit or 1PC (client-go: `TxnInfo`).
-    #[doc(alias("IsAsyncCommit", "IsOnePC", "TxnCommitMode"))]
     pub mode: CommitMode,
     /// Whether the transaction qualified for async commit, but was committed in two phases
     /// (client-go: `AsyncCommitFallback`).

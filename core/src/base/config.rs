@@ -70,14 +70,11 @@ pub struct ProtocolConfig {
 #[non_exhaustive]
 pub enum Priority {
     /// For work that can wait.
-    #[doc(alias = "PriorityLow")]
     Low,
     /// The default.
     #[default]
-    #[doc(alias = "PriorityNormal")]
     Normal,
     /// For urgent work.
-    #[doc(alias = "PriorityHigh")]
     High,
 }
 
@@ -108,18 +105,15 @@ impl Priority {
 pub struct PdConfig {
     /// The timeout of one attempt of most requests to PD. Default 3 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "PDServerTimeout")]
     pub timeout: Duration,
     /// Whether the first lookup of a key's region goes to one of PD's followers, which takes load
     /// off its leader. The leader is used if that fails, and for regions that have changed. Default
     /// off (PD Go client: `EnableFollowerHandle`).
     pub follower_reads: bool,
     /// Stops region lookups while PD is overloaded. Default never.
-    #[doc(alias = "ChangePDRegionMetaCircuitBreakerSettings")]
     pub circuit_breaker: Option<CircuitBreaker>,
     /// The caller's name in requests to PD, in printable ASCII. PD 8.5 reads it only for HTTP.
     /// Default none, for `txnkv-client-rs` or `rawkv-client-rs` (client-go: `WithCallerComponent`).
-    #[doc(alias = "WithCallerComponent")]
     pub caller_component: Option<String>,
 }
 
@@ -161,14 +155,11 @@ pub struct CircuitBreaker {
 pub struct OracleConfig {
     /// The maximum age of the cached timestamp that is used to check lock expiry. Default 2 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias("SetOracleUpdateInterval", "UpdateInterval"))]
-    #[doc(alias = "WithUpdateInterval")]
     pub low_resolution_interval: Duration,
     /// Whether [`Oracle::safe_timestamp`](crate::Oracle::safe_timestamp) first requests PD's
     /// minimum resolved timestamps over HTTP, and queries only the stores for which PD has none.
     /// PD's values come from the leaders of regions, so a follower may still be behind them.
     /// Default false (client-go: `WithPDHTTPClient`).
-    #[doc(alias = "WithPDHTTPClient")]
     pub safe_timestamps_from_pd: bool,
 }
 
@@ -181,21 +172,17 @@ pub struct RegionConfig {
     /// The idle time after which a cached region is reloaded. Default 600 s, plus up to
     /// `ttl_jitter` (client-go: `RegionCacheTTL`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias("RegionCacheTTL", "SetRegionCacheTTLSec"))]
     pub ttl: Duration,
     /// The maximum random addition to `ttl`. Default 60 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "SetRegionCacheTTLWithJitter")]
     pub ttl_jitter: Duration,
     /// Whether connecting loads all regions of the client's keys into the cache. If that does not
     /// end within `connect_timeout`, the client connects with those that it has. Default off
     /// (client-go: `EnablePreload`).
-    #[doc(alias = "EnablePreload")]
     pub preload: bool,
     /// The interval between background reloads of all regions of the client's keys. Default none
     /// (client-go: `RegionsRefreshInterval`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "RegionsRefreshInterval")]
     pub refresh_interval: Option<Duration>,
 }
 
@@ -211,19 +198,15 @@ pub struct StoreConfig {
     /// prewrites, retries and each part of a batch, so a refused raw write may be applied. A call
     /// that sends many requests lowers its own concurrency to this limit. Default none (client-go:
     /// `store-limit`).
-    #[doc(alias = "StoreLimit")]
     pub max_in_flight: Option<NonZeroU32>,
     /// The timeout of a health check of a store that may be unreachable. Default 1 s
     /// (client-go: `store-liveness-timeout`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias("DefStoreLivenessTimeout", "SetStoreLivenessTimeout"))]
-    #[doc(alias = "StoreLivenessTimeout")]
     pub liveness_timeout: Duration,
     /// The interval for reloading all stores, with their addresses and labels, from PD. Default 10
     /// s (client-go: `StoresRefreshInterval`). After two minutes without a request to a store, it
     /// is at least a minute.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias("DefStoresRefreshInterval", "StoresRefreshInterval"))]
     pub refresh_interval: Duration,
 }
 
@@ -246,22 +229,18 @@ pub struct RequestConfig {
     /// The timeout of one attempt of a point read or a write. Default 30 s (client-go:
     /// `ReadTimeoutShort`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "ReadTimeoutShort")]
     pub timeout: Duration,
     /// The timeout of one attempt of a read of many rows. Default 60 s (client-go:
     /// `ReadTimeoutMedium`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias("CoprReqTimeout", "ReadTimeoutMedium", "Timeout"))]
     pub range_timeout: Duration,
     /// The time after which TiKV may drop a write that is still waiting. It must be below
     /// `timeout`: a write that TiKV executes after the client's timeout makes an outcome
     /// undetermined. Default 20 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "MaxWriteExecutionTime")]
     pub write_execution_limit: Duration,
     /// The number of rows in the first page of a scan, unless pages are sized by bytes. Default
     /// 256.
-    #[doc(alias("DefaultScanBatchSize", "GetScanBatchSize"))]
     pub page_size: u32,
     /// The rule for the size of a scan's pages.
     pub page_sizing: PageSizing,
@@ -287,7 +266,6 @@ pub struct RequestConfig {
     /// Whether requests name TiDB as their origin. TiKV then tolerates timestamps that are slightly
     /// ahead of PD's, which it otherwise refuses. Only for programs that are part of TiDB. Default
     /// off (client-go: `SetDefaultRequestOrigin`).
-    #[doc(alias("GetDefaultRequestOrigin", "SetDefaultRequestOrigin"))]
     pub tidb_origin: bool,
 }
 
@@ -303,7 +281,6 @@ pub struct TxnConfig {
     /// So the locks of a pessimistic or large transaction whose client has crashed expire this long
     /// after its last heartbeat. Those of a small optimistic commit expire after about 3 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "ManagedLockTTL")]
     pub lock_ttl: Duration,
     /// The total lock wait timeout of each pessimistic lock call, unless the transaction's options
     /// set another; zero does not wait. `scan_for_update` makes such a call for each group of rows.
@@ -313,35 +290,27 @@ pub struct TxnConfig {
     /// The first backoff of a read or a commit that meets the lock of a live transaction. Later
     /// ones double, up to 3 s. From 2 ms to 3 s. Default 10 ms (client-go: `BackoffLockFast`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias("BackoffLockFast", "DefBackoffLockFast"))]
     pub lock_backoff: Duration,
     /// The size of keys and values at which a region's mutations are split into several requests.
     /// Default 16 KiB (client-go: `TxnCommitBatchSize`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
-    #[doc(alias("DefTxnCommitBatchSize", "GetTxnCommitBatchSize"))]
-    #[doc(alias = "TxnCommitBatchSize")]
     pub commit_batch_bytes: usize,
     /// The maximum number of requests in flight for one commit, and of keys in the lock calls of
     /// one transaction that run together. Pipelined transactions flush and resolve their locks with
     /// options of their own. Default 128.
-    #[doc(alias = "CommitterConcurrency")]
     pub commit_concurrency: usize,
     /// Whether small transactions use async commit, which saves one round trip. Default on
     /// (client-go: `SetEnableAsyncCommit`, off).
-    #[doc(alias = "EnableAsyncCommit")]
     pub async_commit: bool,
     /// The maximum number of keys in an async commit. Default 256
     /// (client-go: `AsyncCommit.KeysLimit`).
-    #[doc(alias("AsyncCommit", "KeysLimit"))]
     pub async_commit_max_keys: usize,
     /// The maximum total size of the keys in an async commit, in bytes. Default 4 KiB
     /// (client-go: `AsyncCommit.TotalKeySizeLimit`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
-    #[doc(alias = "TotalKeySizeLimit")]
     pub async_commit_max_bytes: usize,
     /// Whether a transaction that fits into one request uses one-phase commit (1PC). Default on
     /// (client-go: `SetEnable1PC`, off).
-    #[doc(alias = "Enable1PC")]
     pub one_pc: bool,
     /// The maximum lead of an async or one-phase commit timestamp over PD's time. Beyond this, the
     /// commit falls back to two phases. At most 24 h. Default 2 s (client-go:
@@ -351,18 +320,15 @@ pub struct TxnConfig {
     /// The age at which heartbeats end; the locks expire up to `lock_ttl` later. Pipelined
     /// transactions have `max_pipelined_lock_ttl`. Default 1 h (client-go: `MaxTxnTTL`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "MaxTxnTTL")]
     pub max_lock_ttl: Duration,
     /// The age at which the heartbeats of a pipelined transaction end, whatever `max_lock_ttl` is.
     /// The first heartbeat that is due after that age makes later flushes and the commit fail with
     /// [`Error::Restart`]. For more than 24 h, raise `max_age`, too.
     /// Default 24 h (client-go: `MaxPipelinedTxnTTL`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "MaxPipelinedTxnTTL")]
     pub max_pipelined_lock_ttl: Duration,
     /// The age at which a transaction may no longer commit writes. Default 24 h.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
-    #[doc(alias = "MaxTxnTimeUse")]
     pub max_age: Duration,
     /// The maximum size of one key and its value in a transaction, in bytes. Default 6 MiB, below
     /// the 8 MiB that TiKV accepts in one Raft entry.
@@ -381,20 +347,14 @@ pub struct TxnConfig {
     /// A region that is about to get this many keys of one transaction is split before they are
     /// written, if one commit, lock call or flush has them, with more than `presplit_bytes`. That
     /// spreads the load over several stores. Default 100,000.
-    #[doc(alias = "LoadPreSplitDetectThreshold")]
-    #[doc(alias = "StorePreSplitDetectThreshold")]
     pub presplit_keys: usize,
     /// The bytes of keys and values in each part of such a split. Default 32 MiB.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
-    #[doc(alias("LoadPreSplitSizeThreshold", "StorePreSplitSizeThreshold"))]
     pub presplit_bytes: usize,
     /// Optimistic commits of this client that write the same keys run one after the other; one that
     /// is certain to conflict fails without a request. The value is the number of keys whose last
     /// commit is remembered. Transactions with more keys take no latches, and group commits only on
     /// busy keys. Default none (client-go: `TxnLocalLatches`).
-    #[doc(alias("Capacity", "DefaultTxnLocalLatches"))]
-    #[doc(alias("EnableTxnLocalLatches", "Enabled", "IsLatchEnabled"))]
-    #[doc(alias("TxnLocalLatches", "Valid"))]
     pub local_latches: Option<NonZeroUsize>,
     /// A pipelined transaction writes to TiKV once it has this many keys in memory, and
     /// [`flush_min_bytes`](Self::flush_min_bytes). Default 10,000 (client-go: `MinFlushKeys`).
@@ -419,7 +379,6 @@ pub struct TxnConfig {
     /// removed at once. Of a smaller transaction, the locks are removed key by key,
     /// which saves TiKV a scan, until a writer meets a second one that has expired. A `get` always
     /// removes only its own key's lock. Default 512 (client-go: `ResolveLockLiteThreshold`).
-    #[doc(alias = "Lite")]
     pub resolve_lock_lite_threshold: u64,
 }
 

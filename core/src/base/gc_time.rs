@@ -17,7 +17,6 @@ impl Timestamp {
     /// # Errors
     ///
     /// [`Error::InvalidArgument`]: the text has another format, or no timestamp has this time.
-    #[doc(alias("CompatibleParseGCTime", "GCTimeFormat"))]
     pub fn from_gc_time(text: &str) -> Result<Self> {
         let at = unix_ms(text).map(|ms| (ms, Timestamp::new(ms, 0)));
         match at {

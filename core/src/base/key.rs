@@ -186,7 +186,6 @@ impl Key {
     pub const EMPTY: Key = Key(Bytes::new());
 
     /// The smallest key after this one: itself and a zero byte.
-    #[doc(alias = "NextKey")]
     pub fn next(&self) -> Key {
         let mut next = BytesMut::with_capacity(self.len() + 1);
         next.put_slice(self);
@@ -196,7 +195,6 @@ impl Key {
 
     /// The smallest key after all keys that begin with this one, `None` if there is none (the
     /// key is empty or all `0xFF`).
-    #[doc(alias = "PrefixNextKey")]
     pub fn prefix_end(&self) -> Option<Key> {
         let keep = self.iter().rposition(|byte| *byte != 0xFF)?;
         let mut end = self[..=keep].to_vec();
@@ -359,13 +357,11 @@ impl KeyRange {
     }
 
     /// The first key of the range.
-    #[doc(alias = "StartKey")]
     pub fn start(&self) -> &Key {
         &self.start
     }
 
     /// The first key after the range, `None` if the range has no end.
-    #[doc(alias = "EndKey")]
     pub fn end(&self) -> Option<&Key> {
         self.end.as_ref()
     }

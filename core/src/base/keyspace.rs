@@ -35,7 +35,6 @@ pub enum Keyspace {
     /// A keyspace name.
     Name(Arc<str>),
     /// A keyspace id, which has 24 bits.
-    #[doc(alias = "KeyspaceID")]
     Id(u32),
 }
 
@@ -62,22 +61,18 @@ impl From<KeyspaceSetting> for Keyspace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum KeyMode {
     /// Transactions.
-    #[doc(alias = "ModeTxn")]
     Txn,
     /// Raw key-value.
-    #[doc(alias = "ModeRaw")]
     Raw,
 }
 
 impl Keyspace {
     /// The keyspace that every cluster with API version 2 has; PD calls it `DEFAULT`.
-    #[doc(alias("DefaultKeyspaceID", "DefaultKeyspaceName"))]
     pub const DEFAULT: Self = Keyspace::Id(0);
 
     /// Returns the keyspace of a prefixed key, as found in storage, backups and TiKV's logs. The
     /// key itself begins after the first four bytes. `None` if it has no prefix. (client-go:
     /// `DecodeKey`)
-    #[doc(alias("CodecV1ExcludePrefixes", "CodecV2Prefixes", "DecodeKey"))]
     pub fn of_key(stored: &[u8]) -> Option<(Keyspace, KeyMode)> {
         let (prefix, _) = stored.split_first_chunk::<PREFIX_LEN>()?;
         let mode = match prefix[0] {
@@ -90,7 +85,6 @@ impl Keyspace {
 
     /// The keys of this keyspace with their prefix. `None` if only its name is known, or if the id
     /// has more than 24 bits. (client-go: `CodecV2Prefixes`)
-    #[doc(alias("CodecV2RawKeyspacePrefix", "CodecV2TxnKeyspacePrefix"))]
     pub fn range(&self, mode: KeyMode) -> Option<KeyRange> {
         match self {
             Keyspace::Id(id) if *id <= ID_MAX => {

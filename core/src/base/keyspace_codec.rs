@@ -37,7 +37,6 @@ impl KeyspaceCodec {
     /// # Errors
     ///
     /// The id has more than 24 bits.
-    #[doc(alias("NewCodecV1", "NewCodecV2"))]
     pub fn new(mode: KeyMode, keyspace: Option<u32>) -> Result<Self> {
         match keyspace {
             Some(id) if id > ID_MAX => Err(Error::invalid_argument(format!(
@@ -53,13 +52,11 @@ impl KeyspaceCodec {
     }
 
     /// The id of the keyspace; `None` with API v1.
-    #[doc(alias("GetAPIVersion", "GetKeyspaceID", "NullspaceID"))]
     pub fn keyspace_id(&self) -> Option<u32> {
         self.0.keyspace()
     }
 
     /// Adds the prefix of the keyspace to a key.
-    #[doc(alias = "GetKeyspace")]
     pub fn encode_key(&self, key: &[u8]) -> Key {
         match self.0.prefix() {
             Some(prefix) => [&prefix[..], key].concat().into(),
@@ -141,7 +138,6 @@ impl KeyspaceCodec {
     /// # Errors
     ///
     /// The range is outside of the keyspace.
-    #[doc(alias = "DecodeBucketKeys")]
     pub fn decode_region_range(&self, start: &[u8], end: &[u8]) -> Result<KeyRange> {
         let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let range = self.0.decode_range(&start, &end);

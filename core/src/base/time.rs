@@ -93,7 +93,6 @@ impl Timestamp {
 
     /// Composes a timestamp. The logical part must be below 2^18, or it overflows into the physical
     /// part.
-    #[doc(alias = "ComposeTS")]
     pub const fn new(physical_ms: u64, logical: u64) -> Self {
         Timestamp((physical_ms << LOGICAL_BITS).wrapping_add(logical))
     }
@@ -109,20 +108,17 @@ impl Timestamp {
     }
 
     /// Milliseconds since the Unix epoch.
-    #[doc(alias = "ExtractPhysical")]
     pub const fn physical_ms(self) -> u64 {
         self.0 >> LOGICAL_BITS
     }
 
     /// The counter within the millisecond.
-    #[doc(alias = "ExtractLogical")]
     pub const fn logical(self) -> u64 {
         self.0 & ((1 << LOGICAL_BITS) - 1)
     }
 
     /// The first timestamp of a point in time; [`Timestamp::ZERO`] for one before 1970
     /// (client-go: `oracle.GoTimeToTS`).
-    #[doc(alias("GetPhysical", "GoTimeToLowerLimitStartTS", "GoTimeToTS"))]
     pub fn from_time(time: SystemTime) -> Self {
         let since = time
             .duration_since(SystemTime::UNIX_EPOCH)
@@ -132,7 +128,6 @@ impl Timestamp {
     }
 
     /// The wall-clock time, in whole milliseconds (client-go: `oracle.GetTimeFromTS`).
-    #[doc(alias = "GetTimeFromTS")]
     pub fn to_time(self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_millis(self.physical_ms())
     }

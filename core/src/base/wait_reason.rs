@@ -33,56 +33,41 @@ macro_rules! backoff_kinds {
 // The base, cap and jitter of each kind are in the module `backoff`.
 backoff_kinds! {
     /// A request to TiKV had a transport error.
-    #[doc(alias = "BoTiKVRPC")]
     TikvRpc = "tikvRPC",
     /// A request to TiFlash had a transport error.
-    #[doc(alias = "BoTiFlashRPC")]
     TiflashRpc = "tiflashRPC",
     /// The locks of an async commit could not be resolved yet. client-go also uses this kind for
     /// writes, which back off as [`TxnLockFast`](Self::TxnLockFast) here.
-    #[doc(alias = "BoTxnLock")]
     TxnLock = "txnLock",
     /// A read, a prewrite or a flush found the lock of a live transaction. The first delay is
     /// [`lock_backoff`](crate::config::TxnConfig::lock_backoff).
-    #[doc(alias("BoTxnLockFast", "BoTxnNotFound"))]
     TxnLockFast = "txnLockFast",
     /// A pessimistic transaction found a key locked or written by others repeatedly.
     LockTaken = "lockTaken",
     /// A request to PD failed.
-    #[doc(alias = "BoPDRPC")]
     PdRpc = "pdRPC",
     /// The cached region is outdated: it has moved, split or merged.
-    #[doc(alias("BoRegionMiss", "BoStaleCmd"))]
     RegionMiss = "regionMiss",
     /// The region has no leader yet, is merging, or can't read yet.
-    #[doc(alias = "BoRegionScheduling")]
     RegionScheduling = "regionScheduling",
     /// TiKV is overloaded. The only kind whose sleep is not charged to the budget.
-    #[doc(alias = "BoTiKVServerBusy")]
     TikvServerBusy = "tikvServerBusy",
     /// TiFlash is overloaded.
-    #[doc(alias = "BoTiFlashServerBusy")]
     TiflashServerBusy = "tiflashServerBusy",
     /// The store's disk is full.
-    #[doc(alias = "BoTiKVDiskFull")]
     TikvDiskFull = "tikvDiskFull",
     /// The region is being recovered.
-    #[doc(alias = "BoRegionRecoveryInProgress")]
     RegionRecoveryInProgress = "regionRecoveryInProgress",
     /// The command arrived after its leader's term. This client reports that as
     /// [`RegionMiss`](Self::RegionMiss).
     StaleCommand = "staleCommand",
     /// A new leader has not fetched its timestamp yet.
-    #[doc(alias = "BoMaxTsNotSynced")]
     MaxTsNotSynced = "maxTsNotSynced",
     /// The oracle lags behind the timestamp to commit after.
-    #[doc(alias = "BoCommitTSLag")]
     CommitTsLag = "commitTSLag",
     /// The peer has no data yet.
-    #[doc(alias = "BoMaxRegionNotInitialized")]
     RegionNotInitialized = "regionNotInitialized",
     /// The peer is a witness and has no data.
-    #[doc(alias = "BoIsWitness")]
     IsWitness = "isWitness",
 }
 

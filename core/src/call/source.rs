@@ -28,8 +28,6 @@ pub struct RequestSource {
 impl RequestSource {
     /// A source for requests caused by the application's users. A plain name, such as `"ddl"`,
     /// converts to this.
-    #[doc(alias("ExternalRequest", "RequestSourceType"))]
-    #[doc(alias = "SetRequestSourceType")]
     pub fn external(kind: impl Into<String>) -> Self {
         RequestSource {
             is_internal: false,
@@ -39,9 +37,6 @@ impl RequestSource {
     }
 
     /// A source for the application's own maintenance, such as `"gc"`.
-    #[doc(alias("InternalRequest", "InternalRequestPrefix", "InternalTxnGC"))]
-    #[doc(alias("InternalTxnMeta", "InternalTxnOthers", "InternalTxnStats"))]
-    #[doc(alias("RequestSourceInternal", "SetRequestSourceInternal"))]
     pub fn internal(kind: impl Into<String>) -> Self {
         RequestSource {
             is_internal: true,
@@ -51,11 +46,6 @@ impl RequestSource {
 
     /// Sets the task that the requests belong to, such as `"import"` (client-go:
     /// `ExplicitRequestSourceType`).
-    #[doc(alias("ExplicitRequestSourceType", "ExplicitTypeBR"))]
-    #[doc(alias("ExplicitTypeBackground", "ExplicitTypeDDL"))]
-    #[doc(alias("ExplicitTypeDumpling", "ExplicitTypeEmpty"))]
-    #[doc(alias("ExplicitTypeImport", "ExplicitTypeLightning"))]
-    #[doc(alias("ExplicitTypeStats", "SetExplicitRequestSourceType"))]
     pub fn task(mut self, task: impl Into<String>) -> Self {
         self.task = task.into();
         self
@@ -63,7 +53,6 @@ impl RequestSource {
 
     /// Whether its label marks requests as [internal](Self::internal) (client-go:
     /// `IsRequestSourceInternal`).
-    #[doc(alias("IsInternalRequest", "IsRequestSourceInternal"))]
     pub fn is_internal(&self) -> bool {
         is_internal(&self.to_string())
     }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 #[non_exhaustive]
 pub struct TraceContext {
     /// Identifies the trace, such as the 16 bytes of an OpenTelemetry trace id.
-    #[doc(alias = "TraceIDFromContext")]
     pub id: Bytes,
     /// The events that the server records: the bits of [`TraceFlags`].
     pub flags: u64,
@@ -46,7 +45,6 @@ impl TraceContext {
     }
 
     /// The [flags](field@Self::flags), typed (client-go: `GetTraceControlFlags`).
-    #[doc(alias = "GetTraceControlFlags")]
     pub fn control_flags(&self) -> TraceFlags {
         TraceFlags::from_bits(self.flags)
     }
@@ -67,16 +65,12 @@ impl TraceFlags {
     /// Records nothing.
     pub const NONE: Self = Self(0);
     /// Logs each event immediately, not only after a failure (client-go: `FlagImmediateLog`).
-    #[doc(alias = "FlagImmediateLog")]
     pub const IMMEDIATE_LOG: Self = Self(TraceContext::IMMEDIATE_LOG);
     /// Records request and response events (client-go: `FlagTiKVCategoryRequest`).
-    #[doc(alias = "FlagTiKVCategoryRequest")]
     pub const REQUESTS: Self = Self(TraceContext::REQUESTS);
     /// Records the execution details of writes (client-go: `FlagTiKVCategoryWriteDetails`).
-    #[doc(alias = "FlagTiKVCategoryWriteDetails")]
     pub const WRITE_DETAILS: Self = Self(TraceContext::WRITE_DETAILS);
     /// Records the execution details of reads (client-go: `FlagTiKVCategoryReadDetails`).
-    #[doc(alias = "FlagTiKVCategoryReadDetails")]
     pub const READ_DETAILS: Self = Self(TraceContext::READ_DETAILS);
 
     /// The flags of these bits. Unknown bits are kept, since a newer server may know them.
@@ -90,14 +84,12 @@ impl TraceFlags {
     }
 
     /// Whether all of `flags` are set (client-go: `Has`).
-    #[doc(alias("Has", "ImmediateLoggingEnabled"))]
     pub const fn contains(self, flags: Self) -> bool {
         self.0 & flags.0 == flags.0
     }
 
     /// The flags of both, as by `|` (client-go: `With`).
     #[must_use]
-    #[doc(alias = "With")]
     pub const fn union(self, flags: Self) -> Self {
         Self(self.0 | flags.0)
     }

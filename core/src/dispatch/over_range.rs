@@ -37,7 +37,6 @@ pub(crate) type OnProgress<'t> = Box<dyn FnMut(&Progress) + Send + Sync + 't>;
 #[non_exhaustive]
 pub struct Progress {
     /// The number of finished regions.
-    #[doc(alias = "CompletedRegions")]
     pub regions: usize,
     /// The keys from the first unfinished part onward; `None` if all parts are done. Parts finish
     /// in any order, so some of these keys may be done already.

@@ -112,7 +112,6 @@ pub struct Rpc<'a> {
     pub to: &'a Arc<Endpoint>,
     /// The server that forwards it, if this process can't reach `to`: another store, or another
     /// member of PD. (client-go: `forwardedHost`)
-    #[doc(alias("ForwardedHost", "ProxyAddr", "ProxyStore"))]
     pub via: Option<&'a Arc<Endpoint>>,
     /// The context of this attempt; requests to PD have none.
     pub context: Option<&'a RequestContext>,

@@ -44,7 +44,6 @@ pub trait Driver: Send + Sync + 'static {
     }
 
     /// Polls a task until it ends or the driver is closed, independently of the caller.
-    #[doc(alias("Pool", "Run"))]
     fn spawn(&self, task: Task);
 
     /// Returns the time of a monotonic clock.
@@ -70,13 +69,11 @@ pub trait Driver: Send + Sync + 'static {
     ///
     /// It is also called for an endpoint of PD at which a server can't serve this client, such as a
     /// follower. Its requests in flight should continue.
-    #[doc(alias = "CloseAddr")]
     fn reconnect(&self, store: &Endpoint) {
         let _ = store;
     }
 
     /// Logs an event, or ignores it.
-    #[doc(alias("SetTraceEventFunc", "TraceEventFunc"))]
     fn report(&self, event: &Event) {
         let _ = event;
     }
@@ -89,8 +86,6 @@ pub trait Driver: Send + Sync + 'static {
 
     /// The categories of [`Event::Trace`] to report for a call or task that begins. Called for
     /// each, so it must be cheap.
-    #[doc(alias("IsCategoryEnabled", "IsCategoryEnabledFunc"))]
-    #[doc(alias = "SetIsCategoryEnabledFunc")]
     fn traces(&self) -> TraceCategories {
         TraceCategories::NONE
     }

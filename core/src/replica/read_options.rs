@@ -19,20 +19,15 @@ use crate::routing::Label;
 pub enum ReplicaRead {
     /// The leader.
     #[default]
-    #[doc(alias = "ReplicaReadLeader")]
     Leader,
     /// A follower. In every mode except `Leader`, labels and store speed take precedence over the
     /// role.
-    #[doc(alias = "ReplicaReadFollower")]
     Follower,
     /// Any replica. Without labels, requests are spread over all of them.
-    #[doc(alias = "ReplicaReadMixed")]
     Mixed,
     /// A learner, which has no vote; any other replica if there is none.
-    #[doc(alias = "ReplicaReadLearner")]
     Learner,
     /// The leader, unless its store is slow or lacks the labels.
-    #[doc(alias = "ReplicaReadPreferLeader")]
     PreferLeader,
 }
 
@@ -43,15 +38,12 @@ pub enum Isolation {
     /// Reads exactly what was committed at the version, and waits for transactions that may still
     /// commit below it.
     #[default]
-    #[doc(alias = "SI")]
     Snapshot,
     /// Reads what is committed when the request arrives, up to the version, and waits for nothing:
     /// two reads of a key may differ.
-    #[doc(alias = "RC")]
     ReadCommitted,
     /// As `ReadCommitted`, but fails with [`Error::WriteConflict`] if the key is locked or has a
     /// newer version. Only leaders can check this.
-    #[doc(alias = "RCCheckTS")]
     ReadCommittedCheck,
 }
 

@@ -58,7 +58,6 @@ pub enum Event {
     },
     /// TiKV rejected the commit of a key that must not fail, such as one whose primary is
     /// committed, and attached the key's records. A write may be lost. Level: error.
-    #[doc(alias = "ExtractDebugInfoStrFromKeyErr")]
     CommitRejected {
         /// The start timestamp of the transaction.
         start_ts: Timestamp,

@@ -35,19 +35,14 @@ impl TraceCategories {
     /// No category.
     pub const NONE: Self = Self(0);
     /// Prewrite and commit batches (client-go: `CategoryTxn2PC`).
-    #[doc(alias = "CategoryTxn2PC")]
     pub const COMMIT: Self = Self(1);
     /// The resolution of other transactions' locks (client-go: `CategoryTxnLockResolve`).
-    #[doc(alias = "CategoryTxnLockResolve")]
     pub const LOCK_RESOLUTION: Self = Self(1 << 1);
     /// Requests to stores (client-go: `CategoryKVRequest`).
-    #[doc(alias = "CategoryKVRequest")]
     pub const REQUEST: Self = Self(1 << 2);
     /// Region lookups (client-go: `CategoryRegionCache`).
-    #[doc(alias = "CategoryRegionCache")]
     pub const REGION_CACHE: Self = Self(1 << 3);
     /// The steps of requests inside TiKV (client-go: `ContextWithTraceExecDetails`).
-    #[doc(alias("ContextWithTraceExecDetails", "TraceExecDetailsEnabled"))]
     pub const EXECUTION: Self = Self(1 << 4);
 
     /// Whether the two sets have a category in common.

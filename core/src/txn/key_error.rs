@@ -99,7 +99,6 @@ impl Error {
     /// let error = KeyError { conflict: Some(Default::default()), ..Default::default() };
     /// assert!(Error::from_key_error(error).is_retryable());
     /// ```
-    #[doc(alias = "ExtractKeyErr")]
     pub fn from_key_error(error: kvrpcpb::KeyError) -> Self {
         match KeyFailure::from(error) {
             KeyFailure::Locked(locks) => locked(&locks),

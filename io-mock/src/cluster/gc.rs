@@ -14,7 +14,6 @@ use super::mvcc::write_record::WriteKind;
 
 impl ClusterState {
     /// Deletes the versions that no read at or above the safe point can see.
-    #[doc(alias = "GC")]
     pub fn run_gc_to(&mut self, safe_point: u64) {
         self.gc_ran_up_to = self.gc_ran_up_to.max(safe_point);
         self.collect(|_| safe_point);

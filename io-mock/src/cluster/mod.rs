@@ -206,19 +206,16 @@ impl ClusterState {
     }
 
     /// The stores' ids.
-    #[doc(alias = "GetAllStores")]
     pub fn store_ids(&self) -> impl Iterator<Item = StoreId> {
         self.stores.keys().copied()
     }
 
     /// The store with this id.
-    #[doc(alias("GetAndCheckStoreByAddr", "GetStore", "GetStoreByAddr"))]
     pub fn store(&self, id: StoreId) -> Option<&Store> {
         self.stores.get(&id)
     }
 
     /// The store with this id, for changes.
-    #[doc(alias("UpdateStoreAddr", "UpdateStorePeerAddr"))]
     pub fn store_mut(&mut self, id: StoreId) -> Option<&mut Store> {
         self.stores.get_mut(&id)
     }
@@ -229,7 +226,6 @@ impl ClusterState {
     }
 
     /// The region with this id.
-    #[doc(alias("GetRegion", "GetRegionByID"))]
     pub fn region(&self, id: RegionId) -> Option<&Region> {
         self.regions.get(id)
     }

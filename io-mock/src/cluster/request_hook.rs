@@ -38,7 +38,6 @@ pub enum Failure {
     /// stores, and it restarts at once.
     Crash,
     /// The request is executed after this delay.
-    #[doc(alias = "ScheduleDelay")]
     Delay(Duration),
     /// The request is not executed, and this is the response. For tests of what a client does with
     /// responses that no correct server sends.

@@ -35,7 +35,6 @@ pub struct ClusterBuilder {
 impl Cluster {
     /// Starts a cluster of three stores and one region in this process. That takes microseconds and
     /// needs neither a port nor a runtime. See [`ClusterBuilder::start`] for tokio's paused clock.
-    #[doc(alias = "NewMockTiKV")]
     pub fn start() -> Self {
         Cluster::builder().start()
     }
@@ -48,7 +47,6 @@ impl Cluster {
 
 impl ClusterBuilder {
     /// Sets the number of stores. Default: 3.
-    #[doc(alias("BootstrapWithMultiStores", "BootstrapWithSingleStore"))]
     pub fn stores(mut self, stores: u64) -> Self {
         self.config.stores = stores.max(1);
         self
@@ -64,7 +62,6 @@ impl ClusterBuilder {
 
     /// Creates a keyspace. The cluster has API version 2 then. Clients are in the first keyspace
     /// that is created; [`Cluster::in_keyspace`] returns a handle for another one.
-    #[doc(alias = "NewTestKeyspaceTiKVStore")]
     pub fn keyspace(mut self, name: impl Into<String>) -> Self {
         self.config.api_version = ApiVersion::V2;
         self.keyspaces.push(name.into());
@@ -72,7 +69,6 @@ impl ClusterBuilder {
     }
 
     /// Sets the transactional keys at which regions start. Default: none, which makes one region.
-    #[doc(alias = "BootstrapWithMultiRegions")]
     pub fn split_at<K: Into<Key>>(self, keys: impl IntoIterator<Item = K>) -> Self {
         self.split(KeyMode::Txn, keys)
     }
@@ -153,7 +149,6 @@ impl ClusterBuilder {
     /// # Panics
     ///
     /// The name of a keyspace is not valid, or a version is set for a server that does not exist.
-    #[doc(alias = "Bootstrap")]
     pub fn start(self) -> Cluster {
         #[cfg(feature = "serve")]
         if self.is_on_tokio {

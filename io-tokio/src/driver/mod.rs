@@ -95,7 +95,6 @@ impl TokioDriver {
     /// # Panics
     ///
     /// Outside of a tokio runtime.
-    #[doc(alias = "NewRPCClient")]
     pub fn new(config: &Config) -> Result<Self> {
         Self::on(Handle::current(), config)
     }
@@ -117,7 +116,6 @@ impl TokioDriver {
     /// # Errors
     ///
     /// As [`new`](Self::new).
-    #[doc(alias = "WithPool")]
     pub fn on(runtime: Handle, config: &Config) -> Result<Self> {
         let inner = DriverInner::start(runtime, config)?;
         Ok(TokioDriver {

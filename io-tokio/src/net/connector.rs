@@ -66,7 +66,6 @@ impl Connector {
     /// The client drops a stream to abandon it, and repeats its requests on another one. A dropped
     /// stream should discard what it has not delivered, or a repeated raw write may be applied
     /// late. Streams from [`Target::connect_tcp`] do.
-    #[doc(alias = "GetCustomDNSDialer")]
     pub fn new<F, S>(open: impl Fn(Target) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<S>> + Send + 'static,

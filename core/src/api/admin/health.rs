@@ -113,7 +113,6 @@ impl Regions {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias = "ScanRegions")]
     pub async fn check_range(&self, range: impl Into<KeyRange>) -> Result<Vec<Region>> {
         self.scan_pd(range.into()).await
     }

@@ -56,10 +56,8 @@ pub struct Lock(TxnLock);
 #[non_exhaustive]
 pub enum TxnStatus {
     /// Committed at this timestamp.
-    #[doc(alias("CommitTS", "IsCommitted"))]
     Committed(Timestamp),
     /// Rolled back. The transaction can't commit.
-    #[doc(alias = "IsRolledBack")]
     RolledBack,
     /// Undecided. The transaction may still commit or roll back.
     Open,
@@ -71,10 +69,8 @@ pub enum TxnStatus {
 #[non_exhaustive]
 pub struct ResolvingLock {
     /// The start timestamp of the transaction that waits, or the version of the snapshot.
-    #[doc(alias = "TxnID")]
     pub waiting: Timestamp,
     /// The lock, as TiKV reported it.
-    #[doc(alias("Key", "LockTxnID", "Primary"))]
     pub lock: Lock,
 }
 
@@ -83,14 +79,11 @@ pub struct ResolvingLock {
 #[non_exhaustive]
 pub struct ResolvedLocks {
     /// The maximum time to wait before retrying the request; `None` if it can be retried at once.
-    #[doc(alias = "TTL")]
     pub wait: Option<Duration>,
     /// Transactions whose locks the read can ignore: for `resolved_locks` of its context.
-    #[doc(alias = "IgnoreLocks")]
     pub ignore: Vec<Timestamp>,
     /// Transactions that were committed before the read's version: for `committed_locks` of its
     /// context.
-    #[doc(alias = "AccessLocks")]
     pub access: Vec<Timestamp>,
 }
 
@@ -101,13 +94,11 @@ impl Lock {
     }
 
     /// The key whose lock or record determines the status of the transaction.
-    #[doc(alias = "GetPrimaryKeyFromTxnStatus")]
     pub fn primary(&self) -> &Key {
         &self.0.primary
     }
 
     /// The start timestamp of the lock holder.
-    #[doc(alias("StartTS", "TxnID"))]
     pub fn held_by(&self) -> Timestamp {
         self.0.txn
     }
@@ -141,7 +132,6 @@ impl Lock {
     }
 
     /// Whether its transaction uses async commit.
-    #[doc(alias = "UseAsyncCommit")]
     pub fn is_async_commit(&self) -> bool {
         self.0.use_async_commit
     }
@@ -154,7 +144,6 @@ impl Lock {
 
     /// The timestamp at which a pessimistic transaction locked the key; `None` for other
     /// transactions.
-    #[doc(alias = "LockForUpdateTS")]
     pub fn for_update_ts(&self) -> Option<Timestamp> {
         self.0.for_update_ts
     }
@@ -180,7 +169,6 @@ impl From<kvrpcpb::LockInfo> for Lock {
 
 impl Locks {
     /// Scans the locks on a range of keys. See [`LockScan`].
-    #[doc(alias("ScanLocks", "ScanLocksInOneRegion"))]
     pub fn scan(&self, range: impl Into<KeyRange>) -> LockScan {
         let resolver = self.services.resolver.clone();
         let scanner = LockScanner::new(self.handle.clone(), resolver, range.into());
@@ -188,7 +176,6 @@ impl Locks {
     }
 
     /// Resolves the locks on a range of keys. See [`ResolveLocks`].
-    #[doc(alias("ResolveLocksForRange", "ResolveLocksInOneRegion"))]
     pub fn resolve(&self, range: impl Into<KeyRange>) -> ResolveLocks {
         ResolveLocks {
             scan: self.scan(range),
@@ -233,7 +220,6 @@ impl Locks {
     /// # Dropping the future
     ///
     /// Expired locks may still be removed.
-    #[doc(alias("GetTxnStatus", "GetTxnStatusFromLock"))]
     pub async fn status(&self, lock: &Lock) -> Result<TxnStatus> {
         Ok(self.status_of(&lock.0).await?.0)
     }
@@ -250,7 +236,6 @@ impl Locks {
     /// # Dropping the future
     ///
     /// Expired locks may still be removed.
-    #[doc(alias = "TTL")]
     pub async fn status_with_ttl(&self, lock: &Lock) -> Result<(TxnStatus, Option<Duration>)> {
         self.status_of(&lock.0).await
     }
@@ -278,9 +263,6 @@ impl Locks {
     /// # Dropping the future
     ///
     /// Some of the locks may have been removed.
-    #[doc(alias("CallerStartTS", "Locks", "ResolveAsyncCommitLock"))]
-    #[doc(alias("ResolveLock", "ResolveLocks", "ResolveLocksOptions"))]
-    #[doc(alias("ResolveLocksWithOpts", "ResolvePessimisticLock"))]
     pub async fn resolve_for_write(
         &self,
         start_ts: Timestamp,
@@ -349,8 +331,6 @@ impl Locks {
     /// # Dropping the future
     ///
     /// Expired locks may still be removed.
-    #[doc(alias("ForRead", "ResolveLocks", "ResolveLocksForRead"))]
-    #[doc(alias = "ResolveLocksWithOpts")]
     pub async fn resolve_for_read(
         &self,
         version: Timestamp,
@@ -521,8 +501,6 @@ impl ResolveLocks {
     ///
     /// Prewrites of these transactions may still arrive. So before garbage is collected up to their
     /// start, wait for `Config::txn.safe_window`.
-    #[doc(alias("BatchResolveLocks", "ForceResolveLock"))]
-    #[doc(alias = "GCResolveLockPhase")]
     pub fn roll_back_open(mut self) -> Self {
         self.rolls_back_open = true;
         self

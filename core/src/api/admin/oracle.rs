@@ -42,8 +42,6 @@ impl Oracle {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias = "GetLowResolutionTimestamp")]
-    #[doc(alias = "GetLowResolutionTimestampAsync")]
     pub async fn low_resolution(&self) -> Result<Timestamp> {
         let run = counted!(self.handle, "timestamp", TSO_MS, |call| {
             self.handle.cluster.oracle.low_resolution(call).await
@@ -78,7 +76,6 @@ impl Oracle {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias = "GetMinSafeTS")]
     pub async fn safe_timestamp(&self, zone: Option<&str>) -> Result<Timestamp> {
         let run = counted!(self.handle, "safe_timestamp", LOCATE_MS, |call| {
             let safe = &self.handle.cluster.safe_timestamps;
@@ -89,7 +86,6 @@ impl Oracle {
 
     /// Returns the remaining TTL of a lock, by an estimate of PD's time; zero once other
     /// transactions may remove it (client-go: `UntilExpired`).
-    #[doc(alias("IsExpired", "UntilExpired"))]
     pub fn time_left(&self, lock: &Lock) -> Duration {
         let now = self.handle.driver.now();
         let age = self.handle.cluster.oracle.age_of(lock.held_by(), now);
@@ -117,7 +113,6 @@ impl Oracle {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias = "GetExternalTimestamp")]
     pub async fn external(&self) -> Result<Timestamp> {
         let run = counted!(self.handle, "external_timestamp", TSO_MS, |call| {
             self.handle.cluster.pd.external_timestamp(call).await
@@ -145,7 +140,6 @@ impl Oracle {
     /// # Dropping the future
     ///
     /// The timestamp may or may not be set.
-    #[doc(alias = "SetExternalTimestamp")]
     pub async fn set_external(&self, at: Timestamp) -> Result<()> {
         let run = counted!(self.handle, "set_external_timestamp", TSO_MS, |call| {
             let pd = &self.handle.cluster.pd;
@@ -174,8 +168,6 @@ impl Oracle {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias = "CurrentAllTSOKeyspaceGroupMinTs")]
-    #[doc(alias = "GetAllTSOKeyspaceGroupMinTS")]
     pub async fn min_of_keyspace_groups(&self) -> Result<Timestamp> {
         let run = counted!(self.handle, "min_timestamp", TSO_MS, |call| {
             self.handle.cluster.pd.min_timestamp(call).await

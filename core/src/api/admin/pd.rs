@@ -241,8 +241,6 @@ impl Pd {
     /// # Dropping the future
     ///
     /// The request may or may not be executed.
-    #[doc(alias("AllocID", "AllocIDs", "Get", "GetStore", "GetWithPrefix"))]
-    #[doc(alias("Put", "SaveSafePointToSafePointKV"))]
     pub async fn send<M: PdRequest>(&self, message: M) -> Result<M::Response> {
         let response = self.send_command(message.into()).await?;
         crate::pd::read::<M>(response)
@@ -257,7 +255,6 @@ impl Pd {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias = "GetKeyspaceMeta")]
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
         let run = counted!(self.handle, "keyspaces", LOCATE_MS, |call| {
             let all = self.handle.cluster.pd.keyspaces(call).await?;

@@ -43,7 +43,6 @@ impl Pd {
     /// # Dropping the future
     ///
     /// The request may or may not be executed.
-    #[doc(alias = "GetPDHTTPClient")]
     pub async fn http(&self, request: HttpRequest) -> Result<HttpResponse> {
         let run = counted!(self.handle, "pd_http", LOCATE_MS, |call| {
             self.handle.cluster.pd.http(call, request).await

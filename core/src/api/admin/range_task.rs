@@ -69,8 +69,6 @@ impl Regions {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("NewRangeTaskRunner", "NewRangeTaskRunnerWithID"))]
-    #[doc(alias("RunOnRange", "TaskHandler"))]
     pub fn for_each<'t, F, Fut>(&self, range: impl Into<KeyRange>, task: F) -> RangeTask<'t>
     where
         F: Fn(KeyRange) -> Fut + Send + Sync + 't,
@@ -94,7 +92,6 @@ impl<'t> RangeTask<'t> {
     /// Sets the number of regions per task. The last task may get fewer. Up to 128 regions are
     /// loaded ahead, so a part has more if they have split since. Default 128 (client-go:
     /// `SetRegionsPerTask`).
-    #[doc(alias = "SetRegionsPerTask")]
     pub fn regions_per_task(mut self, regions: usize) -> Self {
         self.regions_per_task = regions;
         self
@@ -123,7 +120,6 @@ impl<'t> RangeTask<'t> {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "SetStatLogInterval")]
     pub fn on_progress(mut self, report: impl FnMut(&Progress) + Send + Sync + 't) -> Self {
         self.on_progress = Box::new(report);
         self

@@ -49,21 +49,14 @@ pub struct Regions {
 #[non_exhaustive]
 pub struct Region {
     /// The region id. It stays the same when another region is split off.
-    #[doc(alias = "GetID")]
     pub id: u64,
     /// The epoch of the region.
-    #[doc(alias("Region", "VerID"))]
     pub epoch: RegionEpoch,
     /// The key range of the region.
-    #[doc(alias("ContainsByEnd", "EndKey", "StartKey"))]
     pub range: KeyRange,
     /// The replica that serves writes and consistent reads, `None` if PD reported no leader.
-    #[doc(alias("GetLeaderPeerID", "GetLeaderStoreID"))]
-    #[doc(alias("WithNeedRegionHasLeaderPeer", "WorkStorePeer"))]
     pub leader: Option<Peer>,
     /// The replicas, including those on TiFlash and excluding those that are down.
-    #[doc(alias("AnyStorePeer", "FollowerStorePeer", "Peer", "PeerIDs"))]
-    #[doc(alias("StoreIDs", "TiKVNum"))]
     pub peers: Vec<Peer>,
     /// The replicas that the leader has not heard from for TiKV's `max-peer-down-duration`. Only
     /// [`Regions::check_range`] reports them; `None` from other lookups.
@@ -74,12 +67,10 @@ pub struct Region {
     /// Subranges of [`range`](Region::range) of about equal size, in order, for dividing work; the
     /// whole range if no buckets are known. TiKV creates them if `coprocessor.enable-region-bucket`
     /// is on. (client-go: `LocateBucket`)
-    #[doc(alias = "LocateBucket")]
     pub buckets: Vec<KeyRange>,
     /// The version of the buckets, 0 if none are known. A coprocessor request [to this
     /// region](crate::api::Request::to_region) with this version in its context fails once TiKV has
     /// changed the buckets.
-    #[doc(alias("BucketVersion", "GetBucketVersion"))]
     pub buckets_version: u64,
 }
 
@@ -88,10 +79,8 @@ pub struct Region {
 #[non_exhaustive]
 pub struct RegionEpoch {
     /// Increases with each split or merge.
-    #[doc(alias = "GetVer")]
     pub version: u64,
     /// Increases when the replicas change.
-    #[doc(alias = "GetConfVer")]
     pub conf_version: u64,
 }
 
@@ -112,37 +101,26 @@ pub struct Peer {
 #[non_exhaustive]
 pub struct Store {
     /// The store id.
-    #[doc(alias("IsStoreMatch", "StoreID"))]
     pub id: u64,
     /// The gRPC address of the store.
-    #[doc(alias = "GetAddr")]
     pub address: Arc<str>,
     /// The labels of the store, such as `zone`.
-    #[doc(alias("DCLabelKey", "EngineRoleLabelKey", "EngineRoleWrite"))]
-    #[doc(alias("GetLabelValue", "GetLabels", "IsLabelsMatch"))]
-    #[doc(alias("IsSameLabels", "LabelFilterNoTiFlashWriteNode"))]
-    #[doc(alias = "LabelFilterOnlyTiFlashWriteNode")]
     pub labels: BTreeMap<String, String>,
     /// The storage engine of the store.
-    #[doc(alias("EngineLabelKey", "GetStoreTypeByMeta", "IsTiFlash"))]
-    #[doc(alias("LabelFilterAllTiFlashNode", "StoreType"))]
     pub engine: Engine,
     /// The liveness of the store, as last seen by this client. [`Regions::check_stores`] checks it.
     pub liveness: Liveness,
     /// The address at which other stores reach it; empty if it has reported none (client-go:
     /// `GetPeerAddr`).
-    #[doc(alias = "GetPeerAddr")]
     pub peer_address: Arc<str>,
     /// Whether this client's replica reads avoid the store, because of its slow score, its latency
     /// or a recent failure (client-go: `StoreHealthStatus.IsSlow`).
-    #[doc(alias = "GetHealthStatus")]
     pub is_slow: bool,
     /// The slow score that the store has last reported to this client, from 1 (healthy) to 100
     /// (client-go: `TiKVSideSlowScore`).
     pub slow_score: Option<u8>,
     /// The remaining part of the queueing time that the store reported when it last refused a read
     /// of this client as busy (client-go: `EstimatedWaitTime`).
-    #[doc(alias = "EstimatedWaitTime")]
     pub estimated_wait: Duration,
     /// The version of TiKV or TiFlash, such as `8.5.7`.
     pub version: Arc<str>,
@@ -166,7 +144,6 @@ impl Regions {
     /// Returns a clone whose [`locate_range`](Self::locate_range) and
     /// [`locate_ranges`](Self::locate_ranges) also load the [buckets](Region::buckets) that are not
     /// cached, by one lookup for each such region. Default off (client-go: `WithNeedBuckets`).
-    #[doc(alias("BatchLocateKeyRangesOpt", "WithNeedBuckets"))]
     pub fn with_buckets(&self, on: bool) -> Self {
         Regions {
             with_buckets: on,
@@ -192,7 +169,6 @@ impl Regions {
     /// # Dropping the future
     ///
     /// Harmless, as for every lookup.
-    #[doc(alias("GetRegion", "LocateKey"))]
     pub async fn locate(&self, key: impl Into<Key>) -> Result<Region> {
         self.locate_key(key.into()).await
     }
@@ -216,14 +192,12 @@ impl Regions {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias("GetPrevRegion", "LocateEndKey"))]
     pub async fn locate_end(&self, range: impl Into<KeyRange>) -> Result<Region> {
         self.locate_last(range.into()).await
     }
 
     /// Returns the region that holds a key if it is cached, and neither invalid nor due for a
     /// reload. Sends no request. (client-go: `TryLocateKey`)
-    #[doc(alias("GetCachedRegionWithRLock", "TryLocateKey"))]
     pub fn cached(&self, key: impl Into<Key>) -> Option<Region> {
         let now = self.handle.driver.now();
         let found = self.handle.cluster.regions.peek(&key.into(), now);
@@ -249,7 +223,6 @@ impl Regions {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias = "GroupKeysByRegion")]
     pub async fn group_keys<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -268,7 +241,6 @@ impl Regions {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias("ListRegionIDsInKeyRange", "LocateKeyRange"))]
     pub async fn locate_range(&self, range: impl Into<KeyRange>) -> Result<Vec<Region>> {
         self.locate_all(vec![range.into()]).await
     }
@@ -292,7 +264,6 @@ impl Regions {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias("BatchLocateKeyRanges", "BatchScanRegions"))]
     pub async fn locate_ranges<R: Into<KeyRange>>(
         &self,
         ranges: impl IntoIterator<Item = R>,
@@ -324,8 +295,7 @@ impl Regions {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias("GetRegionByID", "LocateRegionByID"))]
-    #[doc(alias = "NewRegionVerID")]
+    #[doc(alias = "LocateRegionByID")]
     pub async fn locate_id(&self, id: u64) -> Result<Option<Region>> {
         let run = counted!(self.handle, "locate", LOCATE_MS, |call| {
             let found = self.handle.cluster.regions.locate_id(call, id).await?;
@@ -396,8 +366,6 @@ impl Regions {
     /// # Dropping the future
     ///
     /// The regions loaded so far stay in the cache.
-    #[doc(alias("BatchLoadRegionsFromKey", "BatchLoadRegionsWithKeyRange"))]
-    #[doc(alias("BatchLoadRegionsWithKeyRanges", "LoadRegionsInKeyRange"))]
     pub async fn reload(&self, range: impl Into<KeyRange>) -> Result<usize> {
         self.load_again(range.into()).await
     }
@@ -405,7 +373,6 @@ impl Regions {
     /// Removes a region from the cache, unless a different epoch of it is cached. The next request
     /// for its keys queries PD. The client does this automatically after a region error.
     /// (client-go: `InvalidateCachedRegion`)
-    #[doc(alias("InvalidateCachedRegion", "InvalidateCachedRegionWithReason"))]
     pub fn invalidate(&self, region: &Region) {
         let now = self.handle.driver.now();
         self.handle.cluster.regions.invalidate(region.ver_id(), now);
@@ -421,8 +388,6 @@ impl Regions {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias("GetAllStores", "GetStoresByType", "GetTiFlashComputeStores"))]
-    #[doc(alias = "GetTiFlashStores")]
     pub async fn stores(&self) -> Result<Vec<Store>> {
         let run = counted!(self.handle, "stores", LOCATE_MS, |call| {
             let stores = &self.handle.cluster.stores;
@@ -457,9 +422,6 @@ impl Regions {
     /// let store_for_mpp_task = peers.first().map(|peer| peer.store);
     /// # }
     /// ```
-    #[doc(alias("GetAllValidTiFlashStores", "GetTiFlashRPCContext"))]
-    #[doc(alias("LabelFilter", "LabelFilterAllNode"))]
-    #[doc(alias = "TiFlashRPCContextAvailable")]
     pub fn tiflash_peers(&self, region: &Region, filter: impl Fn(&Store) -> bool) -> Vec<Peer> {
         let random = self.handle.call_options.random();
         let ranked = region.peers.iter().filter_map(|peer| {
@@ -494,7 +456,6 @@ impl Regions {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias = "CheckRegionInScattering")]
     pub async fn is_scattering(&self, region: u64) -> Result<bool> {
         let run = counted!(self.handle, "is_scattering", LOCATE_MS, |call| {
             let pd = &self.handle.cluster.pd;

@@ -60,7 +60,6 @@ impl Regions {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "SplitRegions")]
     pub fn split_at<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> Split {
         Split {
             handle: self.handle.clone(),
@@ -92,7 +91,6 @@ impl Split {
     /// (client-go: `WaitScatterRegionFinish`)
     ///
     /// This hides the `wait()` of blocking programs. They pass the call to `blocking::block_on`.
-    #[doc(alias = "WaitScatterRegionFinish")]
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.wait = Some(timeout);
         self.scatter()

@@ -117,8 +117,6 @@ impl Gc {
     /// # Dropping the future
     ///
     /// Harmless.
-    #[doc(alias("CheckVisibility", "LoadSafePointFromSafePointKV"))]
-    #[doc(alias = "LoadTxnSafePoint")]
     pub async fn safe_point(&self) -> Result<Timestamp> {
         Ok(self.collector.state().await?.txn_safe_point)
     }
@@ -219,7 +217,6 @@ impl Gc {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("DeleteRangeTask", "Execute", "NewDeleteRangeTask"))]
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
         let (gc, handle) = (self.collector.for_steps(), self.collector.handle.clone());
         let task: PartTask<'t> = Box::new(move |part, deadline| {

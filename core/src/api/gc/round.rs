@@ -132,7 +132,6 @@ enum Target {
 impl GcRun {
     /// Sets the number of parts of the key space in which locks are resolved concurrently. Default
     /// 8; at most `stores.max_in_flight`.
-    #[doc(alias = "WithConcurrency")]
     pub fn concurrency(mut self, parts: usize) -> Self {
         self.concurrency = parts;
         self

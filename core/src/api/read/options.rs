@@ -19,8 +19,7 @@ macro_rules! read_options {
             ///     .with_labels([("zone", "eu-1")]);
             /// # }
             /// ```
-            #[doc(alias("NewReplicaReadRequest", "ReplicaReadType", "SetReplicaRead"))]
-            #[doc(alias = "SetReplicaReadType")]
+            #[doc(alias = "SetReplicaRead")]
             with_replica_read set_replica_read replica_read
             (replicas: crate::ReplicaRead) reads => reads.replicas = crate::replica::ReplicaChoice::Fixed(replicas);
 
@@ -28,7 +27,6 @@ macro_rules! read_options {
             /// keys that the request reads; for a page of a scan, its row limit. A follower must
             /// contact its leader first, which pays only for many keys
             /// (client-go: `SetReplicaReadAdjuster`).
-            #[doc(alias("ReplicaReadAdjuster", "SetReplicaReadAdjuster"))]
             with_replica_read_by set_replica_read_by replica_read_by
             (choose: impl Fn(usize) -> crate::ReplicaRead + Send + Sync + 'static) reads => {
                 reads.replicas = crate::replica::ReplicaChoice::ByKeys(Arc::new(choose));
@@ -39,15 +37,12 @@ macro_rules! read_options {
             /// If no store with all of them can serve a read, another store does. Requires an
             /// option that allows reads from replicas other than the leader; otherwise reads fail
             /// as [invalid](crate::Error::InvalidArgument) (client-go: `SetMatchStoreLabels`).
-            #[doc(alias("SetMatchStoreLabels", "StoreSelectorOption"))]
-            #[doc(alias = "WithMatchLabels")]
             with_labels set_labels labels[K: Into<Arc<str>>, V: Into<Arc<str>>]
             (labels: impl IntoIterator<Item = (K, V)>) reads => reads.set_labels(labels);
 
             /// the ids of the stores that reads prefer, as for
             /// [labels](crate::Snapshot::with_labels). With both options, a store must match both
             /// (client-go: `WithMatchStores`).
-            #[doc(alias = "WithMatchStores")]
             with_stores set_stores stores
             (ids: impl IntoIterator<Item = u64>) reads => reads.stores = ids.into_iter().collect();
 
@@ -59,8 +54,6 @@ macro_rules! read_options {
             /// this is for reads of the past, as with
             /// [`stale_snapshot`](crate::TransactionClient::stale_snapshot).
             /// In a transaction, stale reads [restrict writes](crate::Transaction#inexact-reads).
-            #[doc(alias = "DisableStaleReadMeetLock")]
-            #[doc(alias("EnableStaleWithMixedReplicaRead", "SetIsStalenessReadOnly"))]
             with_stale_read set_stale_read stale_read
             (on: bool) reads => reads.stale_read = on;
 
@@ -69,7 +62,6 @@ macro_rules! read_options {
             /// If all replicas are that busy, the leader serves the read. Counted in whole
             /// milliseconds; zero, the default, turns it off
             /// (client-go: `SetLoadBasedReplicaReadThreshold`).
-            #[doc(alias = "SetLoadBasedReplicaReadThreshold")]
             with_busy_threshold set_busy_threshold busy_threshold
             (threshold: Duration) reads => reads.busy_threshold = threshold;
 
@@ -78,7 +70,6 @@ macro_rules! read_options {
             ///
             /// If no replica responds in time, the read is retried with the client's configured
             /// timeouts. The timeout of the call bounds all attempts.
-            #[doc(alias = "SetKVReadTimeout")]
             with_attempt_timeout set_attempt_timeout attempt_timeout
             (timeout: $Timeout) reads => reads.attempt_timeout = timeout.into();
 
@@ -86,19 +77,16 @@ macro_rules! read_options {
             /// [`Isolation::Snapshot`](crate::Isolation::Snapshot) (client-go:
             /// `SetIsolationLevel`). In a transaction, `ReadCommitted`
             /// [restricts writes](crate::Transaction#inexact-reads).
-            #[doc(alias = "SetIsolationLevel")]
             with_isolation set_isolation isolation
             (isolation: crate::Isolation) reads => reads.isolation = isolation;
 
             /// a task id for its reads. TiKV lowers the priority of a task as its requests use more
             /// time, so that large tasks do not delay small ones (client-go: `SetTaskID`).
-            #[doc(alias = "SetTaskID")]
             with_task_id set_task_id task_id
             (task: u64) reads => reads.task_id = task;
 
             /// the option to fill TiKV's block cache. Turn it off for large scans, so that
             /// they do not evict other data. Default on (client-go: `SetNotFillCache`).
-            #[doc(alias = "SetNotFillCache")]
             with_fill_cache set_fill_cache fill_cache
             (on: bool) reads => reads.skips_cache = !on;
         }

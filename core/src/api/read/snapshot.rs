@@ -58,7 +58,6 @@ impl Snapshot {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
-    #[doc(alias("Getter", "Value"))]
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         let found = self.get_key(key.into(), ValueRequest::Value).await?;
         Ok(found.map(|found| found.value))
@@ -84,7 +83,6 @@ impl Snapshot {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
-    #[doc(alias("CommitTS", "GetKVPair", "ValueEntry"))]
     pub async fn get_with_commit_ts(
         &self,
         key: impl Into<Key>,
@@ -131,8 +129,6 @@ impl Snapshot {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
-    #[doc(alias("BatchGetSingleRegion", "BatchGetSnapshotTier"))]
-    #[doc(alias = "BatchGetter")]
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -185,7 +181,6 @@ impl Snapshot {
     /// Returns the number of keys in the cache that the snapshot shares with its clones. Gets and
     /// batch gets fill it, also with keys that have no value. Stale reads do not. It is emptied
     /// when it reaches 32 MiB; that size may change (client-go: `SnapCacheSize`).
-    #[doc(alias = "SnapCacheSize")]
     pub fn cache_len(&self) -> usize {
         self.reads.cache_len()
     }
@@ -197,7 +192,6 @@ impl Snapshot {
 
     /// Removes keys from the [cache](Self::cache_len), so that their next read goes to TiKV
     /// (client-go: `CleanCache`).
-    #[doc(alias = "CleanCache")]
     pub fn evict<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) {
         for key in keys {
             self.reads.evict(&key.into());
@@ -205,7 +199,7 @@ impl Snapshot {
     }
 
     /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
-    #[doc(alias("Iter", "NewScanner"))]
+    #[doc(alias = "Iter")]
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         let source = ScanSource::Snapshot(self.reads.clone());
         let call_options = self.call_options.clone();
@@ -224,7 +218,6 @@ impl Snapshot {
 
     /// Returns the timeout of [`with_attempt_timeout`](Self::with_attempt_timeout), if one is set
     /// (client-go: `GetKVReadTimeout`).
-    #[doc(alias = "GetKVReadTimeout")]
     pub fn attempt_timeout(&self) -> Option<Duration> {
         self.call_options.reads.attempt_timeout
     }

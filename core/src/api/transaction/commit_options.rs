@@ -33,7 +33,6 @@ impl Transaction {
     /// # Errors
     ///
     /// [`Error::TransactionEnded`] once a commit or a rollback has begun.
-    #[doc(alias("SetEnableAsyncCommit", "SetUseAsyncCommit"))]
     pub fn set_async_commit(&self, on: bool) -> Result<()> {
         self.change_options(|options| Ok(options.async_commit(on)))
     }
@@ -65,7 +64,6 @@ impl Transaction {
     /// # Errors
     ///
     /// The transaction has ended, or is pipelined and has flushed writes with another level.
-    #[doc(alias = "SetAssertionLevel")]
     pub fn set_assertions(&self, level: AssertionLevel) -> Result<()> {
         self.change_options(|options| {
             if level != options.assertions {
@@ -85,7 +83,6 @@ impl Transaction {
     ///
     /// The transaction has ended. Or `on` is `false`, and it is pipelined or managed by
     /// [`transact`](crate::TransactionClient::transact).
-    #[doc(alias = "SetPrewriteEncounterLockPolicy")]
     pub fn set_resolve_locks(&self, on: bool) -> Result<()> {
         self.change_options(|options| Ok(options.resolve_locks(on)))
     }
@@ -97,7 +94,6 @@ impl Transaction {
     /// # Errors
     ///
     /// The transaction has ended.
-    #[doc(alias("ClearDiskFullOpt", "SetDiskFullOpt"))]
     pub fn set_disk_full(&self, policy: DiskFullPolicy) -> Result<()> {
         self.change_options(|options| {
             Arc::make_mut(&mut self.inner.call_options.lock())
@@ -127,8 +123,6 @@ impl Transaction {
     /// # Errors
     ///
     /// The transaction has ended.
-    #[doc(alias("SetCommitTSUpperBoundCheck", "SetSchemaLeaseChecker"))]
-    #[doc(alias = "SetSchemaVer")]
     pub fn set_commit_check(
         &self,
         check: impl Fn(Timestamp) -> Result<()> + Send + Sync + 'static,
@@ -156,7 +150,6 @@ impl Transaction {
     /// # Errors
     ///
     /// The transaction has ended.
-    #[doc(alias = "SetMemoryFootprintChangeHook")]
     pub fn set_memory_hook(
         &self,
         hook: impl Fn(usize) -> Result<()> + Send + Sync + 'static,
@@ -168,7 +161,6 @@ impl Transaction {
     /// cluster. The commit waits until PD's clock has passed it, and fails at once if PD is more
     /// than `max_lag` behind. After several calls, the highest `commit_ts` and the last `max_lag`
     /// apply. (client-go: `SetCommitWaitUntilTSO`, `SetCommitWaitUntilTSOTimeout`)
-    #[doc(alias("SetCommitWaitUntilTSO", "SetCommitWaitUntilTSOTimeout"))]
     pub fn set_commit_after(&self, commit_ts: Timestamp, max_lag: Duration) {
         let mut after = self.inner.commit_after.lock();
         let commit_ts = commit_ts.max(after.commit_ts);
@@ -177,14 +169,12 @@ impl Transaction {
 
     /// Returns whether [causal consistency](Self::set_causal_consistency) is enough
     /// (client-go: `IsCasualConsistency`).
-    #[doc(alias = "IsCasualConsistency")]
     pub fn causal_consistency(&self) -> bool {
         self.inner.options.lock().causal_consistency
     }
 
     /// Returns the [policy](Self::set_disk_full) for writes while TiKV's disks are almost full
     /// (client-go: `GetDiskFullOpt`).
-    #[doc(alias = "GetDiskFullOpt")]
     pub fn disk_full(&self) -> DiskFullPolicy {
         // Only the context has the client's policy too.
         let context = Context::decode(self.options().context().clone()).unwrap_or_default();
@@ -196,14 +186,12 @@ impl Transaction {
 
     /// Returns the timestamp and the maximum lag of [`set_commit_after`](Self::set_commit_after),
     /// if there is such a bound (client-go: `GetCommitWaitUntilTSO`).
-    #[doc(alias("GetCommitWaitUntilTSO", "GetCommitWaitUntilTSOTimeout"))]
     pub fn commit_after(&self) -> Option<(Timestamp, Duration)> {
         let bound = *self.inner.commit_after.lock();
         (!bound.commit_ts.is_zero()).then_some((bound.commit_ts, bound.max_lag))
     }
 
     /// Returns whether a [memory hook](Self::set_memory_hook) is set (client-go: `MemHookSet`).
-    #[doc(alias = "MemHookSet")]
     pub fn has_memory_hook(&self) -> bool {
         self.inner.options.lock().hooks.memory.is_some()
     }

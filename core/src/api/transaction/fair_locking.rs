@@ -125,7 +125,6 @@ impl FairLocking {
     /// Returns whether the current attempt has locked `key` for the statement. It is `false` for a
     /// key that only an earlier attempt or statement has locked, and stays `true` after a write
     /// (client-go: `IsInAggressiveLockingStage`).
-    #[doc(alias("GetAggressiveLockingKeys", "IsInAggressiveLockingStage"))]
     pub fn has_locked(&self, key: impl Into<Key>) -> bool {
         !self.txn.has_ended() && self.locks.is_locked_by_attempt(&key.into())
     }

@@ -121,7 +121,6 @@ impl LockKeys {
 
     /// Fails with [`Error::Locked`] instead of waiting for the lock of another transaction.
     /// (client-go: `LockNoWait`)
-    #[doc(alias = "LockNoWait")]
     pub fn no_wait(self) -> Self {
         self.with("no_wait", |options| options.timeout = Duration::ZERO)
     }
@@ -129,14 +128,11 @@ impl LockKeys {
     /// Sets how long the call may wait for other transactions, instead of the [transaction's
     /// limit](crate::TransactionOptions::lock_timeout). Zero does not wait.
     /// (client-go: `LockWaitTime`)
-    #[doc(alias("LockAlwaysWait", "LockKeysWithWaitTime", "LockWaitTime"))]
-    #[doc(alias = "WaitStartTime")]
     pub fn lock_timeout(self, wait: Duration) -> Self {
         self.with("lock_timeout", |options| options.timeout = wait)
     }
 
     /// Also reads the newest values, in the same request. (client-go: `ReturnValues`)
-    #[doc(alias = "InitReturnValues")]
     pub fn return_values(self) -> Self {
         self.with("return_values", |options| options.return_values = true)
     }
@@ -147,7 +143,6 @@ impl LockKeys {
     /// Can fail with [`Error::WriteConflict`] if another transaction has inserted one of the keys,
     /// and another lock request of this one was lost or had a higher
     /// [`for_update_ts`](Self::for_update_ts).
-    #[doc(alias = "LockOnlyIfExists")]
     pub fn only_if_exists(self) -> Self {
         self.with("only_if_exists", |options| {
             options.only_if_exists = true;
@@ -175,7 +170,6 @@ impl LockKeys {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "InShareMode")]
     pub fn shared(self) -> Self {
         self.with("shared", |options| {
             options.shared = true;
@@ -195,7 +189,6 @@ impl LockKeys {
     /// read may miss a commit before `at`. So after one, the call fails as
     /// [invalid](Error::InvalidArgument) unless `at` is above the timestamp of that read. Reads of
     /// a [`Snapshot`](crate::Snapshot) are not checked.
-    #[doc(alias = "SetForUpdateTS")]
     pub fn for_update_ts(self, at: Timestamp) -> Self {
         self.with("for_update_ts", |options| options.for_update_ts = Some(at))
     }
@@ -244,7 +237,6 @@ impl IntoFuture for LockKeys {
 impl LockedKeys {
     /// Returns the result for a key. `None` if the key was not in the call, or the transaction is
     /// optimistic.
-    #[doc(alias("GetValueNotLocked", "IterateValuesNotLocked"))]
     pub fn get(&self, key: impl Into<Key>) -> Option<&LockedKey> {
         self.0.get(&key.into())
     }
@@ -253,7 +245,6 @@ impl LockedKeys {
     /// by default [`for_update_timestamp`](Transaction::for_update_timestamp). `None` means that
     /// there was no conflict. For statements with [fair locking](crate::FairLocking). (client-go:
     /// `MaxLockedWithConflictTS`)
-    #[doc(alias = "MaxLockedWithConflictTS")]
     pub fn max_conflict_ts(&self) -> Option<Timestamp> {
         self.0.values().filter_map(|key| key.conflict_ts).max()
     }

@@ -79,7 +79,6 @@ impl Transaction {
 
     /// Locks keys without writing them. In an optimistic transaction, the commit fails if another
     /// transaction writes one. See [`LockKeys`] for the options. (client-go: `LockKeys`)
-    #[doc(alias("LockKeysFunc", "NewLockCtx"))]
     pub fn lock_keys<K: Into<Key>>(&self, keys: impl IntoIterator<Item = K>) -> LockKeys {
         LockKeys::new(self, keys.into_iter().map(Into::into).collect())
     }
@@ -128,7 +127,6 @@ impl Transaction {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "LockExpired")]
     pub fn locks_expired(&self) -> bool {
         let now = self.inner.driver.now();
         match &self.inner.written {

@@ -212,9 +212,6 @@ impl TransactionOptions {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias("Enable", "InitPipelinedMemDB", "PipelinedRequestSource"))]
-    #[doc(alias("PipelinedTxn", "PipelinedTxnOptions"))]
-    #[doc(alias = "WithDefaultPipelinedTxn")]
     pub fn pipelined() -> Self {
         TransactionOptions {
             mode: Mode::Pipelined,
@@ -224,7 +221,6 @@ impl TransactionOptions {
 
     /// Sets the maximum number of concurrent flush requests of a pipelined transaction. Default 128
     /// (client-go: `WithPipelinedTxn`).
-    #[doc(alias = "WithPipelinedTxn")]
     pub fn flush_concurrency(mut self, requests: usize) -> Self {
         self.pipeline.flush_concurrency = requests;
         self
@@ -232,7 +228,6 @@ impl TransactionOptions {
 
     /// Sets the number of regions in which a pipelined transaction commits or removes its locks
     /// concurrently. Default 8 (client-go: `WithPipelinedTxn`).
-    #[doc(alias = "ResolveLockConcurrency")]
     pub fn resolve_concurrency(mut self, regions: usize) -> Self {
         self.pipeline.resolve_concurrency = regions;
         self
@@ -240,7 +235,6 @@ impl TransactionOptions {
 
     /// Sets the fraction of time in which a pipelined transaction flushes nothing, to limit the
     /// load on TiKV: from 0 to below 1. Default 0 (client-go: `WithPipelinedTxn`).
-    #[doc(alias = "WriteThrottleRatio")]
     pub fn write_throttle(mut self, ratio: f64) -> Self {
         self.pipeline.write_throttle = ratio;
         self
@@ -271,7 +265,6 @@ impl TransactionOptions {
     /// one, a commit can succeed without writing its values. So a writer needs its own
     /// [`current_timestamp`](crate::TransactionClient::current_timestamp). Timestamps of snapshots
     /// and of the [`oracle`](crate::TransactionClient::oracle) are for reading only.
-    #[doc(alias("SetStartTS", "WithStartTS"))]
     pub fn start_ts(mut self, start_ts: Timestamp) -> Self {
         self.start_ts = Some(start_ts);
         self
@@ -324,8 +317,6 @@ impl TransactionOptions {
     /// pipelined transactions, nor for [`transact`](crate::TransactionClient::transact), which
     /// would meet the lock of a crashed client in every attempt
     /// (client-go: `SetPrewriteEncounterLockPolicy`).
-    #[doc(alias("NoResolvePolicy", "PrewriteEncounterLockPolicy"))]
-    #[doc(alias = "TryResolvePolicy")]
     pub fn resolve_locks(mut self, on: bool) -> Self {
         self.locks_conflict = !on;
         self
@@ -406,7 +397,6 @@ impl TransactionOptions {
     /// })
     /// # }
     /// ```
-    #[doc(alias("CheckBySchemaVer", "SchemaLeaseChecker"))]
     pub fn commit_check(
         mut self,
         check: impl Fn(Timestamp) -> Result<()> + Send + Sync + 'static,
@@ -428,7 +418,6 @@ impl TransactionOptions {
     /// let options = TransactionOptions::optimistic()
     ///     .write_filter(|key, _value, _flags| !key.starts_with(b"tmp/"));
     /// ```
-    #[doc(alias("IsUnnecessaryKeyValue", "KVFilter"))]
     pub fn write_filter(
         mut self,
         is_sent: impl Fn(&Key, Option<&[u8]>, KeyFlags) -> bool + Send + Sync + 'static,

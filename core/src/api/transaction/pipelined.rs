@@ -33,7 +33,6 @@ impl Transaction {
     /// [`WriteConflict`](crate::Error::WriteConflict), [`KeyExists`](crate::Error::KeyExists) or
     /// another failure of this or an earlier flush: the transaction cannot be committed.
     /// `InvalidArgument` while a stage of the [buffer](Self::buffer) is open.
-    #[doc(alias = "FlushWait")]
     pub async fn flush(&self) -> Result<()> {
         let Some(pipeline) = self.inner.written.pipeline() else {
             return self.check_open();
@@ -48,7 +47,6 @@ impl Transaction {
     /// Returns the total time that writes, [`flush`](Self::flush) and the commit have waited for
     /// flushes; zero unless the transaction is pipelined. Waits whose future was dropped do not
     /// count. Keep a clone to read it after the commit (client-go: `FlushWaitMs`).
-    #[doc(alias("FlushWaitMs", "GetMetrics", "Metrics", "WaitDuration"))]
     pub fn flush_wait(&self) -> Duration {
         let pipeline = self.inner.written.pipeline();
         pipeline.map_or(Duration::ZERO, |pipeline| pipeline.flush_wait())

@@ -32,7 +32,7 @@ impl Transaction {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
-    #[doc(alias("ErrNotExist", "IsErrNotFound"))]
+    #[doc(alias = "ErrNotExist")]
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::Value);
         Ok(found.await?.map(value))
@@ -58,8 +58,6 @@ impl Transaction {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
-    #[doc(alias("BatchGetWithTier", "BufferBatchGetter"))]
-    #[doc(alias = "NewBufferBatchGetter")]
     pub async fn batch_get<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -128,7 +126,6 @@ impl Transaction {
     /// # Dropping the future
     ///
     /// Safe at any time: the call changes no data.
-    #[doc(alias = "WithReturnCommitTS")]
     pub async fn get_with_commit_ts(
         &self,
         key: impl Into<Key>,

@@ -12,7 +12,6 @@ use crate::call::{CallOptions, Interceptor};
 /// They apply to later calls, including the commit.
 impl Transaction {
     /// Sets the timeout of each later call.
-    #[doc(alias = "MaxExecutionDeadline")]
     pub fn set_timeout(&self, timeout: Duration) {
         self.set_options(|call_options| call_options.timeout = Some(timeout));
     }
@@ -27,7 +26,6 @@ impl Transaction {
 
     /// Returns the [multiplier](Self::set_backoff_weight) of the backoff budget
     /// (client-go: `GetVars`).
-    #[doc(alias = "GetVars")]
     pub fn backoff_weight(&self) -> NonZeroU32 {
         self.options().config.backoff_weight
     }

@@ -15,7 +15,7 @@ impl Transaction {
     ///
     /// A closure of `transact` that calls this can lose more often on a
     /// [busy key](crate::TransactionClient#busy-keys).
-    #[doc(alias("GetStartTS", "StartTS"))]
+    #[doc(alias = "StartTS")]
     pub fn start_timestamp(&self) -> Timestamp {
         self.inner.is_start_ts_read.store(true, Ordering::Relaxed);
         self.inner.start_ts
@@ -26,7 +26,6 @@ impl Transaction {
     ///
     /// The values that [`get_for_update`](Self::get_for_update) has returned are visible at this
     /// timestamp. (client-go: `forUpdateTS`)
-    #[doc(alias = "GetForUpdateTS")]
     pub fn for_update_timestamp(&self) -> Timestamp {
         let locks = self.inner.written.locks();
         locks.map_or(self.inner.start_ts, |locks| locks.for_update_ts())
@@ -34,7 +33,6 @@ impl Transaction {
 
     /// Returns the mode: optimistic, pessimistic or pipelined (client-go: `IsPessimistic`). A
     /// serializable transaction is optimistic.
-    #[doc(alias("IsPessimistic", "IsPipelined", "Pipelined"))]
     pub fn mode(&self) -> Mode {
         self.inner.mode
     }
@@ -42,7 +40,6 @@ impl Transaction {
     /// Returns the number of keys that the transaction writes or locks, including those that it has
     /// [flushed](Self::flush). A key counts once in each flush, and the locks of a statement
     /// count once it is finished (client-go: `Len`).
-    #[doc(alias = "Len")]
     pub fn key_count(&self) -> u64 {
         self.totals().keys
     }
@@ -61,7 +58,6 @@ impl Transaction {
     ///
     /// The returned guard blocks all other calls of this transaction; do not hold it across an
     /// `await`.
-    #[doc(alias("GetMemBuffer", "GetMemDB", "RLock", "RUnlock"))]
     pub fn buffer(&self) -> impl DerefMut<Target = MemBuffer> + '_ {
         let mut buffer = self.lock();
         if self.has_ended() {

@@ -46,7 +46,6 @@ pub const fn encoded_len(len: usize) -> usize {
 }
 
 /// Encodes `bytes`.
-#[doc(alias = "EncodeBytes")]
 pub fn encode(bytes: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(encoded_len(bytes.len()));
     let mut groups = bytes.chunks_exact(GROUP);
@@ -72,7 +71,6 @@ pub fn decode(encoded: &[u8]) -> Result<Bytes, DecodeError> {
 }
 
 /// Decodes the value at the start of `encoded`, and returns it with the remaining bytes.
-#[doc(alias = "DecodeBytes")]
 pub fn decode_prefix(encoded: &[u8]) -> Result<(Bytes, &[u8]), DecodeError> {
     let mut out = BytesMut::with_capacity(encoded.len() / (GROUP + 1) * GROUP);
     let mut rest = encoded;

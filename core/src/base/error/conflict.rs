@@ -35,7 +35,6 @@ impl WriteConflict {
     }
 
     /// A conflict of a transaction with the commit, or the lock, of another on `key`.
-    #[doc(alias("NewErrWriteConflict", "NewErrWriteConflictWithArgs"))]
     pub fn new(key: Key, start_ts: Timestamp, conflict_start_ts: Timestamp) -> Self {
         WriteConflict {
             key,
@@ -128,7 +127,6 @@ pub struct Deadlock {
     /// Whether the cycle waits for a key that the failed call itself has locked. That lock is
     /// released, so the call can be repeated in the same transaction after a short backoff.
     /// Otherwise the transaction must restart (client-go: `IsRetryable`).
-    #[doc(alias = "IsRetryable")]
     pub is_call_retryable: bool,
 }
 

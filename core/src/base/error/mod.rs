@@ -50,21 +50,19 @@ pub enum Error {
     /// Another transaction committed a write to a key after this one began, or a newer transaction
     /// holds a lock on the key. In a serializable transaction, it may be a key that was only read.
     /// Retry in a new transaction.
-    #[doc(alias("ErrWriteConflict", "ErrWriteConflictInLatch"))]
-    #[doc(alias = "IsErrWriteConflict")]
+    #[doc(alias = "ErrWriteConflict")]
     WriteConflict(Box<WriteConflict>),
     /// An inserted key exists already.
-    #[doc(alias("ErrKeyExist", "IsErrKeyExist"))]
+    #[doc(alias = "ErrKeyExist")]
     KeyExists {
         /// The key.
         key: Key,
     },
     /// Waiting for this lock would cause a deadlock. The lock was not taken; earlier locks and
     /// writes remain. Roll back, and begin again.
-    #[doc(alias("ErrDeadlock", "OnDeadlock"))]
+    #[doc(alias = "ErrDeadlock")]
     Deadlock(Box<Deadlock>),
     /// Another transaction held a lock on a key for longer than the call could wait.
-    #[doc(alias("ErrLockAcquireFailAndNoWaitSet", "ErrLockWaitTimeout"))]
     #[doc(alias = "ErrResolveLockTimeout")]
     Locked(Box<Locked>),
     /// An assertion about the existence of a key has failed.
@@ -74,7 +72,6 @@ pub enum Error {
     #[doc(alias = "ErrRetryable")]
     Restart {
         /// The reason, with TiKV's name for it if there is one.
-        #[doc(alias = "Retryable")]
         message: Arc<str>,
     },
     /// TiKV rejected the request with an error that is not retryable.
@@ -91,15 +88,12 @@ pub enum Error {
     #[doc(alias = "ErrResultUndetermined")]
     Undetermined(Box<Undetermined>),
     /// A region, a store or PD could not serve the call within its backoff budget.
-    #[doc(alias("ErrIsWitness", "ErrPDServerTimeout"))]
-    #[doc(alias("ErrRegionNotInitialized", "ErrRegionRecoveryInProgress"))]
-    #[doc(alias("ErrRegionUnavailable", "ErrTiFlashServerBusy"))]
-    #[doc(alias("ErrTiFlashServerTimeout", "ErrTiKVDiskFull"))]
-    #[doc(alias("ErrTiKVMaxTimestampNotSynced", "ErrTiKVServerBusy"))]
-    #[doc(alias("ErrTiKVServerTimeout", "ErrTiKVStaleCommand"))]
+    #[doc(alias = "ErrPDServerTimeout")]
+    #[doc(alias = "ErrRegionUnavailable")]
+    #[doc(alias = "ErrTiKVServerBusy")]
+    #[doc(alias = "ErrTiKVServerTimeout")]
     Unavailable(Box<Unavailable>),
     /// The caller's deadline passed.
-    #[doc(alias("ErrQueryInterruptedWithSignal", "MaxExecTimeExceededSignal"))]
     DeadlineExceeded(Box<DeadlineExceeded>),
     /// A request failed with a transport error.
     Transport(Box<RequestFailure>),
@@ -115,7 +109,6 @@ pub enum Error {
     TooManyRequests {
         /// The store. The limits of the whole client have none: 0 stands for tasks, and `u64::MAX`
         /// for bytes.
-        #[doc(alias = "StoreID")]
         store: u64,
         /// The limit in requests, tasks or bytes; `u32::MAX` if it is larger.
         limit: u32,
@@ -136,22 +129,17 @@ pub enum Error {
     /// the caller has pinned the request to an outdated region epoch.
     /// As the cause of another error, it can be any of TiKV's region errors. After
     /// `flashback_in_progress`, retry when the flashback has ended.
-    #[doc(alias = "ErrRegionFlashbackInProgress")]
-    #[doc(alias = "ErrRegionFlashbackNotPrepared")]
     Region(Box<RegionRefusal>),
     /// PD returned an error or an unusable response, or the client's keyspace is disabled. It is
     /// [temporary](Error::is_temporary) if it passes by itself, as a rate limit does.
-    #[doc(alias = "PDError")]
     Pd {
         /// The name of the request.
         call: &'static str,
         /// PD's error message.
-        #[doc(alias = "Err")]
         message: Arc<str>,
     },
     /// PD belongs to another cluster than when the client connected. Calls fail for as long as
     /// that is so.
-    #[doc(alias = "MismatchClusterID")]
     ClusterIdMismatch {
         /// The cluster of this client.
         expected: u64,
@@ -165,7 +153,6 @@ pub enum Error {
     #[doc(alias = "ErrKeyTooLarge")]
     KeyTooLarge {
         /// Bytes of the key.
-        #[doc(alias = "KeySize")]
         size: usize,
         /// Bytes allowed.
         limit: usize,
@@ -209,7 +196,7 @@ pub enum Error {
     },
     /// PD's clock is too far behind the timestamp after which the transaction was to be committed
     /// ([`set_commit_after`](crate::Transaction::set_commit_after)).
-    #[doc(alias("ErrCommitTSLag", "IsErrorCommitTSLag"))]
+    #[doc(alias = "ErrCommitTSLag")]
     CommitTsLag {
         /// The timestamp that PD granted.
         commit_ts: Timestamp,
@@ -218,26 +205,20 @@ pub enum Error {
     },
     /// The timestamp is below the GC safe point, so versions may be missing: read at a newer one. A
     /// transaction that began there can't commit, since it could miss conflicts: begin a new one.
-    #[doc(alias("ErrGCTooEarly", "ErrTxnAbortedByGC"))]
+    #[doc(alias = "ErrTxnAbortedByGC")]
     SnapshotTooOld {
         /// The read timestamp, or the start timestamp of the transaction.
-        #[doc(alias("TxnStartTS", "TxnStartTSTime"))]
         start_ts: Timestamp,
         /// The safe point of the cluster's transactions.
-        #[doc(alias("GCSafePoint", "TxnSafePoint", "TxnSafePointTime"))]
         safe_point: Timestamp,
     },
     /// An argument or a combination of options is invalid.
-    #[doc(alias("ErrFutureTSRead", "ErrLatestStaleRead"))]
-    #[doc(alias = "ErrLockOnlyIfExistsNoPrimaryKey")]
     InvalidArgument {
         /// A description of the problem.
-        #[doc(alias("CurrentTS", "ReadTS"))]
         message: Arc<str>,
     },
     /// The client is closed, or the runtime on which it was connected has ended. Tests that each
     /// start their own runtime must each connect their own client.
-    #[doc(alias = "ErrTiDBShuttingDown")]
     Closed,
     /// A [spawned task](crate::Runtime::spawn) or a
     /// [`commit_check`](crate::TransactionOptions::commit_check) has panicked.
@@ -252,7 +233,6 @@ pub enum Error {
     },
     /// A response violates the protocol. This is a bug in the server or in this client; please
     /// report it. The exception is [`is_txn_not_found`](Error::is_txn_not_found).
-    #[doc(alias = "ErrBodyMissing")]
     Protocol {
         /// A description of the problem.
         message: Arc<str>,
@@ -329,7 +309,6 @@ impl Error {
     }
 
     /// Whether the transaction may or may not be committed.
-    #[doc(alias("GetRPCError", "GetUndeterminedErr", "IsErrorUndetermined"))]
     pub fn is_undetermined(&self) -> bool {
         matches!(self, Error::Undetermined(_))
     }
@@ -449,7 +428,6 @@ pub struct Unavailable {
     /// The last error before giving up.
     pub last: Error,
     /// The causes of the last attempts, oldest first.
-    #[doc(alias = "MaxRecordBackoffErrCount")]
     pub recent: Vec<Arc<str>>,
 }
 
@@ -487,7 +465,6 @@ impl fmt::Display for Unavailable {
 
 impl Unavailable {
     /// An error after `attempts` attempts and `waited` of backoff, most of it because of `reason`.
-    #[doc(alias = "NewErrPDServerTimeout")]
     pub fn new(
         reason: BackoffKind,
         attempts: u32,

@@ -74,7 +74,6 @@ pub trait Interceptor: Send + Sync + 'static {
     /// # Errors
     ///
     /// The request is not sent, and the call fails with this error.
-    #[doc(alias("RPCInterceptorFunc", "ResourceGroupTagger", "Wrap"))]
     fn before_request(&self, request: &mut InterceptedRequest<'_>) -> Result<()> {
         self.on_request(&mut request.info)
     }
@@ -151,7 +150,6 @@ pub struct InterceptedRequest<'a> {
     /// group (client-go: `Penalty`).
     pub penalty: Option<Consumption>,
     /// The trace that the request belongs to (client-go: `SetTraceControlExtractor`).
-    #[doc(alias("SetTraceControlExtractor", "TraceControlExtractorFunc"))]
     pub trace: Option<TraceContext>,
     message: &'a Command,
     /// The context before any change.

@@ -119,10 +119,8 @@ pub enum Engine {
     #[default]
     Tikv,
     /// TiFlash: columns, for coprocessor and MPP requests.
-    #[doc(alias = "EngineLabelTiFlash")]
     Tiflash,
     /// TiFlash without data of its own.
-    #[doc(alias = "EngineLabelTiFlashCompute")]
     TiflashCompute,
 }
 

@@ -20,11 +20,8 @@ pub struct EndedRequest<'a> {
     pub is_internal: bool,
     /// Whether the client has a [`zone`](crate::ProtocolConfig::zone), and the store a `zone`
     /// label.
-    #[doc(alias = "AccessUnknown")]
     pub is_zone_known: bool,
     /// Whether these zones are known, and differ (client-go: `AccessCrossZone`).
-    #[doc(alias("AccessCrossZone", "AccessLocalZone", "AccessLocation"))]
-    #[doc(alias = "AccessLocationType")]
     pub is_cross_zone: bool,
     /// Its source as TiKV gets it; empty if it has none.
     pub source: &'a str,
@@ -66,7 +63,6 @@ pub struct RequestInfo {
     /// The name of the request, such as `Get` or `Prewrite`.
     pub command: &'static str,
     /// The read timestamp, or the start timestamp of the transaction that it concerns.
-    #[doc(alias = "GetStartTS")]
     pub start_ts: Option<Timestamp>,
     /// The region, if any.
     pub region: Option<u64>,
@@ -77,10 +73,8 @@ pub struct RequestInfo {
     /// The number of this request within its call, starting at 1.
     pub attempt: u32,
     /// The encoded size, in bytes.
-    #[doc(alias = "GetSize")]
     pub bytes: u64,
     /// Whether it may change data.
-    #[doc(alias("IsRawWriteRequest", "IsTxnWriteRequest"))]
     pub is_write: bool,
     /// Whether no caller waits for it, as for lock clean-up or the commit of secondary keys.
     pub is_background: bool,
@@ -97,12 +91,10 @@ pub struct ResponseInfo {
     /// The part of that time that the request was queued in this process.
     pub queued: Duration,
     /// The encoded size, in bytes. Zero for a stream, of which only the start is reported.
-    #[doc(alias = "GetSize")]
     pub bytes: u64,
     /// The name of the region error, such as `not_leader`. Most region errors are retried.
     pub region_error: Option<&'static str>,
     /// The execution details reported by TiKV.
-    #[doc(alias = "GetExecDetailsV2")]
     pub server: ServerStats,
 }
 

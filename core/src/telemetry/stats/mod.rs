@@ -45,26 +45,22 @@ pub struct Stats(pub(super) Arc<Mutex<StatsReport>>);
 
 impl Stats {
     /// Creates empty statistics.
-    #[doc(alias("NewRUDetails", "NewRegionRequestRuntimeStats"))]
     pub fn new() -> Self {
         Stats::default()
     }
 
     /// Returns the totals so far.
-    #[doc(alias("Clone", "FormatStats"))]
     pub fn report(&self) -> StatsReport {
         self.0.lock().clone()
     }
 
     /// Returns the totals, and resets them.
-    #[doc(alias = "DrainRUV2")]
     pub fn take(&self) -> StatsReport {
         std::mem::take(&mut self.0.lock())
     }
 
     /// Adds request units that TiFlash has consumed. TiFlash reports them inside the results of its
     /// plans, which this client does not decode (client-go: `RUDetails.UpdateTiFlash`).
-    #[doc(alias = "UpdateTiFlash")]
     pub fn add_tiflash_units(&self, read: f64, write: f64) {
         let units = &mut self.0.lock().request_units;
         units.read += read;
@@ -83,22 +79,14 @@ impl Stats {
 pub struct StatsReport {
     /// The count and summed duration of requests to TiKV and PD by name, retries included.
     /// Timestamp requests are named `Tso`.
-    #[doc(alias("Cmd", "GetCmdRPCCount", "GetRPCStatsCount", "GetTS"))]
-    #[doc(alias("GetTSAsync", "RPCStatsList", "ScanRegions"))]
-    #[doc(alias("WaitKVRespDuration", "WaitPDRespDuration"))]
     pub commands: BTreeMap<&'static str, Tally>,
     /// Failed requests, by region error (`not_leader`) or transport error (`deadline`).
     pub errors: BTreeMap<&'static str, u64>,
     /// Backoffs, by kind.
-    #[doc(alias("BackoffCount", "BackoffDuration", "ErrorsNum"))]
-    #[doc(alias("GetBackoffSleepMS", "GetBackoffTimes"))]
-    #[doc(alias("GetTotalBackoffTimes", "GetTypes"))]
     pub backoffs: BTreeMap<BackoffKind, Tally>,
     /// Reads, by kind of replica.
     pub reads: ReadStats,
     /// Locks of other transactions, and the time spent resolving them.
-    #[doc(alias("Detail", "GetResolveLockDetail", "ResolveLockDetail"))]
-    #[doc(alias = "ResolveLockTime")]
     pub resolved_locks: Tally,
     /// Commits.
     pub commit: CommitStats,
@@ -107,26 +95,19 @@ pub struct StatsReport {
     /// Bytes of requests and responses, without gRPC's overhead.
     pub traffic: Traffic,
     /// The request units consumed.
-    #[doc(alias = "Update")]
     pub request_units: RequestUnits,
     /// The slowest request to TiKV.
     pub slowest: Option<SlowestRequest>,
     /// The keys that snapshots and transactions found in their cache of values (client-go:
     /// `SnapCacheHitCount`).
-    #[doc(alias = "SnapCacheHitCount")]
     pub cache_hits: u64,
     /// The lock calls of pessimistic transactions.
-    #[doc(alias = "Stats")]
     pub locking: LockStats,
     /// The prewrites of commits.
-    #[doc(alias("MergePrewriteReqDetails", "PrewriteRegionNum"))]
-    #[doc(alias("PrewriteReqNum", "ResolveLock"))]
     pub prewrite: StageStats,
     /// The commits of primary keys.
-    #[doc(alias = "MergeCommitReqDetails")]
     pub commit_primary: StageStats,
     /// The replicas at which attempts have failed. `Display` of the report leaves them out.
-    #[doc(alias = "AccessStats")]
     pub replicas: ReplicaFailures,
 }
 
@@ -176,10 +157,8 @@ pub struct SlowestRequest {
     /// The region; 0 if the request has none.
     pub region: u64,
     /// The store that it was sent to.
-    #[doc(alias = "StoreAddr")]
     pub store: u64,
     /// The duration.
-    #[doc(alias = "ReqTotalTime")]
     pub time: Duration,
 }
 
@@ -189,10 +168,8 @@ pub struct SlowestRequest {
 #[doc(alias = "CountAndDuration")]
 pub struct Tally {
     /// The count.
-    #[doc(alias = "GetCmdRPCCount")]
     pub count: u64,
     /// The total duration.
-    #[doc(alias = "Consume")]
     pub time: Duration,
 }
 
@@ -224,32 +201,23 @@ pub struct ReadStats {
 #[non_exhaustive]
 pub struct CommitStats {
     /// The time spent in prewrites.
-    #[doc(alias = "PrewriteTime")]
     pub prewrite: Duration,
     /// The time spent fetching commit timestamps.
-    #[doc(alias = "GetCommitTsTime")]
     pub get_commit_ts: Duration,
     /// The part of that time spent waiting for PD's clock to pass a timestamp.
-    #[doc(alias("CommitTSLagDetails", "LagDetails", "WaitTime"))]
     pub commit_ts_lag: Duration,
     /// The time spent committing primary keys. Secondary keys are committed in the background.
-    #[doc(alias = "CommitTime")]
     pub commit: Duration,
     /// The time spent waiting for [`local_latches`](crate::config::TxnConfig::local_latches).
-    #[doc(alias = "LocalLatchTime")]
     pub local_latch: Duration,
     /// The number of keys written or checked.
-    #[doc(alias = "WriteKeys")]
     pub keys: u64,
     /// The size of these keys and their values, in bytes.
-    #[doc(alias = "WriteSize")]
     pub bytes: u64,
     /// The part of `get_commit_ts` that was spent before the prewrites of async and one-phase
     /// commits.
-    #[doc(alias = "GetLatestTsTime")]
     pub get_latest_ts: Duration,
     /// The number of backoffs in `commit_ts_lag`.
-    #[doc(alias = "BackoffCnt")]
     pub commit_ts_lag_backoffs: u64,
     /// The first timestamp from PD that was too low, in the last commit that had to wait.
     pub first_lag_ts: Option<Timestamp>,
@@ -257,7 +225,6 @@ pub struct CommitStats {
     pub wait_until_ts: Option<Timestamp>,
     /// The number of conflicts after which [`transact`](crate::TransactionClient::transact) went on
     /// to another attempt.
-    #[doc(alias = "TxnRetry")]
     pub retries: u64,
 }
 
@@ -295,14 +262,8 @@ pub struct Traffic {
     /// Bytes of responses.
     pub received: u64,
     /// The part that was exchanged with TiKV.
-    #[doc(alias = "UnpackedBytesReceivedKVCrossZone")]
-    #[doc(alias = "UnpackedBytesReceivedKVTotal")]
-    #[doc(alias("UnpackedBytesSentKVCrossZone", "UnpackedBytesSentKVTotal"))]
     pub kv: ZoneTraffic,
     /// The part that was exchanged with TiFlash. The rest was exchanged with PD.
-    #[doc(alias = "UnpackedBytesReceivedMPPCrossZone")]
-    #[doc(alias = "UnpackedBytesReceivedMPPTotal")]
-    #[doc(alias("UnpackedBytesSentMPPCrossZone", "UnpackedBytesSentMPPTotal"))]
     pub mpp: ZoneTraffic,
 }
 
@@ -344,16 +305,12 @@ impl ZoneTraffic {
 #[non_exhaustive]
 pub struct ServerStats {
     /// Processing and waiting times.
-    #[doc(alias("GetTimeDetail", "TimeDetail"))]
     pub time: ServerTime,
     /// Keys and blocks read.
-    #[doc(alias = "ScanDetail")]
     pub scan: ScanStats,
     /// The duration of each step of writes.
-    #[doc(alias = "WriteDetail")]
     pub write: WriteStats,
     /// The statistics of TiKV's read pool.
-    #[doc(alias = "GetReadPoolTaskDetails")]
     pub read_pool: ReadPoolStats,
     /// The counters for request units of version 2.
     pub units: UnitCounters,
@@ -421,25 +378,18 @@ server_stats! {
     /// The time that requests spent in TiKV (client-go: `util.TimeDetail`).
     ServerTime of TimeDetailV2 {
         /// Processing time.
-        #[doc(alias = "ProcessTime")]
         process: Duration = process_wall_time_ns, "total_process_time";
         /// Time suspended in favor of other requests.
-        #[doc(alias = "SuspendTime")]
         suspend: Duration = process_suspend_wall_time_ns, "total_suspend_time";
         /// Time queued, and waiting for a snapshot of the region.
-        #[doc(alias = "WaitTime")]
         wait: Duration = wait_wall_time_ns, "total_wait_time";
         /// Time spent reading keys.
-        #[doc(alias = "KvReadWallTime")]
         kv_read: Duration = kv_read_wall_time_ns, "total_kv_read_wall_time";
         /// Processing time in the gRPC layer.
-        #[doc(alias = "KvGrpcProcessTime")]
         grpc_process: Duration = kv_grpc_process_time_ns, "tikv_grpc_process_time";
         /// Waiting time in the gRPC layer.
-        #[doc(alias = "KvGrpcWaitTime")]
         grpc_wait: Duration = kv_grpc_wait_time_ns, "tikv_grpc_wait_time";
         /// From a request's arrival to its response.
-        #[doc(alias = "TotalRPCWallTime")]
         total: Duration = total_rpc_wall_time_ns, "tikv_wall_time";
     }
 
@@ -448,97 +398,68 @@ server_stats! {
         /// Versions that belong to the result.
         processed_keys: u64 = processed_versions, "total_process_keys";
         /// Their size, in bytes.
-        #[doc(alias = "ProcessedKeysSize")]
         processed_bytes: u64 = processed_versions_size, "total_process_keys_size";
         /// Versions scanned. Far more than `processed_keys` means that old versions slow reads.
         total_keys: u64 = total_versions, "total_keys";
         /// Waiting for a snapshot of the region.
-        #[doc(alias = "GetSnapshotDuration")]
         get_snapshot: Duration = get_snapshot_nanos, "get_snapshot_time";
         /// Deleted entries that were skipped.
-        #[doc(alias = "RocksdbDeleteSkippedCount")]
         deletes_skipped: u64 = rocksdb_delete_skipped_count, "delete_skipped_count";
         /// Entries that were skipped.
-        #[doc(alias = "RocksdbKeySkippedCount")]
         keys_skipped: u64 = rocksdb_key_skipped_count, "key_skipped_count";
         /// Blocks found in the cache.
-        #[doc(alias = "RocksdbBlockCacheHitCount")]
         blocks_cached: u64 = rocksdb_block_cache_hit_count, "block_cache_hit_count";
         /// Blocks read from the disk.
-        #[doc(alias = "RocksdbBlockReadCount")]
         blocks_read: u64 = rocksdb_block_read_count, "block_read_count";
         /// Their size, in bytes.
-        #[doc(alias = "RocksdbBlockReadByte")]
         block_bytes_read: u64 = rocksdb_block_read_byte, "block_read_byte";
         /// The time spent reading them.
-        #[doc(alias = "RocksdbBlockReadDuration")]
         block_read: Duration = rocksdb_block_read_nanos, "block_read_time";
         /// Parts of files in object storage that were found in the store's cache.
-        #[doc(alias = "IaCacheHitCount")]
         remote_cached: u64 = ia_cache_hit_count, "ia_cache_hit_count";
         /// Parts that had to be fetched from there.
-        #[doc(alias = "IaRemoteReadSegmentCount")]
         remote_read: u64 = ia_remote_read_segment_count, "ia_remote_read_count";
         /// Their size, in bytes.
-        #[doc(alias = "IaRemoteReadSegmentBytes")]
         remote_bytes_read: u64 = ia_remote_read_segment_bytes, "ia_remote_read_byte";
         /// The time spent reading them.
-        #[doc(alias = "IaRemoteReadSegmentDuration")]
         remote_read_time: Duration = ia_remote_read_segment_nanos, "ia_remote_read_time";
     }
 
     /// The duration of each step of writes, in order (client-go: `util.WriteDetail`).
     WriteStats of WriteDetail {
         /// Waiting for other writes of the same keys.
-        #[doc(alias = "SchedulerLatchWaitDuration")]
         latch_wait: Duration = latch_wait_nanos, "latch_wait";
         /// Waiting for locks of other transactions.
-        #[doc(alias = "SchedulerPessimisticLockWaitDuration")]
         lock_wait: Duration = pessimistic_lock_wait_nanos, "lock_wait";
         /// Checking locks and versions.
-        #[doc(alias = "SchedulerProcessDuration")]
         process: Duration = process_nanos, "process";
         /// Throttled by the store's flow control.
-        #[doc(alias = "SchedulerThrottleDuration")]
         throttle: Duration = throttle_nanos, "throttle";
         /// Waiting for the thread that proposes writes to the region's replicas.
-        #[doc(alias = "StoreBatchWaitDuration")]
         store_batch_wait: Duration = store_batch_wait_nanos, "store_batch_wait";
         /// Until the proposal was sent to the other replicas.
-        #[doc(alias = "ProposeSendWaitDuration")]
         propose_send_wait: Duration = propose_send_wait_nanos, "propose_send_wait";
         /// Writing the leader's Raft log.
-        #[doc(alias = "PersistLogDuration")]
         persist_log: Duration = persist_log_nanos, "persist_log";
         /// Part of `persist_log`: waiting for a group write.
-        #[doc(alias = "RaftDbWriteLeaderWaitDuration")]
         persist_wait: Duration = raft_db_write_leader_wait_nanos, "persist_log_write_leader_wait";
         /// Part of `persist_log`: syncing to disk.
-        #[doc(alias = "RaftDbSyncLogDuration")]
         persist_sync: Duration = raft_db_sync_log_nanos, "persist_log_sync_log";
         /// Part of `persist_log`: writing the memtable.
-        #[doc(alias = "RaftDbWriteMemtableDuration")]
         persist_memtable: Duration = raft_db_write_memtable_nanos, "persist_log_write_memtable";
         /// Until a majority of the replicas had the log entry.
-        #[doc(alias = "CommitLogDuration")]
         commit_log: Duration = commit_log_nanos, "commit_log";
         /// Waiting for the thread that applies writes.
-        #[doc(alias = "ApplyBatchWaitDuration")]
         apply_batch_wait: Duration = apply_batch_wait_nanos, "apply_batch_wait";
         /// Applying the log entry.
-        #[doc(alias = "ApplyLogDuration")]
         apply: Duration = apply_log_nanos, "apply";
         /// Part of `apply`: waiting for the storage engine's mutex.
-        #[doc(alias = "ApplyMutexLockDuration")]
         apply_mutex: Duration = apply_mutex_lock_nanos, "apply_mutex_lock";
         /// Part of `apply`: waiting for a group write.
-        #[doc(alias = "ApplyWriteLeaderWaitDuration")]
         apply_wait: Duration = apply_write_leader_wait_nanos, "apply_write_leader_wait";
         /// Part of `apply`: writing the engine's write-ahead log.
-        #[doc(alias = "ApplyWriteWalDuration")]
         apply_wal: Duration = apply_write_wal_nanos, "apply_write_wal";
         /// Part of `apply`: writing the memtable.
-        #[doc(alias = "ApplyWriteMemtableDuration")]
         apply_memtable: Duration = apply_write_memtable_nanos, "apply_write_memtable";
     }
 

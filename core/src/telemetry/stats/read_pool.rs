@@ -58,32 +58,20 @@ impl<T: Copy + Default + Ord> Spread<T> {
 #[non_exhaustive]
 pub struct ReadPoolStats {
     /// Polls per task. A poll lasts until the task ends or yields.
-    #[doc(alias("Empty", "MaxPollCount", "MinPollCount", "PollCount"))]
-    #[doc(alias = "TaskCount")]
     pub polls: Spread<u64>,
     /// Dispatches to a thread per task.
-    #[doc(alias("DispatchCount", "MaxDispatchCount", "MinDispatchCount"))]
     pub dispatches: Spread<u64>,
     /// Wall time from the start of a task to its end.
-    #[doc(alias("MaxTaskWallTime", "MinTaskWallTime"))]
-    #[doc(alias("TaskWallTimeSampleCount", "TotalWallTime"))]
     pub time: Spread<Duration>,
     /// Time waiting for a thread.
-    #[doc(alias("MaxQueueWaitTime", "MinQueueWaitTime", "TotalQueueWaitTime"))]
     pub queue_wait: Spread<Duration>,
     /// Time waiting to be woken, for example by a snapshot of the region.
-    #[doc(alias("MaxWakeWaitTime", "MinWakeWaitTime", "TotalWakeWaitTime"))]
     pub wake_wait: Spread<Duration>,
     /// Time slices of other tasks that ran before a dispatch, if TiKV's fair queue is enabled.
-    #[doc(alias("FairQueueSampleCount", "MaxFairQueueWaitedTaskSlices"))]
-    #[doc(alias = "MinFairQueueWaitedTaskSlices")]
-    #[doc(alias = "TotalFairQueueWaitedTaskSlices")]
     pub turns_waited: Spread<u64>,
     /// CPU time per poll.
-    #[doc(alias("MaxPollCPUTime", "MinPollCPUTime", "PollCPUTime"))]
     pub cpu: Spread<Duration>,
     /// Wall time per poll.
-    #[doc(alias("MaxPollWallTime", "MinPollWallTime", "PollWallTime"))]
     pub wall: Spread<Duration>,
 }
 

@@ -11,21 +11,16 @@ use super::{FromWire, ReportValue, UnitCounters};
 #[non_exhaustive]
 pub struct RequestUnits {
     /// Request units for reading.
-    #[doc(alias = "RRU")]
     pub read: f64,
     /// Request units for writing.
-    #[doc(alias = "WRU")]
     pub write: f64,
     /// The time that requests waited for their resource group to have units.
-    #[doc(alias = "RUWaitDuration")]
     pub waited: Duration,
     /// The part of `read` and `write` from [`add_tiflash_units`](super::Stats::add_tiflash_units).
-    #[doc(alias = "TiflashRU")]
     pub tiflash: f64,
     /// The counters for request units of version 2, also of requests without a resource group.
     /// Unlike [`ServerStats::units`](super::ServerStats::units), they leave out exempt requests,
     /// such as those of the source `internal_others`.
-    #[doc(alias = "AddRUV2")]
     pub counters: UnitCounters,
 }
 
@@ -42,31 +37,22 @@ pub struct RequestUnits {
 #[non_exhaustive]
 pub struct UnitWeights {
     /// The factor of the weighted sum.
-    #[doc(alias = "RUScale")]
     pub scale: f64,
     /// A block that was not in the cache.
-    #[doc(alias = "TiKVKVEngineCacheMiss")]
     pub cache_miss: f64,
     /// A row processed by a coprocessor executor.
-    #[doc(alias = "ExecutorInputs")]
     pub executor_row: f64,
     /// An iteration of a coprocessor executor.
-    #[doc(alias = "TiKVCoprocessorExecutorIterations")]
     pub executor_iteration: f64,
     /// A byte of a result of the coprocessor.
-    #[doc(alias = "TiKVCoprocessorResponseBytes")]
     pub coprocessor_byte: f64,
     /// A byte added to the log of a region.
-    #[doc(alias = "TiKVRaftstoreStoreWriteTriggerWB")]
     pub written_byte: f64,
     /// A key found by a batch get.
-    #[doc(alias = "TiKVStorageProcessedKeysBatchGet")]
     pub batch_get_key: f64,
     /// A key found by a get.
-    #[doc(alias = "TiKVStorageProcessedKeysGet")]
     pub get_key: f64,
     /// A write request.
-    #[doc(alias = "ResourceManagerWriteCntTiKV")]
     pub write_request: f64,
 }
 
@@ -89,7 +75,6 @@ impl Default for UnitWeights {
 impl RequestUnits {
     /// The request units of version 2 that the [`counters`](Self::counters) amount to (client-go:
     /// `TiKVRUV2`).
-    #[doc(alias("AddTiKVRUV2", "TiKVRUV2", "UpdateTiKVRUV2FromExecDetailsV2"))]
     pub fn v2(&self, weights: &UnitWeights) -> f64 {
         let counters = &self.counters;
         let items = [

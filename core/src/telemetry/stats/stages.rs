@@ -22,7 +22,6 @@ pub struct StageStats {
     /// The slowest request.
     pub slowest: Option<SlowestRequest>,
     /// The execution details that TiKV reported for the slowest request.
-    #[doc(alias = "ExecDetails")]
     pub slowest_server: ServerStats,
 }
 
@@ -45,7 +44,6 @@ impl StageStats {
     }
 
     /// The count and time of the backoffs of all kinds.
-    #[doc(alias = "BackoffTime")]
     pub fn backoff(&self) -> Tally {
         let mut sum = Tally::default();
         self.backoffs.values().for_each(|tally| sum.merge(*tally));
@@ -68,25 +66,18 @@ impl StageStats {
 #[non_exhaustive]
 pub struct LockStats {
     /// The calls that had keys to lock, also those that failed.
-    #[doc(alias("RetryCount", "TotalTime"))]
     pub calls: Tally,
     /// Their keys, without those that the transaction had locked already.
-    #[doc(alias = "LockKeys")]
     pub keys: u64,
     /// The keys that statements with [fair locking](crate::FairLocking) have locked by a request.
-    #[doc(alias = "AggressiveLockNewCount")]
     pub fair_new: u64,
     /// The keys whose lock such a statement has taken over from its previous attempt.
-    #[doc(alias = "AggressiveLockDerivedCount")]
     pub fair_derived: u64,
     /// The keys of `fair_new` that were locked despite a newer commit.
-    #[doc(alias = "LockedWithConflictCount")]
     pub with_conflict: u64,
     /// The [retries](crate::FairLocking::retry) of such statements.
     pub retries: u64,
     /// The requests and waits of the calls.
-    #[doc(alias("LockRPCCount", "LockRPCTime", "MergeReqDetails", "Mu"))]
-    #[doc(alias("RegionNum", "ResolveLock"))]
     pub stage: StageStats,
 }
 

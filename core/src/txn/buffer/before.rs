@@ -25,7 +25,6 @@ pub struct BufferSnapshot {
 impl MemBuffer {
     /// The view from before the outermost open stage, or of the current state if none is open
     /// (client-go: `GetSnapshot`).
-    #[doc(alias = "GetSnapshot")]
     pub fn snapshot(&self) -> BufferSnapshot {
         BufferSnapshot {
             seq: self.snapshot_seq,
@@ -47,7 +46,6 @@ impl MemBuffer {
 
     /// The value of `key` in `snapshot`, `None` if there was neither value nor deletion. A deletion
     /// is returned as an empty value: see [`lookup_at`](Self::lookup_at).
-    #[doc(alias = "SnapshotGetter")]
     pub fn get_at(&self, snapshot: &BufferSnapshot, key: &[u8]) -> Result<Option<Bytes>> {
         self.check_values()?;
         let position = self.check_snapshot(snapshot)?;
@@ -59,8 +57,6 @@ impl MemBuffer {
     /// with [`Iterator::rev`] (client-go: `ForEachInSnapshotRange`). A deletion is returned as an
     /// empty value; [`cursor_at`](Self::cursor_at) with [`next_writes`](Self::next_writes) tells
     /// them apart.
-    #[doc(alias("ForEachInSnapshotRange", "SnapshotIter"))]
-    #[doc(alias = "SnapshotIterReverse")]
     pub fn iter_at(
         &self,
         snapshot: &BufferSnapshot,

@@ -22,26 +22,19 @@ impl KeyFlags {
     /// The key is locked or, in an optimistic transaction, will be locked at commit. Persistent.
     pub const LOCKED: KeyFlags = KeyFlags(1 << 1);
     /// The caller has marked the key as needing a lock.
-    #[doc(alias = "HasNeedLocked")]
     pub const NEED_LOCKED: KeyFlags = KeyFlags(1 << 2);
     /// The key had a value when it was locked. Persistent.
-    #[doc(alias = "HasLockedValueExists")]
     pub const LOCKED_VALUE_EXISTS: KeyFlags = KeyFlags(1 << 3);
     /// For the caller: a later lock should check that the key is absent. The client does not read
     /// it.
-    #[doc(alias = "HasNeedCheckExists")]
     pub const NEED_CHECK_EXISTS: KeyFlags = KeyFlags(1 << 4);
     /// For the caller: the key should only be prewritten. The client does not read it.
-    #[doc(alias = "HasPrewriteOnly")]
     pub const PREWRITE_ONLY: KeyFlags = KeyFlags(1 << 5);
     /// The caller's filter leaves the key out of two-phase commit.
-    #[doc(alias = "HasIgnoredIn2PC")]
     pub const IGNORED_IN_2PC: KeyFlags = KeyFlags(1 << 6);
     /// The caller may read the key although it is locked by others.
-    #[doc(alias = "HasReadable")]
     pub const READABLE: KeyFlags = KeyFlags(1 << 7);
     /// The key was inserted by this transaction; deleting it leaves a lock or nothing.
-    #[doc(alias = "HasNewlyInserted")]
     pub const NEWLY_INSERTED: KeyFlags = KeyFlags(1 << 8);
     /// One half of the assertion state, see [`KeyFlags::assertion`].
     pub const ASSERT_EXIST: KeyFlags = KeyFlags(1 << 9);
@@ -49,13 +42,11 @@ impl KeyFlags {
     pub const ASSERT_NOT_EXIST: KeyFlags = KeyFlags(1 << 10);
     /// A pessimistic transaction checks the key for conflicts at prewrite only. Persistent, and
     /// cleared by every write of a value.
-    #[doc(alias = "HasNeedConstraintCheckInPrewrite")]
     pub const NEED_CONSTRAINT_CHECK_IN_PREWRITE: KeyFlags = KeyFlags(1 << 11);
     /// An earlier, finished statement presumed the key absent.
     pub const PREVIOUS_PRESUME_NOT_EXISTS: KeyFlags = KeyFlags(1 << 12);
     /// The lock is shared. Meaningful only together with [`KeyFlags::LOCKED`].
     /// Persistent.
-    #[doc(alias = "HasLockedInShareMode")]
     pub const LOCKED_IN_SHARE_MODE: KeyFlags = KeyFlags(1 << 13);
 
     /// The flags that stay when the key's first value is undone.
@@ -98,20 +89,17 @@ impl KeyFlags {
 
     /// Only the flags that outlive the key's values (client-go: `AndPersistent`).
     #[must_use]
-    #[doc(alias = "AndPersistent")]
     pub const fn persistent(self) -> Self {
         KeyFlags(self.0 & Self::PERSISTENT.0)
     }
 
     /// Whether this statement or an earlier one presumed the key absent
     /// (client-go: `HasPresumeKeyNotExists`).
-    #[doc(alias = "HasPresumeKeyNotExists")]
     pub const fn presumes_not_exists(self) -> bool {
         self.0 & (Self::PRESUME_NOT_EXISTS.0 | Self::PREVIOUS_PRESUME_NOT_EXISTS.0) != 0
     }
 
     /// Whether the key is locked, in any mode (client-go: `HasLocked`).
-    #[doc(alias = "HasLocked")]
     pub const fn is_locked(self) -> bool {
         self.contains(Self::LOCKED)
     }
@@ -122,7 +110,6 @@ impl KeyFlags {
     }
 
     /// The transaction's assertion about the key.
-    #[doc(alias("HasAssertExist", "HasAssertNotExist", "HasAssertUnknown"))]
     pub const fn assertion(self) -> Assertion {
         match (
             self.contains(Self::ASSERT_EXIST),
@@ -136,14 +123,12 @@ impl KeyFlags {
     }
 
     /// Whether an assertion was made, including "unknown" (client-go: `HasAssertionFlags`).
-    #[doc(alias = "HasAssertionFlags")]
     pub const fn has_assertion(self) -> bool {
         self.0 & (Self::ASSERT_EXIST.0 | Self::ASSERT_NOT_EXIST.0) != 0
     }
 
     /// The flags after `ops`, applied in their order (client-go: `ApplyFlagsOps`).
     #[must_use]
-    #[doc(alias = "ApplyFlagsOps")]
     pub const fn apply(self, ops: &[FlagOp]) -> Self {
         let mut flags = self;
         let mut rest = ops;
@@ -235,7 +220,6 @@ pub enum FlagOp {
     /// Clears [`KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE`].
     DelNeedConstraintCheckInPrewrite,
     /// A finished statement presumed the key absent.
-    #[doc(alias = "SetPreviousPresumeKNE")]
     SetPreviousPresumeKeyNotExists,
     /// The lock is a shared one.
     SetKeyLockedInShareMode,

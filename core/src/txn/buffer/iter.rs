@@ -17,14 +17,12 @@ use crate::base::{Error, Key, KeyRange, Result};
 impl MemBuffer {
     /// The values and deletions in `range`, ascending (client-go: `Iter`); from the other end
     /// with [`Iterator::rev`] (client-go: `IterReverse`).
-    #[doc(alias = "IterReverse")]
     pub fn iter(&self, range: impl Into<KeyRange>) -> Iter<'_> {
         self.iter_entries(&range.into(), false)
     }
 
     /// [`MemBuffer::iter`] and the keys that have only flags
     /// (client-go: `IterWithFlags`, `IterReverseWithFlags`).
-    #[doc(alias = "CollectLockedKeys")]
     pub fn iter_with_flags(&self, range: impl Into<KeyRange>) -> Iter<'_> {
         self.iter_entries(&range.into(), true)
     }
@@ -47,7 +45,6 @@ impl MemBuffer {
 
     /// A cursor over the values and deletions that `snapshot` sees in `range`
     /// (client-go: `BatchedSnapshotIter`).
-    #[doc(alias = "BatchedSnapshotIter")]
     pub fn cursor_at(
         &self,
         snapshot: &BufferSnapshot,

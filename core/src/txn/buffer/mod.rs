@@ -193,7 +193,6 @@ impl MemBuffer {
     ///
     /// Fails with [`Error::TransactionEnded`] once the values are
     /// [discarded](MemBuffer::discard_values).
-    #[doc(alias("GetLocal", "Getter"))]
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.check_values()?;
         Ok(self.find_head(key).and_then(|at| self.log.value_bytes(at)))
@@ -214,7 +213,6 @@ impl MemBuffer {
     }
 
     /// The flags of `key`, `None` if the buffer has no entry for it (client-go: `GetFlags`).
-    #[doc(alias = "GetFlags")]
     pub fn flags(&self, key: &[u8]) -> Option<KeyFlags> {
         self.entry(key).map(|entry| entry.flags())
     }
@@ -243,7 +241,6 @@ impl MemBuffer {
 
     /// Whether there is something to commit: a write or a persistent flag that was not undone
     /// (client-go: `Dirty`). Once true it stays so until [`MemBuffer::reset`].
-    #[doc(alias("Dirty", "IsReadOnly"))]
     pub fn is_dirty(&self) -> bool {
         self.dirty
     }
@@ -255,7 +252,6 @@ impl MemBuffer {
 
     /// Bytes allocated (client-go: `Mem`). Zero for a buffer that was never written to; the memory
     /// of undone writes is kept for later ones.
-    #[doc(alias = "Mem")]
     pub fn memory(&self) -> usize {
         self.table.allocated()
             + self.index.allocated()
@@ -281,7 +277,6 @@ impl MemBuffer {
 
     /// The numbers of hits and misses in the cache of the last key
     /// (client-go: `GetCacheHitCount`, `GetCacheMissCount`).
-    #[doc(alias("MemDBHitCount", "MemDBMissCount"))]
     pub fn cache_hits_and_misses(&self) -> (u64, u64) {
         (
             self.last.hits.load(Ordering::Relaxed),

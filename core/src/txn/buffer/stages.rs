@@ -129,7 +129,6 @@ impl MemBuffer {
     ///
     /// Fails with [`Error::InvalidArgument`] if the buffer was reverted to an earlier state
     /// since, or if the checkpoint lies before the beginning of an open stage.
-    #[doc(alias = "RevertToCheckpoint")]
     pub fn revert_to(&mut self, checkpoint: Checkpoint) -> Result<()> {
         self.check_open()?;
         let found = self

@@ -45,7 +45,6 @@ fn write_len((key, value): &KeyWrite) -> usize {
 impl MemBuffer {
     /// Sets the maximum size in bytes of one entry and of all entries together; zero means no limit
     /// (client-go: `SetEntrySizeLimit`).
-    #[doc(alias = "SetEntrySizeLimit")]
     pub fn set_limits(&mut self, entry: usize, total: usize) {
         let limit = |bytes| if bytes == 0 { usize::MAX } else { bytes };
         self.entry_limit = limit(entry);
@@ -125,14 +124,12 @@ impl MemBuffer {
     /// [`Error::EntryTooLarge`] and [`Error::TransactionEnded`].
     /// After [`Error::TransactionTooLarge`] the write **is** stored: the caller undoes it with
     /// the stage it belongs to. [`MemBuffer::try_put`] checks before it writes.
-    #[doc(alias = "Set")]
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.put_with_flags(key, value, &[])
     }
 
     /// Writes a value and applies `ops` to the key's flags (client-go: `SetWithFlags`). Fails as
     /// [`MemBuffer::put`].
-    #[doc(alias = "SetWithFlags")]
     pub fn put_with_flags(&mut self, key: &[u8], value: &[u8], ops: &[FlagOp]) -> Result<()> {
         self.write(key, EntryChange::Value(ArenaInput::Borrowed(value)), ops)
     }

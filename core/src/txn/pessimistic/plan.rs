@@ -61,12 +61,10 @@ pub struct LockedKey {
     /// The newest value, if values were requested. A key with a conflict may have it anyway.
     pub value: Option<Bytes>,
     /// Whether the key has a value. (client-go: `CheckExistence`)
-    #[doc(alias("CheckExistence", "InitCheckExistence"))]
     pub exists: bool,
     /// A commit of the key that is newer than what a statement with [fair
     /// locking](crate::FairLocking) reads. A call that locks several keys may name the newest
     /// commit for all of them. (client-go: `LockedWithConflictTS`)
-    #[doc(alias = "LockedWithConflictTS")]
     pub conflict_ts: Option<Timestamp>,
     /// Whether this transaction had locked the key before.
     pub already_locked: bool,

@@ -60,7 +60,6 @@ use crate::wire::{Command, Response};
 #[non_exhaustive]
 pub struct Reply<T> {
     /// The response.
-    #[doc(alias = "Resp")]
     pub message: T,
     /// The id of the region that served the request, `None` if the request went to a store.
     pub region: Option<u64>,
@@ -70,7 +69,6 @@ pub struct Reply<T> {
     /// The id of the store that responded.
     pub store: u64,
     /// The address of that store.
-    #[doc(alias("Addr", "GetStoreAddr"))]
     pub address: Arc<str>,
     /// The number of requests sent, without those that resolved locks.
     pub attempts: u32,

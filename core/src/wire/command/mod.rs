@@ -152,7 +152,6 @@ macro_rules! catalogue {
 
             /// Puts a context into the body itself, for servers that take whole requests.
             /// Requests to PD, and health checks, have none.
-            #[doc(alias = "AttachContext")]
             pub fn set_context(&mut self, context: Box<kvrpcpb::Context>) {
                 match self {
                     $( Command::$variant(request) => request.context = Some(context), )*

@@ -64,7 +64,6 @@ use crate::cluster::types::StoreId;
 pub trait CoprocessorPlugin: Send + Sync {
     /// Handles a coprocessor request. The region has been checked, and no lock blocks a read of the
     /// ranges.
-    #[doc(alias = "HandleCmdCop")]
     fn coprocessor(
         &self,
         context: &PluginRequest<'_>,
@@ -75,7 +74,6 @@ pub trait CoprocessorPlugin: Send + Sync {
     }
 
     /// Handles a streaming coprocessor request. By default the stream has one response.
-    #[doc(alias = "HandleCopStream")]
     fn coprocessor_stream(
         &self,
         context: &PluginRequest<'_>,
@@ -99,7 +97,6 @@ pub trait CoprocessorPlugin: Send + Sync {
     /// path. A unary call returns the first message, a streaming call returns all. Nothing has been
     /// checked. The client sends MPP requests only to stores with the label `engine=tiflash`.
     /// These streaming calls arrive only over gRPC, not from an in-process client.
-    #[doc(alias = "HandleBatchCop")]
     fn call(
         &self,
         context: &PluginRequest<'_>,
@@ -143,7 +140,6 @@ impl PluginRequest<'_> {
     /// The values of the keys in `[start, end)` at a version, without checking locks and regions. A
     /// lagging store returns the data it has. As in TiKV's coprocessor, an empty `end` is the
     /// lowest key, so the range is empty.
-    #[doc(alias = "GetMVCCStore")]
     pub fn scan(&self, version: u64, start: &[u8], end: &[u8]) -> Vec<(Bytes, Bytes)> {
         let (no_locks, open) = (BTreeMap::new(), Bytes::new());
         let everything = Reader {

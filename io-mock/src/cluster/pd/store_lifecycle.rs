@@ -79,7 +79,6 @@ impl ClusterState {
     }
 
     /// Sets a label of a store. An empty value removes it.
-    #[doc(alias = "UpdateStoreLabels")]
     pub fn label_store(&mut self, id: StoreId, key: &str, value: &str) -> bool {
         let Some(store) = self.stores.get_mut(&id) else {
             return false;
@@ -124,7 +123,6 @@ impl ClusterState {
 
     /// Removes the peers of an offline store and makes it a tombstone. Returns `false` if the store
     /// is not offline, or a region has no other peer that could lead.
-    #[doc(alias = "MarkTombstone")]
     pub fn remove_store(&mut self, now_ms: u64, id: StoreId) -> bool {
         let offline = self
             .stores

@@ -10,7 +10,6 @@ use tikv_proto::metapb;
 impl ClusterState {
     /// Transfers the leader to the peer on a store. In-memory pessimistic locks are kept. Returns
     /// `false` if the store has no peer that could lead.
-    #[doc(alias = "ChangeLeader")]
     pub fn transfer_leader(&mut self, now_ms: u64, id: RegionId, to: StoreId) -> bool {
         self.apply_unapplied(now_ms, id);
         let Some(region) = self.regions.get_mut(id) else {
@@ -88,7 +87,6 @@ impl ClusterState {
     }
 
     /// Removes the leader of a region until the next election.
-    #[doc(alias = "GiveUpLeader")]
     pub fn clear_leader(&mut self, id: RegionId) {
         if let Some(region) = self.regions.get_mut(id) {
             region.leader = None;

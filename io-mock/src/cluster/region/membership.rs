@@ -6,7 +6,6 @@ use tikv_proto::metapb;
 
 impl ClusterState {
     /// Adds a peer and returns its id, or 0 if that is not possible.
-    #[doc(alias = "AddLearner")]
     pub fn add_peer(
         &mut self,
         now_ms: u64,

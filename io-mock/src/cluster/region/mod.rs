@@ -42,7 +42,6 @@ use self::in_memory_pessimistic_locks::MemoryLocks;
 #[derive(Clone, Debug, Default)]
 pub struct Region {
     /// Id, encoded range, epoch and peers.
-    #[doc(alias("GetRawEndKey", "GetRawStartKey"))]
     pub meta: metapb::Region,
     /// The leader's store; `None` during an election.
     pub leader: Option<StoreId>,
@@ -210,7 +209,6 @@ impl RegionMap {
     }
 
     /// The region that contains an encoded key.
-    #[doc(alias = "GetRegionByKey")]
     pub fn find(&self, encoded: &[u8]) -> Option<&Region> {
         let (_, id) = self
             .by_start
@@ -234,7 +232,6 @@ impl RegionMap {
     }
 
     /// Regions that start before an encoded key, the nearest first.
-    #[doc(alias = "GetPrevRegionByKey")]
     pub fn left_neighbours(&self, encoded: &[u8]) -> impl Iterator<Item = &Region> {
         let bounds = (
             std::ops::Bound::Unbounded,
@@ -247,7 +244,6 @@ impl RegionMap {
     }
 
     /// All regions, ordered by key.
-    #[doc(alias("GetAllRegions", "ScanRegions"))]
     pub fn iter(&self) -> impl Iterator<Item = &Region> {
         self.by_start.values().filter_map(|id| self.by_id.get(id))
     }

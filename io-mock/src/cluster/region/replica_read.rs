@@ -120,7 +120,6 @@ impl ClusterState {
     }
 
     /// Changes the state of the peer on a store. Returns `false` if there is no such peer.
-    #[doc(alias("MarkPeerDown", "RemoveDownPeer"))]
     pub fn set_peer_state(
         &mut self,
         id: RegionId,

@@ -23,7 +23,6 @@ const TERM_AFTER_SPLIT: u64 = 5;
 impl ClusterState {
     /// Splits a region at encoded keys and returns the ids of all parts, ordered by key. The
     /// rightmost part keeps the region's id. Keys outside the region are ignored.
-    #[doc(alias = "SplitRaw")]
     pub fn split(&mut self, now_ms: u64, id: RegionId, keys: &[Bytes]) -> Vec<RegionId> {
         let Some(region) = self.regions.get(id) else {
             return Vec::new();

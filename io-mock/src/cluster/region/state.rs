@@ -32,7 +32,6 @@ impl ClusterState {
 
     /// Sets the buckets of a region at encoded keys, with a new version. Without keys the region
     /// has no buckets. The leader reports buckets to PD, but not their removal.
-    #[doc(alias = "SplitRegionBuckets")]
     pub fn set_buckets(&mut self, id: RegionId, keys: &[Bytes]) {
         let Some(region) = self.regions.get_mut(id) else {
             return;

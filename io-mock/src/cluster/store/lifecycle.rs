@@ -48,7 +48,6 @@ impl ClusterState {
 
     /// Stops a store. Its regions keep their leaders until an election, but in-memory pessimistic
     /// locks are lost.
-    #[doc(alias = "CancelStore")]
     pub fn stop_store(&mut self, store: StoreId) {
         if let Some(store) = self.stores.get_mut(&store) {
             store.up = false;
@@ -64,7 +63,6 @@ impl ClusterState {
 
     /// Starts a stopped store. Its in-memory state is lost. The regions it leads get a new
     /// term.
-    #[doc(alias = "UnCancelStore")]
     pub fn start_store(&mut self, now_ms: u64, store: StoreId) {
         let Some(stopped) = self.stores.get_mut(&store) else {
             return;

@@ -111,7 +111,6 @@ impl Tls {
     }
 
     /// Trusts servers whose certificate was signed by one of the authorities in this file.
-    #[doc(alias("ClusterSSLCA", "NewSecurity"))]
     pub fn ca_file(path: impl Into<PathBuf>) -> Self {
         Tls::new(Pem::file(path))
     }
@@ -123,7 +122,6 @@ impl Tls {
 
     /// Presents the client certificate in this file to servers that request one.
     #[must_use]
-    #[doc(alias("ClusterSSLCert", "ClusterSSLKey"))]
     pub fn identity_files(
         mut self,
         certificate: impl Into<PathBuf>,

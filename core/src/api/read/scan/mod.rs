@@ -184,7 +184,7 @@ impl Scan {
     }
 
     /// Returns the rows in descending key order.
-    #[doc(alias("IterReverse", "ReverseScan"))]
+    #[doc(alias = "IterReverse")]
     pub fn reverse(mut self) -> Self {
         if let Some(recording) = &self.recording
             && !self.cursor.reverse
@@ -198,7 +198,6 @@ impl Scan {
     }
 
     /// Fetches only the keys. The values of the rows are empty.
-    #[doc(alias("ScanKeyOnly", "SetKeyOnly"))]
     pub fn keys_only(mut self) -> Self {
         (self.cursor.keys_only, self.plan.keys_only) = (true, true);
         self
@@ -213,7 +212,6 @@ impl Scan {
     /// follow many small ones. That also limits [reading ahead](Self::prefetch). A gRPC message
     /// cannot exceed 4 GiB, and a page that is sized automatically shrinks only after
     /// [`try_next`](Self::try_next) has returned an error.
-    #[doc(alias = "SetScanBatchSize")]
     pub fn page_size(mut self, rows: u32) -> Self {
         self.plan.page_size.set(rows);
         self
@@ -244,7 +242,6 @@ impl Scan {
     /// Returns approximately every `step`-th row, for statistics. TiKV restarts the count for each
     /// page, and returns locked rows regardless of the step. Other scans than those of snapshots
     /// fail as invalid (client-go: `SetSampleStep`).
-    #[doc(alias = "SetSampleStep")]
     pub fn sample(mut self, step: u32) -> Self {
         self.cursor.sample_step = step;
         self
@@ -290,7 +287,6 @@ impl Scan {
     ///
     /// Loses no row. The next call has a new timeout, unless dropped calls have together waited
     /// that long for the row: a loop around `select!` still detects an outage.
-    #[doc(alias("Next", "Valid"))]
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
         self.begin_call();
         let call = ScanCall(self);
