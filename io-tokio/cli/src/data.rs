@@ -1,55 +1,63 @@
 //! Reads and writes keys.
 
 use std::fs::{File, Metadata};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::json;
 use tikv::error::Escaped;
 use tikv::stats::Stats;
 use tikv::{Key, Value};
 
-use crate::args::{Args, PutArgs, ScanArgs};
-use crate::failure::{Failure, ignore_closed_pipe, note, of_raw_write};
+use crate::args::{Args, GetArgs, PutArgs, ScanArgs};
+use crate::failure::{Failure, ignore_closed_pipe, note, of_raw_write, warn};
 use crate::key::word;
 use crate::output::Output;
-use crate::scans::next_rows;
+use crate::scans::{next_rows, start_scan};
+use crate::snapshot::snapshot;
 use crate::stream::open_stream;
 use crate::value_limit::ValueLimit;
 
-pub(crate) async fn get(
-    args: &Args,
-    out: Output,
-    keys: &[Key],
-    allow_missing: bool,
-    value_file: Option<&Path>,
-) -> Result<(), Failure> {
-    let found = match args.raw {
-        true => args.raw_client().await?.batch_get(keys).await?,
-        false => {
-            args.client()
-                .await?
-                .snapshot()
-                .await?
-                .batch_get(keys)
-                .await?
-        }
+/// The longest time that `get` spends on a hint about raw data.
+const HINT_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) async fn get(args: &Args, out: Output, get: &GetArgs) -> Result<(), Failure> {
+    let found = if args.raw {
+        args.raw_client().await?.batch_get(&get.keys).await?
+    } else {
+        let snapshot = snapshot(&args.client().await?, get.at).await?;
+        snapshot.batch_get(&get.keys).await?
     };
     let (mut missing, mut printed) = (Vec::new(), Ok(()));
-    for (key, value) in keys.iter().zip(found) {
-        match (value, value_file) {
+    for (key, value) in get.keys.iter().zip(found) {
+        match (value, &get.value_file) {
             (Some(value), Some(path)) => write_value(path, &value)?,
             (Some(value), None) => {
                 printed = printed.and_then(|()| print_row(out, key, &value.into()))
             }
-            (None, _) => missing.push(word(key)),
+            (None, _) => missing.push(key),
         }
     }
     ignore_closed_pipe(printed.map_err(Into::into))?;
-    match allow_missing || missing.is_empty() {
-        true => Ok(()),
-        false => Err(format!("not found: {}", missing.join(", ")).into()),
+    let Some(first) = missing.first().filter(|_| !get.allow_missing) else {
+        return Ok(());
+    };
+    if !args.raw && get.at.is_none() && has_raw_value(args, first).await {
+        warn(format_args!(
+            "{} exists as raw data, which `--raw` reads",
+            word(first)
+        ));
     }
+    let missing = Vec::from_iter(missing.into_iter().map(word));
+    Err(format!("not found: {}", missing.join(", ")).into())
+}
+
+/// Whether a key is known to have a raw value. It is only for a hint, so errors count as no.
+async fn has_raw_value(args: &Args, key: &Key) -> bool {
+    let read = async { args.config().connect_raw(&*args.pd).await?.get(key).await };
+    let read = tokio::time::timeout(HINT_TIMEOUT.min(args.timeout), read).await;
+    matches!(read, Ok(Ok(Some(_))))
 }
 
 pub(crate) async fn put(args: &Args, put: &PutArgs) -> Result<(), Failure> {
@@ -105,19 +113,24 @@ fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
 }
 
 pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<(), Failure> {
-    let mut rows = args.scan(wanted.range.range()).await?;
-    if !wanted.all {
-        rows = rows.limit(wanted.limit);
+    let mut rows = start_scan(args, wanted.range.range(), wanted.at).await?;
+    let limit = wanted.limit.filter(|_| !wanted.all);
+    if let Some(limit) = limit {
+        rows = rows.limit(limit);
     }
     if wanted.reverse {
         rows = rows.reverse();
     }
-    if wanted.keys_only {
+    if wanted.keys_only || wanted.count {
         rows = rows.keys_only();
     }
     let mut count = 0;
+    // Not `Scan::count`, whose timeout would cover the whole range.
     while let Some(page) = next_rows(&mut rows).await? {
         count += page.len();
+        if wanted.count {
+            continue;
+        }
         for row in page {
             match wanted.keys_only {
                 true => out.name(word(row.key()), &json!({ "key": row.key().to_string() }))?,
@@ -125,8 +138,14 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
             }
         }
     }
-    if !wanted.all && count == wanted.limit {
+    if wanted.count {
+        out.name(count, &json!({ "count": count }))?;
+    }
+    if limit == Some(count) {
         note(format_args!("{count} rows; there may be more (`--limit`)"));
+    } else if count == 0 && !args.raw && io::stderr().is_terminal() {
+        // A raw scan could not confirm this, since it also finds the old versions of transactions.
+        note("no rows; to read raw data, pass `--raw`");
     }
     Ok(())
 }

@@ -16,6 +16,7 @@
 //! | `data` | `get`, `put`, `scan` |
 //! | `delete` | `delete` |
 //! | `start` | points in time as text |
+//! | `snapshot`, `scans` | the snapshot of `--at`, and long scans |
 //! | `lease` | a GC barrier that only progress renews |
 //! | `watch`, `feed_events` | `watch`, and its warnings |
 //! | `copy` | `export`, `import`, `mirror` |
@@ -44,6 +45,7 @@ mod output;
 mod question;
 mod scans;
 mod signal;
+mod snapshot;
 mod start;
 mod stream;
 mod units;
@@ -51,9 +53,12 @@ mod value_limit;
 mod watch;
 mod ycsb;
 
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use args::{Args, Command, GcArgs};
+use clap::CommandFactory;
+use clap_complete::Shell;
 use failure::Failure;
 use output::Output;
 
@@ -72,11 +77,7 @@ async fn run(args: Args) -> Result<(), Failure> {
     background::flush();
     let out = Output { json: args.json };
     match &args.command {
-        Command::Get {
-            keys,
-            allow_missing,
-            value_file,
-        } => data::get(&args, out, keys, *allow_missing, value_file.as_deref()).await,
+        Command::Get(get) => data::get(&args, out, get).await,
         Command::Put(put) => data::put(&args, put).await,
         Command::Delete(delete) => delete::run(&args, out, delete).await,
         Command::Scan(scan) => data::scan(&args, out, scan).await,
@@ -104,5 +105,15 @@ async fn run(args: Args) -> Result<(), Failure> {
         Command::Gc(gc) if gc.status => gc::status(&args, out).await,
         Command::Gc(gc) => gc::run(&args, out, gc).await,
         Command::Bench(bench) => bench::run(&args, out, bench).await,
+        Command::Completions { shell } => print_completions(*shell),
     }
+}
+
+fn print_completions(shell: Shell) -> Result<(), Failure> {
+    // `generate` panics if it can't write, as when a pipe is closed.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Args::command(), "tikv", &mut script);
+    let mut out = io::stdout();
+    out.write_all(&script)?;
+    Ok(out.flush()?)
 }

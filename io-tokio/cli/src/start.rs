@@ -1,4 +1,4 @@
-//! Points in time, as they are written after `watch --after` and `export --at`.
+//! Points in time, as they are written after `--after` and `--at`.
 
 use std::time::{Duration, SystemTime};
 
@@ -43,8 +43,8 @@ impl Start {
         age.map(Start::Ago).map_err(|_| FORMS.into())
     }
 
-    /// As [`parse`](Self::parse), for a snapshot. An export prints its time, so a missing zone is
-    /// only a warning. A snapshot of 1970 would be an empty backup.
+    /// As [`parse`](Self::parse), for a snapshot. A wrong guess of its zone skips no changes,
+    /// so a missing zone is only a warning. A snapshot of 1970 would be an empty backup.
     pub(crate) fn parse_snapshot(text: &str) -> Result<Start, String> {
         let text = unquoted(unquoted(text).trim_start_matches('-'));
         if text

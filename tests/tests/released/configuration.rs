@@ -91,7 +91,7 @@ fn every_option_is_read() {
     assert_eq!(read(include_str!("every_option.toml")), expected);
 }
 
-/// The options that `56714ef7`, `e8eed29c` and `3f0a4b35` have added. `14fe5e68` has added none.
+/// The options that the releases after `764d7d0` have added.
 #[test]
 fn each_later_option_sets_its_own_field() {
     let secs = Duration::from_secs;
@@ -139,6 +139,9 @@ fn each_later_option_sets_its_own_field() {
     });
     check("grpc.max_read_bytes = '17MiB'", &|it| {
         it.grpc.max_read_bytes = 17 << 20
+    });
+    check("txn.max_pipelined_lock_ttl = '2h'", &|it| {
+        it.txn.max_pipelined_lock_ttl = secs(7200)
     });
     check("metrics.reuse_handles = true", &|it| {
         it.metrics.reuse_handles = true

@@ -1,4 +1,4 @@
-//! The paths of all public items and re-exports of the releases `764d7d0` to `14fe5e68`.
+//! The paths of all public items and re-exports of the releases `764d7d0` to 0.1.2.
 //!
 //! `.ci/semver` checks an item only in the crate that defines it.
 //!
@@ -444,4 +444,24 @@ fn methods_and_implementations_exist() {
     let key = tikv_client::Key::from(vec![1]);
     let bytes: &[u8] = &key;
     assert_eq!(bytes, [1]);
+}
+
+/// The items that 0.1.2 has added.
+#[test]
+fn the_stepper_and_the_kinds_of_jitter_exist() {
+    use tikv::backoff::{Backoff, Jitter};
+    use tikv_core::driver::{Responder, Stepper};
+
+    let _: fn(Backoff, Jitter) -> Backoff = Backoff::with_jitter;
+    let _: [tikv_core::Jitter; 4] = [
+        Jitter::None,
+        Jitter::Full,
+        Jitter::Equal,
+        Jitter::Decorrelated,
+    ];
+    let _ = (tikv::regions::Regions::reload_id, Responder::set_connecting);
+    let mut stepper = Stepper::new(7);
+    let call = stepper.start(async { 1 });
+    assert!(stepper.poll_action().is_none());
+    assert_eq!(stepper.poll_result(), Some((call, 1)));
 }

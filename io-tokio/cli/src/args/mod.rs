@@ -1,7 +1,9 @@
 //! What can be written on the command line.
 
 mod copy;
+mod data;
 mod feed;
+mod syntax;
 mod warnings;
 
 use std::path::PathBuf;
@@ -9,14 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap_complete::Shell;
 use tikv::driver::{ProtocolConfig, TokioDriver};
 use tikv::error::Escaped;
-use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Scan, Tls, TransactionClient};
+use tikv::{Config, Endpoints, Key, KeyRange, RawClient, Tls, TransactionClient};
 
 pub(crate) use self::copy::{ExportArgs, ImportArgs, MirrorArgs, MirrorStep, TargetArgs};
+pub(crate) use self::data::{DeleteArgs, GetArgs, PutArgs, ScanArgs};
 use self::feed::FeedArgs;
 use crate::failure::{AT_SOURCE, AT_TARGET, note, warn};
 use crate::feed_events::WarningDriver;
@@ -87,16 +90,7 @@ pub(crate) struct Args {
 pub(crate) enum Command {
     /// Print the values of keys. Fails if one is missing.
     #[command(after_long_help = ESCAPES)]
-    Get {
-        #[arg(required = true, value_parser = parse)]
-        keys: Vec<Key>,
-        /// Print nothing for a missing key, and do not fail.
-        #[arg(long)]
-        allow_missing: bool,
-        /// Write the bytes of one key's value to this file as they are; `-` is standard output.
-        #[arg(long, value_name = "FILE", conflicts_with = "allow_missing")]
-        value_file: Option<PathBuf>,
-    },
+    Get(GetArgs),
     /// Write a value.
     ///
     /// The limit is 6 MiB with the key. With --raw it is 64 MiB, or --max-value-bytes, and TiKV's
@@ -114,7 +108,7 @@ pub(crate) enum Command {
     /// With --raw, the stores delete the prefix themselves, and report no number.
     #[command(after_long_help = ESCAPES)]
     Delete(DeleteArgs),
-    /// Print the rows of a range.
+    /// Print the rows of a range, or count them.
     #[command(after_long_help = ESCAPES)]
     Scan(ScanArgs),
     /// Print the changes of a range as they are committed. Never watch an API v1 cluster that takes raw writes.
@@ -237,33 +231,16 @@ pub(crate) enum Command {
     /// results. Ctrl-C ends it early: it prints what it has measured, and deletes its keys. After a
     /// second Ctrl-C or a failed deletion, it prints the prefix of the keys that are left.
     Bench(BenchArgs),
-}
-
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct PutArgs {
-    #[arg(value_parser = parse)]
-    pub(crate) key: Key,
-    /// The value, in which a backslash begins an escape. For JSON and other data, use --value-file.
-    #[arg(value_parser = parse, required_unless_present = "value_file")]
-    pub(crate) value: Option<Key>,
-    /// Write the bytes of this file as they are, with any final newline; `-` is standard input.
-    #[arg(long, value_name = "FILE", conflicts_with = "value")]
-    pub(crate) value_file: Option<PathBuf>,
-    /// After which time the value disappears, or up to a second earlier. Needs --raw, and TTL enabled in TiKV.
-    #[arg(long, value_parser = duration)]
-    pub(crate) ttl: Option<Duration>,
-}
-
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct DeleteArgs {
-    #[arg(required_unless_present = "prefix", value_parser = parse)]
-    pub(crate) keys: Vec<Key>,
-    /// Delete all keys that begin like this. Asks first, and needs --yes in a script.
-    #[arg(long, value_parser = parse, conflicts_with = "keys")]
-    pub(crate) prefix: Option<Key>,
-    /// Do not ask for confirmation.
-    #[arg(long, short)]
-    pub(crate) yes: bool,
+    /// Print a script with which a shell completes commands and options. Needs no cluster.
+    ///
+    /// For bash, add `eval "$(tikv completions bash)"` to ~/.bashrc. For zsh, add the same line
+    /// with `zsh` to ~/.zshrc, after `compinit`. For fish, save the script as
+    /// ~/.config/fish/completions/tikv.fish.
+    Completions {
+        /// bash, elvish, fish, powershell or zsh; or the path of one, as in $SHELL.
+        #[arg(value_parser = shell)]
+        shell: Shell,
+    },
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -331,24 +308,6 @@ impl RangeArgs {
             None => KeyRange::new(self.from.clone().unwrap_or_default(), self.to.clone()),
         }
     }
-}
-
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct ScanArgs {
-    #[command(flatten)]
-    pub(crate) range: RangeArgs,
-    /// Print no more rows than this.
-    #[arg(long, default_value_t = 100)]
-    pub(crate) limit: usize,
-    /// Print all rows, without a limit.
-    #[arg(long, conflicts_with = "limit")]
-    pub(crate) all: bool,
-    /// Begin with the last row. --from is still the lowest key.
-    #[arg(long)]
-    pub(crate) reverse: bool,
-    /// Print no values.
-    #[arg(long)]
-    pub(crate) keys_only: bool,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -459,6 +418,10 @@ fn bench_time(text: &str) -> Result<Duration, String> {
     }
 }
 
+fn shell(text: &str) -> Result<Shell, &'static str> {
+    Shell::from_shell_path(text.to_lowercase()).ok_or("write bash, elvish, fish, powershell or zsh")
+}
+
 fn address_pair(text: &str) -> Result<(String, String), &'static str> {
     let pair = text
         .split_once('=')
@@ -511,42 +474,18 @@ async fn connected<C>(
     }
 }
 
-/// Escapes the arguments that a syntax error repeats.
-fn with_escapes(mut error: clap::Error) -> clap::Error {
-    let escaped = |(kind, value): (ContextKind, &ContextValue)| match value {
-        ContextValue::String(text) => {
-            let escaped = Escaped::new(text).to_string();
-            (escaped != *text).then_some((kind, escaped))
-        }
-        _ => None,
-    };
-    for (kind, text) in error.context().filter_map(escaped).collect::<Vec<_>>() {
-        error.insert(kind, ContextValue::String(text));
-        // A tip repeats the argument between clap's own escape sequences.
-        error.remove(ContextKind::Suggested);
-    }
-    error
-}
-
 impl Args {
     /// Parses the command line, or exits.
     pub(crate) fn from_command_line() -> Self {
-        let parsed = Args::command().try_get_matches().and_then(|matches| {
+        let words = Vec::from_iter(std::env::args_os());
+        let parsed = syntax::parse(Args::command(), &words).and_then(|matches| {
             let mut args = Args::from_arg_matches(&matches)?;
             args.has_default_timeout =
                 matches.value_source("timeout") == Some(ValueSource::DefaultValue);
             args.warnings = warnings::of(&matches);
             Ok(args)
         });
-        parsed.unwrap_or_else(|error| {
-            // Clap takes PEM text for an unknown option and repeats it, but it may be a private key.
-            if error.to_string().contains("-----BEGIN") {
-                let message = "an argument is PEM text; `--ca`, `--cert`, `--client-key` and `--value-file` take the \
-                               path of a file";
-                Args::command().error(ErrorKind::InvalidValue, message).exit()
-            }
-            with_escapes(error).exit()
-        })
+        parsed.unwrap_or_else(|error| error.exit())
     }
 
     /// Checks options that need others. Clap's `requires` does not see those on the other side of the command.
@@ -556,7 +495,9 @@ impl Args {
         }
         if matches!(
             self.command,
-            Command::Export(ExportArgs { at: Some(_), .. })
+            Command::Get(GetArgs { at: Some(_), .. })
+                | Command::Scan(ScanArgs { at: Some(_), .. })
+                | Command::Export(ExportArgs { at: Some(_), .. })
         ) && self.raw
         {
             return Err("raw data has no earlier states; leave out `--at` or `--raw`");
@@ -577,12 +518,9 @@ impl Args {
         if self.max_value_bytes.is_some() && !self.raw && !is_import {
             return Err("`--max-value-bytes` needs `--raw`");
         }
-        if let Command::Get {
-            keys,
-            value_file: Some(_),
-            ..
-        } = &self.command
-            && (keys.len() > 1 || self.json)
+        if let Command::Get(get) = &self.command
+            && get.value_file.is_some()
+            && (get.keys.len() > 1 || self.json)
         {
             return Err("`get --value-file` takes one key, and no `--json`");
         }
@@ -694,14 +632,6 @@ impl Args {
         let _ = self.config().validate();
         let config = target.config(self.config());
         warning_client(config, &target.address, "--target", AT_TARGET).await
-    }
-
-    /// A scan of the raw data, or of a new snapshot.
-    pub(crate) async fn scan(&self, range: KeyRange) -> tikv::Result<Scan> {
-        Ok(match self.raw {
-            true => self.raw_client().await?.scan(range),
-            false => self.client().await?.snapshot().await?.scan(range),
-        })
     }
 
     /// A client of raw data.

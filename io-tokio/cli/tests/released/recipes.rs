@@ -97,6 +97,17 @@ fn write_scan_and_delete_keys() {
 }
 
 #[test]
+fn read_and_count_an_earlier_state() {
+    let shop = Shop::new(1);
+    shop.old.put("user/1", "ann");
+    shop.old.cluster().advance_time(Duration::from_secs(600));
+    shop.old.put("user/1", "bob");
+    assert_eq!(shop.run("tikv get user/1 --at 5m"), "user/1  ann\n");
+    shop.old.put("user/2", "eve");
+    assert_eq!(shop.run("tikv scan --prefix user/ --count --at 5m"), "1\n");
+}
+
+#[test]
 fn measure_a_workload() {
     let line = "tikv bench --workload a --keys 100000 --callers 16";
     // The book's size takes minutes without optimization.

@@ -15,12 +15,12 @@ async fn each_released_flag_exists() {
             "-V --version --pd --ca --cert --client-key --address-map --timeout --keyspace \
              --raw --max-value-bytes --json",
         ),
-        ("get", "--allow-missing --value-file"),
+        ("get", "--allow-missing --value-file --at"),
         ("put", "--value-file --ttl"),
         ("delete", "--prefix -y --yes"),
         (
             "scan",
-            "--prefix --from --to --limit --all --reverse --keys-only",
+            "--prefix --from --to --limit --all --reverse --keys-only --count --at",
         ),
         (
             "watch",
@@ -52,6 +52,7 @@ async fn each_released_flag_exists() {
             "bench",
             "--callers --time --reads --keys --value-bytes --workload --distribution --group-commit",
         ),
+        ("completions", "-h"),
     ] {
         let help = tikv(&cluster, &format!("{name} -h"))
             .await

@@ -1,10 +1,12 @@
 //! The command line in scripts: output that is read again, exit statuses, and input that is
 //! probably a mistake.
 
+mod hints;
 mod inputs;
 #[cfg(unix)]
 mod pipes;
 mod prefixes;
+mod reads;
 #[cfg(target_os = "linux")]
 mod terminal;
 

@@ -1,4 +1,5 @@
-//! The questions of `gc` and `delete` on a terminal. `script` of util-linux provides the terminal.
+//! The questions of `gc` and `delete`, and the hints that only a terminal gets. `script` of
+//! util-linux provides the terminal.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -150,4 +151,11 @@ async fn a_deletion_shows_its_progress_until_it_is_interrupted() {
     delete.until_printed("at least 1 row deleted").await;
     let status = eventually(|| delete.child.try_wait().unwrap()).await;
     assert_eq!(status.code(), Some(130));
+}
+
+#[tokio::test]
+async fn an_empty_scan_names_the_option_for_raw_data() {
+    let served = start().await;
+    let scan = Running::on_terminal(&served, "scan");
+    scan.until_printed("to read raw data, pass `--raw`").await;
 }

@@ -1,4 +1,4 @@
-//! Finds the options that have no effect, or probably not the intended one. No I/O.
+//! Finds the arguments that have no effect, or probably not the intended one. No I/O.
 //!
 //! They cause warnings and not errors, since released scripts pass them.
 
@@ -7,6 +7,9 @@ mod tests;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use serde::de::IgnoredAny;
+
+use crate::key::parse;
 
 const CONNECTION: &str = "pd ca cert client-key address-map keyspace";
 const SPILL: &str = "spill-dir spill-max-bytes";
@@ -23,6 +26,12 @@ const UNUSED: &[(&str, &str, &[&str])] = &[
         &["max-value-bytes"],
     ),
     ("stores", "", &["raw"]),
+    ("scan", "count", &["reverse"]),
+    (
+        "completions",
+        "",
+        &[CONNECTION, "timeout raw max-value-bytes json"],
+    ),
     ("watch import mirror", "spill-max-bytes=0", &["spill-dir"]),
     ("export", "output=-", &["overwrite"]),
     ("export", "raw output=-", &["barrier-ttl"]),
@@ -74,6 +83,9 @@ const EMPTY: &[(&str, &str, &str)] = &[
     ),
 ];
 
+pub(super) const JSON_HINT: &str =
+    "a backslash in a value begins an escape; `--value-file` writes JSON unchanged";
+
 pub(super) fn of(matches: &ArgMatches) -> Vec<String> {
     let Some((command, matches)) = matches.subcommand() else {
         return Vec::new();
@@ -105,7 +117,50 @@ pub(super) fn of(matches: &ArgMatches) -> Vec<String> {
     {
         warnings.push("OLD of `--rename` is empty, so it selects all keys of the file".into());
     }
+    warnings.extend(of_patterns(command, matches).map(Into::into));
+    if command == "put" {
+        warnings.extend(value(matches, "value").and_then(of_value));
+    }
     warnings
+}
+
+/// The warning about a `*` in a prefix, or in a key to read or delete. The program prints this
+/// character as an escape, so a script that passes printed keys gets no warning.
+fn of_patterns(command: &str, matches: &ArgMatches) -> Option<&'static str> {
+    let has_star = |argument| {
+        let texts = matches.try_get_raw(argument).ok().flatten();
+        texts.is_some_and(|mut texts| texts.any(|text| text.as_encoded_bytes().contains(&b'*')))
+    };
+    if has_star("prefix") {
+        return Some(
+            "`--prefix` is not a pattern, so `*` matches only itself; leave it out, or write \\x2a if the keys contain it",
+        );
+    }
+    match command {
+        "get" if has_star("keys") => Some(
+            "a key is not a pattern, so `*` matches only itself; `scan --prefix` reads a range, and \\x2a is a `*` without this warning",
+        ),
+        "delete" if has_star("keys") => Some(
+            "a key is not a pattern, so `*` matches only itself; `delete --prefix` deletes a range, and \\x2a is a `*` without this warning",
+        ),
+        _ => None,
+    }
+}
+
+/// The warning about the value of `put`, as it was typed.
+fn of_value(text: &str) -> Option<String> {
+    if text == "-" {
+        return Some(
+            "the value is the character `-`; `--value-file -` reads standard input".into(),
+        );
+    }
+    let stored = parse(text).ok()?;
+    let is_damaged = is_json(text.as_bytes()) && !is_json(stored.as_ref());
+    is_damaged.then(|| format!("the stored value is not valid JSON: {JSON_HINT}"))
+}
+
+pub(super) fn is_json(text: &[u8]) -> bool {
+    serde_json::from_slice::<IgnoredAny>(text).is_ok()
 }
 
 fn holds(matches: &ArgMatches, condition: &str) -> bool {

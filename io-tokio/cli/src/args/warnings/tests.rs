@@ -17,10 +17,15 @@ const READS: &str = "rate page-size";
 fn used(command: &str, has: impl Fn(&str) -> bool) -> String {
     let only_if = |holds, options| if holds { options } else { "" };
     let options: &[&str] = match command {
-        "get" => &[CONNECTS, "raw allow-missing value-file"],
+        "get" => &[CONNECTS, "raw allow-missing value-file at"],
         "put" => &[CONNECTS, "raw max-value-bytes value-file ttl"],
         "delete" => &[CONNECTS, "raw prefix yes"],
-        "scan" => &[CONNECTS, RANGE, "raw limit all reverse keys-only"],
+        "scan" => &[
+            CONNECTS,
+            RANGE,
+            "raw limit all keys-only count at",
+            only_if(!has("count"), "reverse"),
+        ],
         "watch" => &[CONNECTS, RANGE, FEED, "after old-values barrier"],
         "export" => &[
             CONNECTS,
@@ -143,6 +148,7 @@ fn no_option_of_a_pair_is_silently_ignored() {
                     "put" if !has("value-file") => "k v",
                     "delete" if has("prefix") => "",
                     "get" | "put" | "delete" | "import" => "k",
+                    "completions" => "bash",
                     _ => "",
                 };
                 let words: Vec<_> = options()
@@ -189,6 +195,23 @@ fn values_that_are_probably_mistakes_cause_warnings() {
         ),
         ("--raw stores", "`--raw` has no effect in `stores`"),
         (r"import f --prefix \empty --overwrite", ""),
+        ("scan --prefix user/*", "`--prefix` is not a pattern"),
+        ("export --prefix user/*/name", "`--prefix` is not a pattern"),
+        ("delete --prefix *", "`--prefix` is not a pattern"),
+        ("delete a user/*", "a key is not a pattern"),
+        ("get user/*", "a key is not a pattern"),
+        (r"delete user/\x2a", ""),
+        ("put user/* *", ""),
+        ("put k -", "the value is the character `-`"),
+        ("put k --value-file -", ""),
+        (
+            r#"put k {"a":"x\ny"}"#,
+            "the stored value is not valid JSON",
+        ),
+        (r#"put k ["\"a\""]"#, "the stored value is not valid JSON"),
+        (r#"put k {"a":"x\\ny"}"#, ""),
+        (r#"put k {"a":1}\n"#, ""),
+        (r"put k x\ny", ""),
     ] {
         let found = warnings(&mut Args::command(), line).unwrap();
         assert!(

@@ -17,7 +17,8 @@ use crate::copy::text::{Bounds, Digits};
 use crate::copy::{records, warnings};
 use crate::failure::Failure;
 use crate::lease::Lease;
-use crate::start::{PLAUSIBLE_FROM_MS, Start};
+use crate::snapshot::{check_time, too_old};
+use crate::start::Start;
 
 pub(super) struct Started {
     pub(super) state: FileState,
@@ -200,25 +201,6 @@ fn is_same_job(earlier: &Header, new: &Header) -> bool {
                 at,
                 ..new.clone()
             }
-}
-
-fn check_time(at: Timestamp, status: &GcStatus) -> Result<(), Failure> {
-    if at > status.now {
-        let now = format_rfc3339_seconds(status.now.to_time());
-        return Err(format!("`--at` is in the future: the cluster's time is {now}").into());
-    } else if at < status.safe_point {
-        return Err(too_old(at, status.safe_point));
-    } else if at.physical_ms() < PLAUSIBLE_FROM_MS {
-        return Err("`--at` is in 1970 or before".into());
-    }
-    Ok(())
-}
-
-fn too_old(at: Timestamp, safe_point: Timestamp) -> Failure {
-    // Rounded up, so that `--at` accepts it.
-    let oldest = format_rfc3339_seconds(safe_point.to_time() + Duration::from_secs(1));
-    let at = format_rfc3339_seconds(at.to_time());
-    format!("GC has removed the state of {at}; the oldest time for `--at` is {oldest} (timestamp {safe_point})").into()
 }
 
 /// Refuses the unfinished first copy of a mirror. Returns the time of the data.

@@ -1,0 +1,75 @@
+//! Common mistakes get a hint on standard error, and keep their results and exit statuses.
+
+use crate::program::{closed_pipe, command, run, start, tikv};
+
+#[tokio::test]
+async fn a_mistake_has_a_hint_and_its_usual_result() {
+    let served = start().await;
+    served.cluster().put("user/1", "ann");
+    for (line, status, hint) in [
+        ("set k v", 2, "`put`"),
+        ("restore backup.jsonl", 2, "`import FILE`"),
+        ("get --prefix user/", 2, "`scan --prefix PREFIX`"),
+        ("scan user/", 2, "`--prefix PREFIX`"),
+        ("export backup.jsonl", 2, "`--output FILE`"),
+        ("scan --prefix user/*", 0, "`--prefix` is not a pattern"),
+        ("delete user/*", 0, "`delete --prefix`"),
+        ("put dash -", 0, "`--value-file -`"),
+        (r#"put json {"a":"x\ny"}"#, 0, "`--value-file`"),
+        ("watch", 1, "`--prefix`, `--from` and `--to`"),
+    ] {
+        let ended = tikv(&served, line).await;
+        ended.reports(status, hint);
+        assert_eq!(ended.out, "", "{line}");
+    }
+    let stored = |key: &str| served.cluster().get(key).unwrap();
+    assert_eq!(stored("user/1"), "ann");
+    assert_eq!(stored("dash"), "-");
+    assert_eq!(stored("json"), "{\"a\":\"x\ny\"}");
+}
+
+#[tokio::test]
+async fn a_missing_key_has_a_hint_only_if_it_exists_as_raw_data() {
+    let served = start().await;
+    tikv(&served, "--raw put k v").await.ok();
+    let hint = "warning: k exists as raw data, which `--raw` reads\n";
+    for (line, status, error) in [
+        ("get k", 1, format!("{hint}error: not found: k\n")),
+        ("get other", 1, "error: not found: other\n".into()),
+        ("get k --allow-missing", 0, String::new()),
+        ("scan", 0, String::new()),
+    ] {
+        let ended = tikv(&served, line).await;
+        assert_eq!((ended.status, &*ended.out), (Some(status), ""), "{line}");
+        assert_eq!(ended.error, error, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_serves_no_raw_reads_changes_no_result() {
+    let served = start().await;
+    served.cluster().on_request(|request| {
+        let is_raw = request.command.starts_with("Raw");
+        is_raw.then_some(tikv_mock::Failure::ServerIsBusy)
+    });
+    let ended = tikv(&served, "get k --timeout 1h").await;
+    assert_eq!(ended.status, Some(1));
+    assert_eq!(ended.error, "error: not found: k\n");
+}
+
+#[tokio::test]
+async fn completions_need_no_cluster() {
+    let completions = |shell: &str| command("not an address", ["completions", shell]);
+    for shell in ["bash", "elvish", "fish", "PowerShell", "/usr/bin/zsh"] {
+        let script = run(completions(shell)).await.ok();
+        assert!(
+            script.contains("mirror") && script.contains("keys-only"),
+            "{shell}"
+        );
+    }
+    run(completions("tcsh")).await.reports(2, "write bash, ");
+    let mut unread = completions("bash");
+    unread.stdout(closed_pipe());
+    let ended = run(unread).await;
+    assert_eq!((ended.status, &*ended.error), (Some(0), ""));
+}
