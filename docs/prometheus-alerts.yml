@@ -3,9 +3,20 @@
 #
 # Conflicts between transactions are normal, and raise no alert.
 #
-# `increase()` misses the events in the first sample of a series. So the rules for which one event
-# is enough also look for a sample in the five minutes before their window. If there is none, the
-# series is new, and its whole value counts.
+# `increase()` misses the events in the first sample of a series. So each driver writes these
+# counters every second, at first as 0, and an idle timeout does not remove them:
+#
+#   calls_total         all results of the common types and of the types that have been used;
+#                       `undetermined` for all types of writes
+#   rpc_err_total       `broken` and `connect`, for each known store
+#   region_err_total    `disk_full` and `server_is_busy`, for each known store
+#   gc_rounds_total     all results
+#   feed_errors_total   `final`
+#
+# An event can still precede the first scrape. So the rules for which one event is enough also look
+# for a sample in the five minutes before their window. If there is none, the series is new, and its
+# whole value counts. They may therefore report old events once, when Prometheus begins to scrape a
+# running process, or resumes after more than five minutes.
 groups:
   - name: tikv-client
     rules:

@@ -13,6 +13,8 @@
 //! single checkers and the built-in workloads are public too, but only the feature `internal-docs`
 //! shows their documentation.
 //!
+//! # A unit test
+//!
 //! ```
 //! use tikv_mock::{Cluster, Result};
 //!
@@ -23,6 +25,29 @@
 //!     Ok(())
 //! }
 //! # pollster::block_on(a_value_is_read_back()).unwrap();
+//! ```
+//!
+//! # A simulation test
+//!
+//! Call `simulate` in a plain `#[test]`, with the name of that test. It runs the closure with 200
+//! seeds, while it injects faults such as lost messages and crashed stores. If an assertion fails,
+//! it prints the command that repeats that run.
+//!
+//! ```
+//! # #[cfg(feature = "sim")]
+//! tikv_mock::simulate("a_name_has_one_owner", async |sim| {
+//!     let client = sim.client().await?;
+//!     // A call may fail under faults, even after its write has been committed.
+//!     let claim = async |user| client.insert("name/ann", format!("{user}")).await.is_ok();
+//!     let succeeded = sim.race(3, claim).await;
+//!
+//!     sim.stop_faults().await;
+//!     let owner = client.get("name/ann").await?;
+//!     for user in (0..3).filter(|user| succeeded[*user]) {
+//!         assert_eq!(owner, Some(format!("{user}").into()));
+//!     }
+//!     Ok(())
+//! });
 //! ```
 
 mod address_book;

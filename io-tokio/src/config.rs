@@ -77,6 +77,7 @@ pub struct Config {
     /// traffic. It does not affect the choice of replicas. Default none (client-go: `ZoneLabel`).
     pub zone: Option<String>,
     /// Connections.
+    #[doc(alias = "WithGRPCDialOptions")]
     pub grpc: GrpcConfig,
     /// Opens connections, and adds headers to calls. Default: TCP, and no headers. It can't be set
     /// in a file.

@@ -98,7 +98,7 @@
 //! | feature | default | adds |
 //! |---|---|---|
 //! | `gzip` | on | compressed messages to and from TiKV |
-//! | `tls` | on | [`Tls`], with rustls and ring |
+//! | `tls` | on | [`Tls`], with rustls and this project's provider over ring |
 //! | `tracing` | on | log events and spans, with the target `tikv` |
 //! | `blocking` | off | the module `blocking` |
 //! | `metrics` | off | metrics for the recorder of the crate `metrics` |

@@ -84,6 +84,8 @@ fn documents() -> Vec<String> {
         "CHANGELOG.md",
         "CONTRIBUTING.md",
         "docs/client-go-internals.md",
+        "docs/decisions.md",
+        "fuzz/README.md",
     ];
     let readmes = PUBLISHED.map(|folder| format!("{folder}/README.md"));
     let pages = pages().into_iter();
@@ -275,9 +277,10 @@ fn printed_code_is_that_of_tested_files() {
 }
 
 /// The packages that printed code uses.
-const PACKAGES: [&str; 7] = [
+const PACKAGES: [&str; 8] = [
     "async-std",
     "pollster",
+    "rustls",
     "tikv-core",
     "tikv-mock",
     "tikv",
@@ -373,9 +376,8 @@ fn every_option_is_in_the_table() {
 
 #[test]
 fn the_complete_file_has_every_option_at_its_default() {
-    let page = read("docs/src/configuration.md");
-    let (_, file) = blocks(&page, "ini")[0];
-    let config: tikv::Config = toml::from_str(file).unwrap();
+    let file = read("docs/src/tikv.toml");
+    let config: tikv::Config = toml::from_str(&file).unwrap();
     assert_eq!(config, tikv::Config::default());
 
     let uncommented = format!("\n{file}").replace("\n# ", "\n");
@@ -385,7 +387,7 @@ fn the_complete_file_has_every_option_at_its_default() {
         let line = format!("\n{option} = ");
         assert!(
             uncommented.contains(&line),
-            "configuration.md has no line for {option} under \"A complete file\""
+            "docs/src/tikv.toml has no line for {option}"
         );
     }
 }

@@ -7,6 +7,10 @@
 //!
 //! Fills its keys first. The processor time is that of this process: with an embedded cluster (no
 //! `--pd`) it includes the servers.
+//!
+//! For a flame graph of the client alone, start `tikv-mock` with `--pd-addr 127.0.0.1:2379`, set
+//! `CARGO_PROFILE_RELEASE_DEBUG=line-tables-only`, and replace `cargo run --release` with
+//! `cargo flamegraph` in the command above.
 
 mod ops;
 #[path = "../support/mod.rs"]

@@ -3,6 +3,8 @@
 //! ```text
 //! just chaos FOLDER                                 30 minutes with API v1
 //! just chaos FOLDER --minutes 10 --keyspace         with API v2
+//! just chaos FOLDER --workload serializable         only this workload
+//! just chaos FOLDER --operations 100                shorter rounds, for slow servers
 //! just chaos FOLDER --forwarding                    with `forwarding` in all rounds
 //! just chaos FOLDER --upgrade-to NEWER              with a rolling upgrade
 //! just chaos FOLDER --feeds                         one round of change feeds
@@ -18,11 +20,27 @@
 //! member of PD are killed or paused for up to 12 s at a time, and a link to a server fails for up
 //! to 20 s. GC runs beside `serializable`. Depending on the seed, clients crash and drop calls.
 //!
+//! The clients connect through TCP proxies. Their link to one server at a time is cut, silenced, or
+//! blocked in one direction, while the servers still reach each other. In `group-commit`, two of
+//! the three clients have group commit.
+//!
+//! The safe point of GC passes open transactions. If it passes the change feed too, that starts
+//! again at the safe point, and the changes between the two are not checked. GC bypasses the
+//! proxies, and also resolves locks; in the other workloads, only the clients do.
+//!
+//! `--upgrade-to` restarts the members of PD and then the stores with the programs in `NEWER`, one
+//! by one under load. It verifies their versions, that the same clients continue, and that they
+//! commit with each mix of versions.
+//!
+//! A run of ten minutes or more fails if a kind of fault never occurred, if GC ran without effect,
+//! or if `--forwarding` forwarded nothing. A round fails if a server's error is reported as
+//! permanent, or if nothing was committed under its faults.
+//!
 //! The simulator's checkers compare the history and the feed with the versions that the stores
 //! list, and so the results of `settle` for all undetermined commits. Calls may be 2 s late, and
 //! single requests are not checked. A panic, or a server that ends by itself, fails the run. A
-//! failed run keeps its folder: the faults, the transactions, the versions, and the logs of clients
-//! and servers.
+//! failed run keeps its folder in `target/chaos`: the faults, the transactions, the versions, and
+//! the logs of clients and servers.
 //!
 //! | module | contents |
 //! |---|---|

@@ -105,3 +105,12 @@ fn without_a_runtime(pd: &str) -> Result<()> {
     // ANCHOR_END: blocking
     Ok(())
 }
+
+fn with_the_stock_provider() {
+    // ANCHOR: provider
+    let provider = rustls::crypto::ring::default_provider();
+    provider
+        .install_default()
+        .expect("no other provider is installed");
+    // ANCHOR_END: provider
+}

@@ -29,10 +29,11 @@ use super::connector::BoxStream;
 /// for at most 0.2 s. If the pipe takes longer, connecting waits for it until its timeout, and only
 /// then are the contents checked.
 ///
-/// The client uses the default `CryptoProvider` of rustls if the process has one, and otherwise
-/// ring. It installs no provider, and turns on none in the application's rustls.
-/// To choose one, call for example `rustls::crypto::aws_lc_rs::default_provider()` and its
-/// `install_default()` before you connect.
+/// The client uses the default `CryptoProvider` of rustls if the process has one. Otherwise it uses
+/// **this project's own provider** over ring, which fixes to the providers of rustls do not reach.
+/// It installs no provider, and turns on none in the application's rustls. To use a stock one,
+/// enable its feature of `rustls`, and call for example
+/// `rustls::crypto::ring::default_provider().install_default()` before you connect.
 ///
 /// A server's certificate must be of X.509 version 3, must not have `CA:TRUE`, and needs its host
 /// as a subject alternative name. The client's key is not encrypted. With ring, it is RSA (2048,

@@ -2,7 +2,7 @@
 //!
 //! `data/client-go-requests.jsonl` has one scenario a line, recorded from client-go (August 2026) on a cluster of three
 //! stores. Only requests to stores are compared; those of one `group` were in flight together. Every difference is in
-//! `data/client-go-requests.diff`, and its reason in `docs/src/differences.md` or `docs/client-go-internals.md`.
+//! `data/client-go-requests.diff`, and its reason in `docs/src/client-go-map.md` or `docs/client-go-internals.md`.
 
 mod abandoned;
 mod ranges;
