@@ -16,7 +16,7 @@ use crate::key::word;
 use crate::output::Output;
 use crate::scans::{next_rows, start_scan};
 use crate::snapshot::snapshot;
-use crate::stream::open_stream;
+use crate::stream::{is_standard_error_discarded, open_stream};
 use crate::value_limit::ValueLimit;
 
 /// The longest time that `get` spends on a hint about raw data.
@@ -43,7 +43,9 @@ pub(crate) async fn get(args: &Args, out: Output, get: &GetArgs) -> Result<(), F
     let Some(first) = missing.first().filter(|_| !get.allow_missing) else {
         return Ok(());
     };
-    if !args.raw && get.at.is_none() && has_raw_value(args, first).await {
+    // A script that tests for a key should not wait for a hint that it discards.
+    let wants_hint = !args.raw && get.at.is_none() && !is_standard_error_discarded();
+    if wants_hint && has_raw_value(args, first).await {
         warn(format_args!(
             "{} exists as raw data, which `--raw` reads",
             word(first)
@@ -113,7 +115,9 @@ fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
 }
 
 pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<(), Failure> {
-    let mut rows = start_scan(args, wanted.range.range(), wanted.at).await?;
+    let range = wanted.range.range();
+    let has_warning = range.is_empty() || !args.warnings.is_empty();
+    let mut rows = start_scan(args, range, wanted.at).await?;
     let limit = wanted.limit.filter(|_| !wanted.all);
     if let Some(limit) = limit {
         rows = rows.limit(limit);
@@ -141,10 +145,12 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
     if wanted.count {
         out.name(count, &json!({ "count": count }))?;
     }
+    // A raw scan could not confirm this hint, since it also finds the old versions of transactions.
+    // So only a person gets it, and only if nothing else explains the empty output.
+    let is_plain_scan = !args.raw && !wanted.count && wanted.at.is_none();
     if limit == Some(count) {
         note(format_args!("{count} rows; there may be more (`--limit`)"));
-    } else if count == 0 && !args.raw && io::stderr().is_terminal() {
-        // A raw scan could not confirm this, since it also finds the old versions of transactions.
+    } else if count == 0 && is_plain_scan && !has_warning && io::stderr().is_terminal() {
         note("no rows; to read raw data, pass `--raw`");
     }
     Ok(())

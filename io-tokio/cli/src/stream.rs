@@ -6,6 +6,8 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use same_file::Handle;
+
 /// Whether this is a file that can be read again, and synced.
 pub(crate) fn is_regular(file: &File) -> io::Result<bool> {
     #[cfg(windows)]
@@ -26,4 +28,10 @@ pub(crate) fn open_stream(path: &Path) -> io::Result<Option<File>> {
     }
     let is_stream = path.metadata().is_ok_and(|it| !it.is_file());
     is_stream.then(|| File::create(path)).transpose()
+}
+
+/// Whether standard error is known to go to `/dev/null`.
+pub(crate) fn is_standard_error_discarded() -> bool {
+    let is_null = || io::Result::Ok(Handle::stderr()? == Handle::from_path("/dev/null")?);
+    cfg!(unix) && is_null().unwrap_or(false)
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::ValueHint::FilePath;
 use tikv::config::PageSizing;
 use tikv::{Config, Key};
 
@@ -20,7 +21,7 @@ pub(crate) struct ExportArgs {
     #[command(flatten)]
     pub(crate) range: RangeArgs,
     /// The file to write, compressed if its name ends in .gz; `-` is standard output.
-    #[arg(long, short, value_name = "FILE", default_value = "-")]
+    #[arg(long, short, value_name = "FILE", value_hint = FilePath, default_value = "-")]
     pub(crate) output: PathBuf,
     /// Replace FILE if it exists, once the export is complete.
     #[arg(long)]
@@ -203,13 +204,13 @@ pub(crate) struct TargetArgs {
     #[arg(long, value_name = "NAME")]
     target_keyspace: Option<String>,
     /// As --ca, for the target.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_hint = FilePath)]
     target_ca: Option<PathBuf>,
     /// As --cert, for the target.
-    #[arg(long, value_name = "FILE", requires_all = ["target_ca", "target_client_key"])]
+    #[arg(long, value_name = "FILE", value_hint = FilePath, requires_all = ["target_ca", "target_client_key"])]
     target_cert: Option<PathBuf>,
     /// As --client-key, for the target.
-    #[arg(long, value_name = "FILE", requires = "target_cert")]
+    #[arg(long, value_name = "FILE", value_hint = FilePath, requires = "target_cert")]
     target_client_key: Option<PathBuf>,
     /// As --address-map, for the target.
     #[arg(long, value_name = "FROM=TO", value_parser = address_pair, value_delimiter = ',')]

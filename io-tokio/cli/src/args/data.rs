@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::ValueHint::FilePath;
 use tikv::Key;
 
 use super::RangeArgs;
@@ -18,7 +19,7 @@ pub(crate) struct GetArgs {
     #[arg(long)]
     pub(crate) allow_missing: bool,
     /// Write the bytes of one key's value to this file as they are; `-` is standard output.
-    #[arg(long, value_name = "FILE", conflicts_with = "allow_missing")]
+    #[arg(long, value_name = "FILE", value_hint = FilePath, conflicts_with = "allow_missing")]
     pub(crate) value_file: Option<PathBuf>,
     /// Read an earlier state that GC still has: a timestamp, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m.
     #[arg(long, value_name = "TIME", value_parser = Start::parse_snapshot, allow_hyphen_values = true)]
@@ -33,7 +34,7 @@ pub(crate) struct PutArgs {
     #[arg(value_parser = parse, required_unless_present = "value_file")]
     pub(crate) value: Option<Key>,
     /// Write the bytes of this file as they are, with any final newline; `-` is standard input.
-    #[arg(long, value_name = "FILE", conflicts_with = "value")]
+    #[arg(long, value_name = "FILE", value_hint = FilePath, conflicts_with = "value")]
     pub(crate) value_file: Option<PathBuf>,
     /// After which time the value disappears, or up to a second earlier. Needs --raw, and TTL enabled in TiKV.
     #[arg(long, value_parser = duration)]

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ValueHint::FilePath;
 use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -48,13 +49,13 @@ pub(crate) struct Args {
     )]
     pub(crate) pd: String,
     /// The certificates of the authorities to trust, in PEM. Without them, connections are not encrypted.
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, value_name = "FILE", value_hint = FilePath, global = true)]
     ca: Option<PathBuf>,
     /// The client's certificate, in PEM. Needs --ca and --client-key.
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, value_name = "FILE", value_hint = FilePath, global = true)]
     cert: Option<PathBuf>,
     /// The key of the client's certificate, in PEM.
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, value_name = "FILE", value_hint = FilePath, global = true)]
     client_key: Option<PathBuf>,
     /// Connect to TO in place of the address FROM that PD advertises. Each is host:port or a host. May be repeated.
     #[arg(long, value_name = "FROM=TO", value_parser = address_pair, value_delimiter = ',', global = true)]

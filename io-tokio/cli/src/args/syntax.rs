@@ -20,19 +20,23 @@ const COMMANDS: &[(&str, &str)] = &[
         "`scan` prints the rows of a range",
     ),
     ("count dbsize", "`scan --count` counts the rows of a range"),
+    ("backup dump save", "`export --output FILE` writes a backup"),
     (
-        "backup dump save snapshot",
-        "`export --output FILE` writes a backup",
+        "snapshot",
+        "`export --output FILE` writes a backup, and `import FILE` restores it",
     ),
     ("restore load", "`import FILE` restores a backup"),
     (
-        "status health ping info",
+        "status health endpoint ping info",
         "`stores` shows the state of the stores",
     ),
 ];
 
-/// Commands, options that they lack, and the tip. [`OPERAND`] stands for any argument that is no option.
+/// Commands, options that they lack, and the tip. No command means all commands, and [`OPERAND`] stands
+/// for any argument that is no option.
 const ARGUMENTS: &[(&str, &str, &str)] = &[
+    ("", "--endpoints --host", "`--pd` names the addresses of PD"),
+    ("watch", "--rev", "`--after` sets the start"),
     (
         "get",
         "--prefix --from --to --limit --all --keys-only",
@@ -71,7 +75,7 @@ const ARGUMENTS: &[(&str, &str, &str)] = &[
     (
         "put",
         OPERAND,
-        "`put` takes one key and one value; put a value with spaces in quotes",
+        "`put` takes one key and one value; a value with spaces needs quotes, and an expiry needs `--raw --ttl`",
     ),
 ];
 
@@ -134,14 +138,15 @@ fn tip(error: &Error, command: &str) -> Option<&'static str> {
             let is_option = typed.starts_with('-') && typed != "-";
             let argument = if is_option { &typed } else { OPERAND };
             let (_, _, tip) = ARGUMENTS.iter().find(|(commands, arguments, _)| {
-                has(commands, command) && has(arguments, argument)
+                (commands.is_empty() || has(commands, command)) && has(arguments, argument)
             })?;
             Some(tip)
         }
         // JSON has escapes that a value does not have, such as `\u00e9`.
         ErrorKind::ValueValidation if command == "put" => {
             let typed = context(ContextKind::InvalidValue)?;
-            (typed.contains('\\') && is_json(typed.as_bytes())).then_some(JSON_HINT)
+            let is_value = context(ContextKind::InvalidArg)?.contains("VALUE");
+            (is_value && typed.contains('\\') && is_json(typed.as_bytes())).then_some(JSON_HINT)
         }
         _ => None,
     }
@@ -185,6 +190,11 @@ mod tests {
             ("--raw GET k", "`get`"),
             ("restore backup.jsonl", "`import FILE`"),
             ("backup", "`export --output FILE`"),
+            ("snapshot restore f", "`import FILE`"),
+            ("endpoint health", "`stores`"),
+            ("--endpoints pd:2379 get k", "`--pd`"),
+            ("get k --endpoints=pd:2379", "`--pd`"),
+            ("watch --rev 3", "`--after`"),
             ("get --prefix user/", "`scan --prefix PREFIX`"),
             ("--pd get get user/ --prefix", "`scan --prefix PREFIX`"),
             ("get --prefix=user/", "`scan --prefix PREFIX`"),
@@ -196,7 +206,7 @@ mod tests {
             ("export backup.jsonl", "`--output FILE`"),
             ("export -", "`--output FILE`"),
             ("mirror pd:2379", "`--target ADDRESS`"),
-            ("put k two words", "in quotes"),
+            ("put k two words", "needs quotes"),
             (r#"put k {"a":"\u00e9"}"#, "`--value-file"),
         ] {
             let message = message(line);

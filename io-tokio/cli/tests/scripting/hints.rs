@@ -57,6 +57,27 @@ async fn a_store_that_serves_no_raw_reads_changes_no_result() {
     assert_eq!(ended.error, "error: not found: k\n");
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn a_script_that_cannot_see_the_hint_sends_no_raw_read() {
+    let served = start().await;
+    let (sender, raw_reads) = std::sync::mpsc::channel();
+    served.cluster().on_request(move |request| {
+        if request.command.starts_with("Raw") {
+            sender.send(()).unwrap();
+        }
+        None
+    });
+    let mut silenced = command(served.pd_address(), ["get", "k"]);
+    silenced.stderr(std::process::Stdio::null());
+    assert_eq!(run(silenced).await.status, Some(1));
+    tikv(&served, "get k --allow-missing").await.ok();
+    assert_eq!(raw_reads.try_iter().count(), 0);
+
+    tikv(&served, "get k").await.reports(1, "not found");
+    assert_ne!(raw_reads.try_iter().count(), 0);
+}
+
 #[tokio::test]
 async fn completions_need_no_cluster() {
     let completions = |shell: &str| command("not an address", ["completions", shell]);

@@ -156,6 +156,26 @@ async fn a_deletion_shows_its_progress_until_it_is_interrupted() {
 #[tokio::test]
 async fn an_empty_scan_names_the_option_for_raw_data() {
     let served = start().await;
-    let scan = Running::on_terminal(&served, "scan");
-    scan.until_printed("to read raw data, pass `--raw`").await;
+    let hint = "to read raw data, pass `--raw`";
+    for (line, has_hint) in [
+        ("scan", true),
+        ("scan --raw", false),
+        ("scan --count", false),
+        ("scan --at now", false),
+        ("scan --from z --to a", false),
+        ("scan --prefix 'a*'", false),
+    ] {
+        let mut script = Command::new("script");
+        let line = format!(
+            "\"$TIKV\" --pd {} {line}; echo ended $?",
+            served.pd_address()
+        );
+        script.args(["-qec", &line, "/dev/null"]);
+        script
+            .env("TIKV", PROGRAM)
+            .env("SHELL", "/bin/sh")
+            .stdin(Stdio::piped());
+        let printed = Running::start(script).until_printed("ended 0").await;
+        assert_eq!(printed.contains(hint), has_hint, "{line}: {printed}");
+    }
 }

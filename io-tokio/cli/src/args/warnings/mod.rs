@@ -124,8 +124,8 @@ pub(super) fn of(matches: &ArgMatches) -> Vec<String> {
     warnings
 }
 
-/// The warning about a `*` in a prefix, or in a key to read or delete. The program prints this
-/// character as an escape, so a script that passes printed keys gets no warning.
+/// The warning about a `*` in a prefix, or in a key to read or delete. Output other than JSON has this
+/// character as an escape, so a script that passes those keys gets no warning.
 fn of_patterns(command: &str, matches: &ArgMatches) -> Option<&'static str> {
     let has_star = |argument| {
         let texts = matches.try_get_raw(argument).ok().flatten();
@@ -155,8 +155,9 @@ fn of_value(text: &str) -> Option<String> {
         );
     }
     let stored = parse(text).ok()?;
-    let is_damaged = is_json(text.as_bytes()) && !is_json(stored.as_ref());
-    is_damaged.then(|| format!("the stored value is not valid JSON: {JSON_HINT}"))
+    // Also if the result is valid JSON, as after `"C:\\new"`: that change is the hardest to notice.
+    let is_changed = is_json(text.as_bytes()) && *stored != *text.as_bytes();
+    is_changed.then(|| format!("the stored value differs from this JSON: {JSON_HINT}"))
 }
 
 pub(super) fn is_json(text: &[u8]) -> bool {

@@ -204,12 +204,10 @@ fn values_that_are_probably_mistakes_cause_warnings() {
         ("put user/* *", ""),
         ("put k -", "the value is the character `-`"),
         ("put k --value-file -", ""),
-        (
-            r#"put k {"a":"x\ny"}"#,
-            "the stored value is not valid JSON",
-        ),
-        (r#"put k ["\"a\""]"#, "the stored value is not valid JSON"),
-        (r#"put k {"a":"x\\ny"}"#, ""),
+        (r#"put k {"a":"x\ny"}"#, "the stored value differs"),
+        (r#"put k ["\"a\""]"#, "the stored value differs"),
+        (r#"put k ["C:\\new"]"#, "the stored value differs"),
+        (r#"put k {"a":"x"}"#, ""),
         (r#"put k {"a":1}\n"#, ""),
         (r"put k x\ny", ""),
     ] {
