@@ -95,7 +95,13 @@
 //! compares them best there.
 //!
 //! This client sends a batch as soon as all ready tasks have run. client-go may wait for more
-//! requests, unless it is `go-basic`.
+//! requests, unless it is `go-basic`. To see what that wait saves, compare the store's CPU time in
+//! `--pd ADDR --store-pid PID --clients tikv,go,go-basic --only get --callers 256`.
+//!
+//! `--stub --threads 1,2,4,8,16 --clients tikv` shows how the throughput of one client grows with
+//! its threads. Compare it with four processes that have a quarter of the threads each. The
+//! client's locks are the limit only if those are faster together. On any machine, callgrind's
+//! `--collect-bus=yes` counts the atomic operations of a call.
 //!
 //! With `--instructions`, the profile of this client's one-phase commit is flat, except for the
 //! allocator.
