@@ -116,7 +116,12 @@ async fn the_timestamp_of_a_zone_comes_from_pd() -> Result<()> {
 
     sources.set(None);
     let now = sources.client.current_timestamp().await?.as_u64();
-    let has_passed = async || Ok(sources.safe(ZONE).await? > now);
+    let has_passed = async || {
+        // Other tests end without closing their clients. Their locks hold back the resolved
+        // timestamp until they have expired, and somebody resolves them.
+        sources.client.locks().resolve(..).await?;
+        Ok(sources.safe(ZONE).await? > now)
+    };
     eventually("the real timestamp advances", has_passed).await
 }
 
