@@ -33,8 +33,13 @@ impl Running {
 
     fn on_terminal(cluster: &GrpcCluster, line: &str) -> Self {
         let line = format!("exec \"$TIKV\" --pd {} {line}", cluster.pd_address());
+        Running::shell_on_terminal(&line)
+    }
+
+    /// Runs a line of the shell, in which `$TIKV` is the program.
+    fn shell_on_terminal(line: &str) -> Self {
         let mut script = Command::new("script");
-        script.args(["-qec", &line, "/dev/null"]);
+        script.args(["-qec", line, "/dev/null"]);
         script.env("TIKV", PROGRAM);
         script.env("TERM", "xterm").env_remove("NO_COLOR");
         script.env("SHELL", "/bin/sh").stdin(Stdio::piped());
@@ -165,17 +170,12 @@ async fn an_empty_scan_names_the_option_for_raw_data() {
         ("scan --from z --to a", false),
         ("scan --prefix 'a*'", false),
     ] {
-        let mut script = Command::new("script");
         let line = format!(
             "\"$TIKV\" --pd {} {line}; echo ended $?",
             served.pd_address()
         );
-        script.args(["-qec", &line, "/dev/null"]);
-        script
-            .env("TIKV", PROGRAM)
-            .env("SHELL", "/bin/sh")
-            .stdin(Stdio::piped());
-        let printed = Running::start(script).until_printed("ended 0").await;
+        let running = Running::shell_on_terminal(&line);
+        let printed = running.until_printed("ended 0").await;
         assert_eq!(printed.contains(hint), has_hint, "{line}: {printed}");
     }
 }
