@@ -33,9 +33,22 @@ const SEEDS: Range<u64> = 0..100;
 const SAMPLE: Range<u64> = 0..4;
 const WORKLOADS: [Workload; 2] = [Workload::Bank, Workload::RawRegister];
 
-fn new_driver(dialer: Dialer) -> RealDriver {
+/// A driver with several connections to a store avoids a silent one, so its calls succeed even if
+/// it never replaces that stream. Odd seeds therefore allow only one connection.
+fn driver_of(seed: u64) -> fn(Dialer) -> RealDriver {
+    if seed.is_multiple_of(2) {
+        return |dialer| new_driver(dialer, Config::default());
+    }
+    |dialer| {
+        let mut config = Config::default();
+        config.grpc.connections = 1;
+        new_driver(dialer, config)
+    }
+}
+
+fn new_driver(dialer: Dialer, config: Config) -> RealDriver {
     let connector = Connector::new(move |to| dialer.connect(to.address(), Some(to.user_timeout())));
-    let driver = TokioDriver::new(&Config::default().with_connector(connector)).unwrap();
+    let driver = TokioDriver::new(&config.with_connector(connector)).unwrap();
     // The first poll closes it.
     RealDriver::new(driver.clone(), move || {
         driver.close().now_or_never();
@@ -53,10 +66,10 @@ fn simulation(workload: Workload, seed: u64) -> SeededRun {
     run.replay_command(format!("just sim-driver {seed} {workload}"))
 }
 
-fn try_run(workload: Workload, run: SeededRun) -> Result<Report, Box<Failure>> {
+fn try_run(workload: Workload, seed: u64, run: SeededRun) -> Result<Report, Box<Failure>> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-    real_driver::try_run(workload, run, runtime, new_driver)
+    real_driver::try_run(workload, run, runtime, driver_of(seed))
 }
 
 /// Returns the result of `run`, and the messages of all panics on this thread, including those that tokio or the driver
@@ -106,7 +119,7 @@ fn survive(seeds: Range<u64>, workloads: &[Workload]) {
                 1 => simulation(workload, seed).event_log(io::stderr()),
                 _ => simulation(workload, seed),
             };
-            match collect_panics(|| try_run(workload, run)) {
+            match collect_panics(|| try_run(workload, seed, run)) {
                 (Ok(report), panics) if panics.is_empty() => Ok(report),
                 (Ok(_), panics) => Err(format!("seed {seed}: {}", panics[0])),
                 (Err(failure), _) => Err(failure.to_string()),
@@ -122,7 +135,7 @@ fn survive(seeds: Range<u64>, workloads: &[Workload]) {
 #[test]
 fn one_seed_is_one_run() {
     for workload in WORKLOADS {
-        let run = |seed| try_run(workload, simulation(workload, seed)).unwrap();
+        let run = |seed| try_run(workload, seed, simulation(workload, seed)).unwrap();
         let reports = [3, 4].map(run);
         assert_eq!(reports, [3, 4].map(run), "{workload}");
         assert_ne!(reports[0].digest, reports[1].digest, "{workload}");
@@ -145,7 +158,8 @@ mod slow {
             for workload in WORKLOADS {
                 // A client that hangs is found at this limit.
                 let limit = |config: &mut SimConfig| config.time_limit = Duration::from_secs(600);
-                let run = |seed| try_run(workload, simulation(workload, seed).configure(limit));
+                let run =
+                    |seed| try_run(workload, seed, simulation(workload, seed).configure(limit));
                 let search = || SEEDS.into_iter().find_map(|seed| run(seed).err());
                 let (failure, _) = collect_panics(|| Mistake::with(Some(mistake), search));
                 let failure =
