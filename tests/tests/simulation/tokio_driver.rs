@@ -33,8 +33,8 @@ const SEEDS: Range<u64> = 0..100;
 const SAMPLE: Range<u64> = 0..4;
 const WORKLOADS: [Workload; 2] = [Workload::Bank, Workload::RawRegister];
 
-/// A driver with several connections to a store avoids a silent one, so its calls succeed even if
-/// it never replaces that stream. Odd seeds therefore allow only one connection.
+/// With several connections, the driver routes around a silent stream, so its calls succeed even
+/// if it never replaces that stream. Odd seeds therefore use one connection.
 fn driver_of(seed: u64) -> fn(Dialer) -> RealDriver {
     if seed.is_multiple_of(2) {
         return |dialer| new_driver(dialer, Config::default());
@@ -66,7 +66,13 @@ fn simulation(workload: Workload, seed: u64) -> SeededRun {
     run.replay_command(format!("just sim-driver {seed} {workload}"))
 }
 
-fn try_run(workload: Workload, seed: u64, run: SeededRun) -> Result<Report, Box<Failure>> {
+/// Runs a seed, after `adjust` has changed its settings.
+fn try_run(
+    workload: Workload,
+    seed: u64,
+    adjust: impl FnOnce(SeededRun) -> SeededRun,
+) -> Result<Report, Box<Failure>> {
+    let run = adjust(simulation(workload, seed));
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();
     real_driver::try_run(workload, run, runtime, driver_of(seed))
@@ -115,11 +121,11 @@ fn survive(seeds: Range<u64>, workloads: &[Workload]) {
     let mut failures = Vec::new();
     for &workload in workloads {
         let run = |seed| {
-            let run = match seeds.end - seeds.start {
-                1 => simulation(workload, seed).event_log(io::stderr()),
-                _ => simulation(workload, seed),
+            let log = |run: SeededRun| match seeds.end - seeds.start {
+                1 => run.event_log(io::stderr()),
+                _ => run,
             };
-            match collect_panics(|| try_run(workload, seed, run)) {
+            match collect_panics(|| try_run(workload, seed, log)) {
                 (Ok(report), panics) if panics.is_empty() => Ok(report),
                 (Ok(_), panics) => Err(format!("seed {seed}: {}", panics[0])),
                 (Err(failure), _) => Err(failure.to_string()),
@@ -135,7 +141,7 @@ fn survive(seeds: Range<u64>, workloads: &[Workload]) {
 #[test]
 fn one_seed_is_one_run() {
     for workload in WORKLOADS {
-        let run = |seed| try_run(workload, seed, simulation(workload, seed)).unwrap();
+        let run = |seed| try_run(workload, seed, |run| run).unwrap();
         let reports = [3, 4].map(run);
         assert_eq!(reports, [3, 4].map(run), "{workload}");
         assert_ne!(reports[0].digest, reports[1].digest, "{workload}");
@@ -158,8 +164,7 @@ mod slow {
             for workload in WORKLOADS {
                 // A client that hangs is found at this limit.
                 let limit = |config: &mut SimConfig| config.time_limit = Duration::from_secs(600);
-                let run =
-                    |seed| try_run(workload, seed, simulation(workload, seed).configure(limit));
+                let run = |seed| try_run(workload, seed, |run| run.configure(limit));
                 let search = || SEEDS.into_iter().find_map(|seed| run(seed).err());
                 let (failure, _) = collect_panics(|| Mistake::with(Some(mistake), search));
                 let failure =
