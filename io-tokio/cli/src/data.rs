@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 use tikv::error::Escaped;
 use tikv::stats::Stats;
-use tikv::{Key, Value};
+use tikv::{Key, KeyRange, Value};
 
 use crate::args::{Args, GetArgs, PutArgs, ScanArgs};
 use crate::failure::{Failure, ignore_closed_pipe, note, of_raw_write, warn};
@@ -116,7 +116,7 @@ fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
 
 pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<(), Failure> {
     let range = wanted.range.range();
-    let has_warning = range.is_empty() || !args.warnings.is_empty();
+    let wants_hint = wants_raw_hint(args, wanted, &range) && io::stderr().is_terminal();
     let mut rows = start_scan(args, range, wanted.at).await?;
     let limit = wanted.limit.filter(|_| !wanted.all);
     if let Some(limit) = limit {
@@ -145,15 +145,22 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
     if wanted.count {
         out.name(count, &json!({ "count": count }))?;
     }
-    // A raw scan could not confirm this hint, since it also finds the old versions of transactions.
-    // So only a person gets it, and only if nothing else explains the empty output.
-    let is_plain_scan = !args.raw && !wanted.count && wanted.at.is_none();
     if limit == Some(count) {
         note(format_args!("{count} rows; there may be more (`--limit`)"));
-    } else if count == 0 && is_plain_scan && !has_warning && io::stderr().is_terminal() {
+    } else if count == 0 && wants_hint {
         note("no rows; to read raw data, pass `--raw`");
     }
     Ok(())
+}
+
+/// Whether a scan without rows should suggest `--raw` on a terminal.
+///
+/// A raw scan could not confirm this hint, since it also finds the old versions of transactions.
+/// So only a person gets it, and only if no warning explains the empty output.
+fn wants_raw_hint(args: &Args, scan: &ScanArgs, range: &KeyRange) -> bool {
+    let is_plain_scan = !args.raw && !args.json && !scan.count && scan.at.is_none();
+    let has_warning = range.is_empty() || !args.warnings.is_empty();
+    is_plain_scan && !has_warning
 }
 
 fn print_row(out: Output, key: &Key, value: &Key) -> io::Result<()> {

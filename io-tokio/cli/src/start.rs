@@ -7,8 +7,7 @@ use tikv::{Timestamp, TransactionClient};
 use crate::failure::warn;
 use crate::units::duration;
 
-const FORMS: &str =
-    "write a checkpoint, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m";
+const FORMS: &str = "write a checkpoint or another timestamp, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m";
 /// Seconds and milliseconds since 1970, taken for a timestamp, are before this time.
 pub(crate) const PLAUSIBLE_FROM_MS: u64 = 365 * 24 * 3600 * 1000;
 
@@ -43,8 +42,8 @@ impl Start {
         age.map(Start::Ago).map_err(|_| FORMS.into())
     }
 
-    /// As [`parse`](Self::parse), for a snapshot. A wrong guess of its zone skips no changes,
-    /// so a missing zone is only a warning. A snapshot of 1970 would be an empty backup.
+    /// As [`parse`](Self::parse), for a snapshot. A missing time zone is only a warning here; in
+    /// `--after`, it could skip changes. A timestamp of 1970 is an error, since its snapshot is empty.
     pub(crate) fn parse_snapshot(text: &str) -> Result<Start, String> {
         let text = unquoted(unquoted(text).trim_start_matches('-'));
         if text

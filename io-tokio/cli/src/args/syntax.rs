@@ -47,11 +47,9 @@ const ARGUMENTS: &[(&str, &str, &str)] = &[
         "--count --count-only",
         "`scan --count` counts the rows of a range",
     ),
-    (
-        "get scan",
-        "--rev --after",
-        "`--at TIME` reads an earlier state",
-    ),
+    // In `scan`, `--rev` is short for `--reverse`, which clap suggests.
+    ("get", "--rev", "`--at TIME` reads an earlier state"),
+    ("get scan", "--after", "`--at TIME` reads an earlier state"),
     (
         "delete",
         "--from --to --all",
@@ -224,6 +222,7 @@ mod tests {
         for (line, tip) in [
             ("exprot", "'export'"),
             ("scan --prefx a", "'--prefix'"),
+            ("scan --rev", "'--reverse'"),
             ("get -k", "'-- -k'"),
         ] {
             assert!(message(line).contains(tip), "{line}: {}", message(line));

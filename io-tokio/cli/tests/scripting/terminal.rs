@@ -166,6 +166,7 @@ async fn an_empty_scan_names_the_option_for_raw_data() {
         ("scan", true),
         ("scan --raw", false),
         ("scan --count", false),
+        ("scan --json", false),
         ("scan --at now", false),
         ("scan --from z --to a", false),
         ("scan --prefix 'a*'", false),

@@ -117,16 +117,16 @@ pub(super) fn of(matches: &ArgMatches) -> Vec<String> {
     {
         warnings.push("OLD of `--rename` is empty, so it selects all keys of the file".into());
     }
-    warnings.extend(of_patterns(command, matches).map(Into::into));
+    warnings.extend(pattern_warning(command, matches).map(Into::into));
     if command == "put" {
-        warnings.extend(value(matches, "value").and_then(of_value));
+        warnings.extend(value(matches, "value").and_then(value_warning));
     }
     warnings
 }
 
 /// The warning about a `*` in a prefix, or in a key to read or delete. Output other than JSON has this
 /// character as an escape, so a script that passes those keys gets no warning.
-fn of_patterns(command: &str, matches: &ArgMatches) -> Option<&'static str> {
+fn pattern_warning(command: &str, matches: &ArgMatches) -> Option<&'static str> {
     let has_star = |argument| {
         let texts = matches.try_get_raw(argument).ok().flatten();
         texts.is_some_and(|mut texts| texts.any(|text| text.as_encoded_bytes().contains(&b'*')))
@@ -138,17 +138,17 @@ fn of_patterns(command: &str, matches: &ArgMatches) -> Option<&'static str> {
     }
     match command {
         "get" if has_star("keys") => Some(
-            "a key is not a pattern, so `*` matches only itself; `scan --prefix` reads a range, and \\x2a is a `*` without this warning",
+            "a key is not a pattern, so `*` matches only itself; use `scan --prefix` for a range, or write \\x2a if the key contains it",
         ),
         "delete" if has_star("keys") => Some(
-            "a key is not a pattern, so `*` matches only itself; `delete --prefix` deletes a range, and \\x2a is a `*` without this warning",
+            "a key is not a pattern, so `*` matches only itself; use `delete --prefix` for a range, or write \\x2a if the key contains it",
         ),
         _ => None,
     }
 }
 
 /// The warning about the value of `put`, as it was typed.
-fn of_value(text: &str) -> Option<String> {
+fn value_warning(text: &str) -> Option<String> {
     if text == "-" {
         return Some(
             "the value is the character `-`; `--value-file -` reads standard input".into(),
@@ -157,7 +157,7 @@ fn of_value(text: &str) -> Option<String> {
     let stored = parse(text).ok()?;
     // Also if the result is valid JSON, as after `"C:\\new"`: that change is the hardest to notice.
     let is_changed = is_json(text.as_bytes()) && *stored != *text.as_bytes();
-    is_changed.then(|| format!("the stored value differs from this JSON: {JSON_HINT}"))
+    is_changed.then(|| format!("this JSON is changed before it is stored: {JSON_HINT}"))
 }
 
 pub(super) fn is_json(text: &[u8]) -> bool {
