@@ -3,7 +3,8 @@
 //!
 //! Start with [`connect`], which returns a [`TransactionClient`]. The guide, which is read in an
 //! hour, is the book in the folder `docs` of the source repository. The client needs TiKV and PD
-//! 8.5.0 or later. You can search these pages for the names of client-go, such as `SetEnable1PC`.
+//! 8.5.0 or later. You can search these pages for client-go's types and everyday calls, such as
+//! `SetEnable1PC`. The book's page "Moving from client-go" says where its other names are.
 //!
 //! # Run a transaction
 //!
