@@ -138,10 +138,10 @@ fn pattern_warning(command: &str, matches: &ArgMatches) -> Option<&'static str> 
     }
     match command {
         "get" if has_star("keys") => Some(
-            "a key is not a pattern, so `*` matches only itself; use `scan --prefix` for a range, or write \\x2a if the key contains it",
+            "a key is not a pattern, so `*` matches only itself; use `scan --prefix` for a range, or write \\x2a if the key contains a `*`",
         ),
         "delete" if has_star("keys") => Some(
-            "a key is not a pattern, so `*` matches only itself; use `delete --prefix` for a range, or write \\x2a if the key contains it",
+            "a key is not a pattern, so `*` matches only itself; use `delete --prefix` for a range, or write \\x2a if the key contains a `*`",
         ),
         _ => None,
     }
