@@ -219,14 +219,22 @@ fn number(value: Option<&[u8]>) -> u64 {
 }
 
 /// Polls for a change that servers make in the background.
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + MINUTE;
+async fn eventually(what: &str, holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    eventually_within(MINUTE, what, holds).await
+}
+
+async fn eventually_within(
+    limit: Duration,
+    what: &str,
+    mut holds: impl AsyncFnMut() -> Result<bool>,
+) -> Result<()> {
+    let deadline = tokio::time::Instant::now() + limit;
     let mut polls = tokio::time::interval(Duration::from_millis(50));
     while !holds().await? {
         polls.tick().await;
         assert!(
             tokio::time::Instant::now() < deadline,
-            "not within a minute: {what}"
+            "not within {limit:?}: {what}"
         );
     }
     Ok(())

@@ -10,7 +10,7 @@ use tikv::{Result, TransactionClient};
 use tikv_core::HttpResponse;
 use tikv_tests::kit::Wrapper;
 
-use crate::{Target, eventually};
+use crate::{MINUTE, Target, eventually, eventually_within};
 
 const ZONE: Option<&str> = Some("test-dc");
 
@@ -115,19 +115,16 @@ async fn the_timestamp_of_a_zone_comes_from_pd() -> Result<()> {
     );
 
     sources.set(None);
-    // The client is compared with PD's report, and not with the current time. One lock or one
-    // lagging follower anywhere in the cluster can hold that report back for minutes.
-    let mut reported = 0;
-    eventually("PD has a resolved timestamp", async || {
-        let minimum = sources.client.pd().min_resolved_timestamp(&[]).await?;
-        reported = minimum.timestamp.map_or(0, |it| it.as_u64());
-        Ok(reported > 150)
-    })
-    .await?;
-    eventually("the client has PD's timestamp", async || {
-        Ok(sources.safe(ZONE).await? >= reported)
-    })
-    .await?;
+    let now = sources.client.current_timestamp().await?.as_u64();
+    let has_passed = async || {
+        // Other tests end without closing their clients. Their locks hold back the resolved
+        // timestamp until they have expired, and somebody resolves them.
+        sources.client.locks().resolve(..).await?;
+        Ok(sources.safe(ZONE).await? > now)
+    };
+    // PD reports the minimum of all replicas. After a leader transfer, the resolved timestamp of a
+    // follower can stand still for more than a minute.
+    eventually_within(5 * MINUTE, "the real timestamp advances", has_passed).await?;
     let safe = sources.safe(ZONE).await?;
     assert!(safe <= sources.client.current_timestamp().await?.as_u64());
     Ok(())
