@@ -249,6 +249,9 @@ async fn a_pipe_is_read_once_for_all_clients_and_connections() {
         let request = tikv::HttpRequest::get("/pd/api/v1/version");
         raw.pd().http(request).await.unwrap();
     }
+    // A program may connect again after it has dropped all its clients.
+    std::fs::remove_file(&path).unwrap();
+    connect().await;
 }
 
 #[cfg(unix)]

@@ -1,6 +1,6 @@
 //! Format 1: the names, bytes and files that users of a release depend on.
 //!
-//! All expected values are literals, taken from the releases `764d7d0` to 0.1.2.
+//! All expected values are literals, taken from the releases `764d7d0` to `65b3d06b` (0.1.2).
 //! If a test here fails, repair the code and keep the value. A new option or format gets a new
 //! test. The command lines have such modules in their own packages, and
 //! `io-tokio/cli/tests/copy/samples` has the export files and the records of copies.
@@ -14,6 +14,7 @@ mod inference;
 mod keyspaces;
 #[cfg(unix)]
 mod losses;
+mod retry_loops;
 
 use tikv_mock::Cluster;
 

@@ -114,3 +114,17 @@ async fn bench_reports_reads_and_writes() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_word_after_the_time_of_a_read_is_a_key() {
+    let served = start().await;
+    let run = async |line: &str| tikv(&served, line).await;
+    run("put ago 1").await.ok();
+    assert_eq!(run("get --at now ago").await.ok(), "ago  1\n");
+    assert_eq!(run("get --at 1h ago").await.failure(), "not found: ago");
+    let unquoted = "get --at 2020-01-01 10:30";
+    assert_eq!(run(unquoted).await.failure(), "not found: 10:30");
+    let allowed = run(&format!("{unquoted} --allow-missing")).await;
+    assert_eq!((allowed.status, &*allowed.out), (Some(0), ""));
+    assert_eq!(run("scan --at 5m ago").await.status, Some(2));
+}

@@ -1,8 +1,9 @@
 //! Format 1 of the command line: the commands, flags, output and exit statuses that scripts depend on.
 //!
-//! All expected values are literals, taken from the releases `764d7d0` to 0.1.2. If a test here
-//! fails, repair the code and keep the value. New commands, flags and JSON fields do not fail these
-//! tests. `src/copy/tests/released.rs` reads the files and records that the releases have written.
+//! All expected values are literals, taken from the releases `764d7d0` to `65b3d06b` (0.1.2).
+//! If a test here fails, repair the code and keep the value. New commands, flags and JSON fields do
+//! not fail these tests. `src/copy/tests/released.rs` reads the files and records that the releases
+//! have written.
 
 mod cluster;
 mod data;
