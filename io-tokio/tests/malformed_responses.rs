@@ -13,6 +13,7 @@ type Frame = (u8, u8, &'static [u8]);
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
@@ -69,6 +70,16 @@ async fn a_response_without_a_grpc_status_is_a_broken_connection() {
         assert!(text.starts_with("the connection to 127.0.0.1:"), "{text}");
         assert!(text.contains(" broke: ") && text.contains(cause), "{text}");
     }
+}
+
+/// hyper reports this reset as the end of the body, so only tonic can notice the missing status.
+#[tokio::test]
+async fn a_response_that_is_reset_after_a_whole_message_is_not_complete() {
+    const MESSAGE: Frame = (DATA, 0, &[0; 5]);
+    const NO_ERROR: Frame = (RST_STREAM, 0, &[0; 4]);
+    let error = error_after(get_members(), &[HTTP_200, MESSAGE, NO_ERROR]).await;
+    let is_broken = matches!(error, TransportError::Broken { sent: true, .. });
+    assert!(is_broken, "{error:?}");
 }
 
 #[tokio::test]

@@ -136,3 +136,26 @@ async fn a_read_that_times_out_does_not_fail_its_store() {
     assert_eq!(report.errors.values().sum::<u64>(), 1, "{report}");
     assert!(!report.backoffs.contains_key(&BackoffKind::TikvRpc));
 }
+
+/// h2 forgets most cancelled calls, and by default closes the connection after 1,024 frames for them.
+#[tokio::test(start_paused = true)]
+async fn late_responses_to_cancelled_calls_do_not_close_the_connection() {
+    let setup = Setup::new().await;
+    let link = tikv_mock::network::Link::default().latency(Duration::from_millis(20));
+    setup.network.set_default_link(link);
+    let raw = setup.raw(setup.config()).await.with_atomic();
+    raw.compare_and_swap("k", None::<&str>, "1").await.unwrap();
+    let hurried = raw.with_timeout(Duration::from_millis(30));
+    for round in 0..16 {
+        let late = join_all((0..150).map(|_| hurried.compare_and_swap("k", Some("0"), "1")));
+        let swap = async {
+            sleep(Duration::from_millis(10)).await;
+            let key = round.to_string();
+            raw.compare_and_swap(key, None::<&str>, "1").await
+        };
+        let (late, swap) = tokio::join!(late, swap);
+        assert!(late.iter().all(Result::is_err));
+        assert!(swap.unwrap().swapped);
+        sleep(secs(1)).await;
+    }
+}

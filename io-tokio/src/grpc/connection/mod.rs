@@ -106,6 +106,9 @@ impl Connection {
             .max_frame_size((window_bytes / 32).clamp(16 << 10, FRAME_BYTES_MAX))
             .initial_stream_window_size(window_bytes)
             .initial_connection_window_size(WINDOW_BYTES_MAX)
+            // h2 forgets cancelled calls, and counts their late responses as faults of the server.
+            // With a limit, the timeouts of some calls would close the connection of all others.
+            .max_local_error_reset_streams(None)
             .handshake(TokioIo::new(transport))
             .await;
         let sender = started.map(|(sender, dispatch)| {
