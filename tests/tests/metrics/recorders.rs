@@ -275,3 +275,21 @@ fn a_handle_that_panics_when_its_thread_ends_does_not_abort_the_process() {
     let before_the_end = calling.join().unwrap();
     assert!(DROPPED.load(Ordering::Relaxed) > before_the_end);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_early_and_a_late_recorder_get_the_description_of_the_configured_type() {
+    for is_late in [false, true] {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let mut scene = Scene::small().await;
+        scene.config.metrics.pending_requests_histogram = true;
+        let install = || metrics::set_default_local_recorder(&recorder);
+        let _early = (!is_late).then(install);
+        let client = scene.client().await;
+        let _late = is_late.then(install);
+        sleep_ms(20_000).await;
+        get(&client, 1).await;
+        recorder.handle().run_upkeep();
+        let help = "# HELP tikv_client_batch_pending_requests Requests that were queued when";
+        assert!(recorder.handle().render().contains(help), "{is_late}");
+    }
+}

@@ -70,11 +70,12 @@ static PENDING: Metric<Histogram, 1> = Metric::new(Description {
     about: "Requests that were queued when a batch was taken.",
 });
 
-/// Describes the metrics whose type depends on the configuration.
-pub(super) fn describe_optional(series: &Series) {
-    if series.config.pending_requests_histogram {
-        series.describe(&PENDING.0);
+/// The description of a metric, whose type may depend on the configuration.
+pub(super) fn as_configured<'a>(series: &Series, metric: &'a Description) -> &'a Description {
+    if series.config.pending_requests_histogram && metric.name == PENDING.0.name {
+        return &PENDING.0;
     }
+    metric
 }
 
 /// Sets the gauges of the driver. `before` is the previous reading.

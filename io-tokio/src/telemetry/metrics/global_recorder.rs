@@ -11,7 +11,7 @@ use crate::runtime::thread_end;
 
 /// A hash of the address and the type of a recorder. A local recorder may have the id of an
 /// earlier one that was dropped. The global recorder is never dropped.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct RecorderId(u64);
 
 /// The id of the global recorder, or of the facade's placeholder for it, at the last check.

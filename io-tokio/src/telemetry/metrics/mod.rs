@@ -20,22 +20,26 @@ mod routing;
 mod txn;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tikv_core::driver::{AdminMeasure, CallResult, Event, Measure, RoutingMeasure};
 
 pub(crate) use self::connections::PoolMeter;
 pub(crate) use self::series::Series;
 
+use self::global_recorder::RecorderId;
 use self::series::Description;
 use super::stats::IoStats;
 use crate::config::MetricsConfig;
+use crate::runtime::sync::lock;
 use crate::runtime::thread_end;
 
 /// The metrics of a driver.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     pub(crate) series: Arc<Series>,
+    /// The recorder that has last received the descriptions.
+    described_to: Mutex<Option<RecorderId>>,
     calls: calls::CallTypes,
     stores: cluster::Stores,
     gc: admin::GcWorkers,
@@ -44,16 +48,27 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn new(config: &MetricsConfig) -> Self {
-        let series = Arc::new(Series::new(config));
-        // First, since a recorder keeps the first description of a name.
-        connections::describe_optional(&series);
-        descriptions().for_each(|metric| series.describe(metric));
-        Metrics {
-            series,
+        let metrics = Metrics {
+            series: Arc::new(Series::new(config)),
+            described_to: Mutex::new(None),
             calls: calls::CallTypes::new(),
             stores: cluster::Stores::default(),
             gc: admin::GcWorkers::default(),
             feeds: feeds::Feeds::default(),
+        };
+        metrics.describe();
+        metrics
+    }
+
+    /// Describes the metrics if the recorder has changed, as when it is installed after `connect`.
+    fn describe(&self) {
+        let recorder = metrics::with_recorder(RecorderId::of);
+        if lock(&self.described_to).replace(recorder) == Some(recorder) {
+            return;
+        }
+        for metric in descriptions() {
+            self.series
+                .describe(connections::as_configured(&self.series, metric));
         }
     }
 
@@ -106,6 +121,7 @@ impl Metrics {
     /// `before` is the previous reading.
     pub(crate) fn record_driver(&self, now: &IoStats, before: &IoStats) {
         global_recorder::detect();
+        self.describe();
         connections::record_driver(&self.series, now, before);
         self.calls.keep_alive(&self.series);
         admin::keep_alive(&self.series);
