@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use tikv_core::driver::Instant;
 use tikv_core::wire::{Command, Response};
+use tikv_core::{Key, Timestamp};
 use tikv_proto::kvrpcpb::{Action, KeyError};
 
-use crate::check::{CheckResult, Violation};
+use crate::check::{CheckResult, GroundTruth, Violation};
+use crate::cluster::ClusterState;
 use crate::sim::client_id::ClientId;
 
 /// The transactions of a run, as the stores have seen them.
@@ -46,12 +48,14 @@ impl LockExpiry {
     }
 
     /// Notes a request that a store has executed. `response` is `None` while it waits for a lock.
+    /// `has_lock` returns whether the transaction of a start timestamp has any lock left.
     pub(crate) fn on_served(
         &mut self,
         (now, now_ms): (Instant, u64),
         client: ClientId,
         command: &Command,
         response: Option<&Response>,
+        has_lock: impl FnOnce(u64) -> bool,
     ) {
         if let (Command::CheckTxnStatus(check), Some(Response::CheckTxnStatus(status))) =
             (command, response)
@@ -72,7 +76,9 @@ impl LockExpiry {
             if is_expired && !locker.may_expire {
                 locker.expired.get_or_insert(now);
             }
-            if is_expired || is_missing {
+            // A commit that has given way polls the status until the holder ends, without meeting
+            // the lock again. So it can find the primary missing long after a complete rollback.
+            if is_expired || (is_missing && has_lock(check.lock_ts)) {
                 locker.given_up = Some(now);
             }
             return;
@@ -126,6 +132,17 @@ impl LockExpiry {
     }
 }
 
+/// The locked keys with the start timestamps of their transactions, also those in the memory of
+/// leaders.
+pub(crate) fn held_locks(cluster: &ClusterState) -> Vec<(Key, Timestamp)> {
+    let stored = GroundTruth::locks_of(cluster).into_iter();
+    let regions = cluster.regions().iter();
+    let in_memory = regions.flat_map(|region| region.memory_locks.iter());
+    let in_memory = in_memory.map(|(key, lock)| (key.decode().into(), lock.start_ts.into()));
+    let stored = stored.map(|lock| (lock.key, lock.start_ts));
+    stored.chain(in_memory).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use tikv_proto::kvrpcpb;
@@ -136,6 +153,7 @@ mod tests {
 
     /// The owner prewrites at 0 s, and another client checks the status at 10 s.
     fn passes(was_blocked: bool, action: Action, rollback_secs: Option<u64>) -> bool {
+        let has_lock = |_| rollback_secs.is_none_or(|secs| secs > 10);
         let at = |secs: u64| (Instant::from_millis(secs * 1_000), secs * 1_000);
         let mut expiry = LockExpiry::new(Duration::from_secs(1));
         let prewrite = kvrpcpb::PrewriteRequest {
@@ -150,7 +168,7 @@ mod tests {
             errors: was_blocked.then_some(locked).into_iter().collect(),
             ..Default::default()
         });
-        expiry.on_served(at(0), ClientId(1), &prewrite.into(), Some(&reply));
+        expiry.on_served(at(0), ClientId(1), &prewrite.into(), Some(&reply), has_lock);
         let check = kvrpcpb::CheckTxnStatusRequest {
             lock_ts: START_TS,
             ..Default::default()
@@ -159,13 +177,13 @@ mod tests {
             action: action.into(),
             ..Default::default()
         });
-        expiry.on_served(at(10), ClientId(2), &check.into(), Some(&status));
+        expiry.on_served(at(10), ClientId(2), &check.into(), Some(&status), has_lock);
         if let Some(secs) = rollback_secs {
             let rollback = kvrpcpb::BatchRollbackRequest {
                 start_version: START_TS,
                 ..Default::default()
             };
-            expiry.on_served(at(secs), ClientId(1), &rollback.into(), None);
+            expiry.on_served(at(secs), ClientId(1), &rollback.into(), None, has_lock);
         }
         expiry.result().is_ok()
     }
@@ -176,6 +194,11 @@ mod tests {
         assert!(!passes(false, Action::TtlExpireRollback, Some(11)));
         assert!(!passes(true, Action::TtlExpireRollback, None));
         assert!(passes(true, Action::TtlExpireRollback, Some(11)));
+    }
+
+    #[test]
+    fn a_status_check_long_after_a_complete_rollback_is_no_violation() {
+        assert!(passes(false, Action::LockNotExistDoNothing, Some(5)));
     }
 
     #[test]

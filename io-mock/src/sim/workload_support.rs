@@ -7,12 +7,12 @@ use std::time::Duration;
 use tikv_core::driver::Instant;
 use tikv_core::{Key, ProtocolConfig, Timestamp, Value};
 
+use crate::check::CheckResult;
 use crate::check::settled::Settlements;
-use crate::check::{CheckResult, GroundTruth};
 use crate::sim::client_id::ClientId;
 use crate::sim::context::Sim;
 use crate::sim::fault_plan::list::Faults;
-use crate::sim::lock_expiry::LockExpiry;
+use crate::sim::lock_expiry::{LockExpiry, held_locks};
 use crate::sim::runtime::driver::SimDriver;
 use crate::sim::state::Phase;
 use crate::sim::state::transport::batch_stream::WRITER;
@@ -74,13 +74,7 @@ impl Sim {
     /// The locked keys with the start timestamps of their transactions, also those in the memory of
     /// leaders.
     pub(crate) fn held_locks(&self) -> Vec<(Key, Timestamp)> {
-        let cluster = &self.shared.lock().cluster;
-        let stored = GroundTruth::locks_of(cluster).into_iter();
-        let regions = cluster.regions().iter();
-        let in_memory = regions.flat_map(|region| region.memory_locks.iter());
-        let in_memory = in_memory.map(|(key, lock)| (key.decode().into(), lock.start_ts.into()));
-        let stored = stored.map(|lock| (lock.key, lock.start_ts));
-        stored.chain(in_memory).collect()
+        held_locks(&self.shared.lock().cluster)
     }
 
     /// The tokens of the run's commits, and the results of `settle`.

@@ -41,6 +41,7 @@ use crate::sim::config::SimConfig;
 use crate::sim::fault_plan::events::FaultEvents;
 use crate::sim::fault_plan::list::Fault;
 use crate::sim::lock_expiry::LockExpiry;
+use crate::sim::lock_expiry::held_locks;
 use crate::sim::operations::{Kind, RunningOperations, StreamSlot, WaitReason, Waiter};
 use crate::sim::protocol_checks::ProtocolChecks;
 use crate::sim::repeats::Repeats;
@@ -616,7 +617,17 @@ impl SimState {
                 Ok(CommandReply::Ready(response)) => Some(response),
                 _ => None,
             };
-            lock_expiry.on_served((self.now, now_ms), client, asked.command, response);
+            let has_lock = |start_ts| {
+                let locks = held_locks(&self.cluster);
+                locks.iter().any(|(_, holder)| holder.as_u64() == start_ts)
+            };
+            lock_expiry.on_served(
+                (self.now, now_ms),
+                client,
+                asked.command,
+                response,
+                has_lock,
+            );
         }
         let result = match answer {
             Ok(CommandReply::Ready(response)) => Ok(response),
