@@ -4,13 +4,16 @@
 //! sim --seed 7                      one run, its configuration first
 //! sim --seeds 0..200                many runs, one line each
 //! sim                               the seeds that failed once, from tests/seeds.txt
-//! sim --seeds 0..200 --server-version 8.5.7  on one version, in place of drawn versions and
-//! upgrades sim --seed 7 --event-log out.txt  one run with all that happens, line by line sim
-//! --seed 7 --html out.html  one run as a drawing sim --input FILE --html out.html  the run of an
-//! input of the fuzz target `simulation` sim --seeds 0..200 --mutate NAME  the same with a mistake
-//! built in, which must be found sim --mutate list                 which mistakes there are sim
-//! --mutate all                  which run finds each of them, and by which rule sim --search all
-//! the checks that need many runs; or one of them, by name
+//! sim --seeds 0..200 --workload all the same seeds of each workload
+//! sim --seeds 0..200 --server-version 8.5.7
+//!                                   on one version, in place of drawn versions and upgrades
+//! sim --seed 7 --event-log out.txt  one run with all that happens, line by line
+//! sim --seed 7 --html out.html      one run as a drawing
+//! sim --input FILE --html out.html  the run of an input of the fuzz target `simulation`
+//! sim --seeds 0..200 --mutate NAME  the same with a mistake built in, which must be found
+//! sim --mutate list                 which mistakes there are
+//! sim --mutate all                  which run finds each of them, and by which rule
+//! sim --search all                  the checks that need many runs; or one of them, by name
 //! ```
 //!
 //! `--mutate` and `--search` need the planted bugs, which a release build has only with the feature
@@ -58,9 +61,9 @@ struct Options {
     input: Vec<PathBuf>,
     /// admin, append, bank, busy-keys, combined, feed, gc, group-commit, healing, mixed,
     /// pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable,
-    /// txn-register or write-skew.
-    #[arg(long, default_value_t = Workload::Bank)]
-    workload: Workload,
+    /// txn-register or write-skew; or `all`, for each seed of each workload.
+    #[arg(long, default_value = "bank", value_parser = workloads)]
+    workload: WorkloadList,
     /// Allow only these faults, by name, separated by commas.
     #[arg(long)]
     faults: Option<Faults>,
@@ -145,17 +148,24 @@ fn main() -> ExitCode {
     if !options.input.is_empty() {
         return inputs(&options, mistake);
     }
+    let WorkloadList(workloads) = &options.workload;
     match (options.seed, &options.seeds) {
-        (Some(seed), _) => one(&options, mistake, seed),
+        (Some(seed), _) => match workloads[..] {
+            [workload] => one(&options, mistake, workload, seed),
+            _ => usage("`--workload all` needs `--seeds A..B`"),
+        },
         (None, Some(seeds)) => {
-            let run = |seed| Run {
-                seed,
-                workload: options.workload,
-                version: options.version(mistake),
-                server_timing: options.server_timing(mistake),
-                limits: options.limits(mistake),
-            };
-            many(&options, mistake, seeds.clone().map(run).collect())
+            let mut runs = Vec::new();
+            for &workload in workloads {
+                runs.extend(seeds.clone().map(|seed| Run {
+                    seed,
+                    workload,
+                    version: options.version(mistake),
+                    server_timing: options.server_timing(mistake),
+                    limits: options.limits(mistake),
+                }));
+            }
+            many(&options, mistake, runs)
         }
         (None, None) => match seeds::known() {
             Ok(known) => {
@@ -311,8 +321,8 @@ impl Run {
     }
 }
 
-fn one(options: &Options, mistake: Option<Mistake>, seed: u64) -> ExitCode {
-    let (workload, limits) = (options.workload, options.limits(mistake));
+fn one(options: &Options, mistake: Option<Mistake>, workload: Workload, seed: u64) -> ExitCode {
+    let limits = options.limits(mistake);
     let version = options.version(mistake);
     let server_timing = options.server_timing(mistake);
     let simulation = workload.simulation_with(server_timing, version, seed, &limits);
@@ -531,6 +541,17 @@ fn range(text: &str) -> Result<Range<u64>, String> {
             .map_err(|error| format!("{text}: {error}"))
     };
     Ok(number(first)?..number(last)?)
+}
+
+/// One workload, or all.
+#[derive(Clone, Debug)]
+struct WorkloadList(Vec<Workload>);
+
+fn workloads(text: &str) -> Result<WorkloadList, String> {
+    Ok(WorkloadList(match text {
+        "all" => Workload::ALL.to_vec(),
+        name => vec![name.parse()?],
+    }))
 }
 
 /// A set in one argument.
