@@ -138,6 +138,9 @@ impl Visitor<'_> for DurationVisitor {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Duration, E> {
+        if overflows(text) || overflows(&text.to_lowercase()) {
+            return Err(E::custom("the duration is too large"));
+        }
         let duration = parse_duration(text).inspect(|_| log(duration_warning(text)));
         duration.ok_or_else(|| match humantime::parse_duration(&text.to_lowercase()) {
             Ok(_) => E::invalid_value(
@@ -147,6 +150,20 @@ impl Visitor<'_> for DurationVisitor {
             Err(_) => E::invalid_value(Unexpected::Str(text), &self),
         })
     }
+}
+
+/// Whether the parts of a text such as `1m 30s` add up to more than a `Duration` holds. humantime
+/// panics for some of these.
+fn overflows(mut text: &str) -> bool {
+    let mut sum = Some(Duration::ZERO);
+    while let Some(unit) = text.find(char::is_alphabetic) {
+        let unit_len = text[unit..].find(|c: char| !c.is_alphabetic());
+        let (part, rest) = text.split_at(unit_len.map_or(text.len(), |len| unit + len));
+        let time = humantime::parse_duration(part).unwrap_or_default();
+        sum = sum.and_then(|sum| sum.checked_add(time));
+        text = rest;
+    }
+    sum.is_none()
 }
 
 fn parse_duration(text: &str) -> Option<Duration> {

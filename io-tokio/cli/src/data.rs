@@ -23,10 +23,12 @@ use crate::value_limit::ValueLimit;
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn get(args: &Args, out: Output, get: &GetArgs) -> Result<(), Failure> {
+    let mut past = None;
     let found = if args.raw {
         args.raw_client().await?.batch_get(&get.keys).await?
     } else {
         let snapshot = snapshot(&args.client().await?, get.at).await?;
+        past = get.at.map(|_| snapshot.timestamp().to_time());
         snapshot.batch_get(&get.keys).await?
     };
     let (mut missing, mut printed) = (Vec::new(), Ok(()));
@@ -50,6 +52,10 @@ pub(crate) async fn get(args: &Args, out: Output, get: &GetArgs) -> Result<(), F
             "{} exists as raw data, which `--raw` reads",
             word(first)
         ));
+    }
+    // In a line of its own, since scripts read the keys from that of the error.
+    if let Some(time) = past.map(humantime::format_rfc3339_seconds) {
+        note(format_args!("`--at` has read the state of {time}"));
     }
     let missing = Vec::from_iter(missing.into_iter().map(word));
     Err(format!("not found: {}", missing.join(", ")).into())

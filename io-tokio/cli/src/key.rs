@@ -61,14 +61,16 @@ pub(crate) fn parse(text: &str) -> Result<Key, String> {
             Some(same @ ('\\' | '"' | '\'')) => bytes.push(same as u8),
             Some('x') => {
                 let byte = escape.get(1..3).and_then(hexadecimal);
-                bytes.push(byte.ok_or("\\x needs two hexadecimal digits")? as u8);
+                let advice = r"\x needs two hexadecimal digits; write \\ for a backslash";
+                bytes.push(byte.ok_or(advice)? as u8);
                 letters = escape[3..].chars();
             }
             Some('u') => {
                 let braces = escape[1..]
                     .strip_prefix('{')
                     .and_then(|rest| rest.split_once('}'));
-                let (hex, after) = braces.ok_or("write \\u{..}")?;
+                let (hex, after) =
+                    braces.ok_or(r"write \u{..} for a character, or \\ for a backslash")?;
                 let letter = hexadecimal(hex).and_then(char::from_u32);
                 let letter = letter
                     .ok_or_else(|| format!("\\u{{{}}} is no character", Escaped::new(hex)))?;

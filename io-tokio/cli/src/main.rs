@@ -30,6 +30,7 @@ mod args;
 mod background;
 mod bench;
 mod cluster;
+mod completions;
 mod copy;
 mod data;
 mod delete;
@@ -53,12 +54,9 @@ mod value_limit;
 mod watch;
 mod ycsb;
 
-use std::io::{self, Write};
 use std::process::ExitCode;
 
 use args::{Args, Command, GcArgs};
-use clap::CommandFactory;
-use clap_complete::Shell;
 use failure::Failure;
 use output::Output;
 
@@ -105,15 +103,6 @@ async fn run(args: Args) -> Result<(), Failure> {
         Command::Gc(gc) if gc.status => gc::status(&args, out).await,
         Command::Gc(gc) => gc::run(&args, out, gc).await,
         Command::Bench(bench) => bench::run(&args, out, bench).await,
-        Command::Completions { shell } => print_completions(*shell),
+        Command::Completions { shell } => completions::print(*shell),
     }
-}
-
-fn print_completions(shell: Shell) -> Result<(), Failure> {
-    // `generate` panics if it can't write, as when a pipe is closed.
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Args::command(), "tikv", &mut script);
-    let mut out = io::stdout();
-    out.write_all(&script)?;
-    Ok(out.flush()?)
 }

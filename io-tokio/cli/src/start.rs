@@ -7,7 +7,7 @@ use tikv::{Timestamp, TransactionClient};
 use crate::failure::warn;
 use crate::units::duration;
 
-const FORMS: &str = "write a checkpoint or another timestamp, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m";
+const FORMS: &str = "write a checkpoint or another timestamp, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m; `date -Iseconds` prints such a time";
 /// Seconds and milliseconds since 1970, taken for a timestamp, are before this time.
 pub(crate) const PLAUSIBLE_FROM_MS: u64 = 365 * 24 * 3600 * 1000;
 
@@ -35,7 +35,7 @@ impl Start {
         if text.parse::<f64>().is_ok_and(|number| number >= 1e15) {
             return Err("this is no exact timestamp; in JSON, read `checkpoint_str`".into());
         }
-        if let Some(time) = time(text) {
+        if let Some(time) = unix_time(text).or_else(|| time(text)) {
             return Ok(Start::At(Timestamp::from_time(time)));
         }
         let age = duration(text.strip_suffix("ago").unwrap_or(text).trim_end());
@@ -79,6 +79,23 @@ fn unquoted(text: &str) -> &str {
     text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '[' | ']'))
 }
 
+/// Parses `@` and the seconds since 1970, as `date` reads them.
+fn unix_time(text: &str) -> Option<SystemTime> {
+    let seconds: u32 = text.strip_prefix('@')?.parse().ok()?;
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds.into()))
+}
+
+/// Gives the time of day after a `T` the form of RFC 3339, if it is like `9:31` or `093156`.
+fn with_full_clock(local: String) -> String {
+    match local.split_once('T') {
+        Some((date, clock)) if clock.find(':') == Some(1) => format!("{date}T0{clock}"),
+        Some((date, clock)) if clock.len() == 6 && clock.bytes().all(|it| it.is_ascii_digit()) => {
+            format!("{date}T{}:{}:{}", &clock[..2], &clock[2..4], &clock[4..])
+        }
+        _ => local,
+    }
+}
+
 /// Parses a time of RFC 3339, also without its seconds or its time of day, and as TiKV, PostgreSQL,
 /// Go and `date -I` print it. The zone is required, since a wrong guess would skip changes.
 fn time(text: &str) -> Option<SystemTime> {
@@ -91,14 +108,17 @@ fn time(text: &str) -> Option<SystemTime> {
         {
             rest.into()
         }
-        _ => text.replace("UTC", "Z"),
+        _ => text
+            .replace(" UTC+", "+")
+            .replace(" UTC-", "-")
+            .replace("UTC", "Z"),
     };
     let (local, zone) = text.split_at(text.rfind(['Z', '+', '-'])?);
     // The end of `2026-01-31-09` is an hour, and not a zone.
     if zone != "Z" && zone.len() <= 3 && !local.contains(':') {
         return None;
     }
-    let local = local.trim_end().replace(' ', "T");
+    let local = with_full_clock(local.trim_end().replace(' ', "T"));
     // `humantime` would ignore a second zone.
     if local.trim_end_matches('Z').contains(['Z', '+']) {
         return None;
@@ -191,6 +211,11 @@ mod tests {
             ("2026-01-31T10:00:00,000000000+01:00", nine),
             ("2026-01-31 17:00:00 +0800 CST", nine),
             ("2026-01-31 09:00:00 +0000 UTC", nine),
+            ("@1769850000", nine),
+            ("2026-01-31 9:00:00Z", nine),
+            ("2026-01-31 17:00:00 UTC+8", nine),
+            ("2026-01-31 3:30 UTC-05:30", nine),
+            ("2026-01-31T090000Z", nine),
             ("now", Start::Ago(Duration::ZERO)),
             ("10m", ago),
             ("10 min ago", ago),
@@ -201,6 +226,8 @@ mod tests {
             ("", FORMS),
             ("-1", FORMS),
             ("yesterday", FORMS),
+            ("@1769850000000", FORMS),
+            ("Sat Jan 31 09:00:00 CST 2026", "`date -Iseconds`"),
             ("2026-01-31T09:00:00", FORMS),
             ("2026-01-31T09:00:00+ü", FORMS),
             ("4.63e+17", "`checkpoint_str`"),

@@ -484,6 +484,8 @@ impl Args {
             args.has_default_timeout =
                 matches.value_source("timeout") == Some(ValueSource::DefaultValue);
             args.warnings = warnings::of(&matches);
+            args.warnings
+                .extend(warnings::unquoted_time(&words).map(String::from));
             Ok(args)
         });
         parsed.unwrap_or_else(|error| error.exit())

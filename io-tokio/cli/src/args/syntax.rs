@@ -7,7 +7,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command, Error};
 use tikv::error::Escaped;
 
-use super::warnings::{JSON_HINT, is_json};
+use super::warnings::{JSON_HINT, is_json, unquoted_time};
 
 /// The commands of other tools, such as etcdctl and redis-cli, and the commands that do their work.
 /// Clap would suggest the most similar name: `get` for `set`, and `stores` for `restore`.
@@ -91,7 +91,13 @@ pub(super) fn parse(mut parser: Command, words: &[OsString]) -> Result<ArgMatche
                        path of a file";
         return Err(parser.error(ErrorKind::InvalidValue, message));
     }
-    let tip = tip(&error, &command_name(&parser, words).unwrap_or_default());
+    let is_about_value = matches!(
+        error.kind(),
+        ErrorKind::UnknownArgument | ErrorKind::ValueValidation
+    );
+    let tip = unquoted_time(words)
+        .filter(|_| is_about_value)
+        .or_else(|| tip(&error, &command_name(&parser, words).unwrap_or_default()));
     escape_arguments(&mut error);
     if let Some(tip) = tip {
         error.remove(ContextKind::SuggestedSubcommand);
@@ -183,6 +189,11 @@ mod tests {
     #[test]
     fn a_common_mistake_has_only_the_right_tip() {
         for (line, tip) in [
+            ("scan --prefix u --at 5m ago", "needs quotes"),
+            ("scan --at 5 min ago", "needs quotes"),
+            ("export --at=2026-01-31 9:00", "needs quotes"),
+            ("watch --after 2026-01-31 09:00Z", "needs quotes"),
+            ("scan --at 5m user/", "`--prefix PREFIX`"),
             ("set k v", "`put`"),
             ("SET k v", "`put`"),
             ("--raw GET k", "`get`"),

@@ -88,9 +88,24 @@ async fn completions_need_no_cluster() {
             "{shell}"
         );
     }
+    let bash = run(completions("bash")).await.ok();
+    assert!(bash.contains("bash elvish fish powershell zsh"));
+    for (option, offers_files) in [("--prefix)", false), ("--pd)", false), ("--ca)", true)] {
+        let (_, rest) = bash.split_once(option).unwrap();
+        let (case, _) = rest.split_once(";;").unwrap();
+        assert_eq!(case.contains("compgen -f"), offers_files, "{option}");
+    }
     run(completions("tcsh")).await.reports(2, "write bash, ");
     let mut unread = completions("bash");
     unread.stdout(closed_pipe());
     let ended = run(unread).await;
     assert_eq!((ended.status, &*ended.error), (Some(0), ""));
+}
+
+#[tokio::test]
+async fn a_path_with_a_backslash_gets_the_advice_to_double_it() {
+    for key in [r"C:\users", r"C:\xml", r"C:\data"] {
+        let put = run(command("not an address", ["put", key, "x"])).await;
+        put.reports(2, r"\\ for a backslash");
+    }
 }

@@ -37,6 +37,12 @@ async fn the_past_is_read_with_the_times_of_export() {
     }
     assert_eq!(run("scan --at now").await.ok(), "a  new\n");
     run("get a --at 1h").await.reports(1, "not found: a");
+    let unquoted = run("get a --at 2020-01-01 10:30").await.error;
+    assert!(unquoted.contains("needs quotes"), "{unquoted}");
+    assert!(
+        unquoted.contains("state of 2020-01-01T00:00:00Z"),
+        "{unquoted}"
+    );
 
     let collect = json!({ "advance_gc_safe_point": { "safe_point": then.next().as_u64() } });
     served

@@ -5,6 +5,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::ffi::OsString;
+
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use serde::de::IgnoredAny;
@@ -85,6 +87,23 @@ const EMPTY: &[(&str, &str, &str)] = &[
 
 pub(super) const JSON_HINT: &str =
     "a backslash in a value begins an escape; `--value-file` writes JSON unchanged";
+
+/// The advice for a command line in which the word after a time looks like a part of that time.
+pub(super) fn unquoted_time(words: &[OsString]) -> Option<&'static str> {
+    let word = |index: usize| words.get(index).and_then(|it| it.to_str());
+    let next = (0..words.len()).find_map(|index| match word(index)?.split_once('=') {
+        Some(("--at" | "--after", _)) => Some(index + 1),
+        _ => matches!(word(index)?, "--at" | "--after").then_some(index + 2),
+    })?;
+    let is_time_of_day = |text: &str| {
+        text.split_once(':').is_some_and(|(hour, rest)| {
+            hour.parse::<u8>().is_ok() && rest.starts_with(|c: char| c.is_ascii_digit())
+        })
+    };
+    let continues =
+        is_time_of_day(word(next)?) || [word(next), word(next + 1)].contains(&Some("ago"));
+    continues.then_some("a time with a space needs quotes, as in '2026-01-31 09:00Z' or '10m ago'")
+}
 
 pub(super) fn of(matches: &ArgMatches) -> Vec<String> {
     let Some((command, matches)) = matches.subcommand() else {
