@@ -18,6 +18,7 @@ mod logs;
 mod metrics;
 mod one_application;
 mod option_coverage;
+mod ordinary_rust;
 mod own_rustls;
 mod patch;
 mod playground;

@@ -14,7 +14,7 @@ use futures_util::stream::{self, BoxStream};
 use tikv_proto::{coprocessor, kvrpcpb};
 
 use super::admin::regions::{Peer, Region, Regions, Store};
-use crate::base::{Key, KeyRange, Result, boxed};
+use crate::base::{Key, KeyRange, Mutex, Result, boxed};
 use crate::call::CallOptions;
 use crate::dispatch::ClientHandle;
 use crate::replica::ReadOptions;
@@ -113,7 +113,7 @@ pub struct Request<M> {
 /// ```
 #[must_use = "nothing is sent until this is polled"]
 pub struct Replies<T> {
-    replies: BoxStream<'static, Result<Reply<Response>>>,
+    replies: Mutex<BoxStream<'static, Result<Reply<Response>>>>,
     message: fn(Response) -> Option<T>,
 }
 
@@ -268,6 +268,9 @@ impl<M: TikvRequest> Request<M> {
     /// `requests.range_timeout`. An attempt timeout does not apply. A resource group pays only for
     /// the first response. [`paged`](Self::paged) requests have none of these limits.
     ///
+    /// Prefer those: TiKV never frees the request tracker of a stream. After 262,144 streams, a
+    /// store reports no details of RocksDB or of writes to any client, until it restarts.
+    ///
     /// ```
     /// # mod tikv { pub use tikv_core::wire as request; }
     /// use tikv::request::{Command, Response};
@@ -290,7 +293,7 @@ impl<M: TikvRequest> Request<M> {
     #[doc(alias = "CmdCopStream")]
     pub fn stream(self) -> Replies<M::Response> {
         Replies {
-            replies: self.sender.stream(),
+            replies: Mutex::new(self.sender.stream()),
             message: M::response,
         }
     }
@@ -429,10 +432,10 @@ impl<T> Stream for Replies<T> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let message = self.message;
-        self.replies.poll_next_unpin(cx).map(|next| {
+        self.replies.get_mut().poll_next_unpin(cx).map(|next| {
             let reply = next?.and_then(|reply| reply.read(message));
             if reply.is_err() {
-                self.replies = stream::empty().boxed();
+                *self.replies.get_mut() = stream::empty().boxed();
             }
             Some(reply)
         })

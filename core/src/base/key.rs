@@ -2,11 +2,13 @@
 //!
 //! These are the caller's keys. Keyspace prefixes and PD's encoding are added by `keyspace`.
 
+use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 use std::ops::{
     Bound, Deref, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo,
     RangeToInclusive,
 };
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -42,6 +44,23 @@ macro_rules! from_borrowed {
         impl From<&$source> for $name {
             fn from(bytes: &$source) -> Self {
                 $name($copy(bytes.as_ref()))
+            }
+        }
+    )*};
+}
+
+/// Writes the conversions of smart pointers to text or bytes, owned and borrowed. They copy.
+macro_rules! from_pointers {
+    ($name:ident: $($source:ty),*) => {$(
+        impl From<$source> for $name {
+            fn from(bytes: $source) -> Self {
+                Self::from(&*bytes)
+            }
+        }
+
+        impl From<&$source> for $name {
+            fn from(bytes: &$source) -> Self {
+                Self::from(&**bytes)
             }
         }
     )*};
@@ -104,7 +123,28 @@ macro_rules! bytes_newtype {
             }
         }
 
-        from_borrowed!($name, $copy: str, String, [u8], Vec<u8>);
+        from_borrowed!($name, $copy: str, String, [u8], Vec<u8>, BytesMut);
+        // The items of a borrowed list of references, such as `&[&str]`.
+        from_borrowed!($name, $copy: &str, &String, &[u8], &Vec<u8>, &Bytes, &$name);
+        from_pointers!($name: Box<str>, Box<[u8]>, Arc<str>, Arc<[u8]>, Cow<'_, str>, Cow<'_, [u8]>);
+
+        impl From<&Bytes> for $name {
+            fn from(bytes: &Bytes) -> Self {
+                $name(bytes.clone())
+            }
+        }
+
+        impl<const N: usize> From<&&[u8; N]> for $name {
+            fn from(bytes: &&[u8; N]) -> Self {
+                Self::from(*bytes)
+            }
+        }
+
+        impl From<$name> for Vec<u8> {
+            fn from(value: $name) -> Self {
+                value.to_vec()
+            }
+        }
 
         impl<const N: usize> From<[u8; N]> for $name {
             fn from(bytes: [u8; N]) -> Self {
@@ -230,6 +270,19 @@ impl fmt::Display for Key {
 pub struct Value(Bytes);
 
 bytes_newtype!(Value, Bytes::copy_from_slice);
+
+/// For an index, whose values are the keys of other rows.
+impl From<Key> for Value {
+    fn from(key: Key) -> Self {
+        Value(key.0)
+    }
+}
+
+impl From<&Key> for Value {
+    fn from(key: &Key) -> Self {
+        Value(key.0.clone())
+    }
+}
 
 /// A key and its value, as a read returns them.
 ///
@@ -484,6 +537,12 @@ impl<K: Into<Key>> From<RangeTo<K>> for KeyRange {
 impl<K: Into<Key>> From<RangeToInclusive<K>> for KeyRange {
     fn from(range: RangeToInclusive<K>) -> Self {
         KeyRange::from_bounds(Bound::Unbounded, Bound::Included(range.end))
+    }
+}
+
+impl From<&KeyRange> for KeyRange {
+    fn from(same: &KeyRange) -> Self {
+        same.clone()
     }
 }
 

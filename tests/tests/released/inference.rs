@@ -18,3 +18,10 @@ fn as_ref_of_a_key_of_the_layer_is_the_key() {
     let key = tikv_client::Key::from(vec![1]);
     assert_eq!(key.as_ref().to_encoded().len(), 9);
 }
+
+/// `From<&String>` would make this call ambiguous.
+#[test]
+fn the_borrowed_name_of_a_keyspace_is_inferred() {
+    let name = String::from("shop");
+    assert_eq!(tikv::Keyspace::from(name.as_ref()), "shop".into());
+}

@@ -10,7 +10,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tikv_proto::pdpb::LoadGlobalConfigRequest;
 
 use super::pd::{KeyspaceInfo, Pd};
-use crate::base::{Error, KeyRange, Result, boxed};
+use crate::base::{Error, KeyRange, Mutex, Result, boxed};
 use crate::call::counted;
 use crate::pd::{KeyspacesPosition, MetadataChange, SafePointChange, WatchPosition, Watcher};
 
@@ -49,7 +49,7 @@ const LABEL: &str = "watch";
 /// there are at most 10,000. **It misses a key that was both created and deleted while it had no
 /// connection, if PD has compacted that, too.** In all other cases, it ends with `Compacted`.
 #[must_use = "a watch does nothing unless it is polled"]
-pub struct Watch<T>(BoxStream<'static, Result<Vec<T>>>);
+pub struct Watch<T>(Mutex<BoxStream<'static, Result<Vec<T>>>>);
 
 impl<T> Watch<T> {
     /// Waits for the next changes. Returns `None` once the watch has ended.
@@ -62,7 +62,7 @@ impl<T> Watch<T> {
     ///
     /// Harmless: no change is lost.
     pub async fn try_next(&mut self) -> Result<Option<Vec<T>>> {
-        self.0.next().await.transpose()
+        self.0.get_mut().next().await.transpose()
     }
 }
 
@@ -70,7 +70,7 @@ impl<T> Stream for Watch<T> {
     type Item = Result<Vec<T>>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(cx)
+        self.0.get_mut().poll_next_unpin(cx)
     }
 }
 
@@ -210,7 +210,7 @@ impl Pd {
                 Err(error) => Some((Err(error), None)),
             }
         });
-        Watch(batches.fuse().boxed())
+        Watch(Mutex::new(batches.fuse().boxed()))
     }
 }
 

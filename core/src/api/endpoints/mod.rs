@@ -120,6 +120,24 @@ impl<E: Clone + Into<String>> From<&[E]> for Endpoints {
     }
 }
 
+impl<E: Clone + Into<String>> From<&Vec<E>> for Endpoints {
+    fn from(list: &Vec<E>) -> Self {
+        list.as_slice().into()
+    }
+}
+
+impl<E: Clone + Into<String>, const N: usize> From<&[E; N]> for Endpoints {
+    fn from(list: &[E; N]) -> Self {
+        list.as_slice().into()
+    }
+}
+
+impl From<&Endpoints> for Endpoints {
+    fn from(same: &Endpoints) -> Self {
+        same.clone()
+    }
+}
+
 impl<E: Into<String>, const N: usize> From<[E; N]> for Endpoints {
     fn from(list: [E; N]) -> Self {
         list.into_iter().collect()

@@ -16,7 +16,7 @@ use super::source::{Part, ScanSource};
 use super::timer::UNPOLLED;
 use crate::api::runtime::Runtime;
 use crate::backoff::budget;
-use crate::base::{Error, Instant, OnDrop, Result, boxed};
+use crate::base::{Error, Instant, Mutex, OnDrop, Result, boxed};
 use crate::call::{Call, CallOptions, counted};
 use crate::dispatch::ScanCursor;
 use crate::driver::{Driver, Io};
@@ -37,7 +37,8 @@ pub(super) struct Fetch {
     /// Whether it was begun before its rows were needed.
     is_prefetch: bool,
     pub(super) waiter: Arc<FetchWaiter>,
-    result: BoxFuture<'static, Result<Fetched>>,
+    /// The mutex makes the scan `Sync`.
+    result: Mutex<BoxFuture<'static, Result<Fetched>>>,
 }
 
 /// The state of the calls that wait for a page request.
@@ -105,7 +106,7 @@ impl Fetcher {
         self.fetch = Some(Fetch {
             is_prefetch,
             waiter,
-            result,
+            result: Mutex::new(result),
         });
     }
 
@@ -119,11 +120,13 @@ impl Fetcher {
         let Some(mut fetch) = self.fetch.take() else {
             return Poll::Ready(Ok(None));
         };
-        let Poll::Ready(fetched) = fetch.result.as_mut().poll(cx) else {
+        let Poll::Ready(fetched) = fetch.result.get_mut().as_mut().poll(cx) else {
             if is_new && fetch.is_prefetch {
                 // Without a task it would keep its `max_in_flight` slot, and count the caller's
                 // time as the store's.
-                fetch.result = boxed(Runtime::new(self.driver.clone()).spawn_scoped(fetch.result));
+                let task =
+                    Runtime::new(self.driver.clone()).spawn_scoped(fetch.result.into_inner());
+                fetch.result = Mutex::new(boxed(task));
             }
             self.fetch = Some(fetch);
             return Poll::Pending;
@@ -171,7 +174,7 @@ impl Fetcher {
                 limit,
                 deadline,
                 arrived_at,
-                result,
+                result: Mutex::new(result),
             });
         }
     }

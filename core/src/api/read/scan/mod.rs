@@ -48,6 +48,8 @@ use crate::txn::buffer::UndoMark;
 /// A [`Stream`] of rows; alternatively, call [`try_next`](Scan::try_next),
 /// [`next_page`](Scan::next_page) or [`into_vec`](Scan::into_vec). Set options before reading the
 /// first row. The stream ends after an error that is not [temporary](crate::Error::is_temporary).
+/// After a temporary one it continues, so that a loop which skips the error misses no row. So
+/// `collect` does not end during an outage: use `try_collect` or `into_vec`.
 ///
 /// The stream cannot tell when its consumer stops waiting, so the timeout of its next row runs from
 /// the first poll. It starts again only if the stream is next polled more than 100 ms after the

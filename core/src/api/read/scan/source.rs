@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 
 use super::own_writes::{Fetched, TxnSource};
 use super::plan::{PageFacts, Requests};
-use crate::base::{Error, Instant, Result, Timestamp, Why, boxed};
+use crate::base::{Error, Instant, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, CallOptions};
 use crate::cluster::Cluster;
 use crate::dispatch::{Page, ScanCursor};
@@ -33,7 +33,7 @@ pub(super) struct Part {
     pub(super) deadline: Option<Instant>,
     pub(super) arrived_at: Arc<OnceLock<Instant>>,
     /// The stored rows, and `keys` after them.
-    pub(super) result: BoxFuture<'static, Result<(Page, ScanCursor)>>,
+    pub(super) result: Mutex<BoxFuture<'static, Result<(Page, ScanCursor)>>>,
 }
 
 impl ScanSource {
@@ -123,9 +123,9 @@ impl ScanSource {
         if let Some(part) = part {
             let result = match part.deadline == call.deadline() {
                 // Its own error names the cause.
-                true => part.result.await,
+                true => part.result.into_inner().await,
                 false => {
-                    let waited = call.wait(Why::Response, part.result).await;
+                    let waited = call.wait(Why::Response, part.result.into_inner()).await;
                     waited.map_err(|error| match self.cluster() {
                         Some(it) => error.or_last(|| it.no_response_at(part.keys.lookup_key())),
                         None => error,
