@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb::{self, PessimisticLockWakeUpMode};
 
 use super::call::{LockProgress, Wanted};
+use super::conflicts::MetConflicts;
 use super::locks::{RunningCall, TxnLocks};
 use super::response::{Blocker, LockResponseVerdict, LockedValue, judge};
 use super::wait::{LockWait, NO_WAIT};
@@ -57,6 +58,8 @@ pub(super) struct LockCall {
     pub(super) sent_keys: SentItems,
     pub(super) late: LateRequests,
     pub(super) task: Mutex<LockTask>,
+    /// Set if the transaction checks the conflicts of this call.
+    pub(super) conflicts: Option<Box<Mutex<MetConflicts>>>,
 }
 
 /// The state of a call's task, for those who wait for the removal of locks.
@@ -90,6 +93,29 @@ impl LockCall {
 
     pub(super) fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Release);
+    }
+
+    /// Calls `access` if the conflicts of this call are checked.
+    pub(super) fn with_conflicts<T>(
+        &self,
+        access: impl FnOnce(&mut MetConflicts) -> T,
+    ) -> Option<T> {
+        self.conflicts.as_ref().map(|met| access(&mut met.lock()))
+    }
+
+    fn checks_before_lock(&self) -> bool {
+        self.with_conflicts(|met| met.checks_before_lock) == Some(true)
+    }
+
+    /// Runs the transaction's check, if the call has met a conflict since the last one.
+    pub(super) async fn check_conflicts(&self) -> Result<()> {
+        let conflict = self.with_conflicts(|met| met.take(self.locks.start_ts));
+        let Some((mut conflict, check)) = conflict.flatten().zip(self.locks.conflict_check.get())
+        else {
+            return Ok(());
+        };
+        conflict.primary = self.wanted.primary.clone();
+        (check.run)(conflict).await
     }
 
     /// Makes the next requests use the transaction's present `for_update_ts`.
@@ -145,6 +171,10 @@ pub(super) struct LockAttempts {
     skipped_waits: usize,
     /// Whether the last locks that a request has met have a holder that is alive.
     has_met_live_lock: bool,
+    /// Whether the last request was a [probe](super::conflicts).
+    is_probe: AtomicBool,
+    /// Whether the lock for which the next request waits is noted, so that it needs no probe.
+    has_noted_lock: bool,
 }
 
 impl BatchWork for Locking<'_> {
@@ -189,6 +219,7 @@ impl BatchWork for Locking<'_> {
                 ..Default::default()
             }
         };
+        let waits_without_locking = batch.state.has_noted_lock && call.checks_before_lock();
         kvrpcpb::PessimisticLockRequest {
             mutations: batch.items.iter().map(mutation).collect(),
             primary_lock: wanted.primary.as_bytes().clone(),
@@ -200,7 +231,7 @@ impl BatchWork for Locking<'_> {
             return_values: options.return_values,
             check_existence: !options.return_values,
             lock_only_if_exists: options.only_if_exists,
-            wake_up_mode: match wanted.is_forced {
+            wake_up_mode: match wanted.is_forced && !waits_without_locking {
                 true => PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
                 false => PessimisticLockWakeUpMode::WakeUpModeNormal.into(),
             },
@@ -281,7 +312,16 @@ impl Locking<'_> {
             && !attempts.has_met_live_lock
             && attempts.skipped_waits <= self.call.wanted.keys.len();
         attempts.skips_wait.store(skips_wait, Ordering::Relaxed);
-        if skips_wait { NO_WAIT } else { timeout }
+        let is_probe = self.call.conflicts.is_some()
+            && timeout != NO_WAIT
+            && !skips_wait
+            && !attempts.has_noted_lock;
+        attempts.is_probe.store(is_probe, Ordering::Relaxed);
+        if skips_wait || is_probe {
+            NO_WAIT
+        } else {
+            timeout
+        }
     }
 
     /// Removes those of the locks that a request has met whose transactions have ended. Returns
@@ -348,6 +388,9 @@ impl Locking<'_> {
             }
             newer => newer.unwrap_or(sent_ts),
         };
+        if locked_at > sent_ts {
+            call.with_conflicts(|met| met.on_commit(&wanted.keys[0], locked_at));
+        }
         let keys = batch.items.iter().zip(&locked);
         let keys = keys.filter(|(_, found)| wanted.options.locks(found.exists));
         let keys = keys.map(|(item, _)| &wanted.keys[*item]);
@@ -374,6 +417,12 @@ impl Locking<'_> {
         blocker: Blocker,
     ) -> Result<()> {
         let (locks, wait) = (&self.call.locks, self.call.wait);
+        self.note_conflict(attempts, &blocker).await?;
+        if *attempts.is_probe.get_mut()
+            && let Blocker::Locks { held, .. } = blocker
+        {
+            return self.check_still_wanted(&held);
+        }
         let has_skipped_wait =
             *attempts.skips_wait.get_mut() && matches!(blocker, Blocker::Locks { .. });
         attempts.skipped_waits += usize::from(has_skipped_wait);
@@ -415,21 +464,60 @@ impl Locking<'_> {
                         backoff = Some(BackoffKind::TxnLockFast);
                     }
                     attempts.cleared = to_resolve;
+                    attempts.has_noted_lock = false;
+                    if !has_skipped_wait && let Error::Locked(lock) = &held {
+                        self.call.with_conflicts(|met| met.on_resolved(lock));
+                    }
                 }
                 held
             }
         };
-        if locks.cluster().background.is_closed() {
-            return Err(Error::Closed);
-        }
-        let has_ended = locks.with(|table, own| table.has_ended() || own.check_open().is_err());
-        if self.call.is_cancelled.load(Ordering::Acquire) || has_ended {
-            return Err(cause);
-        }
+        self.check_still_wanted(&cause)?;
         self.io.progress().inspect(|it| it.on_failure(&cause));
         match backoff {
             Some(kind) => call.back_off(kind, cause).await,
             None => Ok(()),
         }
+    }
+
+    /// Records a blocker if the call's conflicts are checked, and runs the check if it is due.
+    async fn note_conflict(&self, attempts: &mut LockAttempts, blocker: &Blocker) -> Result<()> {
+        let call = self.call;
+        match blocker {
+            Blocker::Locks { held, .. } => {
+                attempts.has_noted_lock = true;
+                if let Error::Locked(lock) = held {
+                    call.with_conflicts(|met| met.on_lock(&lock.key, lock.held_by));
+                }
+            }
+            Blocker::NewerVersion(newer) => {
+                call.with_conflicts(|met| {
+                    met.on_commit(&newer.key, newer.conflict_commit_ts);
+                    // The check of another batch may have taken this one's lock during the wait.
+                    if attempts.has_noted_lock {
+                        met.on_lock(&newer.key, newer.conflict_start_ts);
+                    }
+                });
+                if call.checks_before_lock() {
+                    // The check does not cover a later wait.
+                    attempts.has_noted_lock = false;
+                    boxed(call.check_conflicts()).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails with `cause` if the call or its transaction has ended, or fails as closed.
+    fn check_still_wanted(&self, cause: &Error) -> Result<()> {
+        let locks = &self.call.locks;
+        if locks.cluster().background.is_closed() {
+            return Err(Error::Closed);
+        }
+        let has_ended = locks.with(|table, own| table.has_ended() || own.check_open().is_err());
+        if self.call.is_cancelled.load(Ordering::Acquire) || has_ended {
+            return Err(cause.clone());
+        }
+        Ok(())
     }
 }

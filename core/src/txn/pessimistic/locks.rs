@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
 use super::call_order::CallOrder;
+use super::conflicts::ConflictCheck;
 use super::releasing::{ReleaseClaim, ReleasingKeys};
 use super::table::{HandedOver, LockTable, Release};
 use crate::backoff::budget;
@@ -49,6 +50,7 @@ pub(crate) struct TxnLocks {
     pub(super) releasing: Arc<ReleasingKeys>,
     /// The lock calls that have a task.
     pub(super) calls: Mutex<Vec<Weak<dyn RunningCall>>>,
+    pub(crate) conflict_check: OnceLock<ConflictCheck>,
 }
 
 /// A lock call that has a task, for the calls behind it.
@@ -83,6 +85,7 @@ impl TxnLocks {
             after_commit: OnceLock::new(),
             releasing: Arc::default(),
             calls: Mutex::default(),
+            conflict_check: OnceLock::new(),
         }
     }
 

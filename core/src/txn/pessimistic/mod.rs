@@ -15,6 +15,7 @@
 //! | `batch` | the requests of one batch, and its retries |
 //! | `response` | the meaning of a response |
 //! | `wait` | the lock wait timeout |
+//! | `conflicts` | the waits and commits that the compatibility layer checks |
 //! | `held` | the locks of other transactions that a scan skips |
 //! | `statement`, `fair` | the locks of a statement, and the calls that end it |
 //!
@@ -23,6 +24,7 @@
 mod batch;
 mod call;
 mod call_order;
+mod conflicts;
 mod fair;
 mod held;
 mod locks;
@@ -36,6 +38,7 @@ mod statement;
 mod table;
 mod wait;
 
+pub(crate) use conflicts::ConflictCheck;
 pub(crate) use locks::TxnLocks;
 pub(crate) use plan::LockOptions;
 pub use plan::LockedKey;

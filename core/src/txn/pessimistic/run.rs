@@ -26,7 +26,11 @@ impl LockCall {
         let (locks, wanted) = (&self.locks, &self.wanted);
         locks.removals.tasks.add(io);
         let locked = {
-            let (abandoned, work) = (self.abandoned.wait(), pin!(self.lock_all(io)));
+            let abandoned = self.abandoned.wait();
+            let work = pin!(match self.conflicts {
+                None => Either::Left(self.lock_all(io)),
+                Some(_) => Either::Right(boxed(self.lock_all_and_check(io))),
+            });
             let work = pin!(unattended::limit_after(
                 io,
                 locks.cluster(),
@@ -84,6 +88,33 @@ impl LockCall {
             error,
             may_be_applied: true,
         })
+    }
+
+    /// As [`lock_all`](Self::lock_all), for a call whose [conflicts](super::conflicts) are checked.
+    async fn lock_all_and_check(&self, io: &Io<'_>) -> Result<(), Failed> {
+        // The locks do not wait for this timestamp, so they need neither PD nor its round trip.
+        let timestamp = boxed(async {
+            let mut once = CallOptions::clone(&self.call_options);
+            once.retries = false;
+            let mut call = Call::new(io, &once, budget::TSO_MS).in_background();
+            let began_at = self.locks.cluster().oracle.timestamp(&mut call).await;
+            self.with_conflicts(|met| met.began_at = began_at.ok());
+        });
+        let locked = match select(timestamp, pin!(self.lock_all(io))).await {
+            Either::Left(((), locking)) => locking.await,
+            Either::Right((locked, _)) => locked,
+        };
+        let may_be_applied = match &locked {
+            Ok(()) => true,
+            // The awaited transaction may have inserted the key.
+            Err(failed) if matches!(failed.error, Error::KeyExists { .. }) => failed.may_be_applied,
+            Err(_) => return locked,
+        };
+        self.check_conflicts().await.map_err(|error| Failed {
+            error,
+            may_be_applied,
+        })?;
+        locked
     }
 
     fn is_below_late_rollback(&self, at: Timestamp) -> bool {

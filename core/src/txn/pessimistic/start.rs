@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::batch::LockCall;
 use super::call::LockProgress;
 use super::call_order::CallPermit;
+use super::conflicts::MetConflicts;
 use super::locks::TxnLocks;
 use super::plan::{LockOptions, LockedKey, Plan};
 use super::wait::LockWait;
@@ -83,6 +84,19 @@ impl TxnLocks {
         Ok(plan.known)
     }
 
+    /// The record for a call whose conflicts are checked. Calls with options that `tikv-client`
+    /// lacks keep their native meaning.
+    fn watch_conflicts(&self, options: &LockOptions) -> Option<Box<Mutex<MetConflicts>>> {
+        let check = self.conflict_check.get()?;
+        let has_native_option = options.shared || options.only_if_exists || options.skips_held;
+        if has_native_option || options.read_at().is_some() {
+            return None;
+        }
+        let mut met = MetConflicts::default();
+        met.checks_before_lock = (check.may_fail)();
+        Some(Box::new(Mutex::new(met)))
+    }
+
     /// Admits the call, runs it in a task of its own, and waits for the result.
     async fn run(
         self: &Arc<Self>,
@@ -125,6 +139,7 @@ impl TxnLocks {
             sent_keys: SentItems::none_of(count),
             late: LateRequests::new(config.txn.lock_ttl, cluster.late_requests.clone()),
             task: Mutex::default(),
+            conflicts: self.watch_conflicts(&options),
         });
         self.add_call(&call);
         // Only a statement sets `read_ts`.
