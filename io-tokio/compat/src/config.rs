@@ -67,6 +67,9 @@ macro_rules! apply {
         $native.requests.write_execution_limit = timeout - timeout / 10;
         // TiKV's own limit applies, which may have been raised.
         $native.requests.max_key_bytes = tikv::buffer::KEY_SIZE_MAX;
+        // A program may hold a lock for as long as it runs, so that no other does its work.
+        $native.txn.max_lock_ttl = Duration::MAX;
+        $native.txn.max_age = Duration::MAX;
     };
 }
 

@@ -7,104 +7,122 @@ use tonic::{Code, Status};
 
 use crate::proto::{self, ProtoKeyError, ProtoLockInfo, ProtoRegionError};
 use crate::range::BoundRange;
+use crate::server_words;
 
 /// The result of a call.
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// The error of a call. It has all variants of `tikv-client`; those marked *unused* exist only so
 /// that programs which name them compile.
+///
+/// Programs search the texts of errors. So a text has the identifying words of `tikv-client` and of
+/// the servers, and then the explanation of the native client.
 #[derive(Debug, thiserror::Error)]
 #[allow(clippy::large_enum_variant, missing_docs)]
 pub enum Error {
     /// Unused.
-    #[error("not implemented")]
+    #[error("Unimplemented feature: not implemented")]
     Unimplemented,
     /// The transaction has read or written a value of the key that it inserts.
-    #[error("the inserted key exists already")]
+    #[error("Duplicate key insertion: the inserted key exists already")]
     DuplicateKeyInsertion,
     /// Another transaction held a lock for longer than the call could wait.
-    #[error("a key is locked by another transaction: {0:?}")]
+    #[error("Failed to resolve lock: a key is locked by another transaction: {0:?}")]
     ResolveLockError(Vec<ProtoLockInfo>),
     /// Unused.
-    #[error("the call does not apply to this type of transaction")]
+    #[error(
+        "Invalid operation for this type of transaction: the call does not apply to this type of transaction"
+    )]
     InvalidTransactionType,
     /// A commit or a rollback has begun, or the transaction is read-only and has neither.
-    #[error("the transaction has ended, or is read-only")]
+    #[error(
+        "Cannot read or write data after any attempt to commit or roll back the transaction: the transaction has ended, or is read-only"
+    )]
     OperationAfterCommitError,
     /// Unused: a one-phase commit falls back to two phases.
-    #[error("the one-phase commit failed")]
+    #[error("1PC transaction could not be committed: the one-phase commit failed")]
     OnePcFailure,
     /// A heartbeat was requested for a transaction without keys.
     #[error("the transaction has no primary key")]
     NoPrimaryKey,
     /// The raw call needs an atomic client, or one that is not atomic.
-    #[error("the call is not supported in this mode of the client; see `with_atomic_for_cas`")]
+    #[error(
+        "The operation is not supported in current mode: the call is not supported in this mode of the client; see `with_atomic_for_cas` for the atomic mode"
+    )]
     UnsupportedMode,
     /// Unused.
-    #[error("TiKV reported an outdated region epoch without the current regions")]
+    #[error(
+        "no current_regions in the EpochNotMatch error: TiKV reported an outdated region epoch without the current regions"
+    )]
     NoCurrentRegions,
     /// Unused.
-    #[error("the region is not cached")]
+    #[error("entry is not found in the region cache: the region is not cached")]
     EntryNotFoundInRegionCache,
     /// Unused.
-    #[error("I/O failed: {0}")]
+    #[error("IO error: I/O failed: {0}")]
     Io(#[from] std::io::Error),
     /// Unused.
-    #[error("a channel was closed: {0}")]
+    #[error("tokio channel error: a channel was closed: {0}")]
     Channel(#[from] tokio::sync::oneshot::error::RecvError),
     /// A store has never been reached. It has the native error.
-    #[error("cannot connect: {0}")]
+    #[error("gRPC error: transport error: cannot connect: {0}")]
     Grpc(#[source] Native),
     /// A request to a store failed or timed out.
-    #[error("a request failed: {0}")]
+    #[error("gRPC api error: status: {code:?}, a request failed: {0}", code = .0.code())]
     GrpcAPI(#[from] Status),
     /// Unused.
-    #[error("invalid address: {0}")]
+    #[error("url error: invalid address: {0}")]
     Url(#[from] tonic::codegen::http::uri::InvalidUri),
     /// Unused.
-    #[error("cancelled: {0}")]
+    #[error("oneshot channel was canceled: cancelled: {0}")]
     Canceled(Native),
     /// A region was not available, or refused the request.
-    #[error("region error: {}", Escaped::new(&.0.message))]
+    #[error("Region error: {}region error: {}", .0.describe_fields(), Escaped::new(&.0.message))]
     RegionError(Box<ProtoRegionError>),
     /// The commit or the atomic write may have taken effect, or may still do so.
-    #[error("the outcome is undetermined: {0}")]
+    #[error(
+        "Whether the transaction is committed or not is undetermined: the outcome is undetermined: {0}"
+    )]
     UndeterminedError(Box<Error>),
     /// TiKV's error for one key, such as its refusal to commit the primary.
     #[error("{0:?}")]
     KeyError(Box<ProtoKeyError>),
     /// The errors of a raw write of many keys, a rollback, a heartbeat or a clean-up of locks.
-    #[error("{0:?}")]
+    #[error("Multiple errors: {0:?}")]
     ExtractedErrors(Vec<Error>),
     /// The errors in a response, such as the write conflict of a commit.
-    #[error("{0:?}")]
+    #[error("Multiple key errors: {0:?}")]
     MultipleKeyErrors(Vec<Error>),
     /// No column family has this name.
-    #[error("there is no column family {}; use default, lock or write", Escaped::new(.0))]
+    #[error("Unsupported column family {name}: there is no column family {name}; use default, lock or write", name = Escaped::new(.0))]
     ColumnFamilyError(String),
     /// Unused.
-    #[error("a task failed: {0}")]
+    #[error("Failed to join tokio tasks: a task failed: {0}")]
     JoinError(#[from] tokio::task::JoinError),
     /// Unused.
-    #[error("no region holds the key {key:?}")]
+    #[error("Region is not found for key: no region holds the key {key:?}")]
     RegionForKeyNotFound { key: Vec<u8> },
     /// Unused.
-    #[error("no region holds the range {range:?}")]
+    #[error("Region is not found for range: no region holds the range {range:?}")]
     RegionForRangeNotFound { range: BoundRange },
     /// Unused.
-    #[error("PD did not return region {region_id}")]
+    #[error(
+        "Region {region_id} is not found in the response: PD did not return region {region_id}"
+    )]
     RegionNotFoundInResponse { region_id: u64 },
     /// Unused.
-    #[error("region {} has no leader", .region.id)]
+    #[error("Leader of region {id} is not found: region {id} has no leader", id = .region.id)]
     LeaderNotFound { region: proto::RegionVerId },
     /// The limit of a raw scan is too high.
-    #[error("the limit of the scan is {limit}, the maximum is {max_limit}")]
+    #[error(
+        "Limit {limit} exceeds max scan limit {max_limit}: the limit of the scan is {limit}, the maximum is {max_limit}"
+    )]
     MaxScanLimitExceeded { limit: u32, max_limit: u32 },
     /// The version requirement of a coprocessor is malformed.
-    #[error("invalid version requirement: {0}")]
+    #[error("Invalid Semver string: invalid version requirement: {0}")]
     InvalidSemver(semver::Error),
     /// TiKV refused a raw request.
-    #[error("{}", Escaped::new(.message))]
+    #[error("Kv error. {}", Escaped::new(.message))]
     KvError { message: String },
     /// Any other failure, such as one of PD.
     #[error("{}", Escaped::new(.message))]
@@ -113,20 +131,34 @@ pub enum Error {
     #[error("{}", Escaped::new(.0))]
     StringError(String),
     /// A pessimistic transaction could not lock a key. `success_keys` is always empty.
-    #[error("cannot lock a key: {inner}")]
+    #[error("PessimisticLock error: {inner:?}; cannot lock a key: {inner}")]
     PessimisticLockError {
         inner: Box<Error>,
         success_keys: Vec<Vec<u8>>,
     },
     /// PD has no keyspace of this name.
-    #[error("keyspace {} does not exist", Escaped::new(.0))]
+    #[error("Keyspace not found: {name}: keyspace {name} does not exist (PD: keyspace does not exist)", name = Escaped::new(.0))]
     KeyspaceNotFound(String),
     /// Unused.
-    #[error("transaction {} was not found", .0.start_ts)]
+    #[error("Transaction not found error: transaction {} was not found", .0.start_ts)]
     TxnNotFound(proto::TxnNotFound),
     /// A blocking call was made inside of a tokio runtime.
-    #[error("a blocking call cannot run inside of a tokio runtime; use `TransactionClient`{0}")]
+    #[error(
+        "Nested Tokio runtime detected: a blocking call cannot run inside of a tokio runtime; use `TransactionClient`{0}"
+    )]
     NestedRuntimeError(String),
+}
+
+impl Error {
+    /// The error of a rollback that comes too late. Released programs take every other variant for
+    /// proof that nothing is committed. The inner error is that of `tikv-client`.
+    pub(crate) fn rollback_of_committed(commit_ts: tikv::Timestamp) -> Self {
+        let refusal = ProtoKeyError {
+            abort: format!("Committed: the transaction was committed at {commit_ts}"),
+            ..Default::default()
+        };
+        Self::UndeterminedError(Self::ExtractedErrors(vec![refusal.into()]).into())
+    }
 }
 
 impl From<ProtoRegionError> for Error {
@@ -174,7 +206,7 @@ pub(crate) enum Call {
 impl Call {
     /// Maps a native error. The variant follows from its cause; the text is that of the whole.
     pub(crate) fn error(self, native: Native) -> Error {
-        let text = native.to_string();
+        let text = text_of(&native);
         let key_error = |fill: &dyn Fn(&mut ProtoKeyError)| {
             let mut error = ProtoKeyError::default();
             match native.is_retryable() {
@@ -225,6 +257,10 @@ impl Call {
             }),
             // Programs search the text for TiKV's name of the error.
             Native::KeyTooLarge { .. } => key_error(&|it| it.abort.insert_str(0, "KeyTooLarge: ")),
+            // TiKV reports a lost pessimistic lock in `abort`, where retry loops look for it.
+            Native::Restart { message } if message.contains("PessimisticLock") => {
+                key_error(&|error| error.abort = text.clone())
+            }
             Native::Restart { .. }
             | Native::Aborted { .. }
             | Native::AssertionFailed(_)
@@ -232,7 +268,8 @@ impl Call {
             | Native::TransactionTooOld { .. } => key_error(&|_| ()),
             Native::Locked(lock) => Error::ResolveLockError(vec![lock.as_ref().into()]),
             Native::Region(refusal) => region_error(refusal.error, text),
-            Native::NoReplica { .. } => region_error("", text),
+            // Retry loops look at the fields. client-go sets this one for the same failure.
+            Native::NoReplica { .. } => region_error("epoch_not_match", text),
             Native::TooManyRequests { .. } | Native::Throttled { .. } => {
                 region_error("server_is_busy", text)
             }
@@ -271,9 +308,24 @@ impl Call {
 pub(crate) fn pd_error(native: Native) -> Error {
     match cause(&native) {
         Native::DeadlineExceeded(_) => Error::InternalError {
-            message: native.to_string(),
+            message: format!("{}: {native}", server_words::PD_UNREACHABLE),
         },
         _ => native.into(),
+    }
+}
+
+/// The text of a native error, and the words that `tikv-client` would pass on for its cause.
+fn text_of(native: &Native) -> String {
+    let cause = match cause(native) {
+        Native::Undetermined(outcome) => cause(&outcome.cause),
+        cause => cause,
+    };
+    if is_of_pd(cause) && native.is_temporary() {
+        return format!("{}: {native}", server_words::PD_UNREACHABLE);
+    }
+    match server_words::of(cause) {
+        Some(words) => format!("{words}: {native}"),
+        None => native.to_string(),
     }
 }
 

@@ -60,6 +60,8 @@ mod timestamp;
 
 pub mod proto;
 
+mod server_words;
+
 mod error;
 
 pub mod backoff;

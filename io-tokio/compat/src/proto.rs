@@ -17,8 +17,21 @@ macro_rules! region_errors {
         impl ProtoRegionError {
             /// Sets the field of a native error name. A test of each field pins the names.
             pub(crate) fn named(name: &str, message: String) -> Self {
-                let name = name.trim_start_matches("peer_");
+                let name = match name.trim_start_matches("peer_") {
+                    // TiKV reports it as a reason for being busy.
+                    "deadline_exceeded" => "server_is_busy",
+                    name => name,
+                };
                 Self { message, $($field: (name == stringify!($field)).then(Default::default)),* }
+            }
+
+            /// The fields that are set, as `Debug` prints them, each followed by a comma.
+            pub(crate) fn describe_fields(&self) -> String {
+                let mut text = String::new();
+                $(if self.$field.is_some() {
+                    text += &format!("{}: {:?}, ", stringify!($field), self.$field);
+                })*
+                text
             }
         }
     };

@@ -1,10 +1,41 @@
 //! Reads a native scan into a list.
 
+use tikv::KeyRange;
+
 use crate::kv::{Key, KvPair, pair};
 
 /// A scan with a limit up to this is collected by one native call, which takes one request for each
 /// region.
 pub(crate) const ONE_PAGE_ROWS: u32 = 1024;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Order {
+    Forward,
+    Reverse,
+}
+
+impl Order {
+    pub(crate) fn apply(self, scan: tikv::Scan) -> tikv::Scan {
+        match self {
+            Order::Forward => scan,
+            Order::Reverse => scan.reverse(),
+        }
+    }
+
+    /// The part of `range` on which the result of a scan depends.
+    pub(crate) fn covered(self, range: KeyRange, rows: &[impl AsRef<Key>], limit: u32) -> KeyRange {
+        if rows.len() < limit as usize {
+            return range;
+        }
+        let Some(Key(last)) = rows.last().map(AsRef::as_ref) else {
+            return KeyRange::empty();
+        };
+        range.intersect(&match self {
+            Order::Forward => KeyRange::from(..=last),
+            Order::Reverse => KeyRange::from(last..),
+        })
+    }
+}
 
 pub(crate) async fn pairs(scan: tikv::Scan, limit: u32) -> tikv::Result<Vec<KvPair>> {
     rows(scan, limit, pair).await

@@ -155,6 +155,54 @@ fn each_native_error_has_its_variant_and_keeps_its_text() {
     }
 }
 
+#[test]
+fn texts_have_the_words_of_tikv_client_and_of_the_servers() {
+    let region = |name| Native::Region(RegionRefusal::new(1, 2, name, "").into());
+    let aborted = |text: &str| {
+        Native::from_key_error(KeyError {
+            abort: text.into(),
+            ..Default::default()
+        })
+    };
+    let late = Native::DeadlineExceeded(DeadlineExceeded::new(Why::Response, 1, None).into());
+    let unknown = Undetermined::new(5.into(), 0.into(), late.clone());
+    let no_keyspace = Native::KeyspaceNotFound { name: "a".into() };
+    for (native, all_words) in [
+        (
+            region("not_leader"),
+            "Region error|NotLeader|peer is not leader",
+        ),
+        (
+            region("deadline_exceeded"),
+            "server_is_busy: Some(ServerIsBusy",
+        ),
+        (region("stale_command"), "StaleCommand|stale command"),
+        (
+            Native::NoReplica { region: 1 },
+            "Leader of region 1 is not found",
+        ),
+        (
+            aborted("Error(PessimisticLockNotFound)"),
+            "Multiple key errors|abort: \"t",
+        ),
+        (aborted("Key mode mismatched"), "Key mode mismatched"),
+        (
+            late,
+            "gRPC api error: status: DeadlineExceeded|Timeout expired",
+        ),
+        (
+            Native::Undetermined(unknown.into()),
+            "committed or not is undetermined|gRPC api error",
+        ),
+        (no_keyspace, "Keyspace not found: a|keyspace does not exist"),
+    ] {
+        let text = Error::from(native).to_string();
+        for words in all_words.split('|') {
+            assert!(text.contains(words), "{words}: {text}");
+        }
+    }
+}
+
 /// The error of a read for which TiKV keeps reporting `error`.
 async fn read_error(error: errorpb::Error) -> Error {
     let (tikv, client) = start().await;

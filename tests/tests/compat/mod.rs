@@ -5,10 +5,12 @@ mod errors;
 mod faults;
 mod locks;
 mod raw;
+mod repeated_commits;
 mod simulated;
 mod slow_links;
 mod transactions;
 mod types;
+mod unlocked_reads;
 
 use std::time::Duration;
 

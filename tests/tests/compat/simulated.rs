@@ -167,3 +167,94 @@ fn a_long_timeout_lengthens_the_retries_beyond_the_native_budget() {
         Ok(())
     });
 }
+
+/// Increments a counter, and drops, repeats and rolls back its commit. Returns whether the
+/// increment is committed, if that is known.
+async fn impatient_increment(
+    mut txn: Transaction,
+    receipt: Key,
+    patience: Duration,
+) -> Option<bool> {
+    let write = async {
+        // So that the lock calls have a plain read to check.
+        txn.get(receipt.clone()).await?;
+        let old = txn.get_for_update(account(0)).await?;
+        let new = old.map_or(0, |value| balance(&value)) + 1;
+        txn.put(account(0), new.to_string()).await?;
+        txn.put(receipt, "1").await
+    };
+    if write.await.is_ok() {
+        for factor in [1, 4, 40] {
+            if let Ok(Ok(_)) = tokio::time::timeout(patience * factor, txn.commit()).await {
+                return Some(true);
+            }
+            tokio::time::sleep(patience * 4).await;
+        }
+    }
+    match txn.rollback().await {
+        Err(Error::UndeterminedError(_)) => None,
+        _ => Some(false),
+    }
+}
+
+#[test]
+fn dropped_and_repeated_commits_take_effect_once_and_report_it() {
+    let name = "dropped_and_repeated_commits_take_effect_once_and_report_it";
+    Simulation::new(name)
+        .runs(20)
+        .run_with_error(async |sim| -> Result<()> {
+            let client = connect(Config::default()).await?;
+            sim.start_faults();
+            let increment = async |number: u32| {
+                tokio::time::sleep(Duration::from_millis(400) * (number / 2)).await;
+                let mut options = match number % 4 {
+                    0 => TransactionOptions::new_optimistic(),
+                    1 => TransactionOptions::new_optimistic().use_async_commit(),
+                    2 => TransactionOptions::new_pessimistic(),
+                    _ => TransactionOptions::new_pessimistic().try_one_pc(),
+                };
+                if number.is_multiple_of(3) {
+                    options = options.no_resolve_regions();
+                }
+                let receipt = key(&format!("receipt/{number}"));
+                let Ok(txn) = client.begin_with_options(options).await else {
+                    return (receipt, Some(false));
+                };
+                let patience = Duration::from_millis(1 << (number % 7));
+                (
+                    receipt.clone(),
+                    impatient_increment(txn, receipt, patience).await,
+                )
+            };
+            let outcomes = futures_util::future::join_all((0..28).map(increment)).await;
+            sim.stop_faults().await;
+            tokio::time::sleep(Duration::from_secs(60)).await;
+
+            let mut audit = client.snapshot(client.current_timestamp().await?, Default::default());
+            let mut committed = 0;
+            for (receipt, outcome) in outcomes {
+                let exists = audit.key_exists(receipt).await?;
+                assert_eq!(exists, outcome.unwrap_or(exists));
+                committed += i64::from(exists);
+            }
+            let counter = audit.get(account(0)).await?;
+            assert_eq!(counter.map_or(0, |value| balance(&value)), committed);
+            Ok(())
+        });
+}
+
+#[test]
+fn a_lock_is_kept_alive_for_more_than_an_hour() {
+    Simulation::seed(1).run(async |_| {
+        let client = connect(Config::default()).await.unwrap();
+        let begin = || super::begin(&client, TransactionOptions::new_pessimistic());
+        let mut leader = begin().await;
+        leader.lock_keys([key("leader")]).await.unwrap();
+        for _ in 0..62 {
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            assert!(begin().await.lock_keys([key("leader")]).await.is_err());
+        }
+        leader.rollback().await.unwrap();
+        Ok(())
+    });
+}

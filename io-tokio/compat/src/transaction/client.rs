@@ -106,7 +106,8 @@ impl Client {
             .await
     }
 
-    /// Begins a transaction that locks each key before it writes it.
+    /// Begins a transaction that locks each key before it writes it. It must read with
+    /// [`get_for_update`](Transaction::get_for_update) each value that a write depends on.
     pub async fn begin_pessimistic(&self) -> Result<Transaction> {
         self.begin_with_options(TransactionOptions::new_pessimistic())
             .await
@@ -127,12 +128,7 @@ impl Client {
             native.set_retries(false);
         }
         let client = self.tuned.clone();
-        Ok(Transaction::new(
-            native,
-            client,
-            options,
-            self.request_timeout,
-        ))
+        Transaction::new(native, client, options, self.request_timeout)
     }
 
     /// Returns a view of the data at `timestamp`. Of the options, only those for retries apply.

@@ -28,7 +28,7 @@ pub(super) fn on_begin() {
     reason = "`CheckLevel::Panic` is the default of `tikv-client`"
 )]
 pub(super) fn on_drop(level: &CheckLevel) {
-    const MESSAGE: &str = "an open transaction was dropped; commit it or roll it back";
+    const MESSAGE: &str = "Dropping an active transaction: an open transaction was dropped; commit it or roll it back";
     if std::thread::panicking() || is_thread_ending() {
         return;
     }

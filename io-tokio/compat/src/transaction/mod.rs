@@ -3,8 +3,12 @@
 mod blocking;
 mod client;
 mod drop_check;
+mod ending;
 mod options;
+mod read_check;
+mod read_set;
 mod reads;
+mod repeat;
 mod txn;
 
 pub use self::blocking::{SyncSnapshot, SyncTransaction, SyncTransactionClient};

@@ -74,7 +74,8 @@ impl TransactionOptions {
         }
     }
 
-    /// Selects a transaction that locks each key before it writes it.
+    /// Selects a transaction that locks each key before it writes it. It must read with
+    /// [`get_for_update`](crate::Transaction::get_for_update) each value that a write depends on.
     pub fn new_pessimistic() -> Self {
         let options = Self::new_optimistic().retry_options(RetryOptions::default_pessimistic());
         Self {
@@ -106,6 +107,13 @@ impl TransactionOptions {
     /// Returns whether it selects a pessimistic transaction.
     pub fn is_pessimistic(&self) -> bool {
         self.is_pessimistic
+    }
+
+    pub(super) fn to_pessimistic(&self) -> Self {
+        Self {
+            is_pessimistic: true,
+            ..self.clone()
+        }
     }
 
     pub(super) fn native(&self) -> Native {

@@ -7,10 +7,12 @@ use std::vec::IntoIter;
 
 use tikv::ErrorKind;
 use tikv::buffer::merge::Overlay;
-use tikv::error::Undetermined;
 
 use super::drop_check;
+use super::ending::{BoxFuture, Context, Ending};
 use super::options::TransactionOptions;
+use super::read_check::ReadCheck;
+use super::read_set::Detail;
 use super::reads::reads;
 use crate::error::{Call, Error, Result, pd_error};
 use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned};
@@ -42,29 +44,24 @@ impl Mutation {
 /// read-only: by default, [dropping](crate::CheckLevel) it earlier panics. Calls after its end fail
 /// with [`Error::OperationAfterCommitError`]. In a pessimistic one, each write first locks its key,
 /// and fails with [`Error::PessimisticLockError`] if it cannot. A call on several keys releases the
-/// others before it fails; if they span regions, the error for a key is not wrapped.
+/// others before it fails; if another region had locked its keys, the error may not be wrapped.
+///
+/// # Plain reads in a pessimistic transaction
+///
+/// [`get`](Self::get) and scans take no lock, so a later write can overwrite a commit that they
+/// have not seen. Read with [`get_for_update`](Self::get_for_update) to prevent that.
+///
+/// In `tikv-client`, a lock call fails with a conflict if it has waited for another transaction, or
+/// if a commit has overtaken it. Here it continues only if the results of the transaction's plain
+/// reads are unchanged. The commit checks later reads, and fails with the same error. Reads that
+/// cannot be repeated within the request timeout count as changed, as do more than about 64 MiB of
+/// keys. After eight successful checks, only the commit makes another.
 #[derive(Debug)]
 pub struct Transaction {
-    native: tikv::Transaction,
-    client: Arc<tikv::TransactionClient>,
-    options: TransactionOptions,
-    request_timeout: Duration,
-    state: State,
+    context: Context,
+    ending: Ending,
     /// Whether a lock call was dropped or its region has failed it, so that a removal may hang.
     may_removal_hang: AtomicBool,
-}
-
-#[derive(Debug)]
-enum State {
-    Open,
-    /// The commit is running, or its future was dropped.
-    Committing,
-    CommitFailed(tikv::Error),
-    /// The commit had nothing to write.
-    Discarded,
-    /// A rollback is running, has failed, or its future was dropped.
-    RollingBack,
-    Ended,
 }
 
 impl Transaction {
@@ -73,48 +70,57 @@ impl Transaction {
         client: Arc<tikv::TransactionClient>,
         options: TransactionOptions,
         request_timeout: Duration,
-    ) -> Self {
+    ) -> Result<Self> {
         drop_check::on_begin();
-        Self {
-            native,
-            client,
-            options,
-            request_timeout,
-            state: State::Open,
+        let check_reads = || ReadCheck::install(&native, client.clone(), request_timeout);
+        Ok(Self {
+            ending: Ending::new(&native)?,
+            context: Context {
+                reads: options.is_pessimistic().then(check_reads),
+                native,
+                client,
+                options,
+                request_timeout,
+                is_native_used: AtomicBool::new(false),
+            },
             may_removal_hang: AtomicBool::new(false),
-        }
+        })
     }
 
     reads!();
 
     /// Returns the native transaction. Its reads and writes are part of this one; to end it, use
     /// this one or [`into_native`](Self::into_native).
+    ///
+    /// Its reads are not [checked after a conflict](Self#plain-reads-in-a-pessimistic-transaction).
+    /// After this call, a [commit](Self::commit) that has failed cannot be repeated.
     pub fn native(&self) -> &tikv::Transaction {
-        &self.native
+        self.context.is_native_used.store(true, Relaxed);
+        &self.context.native
     }
 
-    /// Converts into the native transaction, which has no drop check.
+    /// Converts into the native transaction, which has no drop check, and no check of plain reads.
     pub fn into_native(mut self) -> tikv::Transaction {
-        self.state = State::Ended;
-        self.native.clone()
+        self.ending.hand_over();
+        self.context.native.clone()
     }
 
     /// Returns the timestamp at which it reads.
     pub fn start_timestamp(&self) -> Timestamp {
-        self.native.start_timestamp().into()
+        self.context.native.start_timestamp().into()
     }
 
     /// Fetches a new timestamp from PD, as in SurrealDB's fork of `tikv-client`.
     pub async fn current_timestamp(&mut self) -> Result<Timestamp> {
         self.ensure_open()?;
-        let now = self.client.current_timestamp().await;
+        let now = self.context.client.current_timestamp().await;
         now.map(Into::into).map_err(pd_error)
     }
 
     /// Reads a key and protects it against other writers. A pessimistic transaction locks it and
     /// returns its newest value; a later [`get`](Self::get) still reads at the start timestamp.
     pub async fn get_for_update(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
-        if !self.options.is_pessimistic() {
+        if !self.context.options.is_pessimistic() {
             let key = key.into();
             self.lock_keys([key.clone()]).await?;
             return self.get(key).await;
@@ -129,7 +135,7 @@ impl Transaction {
         &mut self,
         keys: impl IntoIterator<Item = impl Into<Key>>,
     ) -> Result<Vec<KvPair>> {
-        if !self.options.is_pessimistic() {
+        if !self.context.options.is_pessimistic() {
             let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
             self.lock_keys(keys.clone()).await?;
             return Ok(self.batch_get(keys).await?.collect());
@@ -189,7 +195,7 @@ impl Transaction {
     ) -> Result<()> {
         let mutations: Vec<_> = mutations.into_iter().collect();
         let native = self.ensure_open()?;
-        if self.options.is_pessimistic() {
+        if self.context.options.is_pessimistic() {
             let keys = native_keys(mutations.iter().map(|mutation| mutation.key().clone()));
             self.lock_batch(&keys, native.lock_keys(&keys)).await?;
         }
@@ -209,37 +215,32 @@ impl Transaction {
     /// Commits all writes atomically. Returns the commit timestamp, or `None` if nothing was
     /// written or locked.
     ///
-    /// A write conflict is a key error with `conflict`, in [`Error::MultipleKeyErrors`]. After
-    /// [`Error::UndeterminedError`], or if the future is dropped, the transaction may be committed
-    /// now or later. After any other error it is rolled back. Another commit repeats the error.
+    /// A write conflict is a key error with `conflict`, in [`Error::MultipleKeyErrors`]. If a
+    /// [plain read has changed](Self#plain-reads-in-a-pessimistic-transaction), that is wrapped in
+    /// [`Error::PessimisticLockError`]. After [`Error::UndeterminedError`], the transaction may be
+    /// committed now or later. After any other error nothing is written, and its locks are removed.
+    ///
+    /// If the future is dropped, the commit stops unless its deciding request has begun.
+    ///
+    /// After a drop, an undetermined outcome or a temporary failure, the call can be repeated. The
+    /// writes take effect at most once. It then fails with a conflict if one of its keys was
+    /// written since the transaction began, and may do so after a second failure. Other errors are
+    /// returned again.
     pub async fn commit(&mut self) -> Result<Option<Timestamp>> {
-        self.check_can_end()?;
-        match &self.state {
-            State::CommitFailed(error) => return Err(Call::Commit.error(error.clone())),
-            State::Discarded if self.native.key_count() == 0 => return Ok(None),
-            _ => self.ensure_open()?,
-        };
-        self.state = State::Committing;
-        let committed = self.native.clone().commit().await.map(|it| it.commit_ts);
-        self.state = match &committed {
-            Ok(Some(_)) => State::Ended,
-            Ok(None) => State::Discarded,
-            Err(error) => State::CommitFailed(error.clone()),
-        };
-        let committed = committed.map_err(|error| Call::Commit.error(error))?;
-        Ok(committed.map(Into::into))
+        self.check_writable()?;
+        let commit: BoxFuture<'_, _> = Box::pin(self.ending.commit(&self.context));
+        Ok(commit.await?.map(Into::into))
     }
 
     /// Discards the writes, and waits until the locks are removed, also those of a failed commit.
-    /// Returns [`Error::UndeterminedError`] if that may have taken effect. After any other error a
-    /// lock may have stayed, and the call can be repeated.
+    ///
+    /// A commit that was dropped or is undetermined is aborted if it is still undecided. The call
+    /// returns [`Error::UndeterminedError`] if that commit has taken effect, or may do so. After any
+    /// other error a lock may have stayed, and the call can be repeated.
     pub async fn rollback(&mut self) -> Result<()> {
-        self.check_can_end()?;
-        self.state = State::RollingBack;
-        let removed = self.native.rollback_checked().await;
-        removed.map_err(|error| Call::LockMaintenance.error(error))?;
-        self.state = State::Ended;
-        Ok(())
+        self.check_writable()?;
+        let rollback: BoxFuture<'_, _> = Box::pin(self.ending.rollback(&self.context));
+        rollback.await
     }
 
     /// Extends the primary lock to 20 s from now. Returns its TTL in milliseconds, which counts
@@ -264,24 +265,21 @@ impl Transaction {
     }
 
     fn ensure_open(&self) -> Result<&tikv::Transaction> {
-        match self.state {
-            State::Open => Ok(&self.native),
-            _ => Err(Error::OperationAfterCommitError),
+        if !self.ending.is_open() {
+            return Err(Error::OperationAfterCommitError);
         }
+        Ok(&self.context.native)
     }
 
-    fn check_can_end(&self) -> Result<()> {
-        match &self.state {
-            _ if self.options.is_read_only => Err(Error::OperationAfterCommitError),
-            State::Ended => Err(Error::OperationAfterCommitError),
-            State::Committing => {
-                let cause = tikv::Error::invalid_argument("the future of the commit was dropped");
-                let outcome = Undetermined::new(self.native.start_timestamp(), 0.into(), cause);
-                Err(tikv::Error::Undetermined(outcome.into()).into())
-            }
-            State::CommitFailed(error) if error.is_undetermined() => Err(error.clone().into()),
-            State::Open | State::CommitFailed(_) | State::Discarded | State::RollingBack => Ok(()),
+    fn check_writable(&self) -> Result<()> {
+        if self.context.options.is_read_only {
+            return Err(Error::OperationAfterCommitError);
         }
+        Ok(())
+    }
+
+    fn read_check(&self) -> Option<(&ReadCheck, &tikv::Transaction)> {
+        Some((self.context.reads.as_deref()?, &self.context.native))
     }
 
     /// Runs a call that may lock one key.
@@ -305,7 +303,7 @@ impl Transaction {
         call: impl IntoFuture<Output = tikv::Result<T>>,
     ) -> Result<T> {
         let error = match self.run_lock_call(call).await {
-            Err(error) if keys.len() > 1 && self.options.is_pessimistic() => error,
+            Err(error) if keys.len() > 1 && self.context.options.is_pessimistic() => error,
             result => return self.map_lock_error(result),
         };
         // It stays set if this future is dropped during one of the waits.
@@ -313,27 +311,49 @@ impl Transaction {
         if !is_about_key(&error) {
             // The region that has failed the call will hardly confirm a removal. The others need
             // one request, and the first error says more than a second one.
-            let _ = self.native.wait_for_release(self.request_timeout).await;
+            let _ = self
+                .context
+                .native
+                .wait_for_release(self.context.request_timeout)
+                .await;
             return self.map_lock_error(Err(error));
         }
-        let region = self.client.regions().cached(&keys[0]);
-        let spans_regions = region.is_some_and(|it| !keys.iter().all(|key| it.range.contains(key)));
+        let is_partial = self.has_locked_other_region(&keys[0], &error);
         if may_earlier_removal_hang {
             // The wait includes that removal, whose failure is not this call's.
-            let released = self.native.wait_for_release(self.request_timeout).await;
+            let released = self
+                .context
+                .native
+                .wait_for_release(self.context.request_timeout)
+                .await;
             self.may_removal_hang.store(released.is_err(), Relaxed);
         } else {
-            let released = self.native.wait_for_release(Duration::MAX).await;
+            let released = self.context.native.wait_for_release(Duration::MAX).await;
             released.map_err(|error| Call::LockMaintenance.error(error))?;
             self.may_removal_hang.store(false, Relaxed);
         }
         // `tikv-client` does not wrap the error if it has released the keys of other regions.
-        Err(if spans_regions { Call::Txn } else { Call::Lock }.error(error))
+        Err(if is_partial { Call::Txn } else { Call::Lock }.error(error))
+    }
+
+    /// Whether a failed call is known to have locked its `first` key, in another region than the
+    /// key of its error. In doubt the error is wrapped, since every program must expect that form.
+    fn has_locked_other_region(&self, first: &tikv::Key, error: &tikv::Error) -> bool {
+        let refused = match error {
+            tikv::Error::Locked(lock) => &lock.key,
+            tikv::Error::Deadlock(deadlock) => &deadlock.key,
+            _ => return false,
+        };
+        let region = self.context.client.regions().cached(first);
+        let buffer = self.context.native.buffer();
+        // The first key of a transaction is locked before all others.
+        let was_locked = buffer.is_empty() || buffer.flags(first).is_some_and(|it| it.is_locked());
+        was_locked && region.is_some_and(|it| !it.range.contains(refused))
     }
 
     /// Maps the result of a call that takes locks if the transaction is pessimistic.
     fn map_lock_error<T>(&self, result: tikv::Result<T>) -> Result<T> {
-        result.map_err(|error| match self.options.is_pessimistic() {
+        result.map_err(|error| match self.context.options.is_pessimistic() {
             true => {
                 self.may_removal_hang
                     .fetch_or(!is_about_key(&error), Relaxed);
@@ -354,8 +374,8 @@ fn is_about_key(error: &tikv::Error) -> bool {
 
 impl Drop for Transaction {
     fn drop(&mut self) {
-        if self.ensure_open().is_ok() && !self.options.is_read_only {
-            drop_check::on_drop(&self.options.on_drop);
+        if self.ensure_open().is_ok() && !self.context.options.is_read_only {
+            drop_check::on_drop(&self.context.options.on_drop);
         }
     }
 }

@@ -1,0 +1,266 @@
+//! The commit and the rollback of a transaction, also after a commit that has failed or was dropped.
+//!
+//! In `tikv-client`, a dropped commit stops, a failed one can be repeated, and a rollback decides
+//! one whose response was lost. Programs use these to retry without repeating an effect.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tikv::error::{DeadlineExceeded, Why};
+use tikv::{Committed, Outcome, Timestamp, Transaction, TransactionClient};
+
+use super::options::TransactionOptions;
+use super::read_check::ReadCheck;
+use super::repeat::{keys_of, take_over};
+use crate::error::{Call, Error, Result};
+
+/// The parts of a transaction that its end needs.
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) native: Transaction,
+    pub(super) client: Arc<TransactionClient>,
+    pub(super) options: TransactionOptions,
+    pub(super) request_timeout: Duration,
+    /// Set if the transaction is pessimistic.
+    pub(super) reads: Option<Arc<ReadCheck>>,
+    /// Whether the program may have set native options, which a repeated commit would lack.
+    pub(super) is_native_used: AtomicBool,
+}
+
+impl Context {
+    /// The client, with the retries of the transaction.
+    fn client(&self) -> TransactionClient {
+        let timeout = self.options.retry_timeout(self.request_timeout);
+        let client = self.client.with_retry_timeout(timeout);
+        client.with_retries(self.options.retries.region_backoff.retries_left() > 0)
+    }
+}
+
+/// The progress of a transaction towards its end.
+#[derive(Debug)]
+pub(super) struct Ending {
+    state: State,
+    /// The native transaction of the last commit. It is a new one if that was repeated.
+    attempt: Transaction,
+    /// Whether `settle` has aborted the attempt, which leaves its locks to others.
+    is_aborted: bool,
+    /// Whether the future of the last commit is gone.
+    is_commit_dropped: Arc<AtomicBool>,
+}
+
+#[derive(Debug)]
+enum State {
+    Open,
+    /// The commit is checking the reads, or was dropped meanwhile.
+    CheckingReads,
+    /// That check has failed with the conflict of a lock call.
+    ReadsChanged(tikv::Error),
+    /// The commit is running, or its future was dropped.
+    Committing(RunningCommit),
+    CommitFailed(tikv::Error),
+    /// It is committed, but no `commit` has returned that yet.
+    Committed(Timestamp),
+    /// The commit had nothing to write.
+    Discarded,
+    /// A rollback is running, has failed, or its future was dropped.
+    RollingBack,
+    Ended,
+}
+
+/// A native commit, which is kept so that a later call gets its result. The mutex makes it `Sync`.
+struct RunningCommit(Mutex<BoxFuture<'static, tikv::Result<Committed>>>);
+
+/// It also hides the type of a future, which would count towards the compiler's depth limit in each
+/// function of the program that awaits it.
+pub(super) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+impl fmt::Debug for RunningCommit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RunningCommit")
+    }
+}
+
+struct SetOnDrop(Arc<AtomicBool>);
+
+impl Drop for SetOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, SeqCst);
+    }
+}
+
+impl Ending {
+    pub(super) fn new(native: &Transaction) -> tikv::Result<Self> {
+        let ending = Ending {
+            state: State::Open,
+            attempt: native.clone(),
+            is_aborted: false,
+            is_commit_dropped: Arc::default(),
+        };
+        ending.stop_if_dropped(native)?;
+        Ok(ending)
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.state, State::Open)
+    }
+
+    /// Leaves the end to the native transaction.
+    pub(super) fn hand_over(&mut self) {
+        self.state = State::Ended;
+    }
+
+    pub(super) async fn commit(&mut self, txn: &Context) -> Result<Option<Timestamp>> {
+        self.is_commit_dropped.store(false, SeqCst);
+        let _dropped = SetOnDrop(self.is_commit_dropped.clone());
+        match self.state {
+            State::Open | State::CheckingReads => self.commit_first(txn).await,
+            State::Committing(_) | State::CommitFailed(_) => Box::pin(self.commit_again(txn)).await,
+            State::Discarded if txn.native.key_count() > 0 => {
+                return Err(Error::OperationAfterCommitError);
+            }
+            _ => {}
+        }
+        match &self.state {
+            &State::Committed(commit_ts) => {
+                self.state = State::Ended;
+                Ok(Some(commit_ts))
+            }
+            State::Discarded => Ok(None),
+            State::ReadsChanged(conflict) => Err(Call::Lock.error(conflict.clone())),
+            State::CommitFailed(error) => Err(Call::Commit.error(error.clone())),
+            _ => Err(Error::OperationAfterCommitError),
+        }
+    }
+
+    pub(super) async fn rollback(&mut self, txn: &Context) -> Result<()> {
+        self.await_commit().await;
+        self.settle(txn).await;
+        match &self.state {
+            State::Ended => return Err(Error::OperationAfterCommitError),
+            State::Committed(commit_ts) => return Err(Error::rollback_of_committed(*commit_ts)),
+            State::CommitFailed(error) if error.is_undetermined() => {
+                return Err(error.clone().into());
+            }
+            _ => self.state = State::RollingBack,
+        }
+        let removed = self.remove_locks(txn).await;
+        removed.map_err(|error| Call::LockMaintenance.error(error))?;
+        self.state = State::Ended;
+        Ok(())
+    }
+
+    async fn commit_first(&mut self, txn: &Context) {
+        self.state = State::CheckingReads;
+        if let Some(reads) = &txn.reads
+            && let Err(conflict) = reads.before_commit().await
+        {
+            self.state = State::ReadsChanged(conflict);
+            // A later `rollback` reports the locks that stay.
+            _ = Box::pin(self.attempt.clone().rollback()).await;
+            return;
+        }
+        self.commit_attempt().await;
+    }
+
+    async fn commit_again(&mut self, txn: &Context) {
+        self.settle(txn).await;
+        self.await_commit().await;
+        let may_succeed = matches!(&self.state, State::CommitFailed(error) if error.is_temporary());
+        if !may_succeed || txn.is_native_used.load(SeqCst) {
+            return;
+        }
+        match self.replace_attempt(txn).await {
+            Ok(()) => self.commit_attempt().await,
+            Err(error) => self.state = State::CommitFailed(error),
+        }
+    }
+
+    /// Replaces an attempt that will never commit by a new one with the same writes.
+    async fn replace_attempt(&mut self, txn: &Context) -> tikv::Result<()> {
+        self.remove_locks(txn).await?;
+        let client = txn.client();
+        let new = client
+            .begin_with(txn.options.to_pessimistic().native())
+            .await?;
+        new.buffer().set_limits(0, 0);
+        self.stop_if_dropped(&new)?;
+        if let Err(error) = take_over(&client, &txn.native, &new).await {
+            return new.rollback().await.and(Err(error));
+        }
+        self.attempt = new;
+        self.is_aborted = false;
+        Ok(())
+    }
+
+    async fn commit_attempt(&mut self) {
+        let commit = Box::pin(self.attempt.clone().commit());
+        self.state = State::Committing(RunningCommit(Mutex::new(commit)));
+        self.await_commit().await;
+    }
+
+    /// Waits for the result of a running commit.
+    async fn await_commit(&mut self) {
+        let State::Committing(RunningCommit(commit)) = &mut self.state else {
+            return;
+        };
+        let commit = commit.get_mut().unwrap_or_else(PoisonError::into_inner);
+        self.state = match commit.await {
+            Ok(committed) => committed
+                .commit_ts
+                .map_or(State::Discarded, State::Committed),
+            Err(error) => State::CommitFailed(error),
+        };
+    }
+
+    /// Decides an undetermined commit. If that fails, it stays undetermined.
+    async fn settle(&mut self, txn: &Context) {
+        let State::CommitFailed(tikv::Error::Undetermined(commit)) = &self.state else {
+            return;
+        };
+        let Some(token) = commit.token() else {
+            return;
+        };
+        match txn.client().settle(token).await {
+            Ok(Outcome::Committed(commit_ts)) => self.state = State::Committed(commit_ts),
+            Ok(Outcome::NotCommitted) => {
+                self.is_aborted = true;
+                self.state = State::CommitFailed(interrupted());
+            }
+            Ok(Outcome::TooOld) | Err(_) => {}
+        }
+    }
+
+    async fn remove_locks(&self, txn: &Context) -> tikv::Result<()> {
+        if !self.is_aborted {
+            return self.attempt.rollback_checked().await;
+        }
+        let client = txn.client();
+        let start_ts = self.attempt.start_timestamp();
+        for (region, _) in client.regions().group_keys(keys_of(&self.attempt)).await? {
+            let scan = client.locks().scan(region.range);
+            let mut locks = scan.started_before(start_ts.next()).into_vec().await?;
+            locks.retain(|lock| lock.held_by() == start_ts);
+            client.locks().try_resolve(locks).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes a commit fail before its deciding request, unless a `commit` still waits for it.
+    fn stop_if_dropped(&self, attempt: &Transaction) -> tikv::Result<()> {
+        let is_dropped = self.is_commit_dropped.clone();
+        attempt.set_commit_check(move |_| {
+            if is_dropped.load(SeqCst) {
+                return Err(interrupted());
+            }
+            Ok(())
+        })
+    }
+}
+
+/// The error of a commit that was stopped. It is temporary, so the commit can be repeated.
+fn interrupted() -> tikv::Error {
+    tikv::Error::DeadlineExceeded(DeadlineExceeded::new(Why::Response, 0, None).into())
+}

@@ -1,0 +1,48 @@
+//! Repeats a commit that has failed, as programs for `tikv-client` may.
+//!
+//! A native transaction ends with its commit, and a rollback record may keep its start timestamp
+//! from ever committing. So a new one takes over its writes. That one locks their keys, and fails
+//! if any was committed since the first began, which is the rule of an optimistic commit.
+
+use tikv::buffer::merge::Overlay;
+use tikv::error::ConflictReason;
+use tikv::{Error, Key, Result, Transaction, TransactionClient};
+
+/// Gives the writes and locks of `failed`, which is rolled back, to the pessimistic `new`.
+pub(super) async fn take_over(
+    client: &TransactionClient,
+    failed: &Transaction,
+    new: &Transaction,
+) -> Result<()> {
+    let keys = keys_of(failed);
+    let start_ts = failed.start_timestamp();
+    let locked = match new.lock_keys(&keys).for_update_ts(start_ts).await {
+        Err(Error::WriteConflict(mut conflict)) => {
+            conflict.start_ts = start_ts;
+            conflict.reason = ConflictReason::Optimistic;
+            return Err(Error::WriteConflict(conflict));
+        }
+        locked => locked?,
+    };
+    // This fails if GC may have removed a deletion, which the locks would then have missed.
+    client.snapshot_at(start_ts).batch_get(keys.first()).await?;
+    for key in keys {
+        let flags = failed.buffer().flags(&key).unwrap_or_default();
+        if flags.presumes_not_exists() && locked.get(&key).is_some_and(|it| it.exists) {
+            return Err(Error::KeyExists { key });
+        }
+        let write = failed.buffer().lookup(&key)?;
+        match write {
+            Overlay::Value(value) => new.put(key, value).await?,
+            Overlay::Deleted => new.delete(key).await?,
+            Overlay::Unknown => {}
+        }
+    }
+    Ok(())
+}
+
+/// The keys that a transaction writes or locks.
+pub(super) fn keys_of(txn: &Transaction) -> Vec<Key> {
+    let buffer = txn.buffer();
+    buffer.iter_with_flags(..).map(|it| it.to_key()).collect()
+}
