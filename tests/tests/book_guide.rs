@@ -99,6 +99,54 @@ async fn a_closure_changes_a_variable() -> Result<()> {
     Ok(())
 }
 
+// ANCHOR: wrapper
+async fn logged<T, F>(client: &TransactionClient, body: impl FnMut(Transaction) -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    let result = client.transact(body).await;
+    result.inspect_err(|error| eprintln!("the transaction failed: {error}"))
+}
+// ANCHOR_END: wrapper
+
+#[tokio::test]
+async fn a_closure_ends_in_ok_and_a_wrapper_can_be_spawned() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    // ANCHOR: unit
+    let restock = async |txn: Transaction| {
+        txn.put("stock/7", "41").await?;
+        Ok::<_, tikv::Error>(())
+    };
+    client.transact(restock).await?;
+    // ANCHOR_END: unit
+    let read = async move { logged(&client, async |txn| txn.get("stock/7").await).await };
+    assert_eq!(tokio::spawn(read).await.unwrap()?.unwrap(), "41");
+    Ok(())
+}
+
+// ANCHOR: pagination
+/// Returns up to 100 orders. For the next page, pass the last key of this one.
+async fn orders(snapshot: &tikv::Snapshot, after: Option<&[u8]>) -> Result<Vec<tikv::KvPair>> {
+    let start = after.map(|key| tikv::Key::from(key).next());
+    let rest = KeyRange::from(start.unwrap_or_default()..);
+    let range = KeyRange::prefix("order/").intersect(&rest);
+    snapshot.scan(range).limit(100).into_vec().await
+}
+// ANCHOR_END: pagination
+
+#[tokio::test]
+async fn pages_continue_after_their_last_key() -> Result<()> {
+    let cluster = Cluster::start();
+    (0..150).for_each(|id| cluster.put(format!("order/{id:03}"), "1"));
+    cluster.put("stock/7", "1");
+    let snapshot = cluster.client().await?.snapshot().await?;
+    let first = orders(&snapshot, None).await?;
+    let second = orders(&snapshot, Some(first[99].key())).await?;
+    assert_eq!((first.len(), second.len()), (100, 50));
+    assert_eq!(*second[0].key(), Key::from("order/100"));
+    Ok(())
+}
+
 // ANCHOR: queue
 /// Completes one job that no other worker has locked, if there is any.
 async fn work_once(client: &TransactionClient) -> Result<bool> {

@@ -147,7 +147,9 @@ impl TransactionClient {
 
     /// Begins a pessimistic transaction: each write locks its key first, so that no other
     /// transaction can write it until this one ends. Use it where conflicts are frequent, or where
-    /// a failed commit is expensive. See [`Transaction`]. (client-go: `SetPessimistic`)
+    /// a failed commit is expensive. Read with [`get_for_update`](Transaction::get_for_update): a
+    /// `put` after a plain `get` can lose an update. See [`Transaction`].
+    /// (client-go: `SetPessimistic`)
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {

@@ -5,6 +5,7 @@ mod layout;
 mod leftovers;
 mod mock_internals;
 mod source;
+mod statics;
 
 use std::fs;
 use std::process::Command;

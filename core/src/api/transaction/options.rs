@@ -184,6 +184,9 @@ impl TransactionOptions {
 
     /// Selects a pessimistic transaction, which locks keys when it writes them or reads them for
     /// update (client-go: `SetPessimistic`).
+    ///
+    /// Read with [`get_for_update`](crate::Transaction::get_for_update) each value that a write
+    /// depends on. A `put` after a plain `get` overwrites newer commits without a conflict.
     #[doc(alias = "SetPessimistic")]
     pub fn pessimistic() -> Self {
         TransactionOptions {
@@ -313,7 +316,8 @@ impl TransactionOptions {
     /// transactions that have ended.
     ///
     /// If off, each such lock is an [`Error::WriteConflict`]: the application can retry without
-    /// delay, for example with a pessimistic transaction. Default on. It cannot be off for
+    /// delay, for example with a pessimistic transaction that reads with `get_for_update`.
+    /// Default on. It cannot be off for
     /// pipelined transactions, nor for [`transact`](crate::TransactionClient::transact), which
     /// would meet the lock of a crashed client in every attempt
     /// (client-go: `SetPrewriteEncounterLockPolicy`).

@@ -27,7 +27,8 @@ use super::connector::BoxStream;
 /// A file may be a pipe, such as a FIFO or `/dev/stdin`. The process keeps its contents for all
 /// clients and for all options that name it, until a FIFO is written again. The first read blocks
 /// for at most 0.2 s. If the pipe takes longer, connecting waits for it until its timeout, and only
-/// then are the contents checked.
+/// then are the contents checked. **A piped private key thus stays in memory after its clients are
+/// dropped.** To avoid that, read the pipe yourself and pass its bytes.
 ///
 /// The client uses the default `CryptoProvider` of rustls if the process has one. Otherwise it uses
 /// **this project's own provider** over ring, which fixes to the providers of rustls do not reach.
