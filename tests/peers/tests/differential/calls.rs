@@ -30,6 +30,8 @@ struct Clients {
     transactions: Named<Rc<Mutex<Transaction>>>,
     snapshots: Named<Rc<Mutex<Snapshot>>>,
     timestamps: Named<Timestamp>,
+    /// The transactions that are rolled back at their first error, as programs do.
+    aborting: RefCell<BTreeSet<String>>,
 }
 
 pub fn program(servers: Rc<Servers>) -> Rc<dyn Program> {
@@ -40,6 +42,7 @@ pub fn program(servers: Rc<Servers>) -> Rc<dyn Program> {
         transactions: RefCell::default(),
         snapshots: RefCell::default(),
         timestamps: RefCell::default(),
+        aborting: RefCell::default(),
     })
 }
 
@@ -49,7 +52,8 @@ impl Program for Clients {
             let words: Vec<_> = step.split(' ').collect();
             let details = words.strip_prefix(&["details"]);
             let outcome = self.execute(details.unwrap_or(&words)).await;
-            outcome.unwrap_or_else(|error| describe(&error, details.is_some()))
+            outcome
+                .unwrap_or_else(|error| format!("{}\n{error}", describe(&error, details.is_some())))
         })
     }
 }
@@ -88,6 +92,9 @@ impl Clients {
             ["disconnect"] => drop((self.transactions.take(), self.client.take())),
             ["begin", name, ref how @ ..] => {
                 let txn = self.client().begin_with_options(options(how)).await?;
+                if how.contains(&"abort_on_error") {
+                    self.aborting.borrow_mut().insert(name.into());
+                }
                 let start = txn.start_timestamp();
                 self.servers.name(start.version(), name);
                 self.timestamps.borrow_mut().insert(name.into(), start);
@@ -113,7 +120,12 @@ impl Clients {
             [name, ref call @ ..] => {
                 let txn = self.transactions.borrow().get(name).cloned();
                 if let Some(txn) = txn {
-                    return txn_call(&mut *txn.lock().await, call).await;
+                    let mut txn = txn.lock().await;
+                    let outcome = txn_call(&mut txn, call).await;
+                    if outcome.is_err() && self.aborting.borrow_mut().remove(name) {
+                        txn.rollback().await?;
+                    }
+                    return outcome;
                 }
                 let snapshot = self.snapshots.borrow().get(name).cloned();
                 let snapshot = snapshot.unwrap_or_else(|| unknown(words));
@@ -287,7 +299,7 @@ fn options(words: &[&str]) -> TransactionOptions {
     let one_retry = Backoff::no_jitter_backoff(2, 2, 1);
     let base = base.drop_check(CheckLevel::None);
     words.iter().fold(base, |options, word| match *word {
-        "optimistic" | "pessimistic" => options,
+        "optimistic" | "pessimistic" | "abort_on_error" => options,
         "async" => options.use_async_commit(),
         "1pc" => options.try_one_pc(),
         "read_only" => options.read_only(),

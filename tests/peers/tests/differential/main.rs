@@ -9,6 +9,7 @@
 //! | `TIKV_PEERS_SEEDS=100..2000` | runs other seeds; one seed prints its steps |
 //! | `TIKV_PEERS_CASE=text` | runs and prints the cases whose names contain the text |
 
+mod concurrent;
 mod directed;
 mod generate;
 mod run;

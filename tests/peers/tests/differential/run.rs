@@ -18,6 +18,7 @@ const CALL_LIMIT: Duration = Duration::from_secs(40);
 /// The outcome of a step with a wrong word, or on a client or transaction that does not exist.
 const INVALID: &str = "invalid step";
 
+/// Returns the outcome. That of an error has the text of the error after a newline.
 pub type Call = Pin<Box<dyn Future<Output = String>>>;
 
 /// The clients, transactions and snapshots of one crate.
@@ -37,7 +38,7 @@ pub fn on_both(steps: &[&str]) -> Vec<Outcomes> {
         let original = scope.spawn(|| on_one(steps, crate::original::calls::program));
         let layer = on_one(steps, crate::layer::calls::program);
         let both = original.join().unwrap().into_iter().zip(layer);
-        both.map(|(original, layer)| Outcomes { original, layer })
+        both.map(|(original, layer)| Outcomes::new(&original, &layer))
             .collect()
     })
 }
@@ -141,6 +142,21 @@ pub fn check_all<S: Sync>(scripts: &[S], at_once: usize, check: impl Fn(&S) -> C
 pub type Check = Result<(), String>;
 
 impl Outcomes {
+    /// Errors of the same form differ if the layer's text lacks words that programs search for.
+    fn new(original: &str, layer: &str) -> Self {
+        let (original, original_text) = original.split_once('\n').unwrap_or((original, ""));
+        let (layer, layer_text) = layer.split_once('\n').unwrap_or((layer, ""));
+        let is_missing =
+            |words: &&str| original_text.contains(words) && !layer_text.contains(words);
+        let missing = Vec::from_iter(include_str!("error_words.txt").lines().filter(is_missing));
+        let mut layer = layer.to_owned();
+        if layer == original && !missing.is_empty() {
+            layer += &format!(" without {missing:?} in {layer_text:?}");
+        }
+        let original = original.to_owned();
+        Outcomes { original, layer }
+    }
+
     /// Formats both as a case expects them.
     pub fn describe(&self) -> String {
         match self.original == self.layer && self.layer != INVALID {

@@ -25,7 +25,7 @@ pub const ACCEPTED: [Accepted; 2] = [
     ),
     ("failed lock calls", |step, original, layer| {
         let has_many_keys = step.contains(',');
-        has_many_keys && layer == LOCKED && original == format!("PessimisticLockError({LOCKED})")
+        has_many_keys && original == LOCKED && layer == format!("PessimisticLockError({LOCKED})")
     }),
 ];
 
