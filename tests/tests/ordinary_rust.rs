@@ -29,6 +29,9 @@ fn borrowed_lists_are_endpoints() {
     assert_eq!(Endpoints::from(&names), expected);
     assert_eq!(Endpoints::from(&names.map(String::from).to_vec()), expected);
     assert_eq!(Endpoints::from(&expected), expected);
+    assert_eq!(Endpoints::from(Arc::<str>::from("pd0:1,pd1:1")), expected);
+    let address: std::net::SocketAddr = "[::1]:2379".parse().unwrap();
+    assert_eq!(Endpoints::from(address), "[::1]:2379".into());
 }
 
 #[tokio::test]
@@ -40,6 +43,7 @@ async fn calls_take_borrowed_results_lists_and_ranges() -> tikv::Result<()> {
     assert_eq!(snapshot.get(&row).await?.unwrap(), "1");
     let names: &[&str] = &["row", "other"];
     assert_eq!(snapshot.batch_get(names).await?, [Some("1".into()), None]);
+    assert_eq!(snapshot.scan(&("a".."j")).count().await?, 1);
     let range = KeyRange::prefix(&row);
     let rows = snapshot.scan(&range).into_vec().await?;
     let keys: Vec<&Key> = rows.iter().map(|row| row.key()).collect();

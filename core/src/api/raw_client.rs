@@ -359,6 +359,8 @@ impl RawClient {
     /// # }
     /// ```
     ///
+    /// Both values have one type. If `previous` is the result of a `get`, pass `new.into()`.
+    ///
     /// # Errors
     ///
     /// - the client is not atomic: nothing was sent;

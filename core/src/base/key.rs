@@ -127,6 +127,7 @@ macro_rules! bytes_newtype {
         // The items of a borrowed list of references, such as `&[&str]`.
         from_borrowed!($name, $copy: &str, &String, &[u8], &Vec<u8>, &Bytes, &$name);
         from_pointers!($name: Box<str>, Box<[u8]>, Arc<str>, Arc<[u8]>, Cow<'_, str>, Cow<'_, [u8]>);
+        from_pointers!($name: Arc<String>, Arc<Vec<u8>>);
 
         impl From<&Bytes> for $name {
             fn from(bytes: &Bytes) -> Self {
@@ -137,6 +138,12 @@ macro_rules! bytes_newtype {
         impl<const N: usize> From<&&[u8; N]> for $name {
             fn from(bytes: &&[u8; N]) -> Self {
                 Self::from(*bytes)
+            }
+        }
+
+        impl From<&$name> for Vec<u8> {
+            fn from(value: &$name) -> Self {
+                value.to_vec()
             }
         }
 
@@ -545,6 +552,18 @@ impl From<&KeyRange> for KeyRange {
         same.clone()
     }
 }
+
+macro_rules! from_borrowed_ranges {
+    ($($Range:ident),*) => {$(
+        impl<K: Clone + Into<Key>> From<&$Range<K>> for KeyRange {
+            fn from(range: &$Range<K>) -> Self {
+                range.clone().into()
+            }
+        }
+    )*};
+}
+
+from_borrowed_ranges!(Range, RangeInclusive, RangeFrom, RangeTo, RangeToInclusive);
 
 impl From<RangeFull> for KeyRange {
     fn from(_: RangeFull) -> Self {

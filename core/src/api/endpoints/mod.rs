@@ -2,7 +2,9 @@
 
 mod syntax;
 
+use std::borrow::Cow;
 use std::fmt;
+use std::sync::Arc;
 
 use crate::base::{Error, Keyspace, Result};
 
@@ -96,15 +98,21 @@ impl From<&str> for Endpoints {
     }
 }
 
-impl From<String> for Endpoints {
-    fn from(list: String) -> Self {
-        Endpoints::from(&*list)
-    }
+macro_rules! from_texts {
+    ($($Text:ty),*) => {$(
+        impl From<$Text> for Endpoints {
+            fn from(list: $Text) -> Self {
+                Endpoints::from(&list[..])
+            }
+        }
+    )*};
 }
 
-impl From<&String> for Endpoints {
-    fn from(list: &String) -> Self {
-        Endpoints::from(&**list)
+from_texts!(String, &String, &&str, Box<str>, Arc<str>, Cow<'_, str>);
+
+impl From<core::net::SocketAddr> for Endpoints {
+    fn from(address: core::net::SocketAddr) -> Self {
+        address.to_string().into()
     }
 }
 
