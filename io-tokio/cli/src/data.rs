@@ -55,7 +55,7 @@ pub(crate) async fn get(args: &Args, out: Output, get: &GetArgs) -> Result<(), F
     }
     // In a line of its own, since scripts read the keys from that of the error.
     if let Some(time) = past.map(humantime::format_rfc3339_seconds) {
-        note(format_args!("`--at` has read the state of {time}"));
+        note(format_args!("note: read at {time}"));
     }
     let missing = Vec::from_iter(missing.into_iter().map(word));
     Err(format!("not found: {}", missing.join(", ")).into())

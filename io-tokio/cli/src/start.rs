@@ -7,7 +7,7 @@ use tikv::{Timestamp, TransactionClient};
 use crate::failure::warn;
 use crate::units::duration;
 
-const FORMS: &str = "write a checkpoint or another timestamp, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m; `date -Iseconds` prints such a time";
+const FORMS: &str = "write a checkpoint or another timestamp, a time such as 2026-01-31T09:00:00Z, or a time ago such as 10m; for a date, use `date -Iseconds`";
 /// Seconds and milliseconds since 1970, taken for a timestamp, are before this time.
 pub(crate) const PLAUSIBLE_FROM_MS: u64 = 365 * 24 * 3600 * 1000;
 

@@ -190,6 +190,8 @@ mod tests {
     fn a_common_mistake_has_only_the_right_tip() {
         for (line, tip) in [
             ("scan --prefix u --at 5m ago", "needs quotes"),
+            ("scan --at=1h 30m", "needs quotes"),
+            ("scan --at 2026-01-31T09:00 UTC", "needs quotes"),
             ("scan --at 5 min ago", "needs quotes"),
             ("export --at=2026-01-31 9:00", "needs quotes"),
             ("watch --after 2026-01-31 09:00Z", "needs quotes"),

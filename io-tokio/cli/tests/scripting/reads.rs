@@ -40,7 +40,7 @@ async fn the_past_is_read_with_the_times_of_export() {
     let unquoted = run("get a --at 2020-01-01 10:30").await.error;
     assert!(unquoted.contains("needs quotes"), "{unquoted}");
     assert!(
-        unquoted.contains("state of 2020-01-01T00:00:00Z"),
+        unquoted.contains("read at 2020-01-01T00:00:00Z"),
         "{unquoted}"
     );
 

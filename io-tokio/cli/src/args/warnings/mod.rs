@@ -6,10 +6,13 @@
 mod tests;
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use serde::de::IgnoredAny;
+use serde_json::Value;
+use tikv::config::deserialize_duration;
 
 use crate::key::parse;
 
@@ -85,6 +88,9 @@ const EMPTY: &[(&str, &str, &str)] = &[
     ),
 ];
 
+/// A value this long is a timestamp, so a key such as `s` after it is no unit.
+const TIMESTAMP_DIGITS: usize = 18;
+
 pub(super) const JSON_HINT: &str =
     "a backslash in a value begins an escape; `--value-file` writes JSON unchanged";
 
@@ -100,8 +106,15 @@ pub(super) fn unquoted_time(words: &[OsString]) -> Option<&'static str> {
             hour.parse::<u8>().is_ok() && rest.starts_with(|c: char| c.is_ascii_digit())
         })
     };
-    let continues =
-        is_time_of_day(word(next)?) || [word(next), word(next + 1)].contains(&Some("ago"));
+    // As in `1h 30m` and `5 min`.
+    let is_duration = |text: String| deserialize_duration::<_, Duration>(Value::from(text)).is_ok();
+    let value = word(next - 1)?.rsplit('=').next()?;
+    let rest = word(next)?;
+    let continues = is_time_of_day(rest)
+        || matches!(rest, "ago" | "UTC")
+        || (!rest.is_empty()
+            && value.len() < TIMESTAMP_DIGITS
+            && is_duration(format!("{value} {rest}")));
     continues.then_some("a time with a space needs quotes, as in '2026-01-31 09:00Z' or '10m ago'")
 }
 
