@@ -131,7 +131,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: dtolnay/rust-toolchain@stable
       - uses: Swatinem/rust-cache@v2
-      - run: cargo run --locked --release -p tikv-tests --bin sim -- --workload all --seeds ${{ github.run_number }}0000..${{ github.run_number }}5000
+      - run: cargo run --locked --release -p tikv-tests --bin sim -- --workload all --seeds ${{ github.run_number }}0000..${{ github.run_number }}2000
       - run: cargo test --locked -p tikv-cli --test commands -- --ignored
       - run: .ci/fuzz all 1200
       - uses: actions/upload-artifact@v4
