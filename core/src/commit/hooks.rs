@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::shared::SharedCommit;
 use crate::base::{Key, Result, Timestamp};
 use crate::txn::buffer::KeyFlags;
+use crate::txn::unattended::Abandoned;
 
 /// Checks that a transaction may be committed up to this timestamp.
 pub(crate) type CommitCheck = Arc<dyn Fn(Timestamp) -> Result<()> + Send + Sync>;
@@ -23,6 +24,8 @@ pub(crate) struct Hooks {
     pub(crate) memory: Option<MemoryHook>,
     /// Set by group commit, and not by the application.
     pub(crate) shared_commit: Option<Arc<SharedCommit>>,
+    /// The signal of `Transaction::commit_stopper`.
+    pub(crate) stop: Option<Arc<Abandoned>>,
 }
 
 impl fmt::Debug for Hooks {

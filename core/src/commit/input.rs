@@ -25,7 +25,7 @@ use crate::txn::removals::Removals;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::SnapshotReader;
-use crate::txn::unattended::copy_key;
+use crate::txn::unattended::{Abandoned, copy_key};
 
 /// The input of a commit.
 pub(crate) struct CommitInput {
@@ -69,6 +69,8 @@ pub(crate) struct CommitInput {
     pub(crate) commit_after: CommitAfter,
     /// The handle of the calls of a group commit.
     pub(crate) shared: Option<Arc<SharedCommit>>,
+    /// A signal to stop, unless the transaction may be committed already.
+    pub(crate) stop: Option<Arc<Abandoned>>,
 }
 
 /// The purpose of the prewrites.

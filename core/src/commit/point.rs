@@ -40,6 +40,8 @@ struct PointState {
     /// The commit of the primary, then the prewrite of each mutation if prewrites may commit.
     parts: SmallVec<[PartState; 16]>,
     forbidden: bool,
+    /// Whether it is to be forbidden as soon as a part is missing again.
+    is_stopping: bool,
     /// The commit timestamp of the last attempt.
     commit_ts: Timestamp,
 }
@@ -80,6 +82,7 @@ impl CommitPoint {
         let state = Mutex::new(PointState {
             parts: smallvec![PartState::Missing],
             forbidden: false,
+            is_stopping: false,
             commit_ts: Timestamp::ZERO,
         });
         CommitPoint { state, check }
@@ -136,6 +139,12 @@ impl CommitPoint {
         state.forbidden |= state.is_incomplete();
         state.forbidden.then_some(()).ok_or(state.commit_ts)
     }
+
+    /// As [`forbid`](Self::forbid). If that fails, a part that is refused later is not sent again.
+    pub(super) fn stop(&self) -> Result<(), Timestamp> {
+        self.state.lock().is_stopping = true;
+        self.forbid()
+    }
 }
 
 impl CommitGuard for CommitPoint {
@@ -153,6 +162,7 @@ impl CommitGuard for CommitPoint {
 
     fn try_start(&self, parts: &CommitParts) -> bool {
         let mut state = self.state.lock();
+        state.forbidden |= state.is_stopping && state.is_incomplete();
         if state.forbidden {
             return false;
         }
@@ -277,5 +287,17 @@ mod tests {
         assert!(!point.may_be_applied(&commit));
         point.on_failure(&commit, true);
         assert!(point.may_be_applied(&commit) && !point.has_lost_prewrites());
+    }
+
+    #[test]
+    fn after_a_stop_only_a_part_that_may_be_applied_is_sent_again() {
+        for may_be_applied in [false, true] {
+            let point = CommitPoint::new(None);
+            let commit = primary(7.into());
+            assert!(point.try_start(&commit));
+            assert_eq!(point.stop(), Err(7.into()));
+            point.on_failure(&commit, may_be_applied);
+            assert_eq!(point.try_start(&commit), may_be_applied);
+        }
     }
 }

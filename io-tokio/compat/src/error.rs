@@ -131,13 +131,13 @@ pub enum Error {
     #[error("{}", Escaped::new(.0))]
     StringError(String),
     /// A pessimistic transaction could not lock a key. `success_keys` is always empty.
-    #[error("PessimisticLock error: {inner:?}; cannot lock a key: {inner}")]
+    #[error("PessimisticLock error: {inner:?}; cannot lock a key: {}", explanation(.inner))]
     PessimisticLockError {
         inner: Box<Error>,
         success_keys: Vec<Vec<u8>>,
     },
     /// PD has no keyspace of this name.
-    #[error("Keyspace not found: {name}: keyspace {name} does not exist (PD: keyspace does not exist)", name = Escaped::new(.0))]
+    #[error("Keyspace not found: {name}: keyspace {name} does not exist (ErrKeyspaceNotFound: keyspace does not exist)", name = Escaped::new(.0))]
     KeyspaceNotFound(String),
     /// Unused.
     #[error("Transaction not found error: transaction {} was not found", .0.start_ts)]
@@ -147,6 +147,14 @@ pub enum Error {
         "Nested Tokio runtime detected: a blocking call cannot run inside of a tokio runtime; use `TransactionClient`{0}"
     )]
     NestedRuntimeError(String),
+}
+
+/// The part of an error's text that its `Debug` form lacks.
+fn explanation(error: &Error) -> String {
+    match error {
+        Error::MultipleKeyErrors(_) => "Multiple key errors".into(),
+        other => other.to_string(),
+    }
 }
 
 impl Error {
@@ -323,9 +331,18 @@ fn text_of(native: &Native) -> String {
     if is_of_pd(cause) && native.is_temporary() {
         return format!("{}: {native}", server_words::PD_UNREACHABLE);
     }
+    let explanation = match cause {
+        // The native advice is to lock the key again, which would overwrite the other commit.
+        Native::WriteConflict(it) if it.reason == ConflictReason::PessimisticRetry => format!(
+            "write conflict on key {}: a value that was read without a lock may have changed; \
+             retry in a new transaction, or read with `get_for_update`",
+            Escaped::new(&it.key)
+        ),
+        _ => native.to_string(),
+    };
     match server_words::of(cause) {
-        Some(words) => format!("{words}: {native}"),
-        None => native.to_string(),
+        Some(words) => format!("{words}: {explanation}"),
+        None => explanation,
     }
 }
 

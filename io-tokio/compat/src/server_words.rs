@@ -3,11 +3,12 @@
 
 use tikv::Error;
 use tikv::error::TransportError;
+use tonic::Code;
 
 /// The words of `tikv-client` for a PD that does not respond: when it connects, and later.
 pub(crate) const PD_UNREACHABLE: &str = "PD cluster failed to respond, or failed to connect to it";
 
-const TIMEOUT: &str = "Timeout expired";
+const TIMEOUT: &str = "status: Cancelled, Timeout expired";
 const KEY_TOO_LARGE: &str = "max key size exceeded";
 const ENTRY_TOO_LARGE: &str = "raft entry is too large";
 
@@ -40,8 +41,11 @@ pub(crate) fn of(cause: &Error) -> Option<String> {
         Error::DeadlineExceeded(_) => TIMEOUT.into(),
         Error::Transport(failure) => match failure.error {
             TransportError::Deadline { .. } => TIMEOUT.into(),
-            TransportError::Connect { .. } => "error trying to connect: tcp connect error".into(),
-            TransportError::Broken { .. } => "transport error".into(),
+            TransportError::Connect { .. } => {
+                "status: Unavailable, error trying to connect: tcp connect error".into()
+            }
+            TransportError::Broken { .. } => "status: Unavailable, transport error".into(),
+            TransportError::Status { code, .. } => format!("status: {:?}", Code::from(code as i32)),
             _ => return None,
         },
         _ => return None,

@@ -149,3 +149,40 @@ async fn a_rollback_decides_a_commit_whose_request_is_late() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_commit_of_each_mode_stops_retrying_and_releases_its_locks() -> Result<()> {
+    for options in two_phase_modes() {
+        let faster = [
+            options.clone().use_async_commit(),
+            options.clone().try_one_pc(),
+        ];
+        for options in faster.into_iter().chain([options]) {
+            let (tikv, client) = start().await;
+            let mut txn = begin(&client, options).await;
+            txn.put(key("a"), "2").await?;
+            fail(&tikv, "Prewrite", Failure::NotLeader);
+            assert!(timeout(SECOND, txn.commit()).await.is_err());
+            clear_rules(&tikv);
+            timeout(SECOND / 10, txn.rollback()).await.unwrap()?;
+            tikv.assert_no_locks();
+            assert!(!is_committed(&tikv).await);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_can_be_repeated_many_times() -> Result<()> {
+    for options in two_phase_modes() {
+        let (tikv, mut txn) = writer(options).await?;
+        fail(&tikv, "Commit", Failure::NotLeader);
+        for _ in 0..5 {
+            assert!(matches!(txn.commit().await, Err(Error::RegionError(_))));
+        }
+        clear_rules(&tikv);
+        txn.commit().await?;
+        assert!(is_committed(&tikv).await);
+    }
+    Ok(())
+}

@@ -310,3 +310,57 @@ async fn overlapping_scans_check_exactly_the_union_of_their_ranges() -> Result<(
     }
     Ok(())
 }
+
+/// `tikv-client` would have waited in the read, and returned the new value.
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_a_read_has_bypassed_is_a_conflict() -> Result<()> {
+    let (tikv, client) = start().await;
+    fail_once(&tikv, "Commit", Failure::Delay(SECOND));
+    let late_reader = async {
+        sleep(SECOND).await;
+        let mut txn = pessimistic(&client).await;
+        assert_eq!(txn.get(key("b")).await?.unwrap(), b"1");
+        Ok(txn)
+    };
+    let mut txn = behind_writer(&client, "b=2", late_reader).await?;
+    assert_no_locks(&tikv).await;
+    assert_conflict(txn.put(key("b"), "2").await.unwrap_err());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_duplicate_nor_a_native_commit_hides_a_changed_read() -> Result<()> {
+    let (_tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await?;
+    read(&mut txn, "get").await?;
+    for name in ["a", "b"] {
+        assert_conflict(txn.insert(key(name), "3").await.unwrap_err());
+    }
+    assert!(txn.into_native().commit().await.unwrap_err().is_conflict());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_waiters_of_a_guard_key_commit_after_one_conflict() -> Result<()> {
+    let (tikv, client) = start().await;
+    let increment = async || {
+        let mut txn = pessimistic(&client).await;
+        lock_guard(&mut txn, "lock_keys").await?;
+        let count = txn.get(key("count")).await?.map_or(0, |it| it[0]);
+        sleep(SECOND / 100).await;
+        txn.put(key("count"), vec![count + 1]).await?;
+        txn.commit().await
+    };
+    let results = futures_util::future::join_all((0..32).map(|_| increment())).await;
+    assert_eq!(results.iter().filter(|it| it.is_ok()).count(), 31);
+    assert_eq!(tikv.get("count").unwrap()[0], 31);
+
+    // A program that knows the start timestamp still reads there.
+    let mut txn = pessimistic(&client).await;
+    txn.start_timestamp();
+    behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await?;
+    assert_eq!(txn.get(key("b")).await?.unwrap(), b"1");
+    assert_conflict(txn.commit().await.unwrap_err());
+    Ok(())
+}

@@ -73,7 +73,7 @@ impl Transaction {
 
 impl TxnCall<'_> {
     /// Locks keys in TiKV. Returns no values for those that were locked before.
-    pub(super) async fn lock(&self, keys: &[Key], options: LockOptions) -> Result<LockResults> {
+    pub(super) async fn lock(&self, keys: &[Key], mut options: LockOptions) -> Result<LockResults> {
         let txn = self.txn;
         let refusal = || Error::invalid_argument("the transaction is not pessimistic");
         let locks = txn.inner.written.locks().ok_or_else(refusal)?;
@@ -82,6 +82,8 @@ impl TxnCall<'_> {
         if fails_early && txn.locks_expired() {
             return Err(lost_locks());
         }
+        options.follows_bypass =
+            locks.conflict_check.get().is_some() && txn.reader().has_ignored_lock();
         let locked = match self.deadline_of_first_lock(locks) {
             Some(deadline) => boxed(self.lock_first(locks, keys, options, deadline)).await,
             None => locks.lock(self.io, &self.options, keys, options).await,

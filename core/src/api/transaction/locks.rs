@@ -106,8 +106,10 @@ impl Transaction {
     }
 
     /// Runs `check` in each pessimistic lock call that has waited for another transaction, or that
-    /// a commit has overtaken. Its error fails the call, which then releases its locks. `may_fail`
-    /// returns whether that is possible at present. Only the first call of this has an effect.
+    /// finds a concurrent commit. Its error fails the call, which then releases its locks.
+    /// `may_fail` returns whether that is possible at present.
+    ///
+    /// Only the first call of this has an effect.
     #[doc(hidden)] // Only for `tikv-client-compat`.
     pub fn check_lock_conflicts(
         &self,

@@ -1,14 +1,18 @@
 //! The errors of the calls that stop waiting for a commit.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
+use futures_util::future::{Either, select};
+
 use super::Committer;
-use crate::base::{Error, Instant, Result, Timestamp};
+use crate::base::{DeadlineExceeded, Error, Instant, Result, Timestamp, Why};
 use crate::commit::input::token_of;
 use crate::commit::phase::undetermined;
 use crate::commit::shared::{AwaitedCommit, SharedCommit};
 use crate::task::QueuePermit;
+use crate::txn::unattended::Abandoned;
 
 /// Signals to a commit that its caller has stopped waiting before the end.
 pub(super) struct CallerGuard {
@@ -35,6 +39,22 @@ impl Committer {
             _ = self.point.forbid();
         }
         awaited
+    }
+
+    /// Runs `work` until the signal. After that it continues only if it may have committed.
+    pub(super) async fn unless_stopped<T>(
+        &self,
+        signal: &Abandoned,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        match select(pin!(signal.wait()), pin!(work)).await {
+            Either::Left(((), work)) if self.point.stop().is_err() => work.await,
+            Either::Left(_) => {
+                let exceeded = DeadlineExceeded::new(Why::CallerDeadline, 0, None);
+                Err(Error::DeadlineExceeded(exceeded.into()))
+            }
+            Either::Right((ended, _)) => ended,
+        }
     }
 
     /// Adds the token to an undetermined error. Returns other errors unchanged.

@@ -26,6 +26,9 @@ pub(super) struct MetConflicts {
     /// Whether the first wait ends without the lock, and the check runs then. Otherwise each waiter
     /// of a busy key would hold its lock in turn, only to fail.
     pub(super) checks_before_lock: bool,
+    /// Whether a plain read has bypassed a lock, and so made its holder commit later. `tikv-client`
+    /// would have waited, and might have read that commit. So earlier commits are conflicts too.
+    pub(super) follows_bypass: bool,
     /// Keys, with the start timestamps of their lock holders.
     locks: BTreeSet<(Key, Timestamp)>,
     newest_commit: Option<(Timestamp, Key)>,
@@ -48,8 +51,12 @@ impl MetConflicts {
 
     /// Takes the conflict that `tikv-client` would have reported, if there is one.
     pub(super) fn take(&mut self, start_ts: Timestamp) -> Option<WriteConflict> {
-        let began_at = self.began_at.unwrap_or(Timestamp::MAX);
-        let commit = self.newest_commit.take_if(|(at, _)| *at > began_at);
+        let since = if self.follows_bypass {
+            start_ts
+        } else {
+            self.began_at.unwrap_or(Timestamp::MAX)
+        };
+        let commit = self.newest_commit.take_if(|(at, _)| *at > since);
         let lock = std::mem::take(&mut self.locks).pop_first();
         let mut conflict = match (commit, lock) {
             (Some((conflict_commit_ts, key)), _) => WriteConflict {
@@ -71,15 +78,18 @@ mod tests {
 
     #[test]
     fn a_wait_or_a_commit_during_the_call_is_one_conflict() {
-        for (began_at, commit_ts, has_waited, is_conflict) in [
-            (Some(5), 5, false, false),
-            (Some(5), 6, false, true),
-            (Some(5), 4, true, true),
-            (None, 6, false, false),
-            (None, 0, true, true),
+        for (began_at, commit_ts, has_waited, follows_bypass, is_conflict) in [
+            (Some(5), 5, false, false, false),
+            (Some(5), 6, false, false, true),
+            (Some(5), 4, true, false, true),
+            (Some(5), 4, false, true, true),
+            (Some(5), 0, false, true, false),
+            (None, 6, false, false, false),
+            (None, 0, true, false, true),
         ] {
             let mut met = MetConflicts {
                 began_at: began_at.map(Timestamp::from_u64),
+                follows_bypass,
                 ..Default::default()
             };
             met.on_commit(&"k".into(), commit_ts.into());

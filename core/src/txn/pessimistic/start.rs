@@ -93,6 +93,7 @@ impl TxnLocks {
             return None;
         }
         let mut met = MetConflicts::default();
+        met.follows_bypass = options.follows_bypass;
         met.checks_before_lock = (check.may_fail)();
         Some(Box::new(Mutex::new(met)))
     }

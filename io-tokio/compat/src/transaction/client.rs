@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::guard_keys::GuardKeys;
 use super::options::TransactionOptions;
 use super::reads::Snapshot;
 use super::txn::Transaction;
@@ -46,6 +47,7 @@ pub struct Client {
     request_timeout: Duration,
     /// The native retry timeout for the default retry options.
     retry_timeout: Duration,
+    guard_keys: Arc<GuardKeys>,
 }
 
 impl From<tikv::TransactionClient> for Client {
@@ -87,6 +89,7 @@ impl Client {
             tuned,
             request_timeout,
             retry_timeout,
+            guard_keys: Arc::default(),
         }
     }
 
@@ -128,7 +131,13 @@ impl Client {
             native.set_retries(false);
         }
         let client = self.tuned.clone();
-        Transaction::new(native, client, options, self.request_timeout)
+        Ok(Transaction::new(
+            native,
+            client,
+            options,
+            &self.guard_keys,
+            self.request_timeout,
+        ))
     }
 
     /// Returns a view of the data at `timestamp`. Of the options, only those for retries apply.

@@ -2,13 +2,25 @@
 //!
 //! In `tikv-client`, a dropped commit stops, a failed one can be repeated, and a rollback decides
 //! one whose response was lost. Programs use these to retry without repeating an effect.
+//!
+//! | state | `commit` | `rollback` |
+//! |---|---|---|
+//! | `Open`, `Starting` | checks the reads, and commits | removes the locks |
+//! | `Committing` | awaits the stopped commit, and goes on in its state | the same |
+//! | `CommitFailed`, undetermined | settles it, and goes on in its state | the same |
+//! | `CommitFailed`, temporary | commits a new attempt | removes the locks |
+//! | `CommitFailed` otherwise, `ReadsChanged` | returns the error again | removes the locks |
+//! | `Committed` | succeeds | fails |
+//! | `Discarded` | succeeds | succeeds |
+//! | `RollingBack` | fails | removes the locks |
+//! | `Ended` | fails | fails |
 
 use std::fmt;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tikv::error::{DeadlineExceeded, Why};
 use tikv::{Committed, Outcome, Timestamp, Transaction, TransactionClient};
 
@@ -47,15 +59,13 @@ pub(super) struct Ending {
     attempt: Transaction,
     /// Whether `settle` has aborted the attempt, which leaves its locks to others.
     is_aborted: bool,
-    /// Whether the future of the last commit is gone.
-    is_commit_dropped: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
 enum State {
     Open,
-    /// The commit is checking the reads, or was dropped meanwhile.
-    CheckingReads,
+    /// A commit was called and has not begun natively, as while it checks the reads.
+    Starting,
     /// That check has failed with the conflict of a lock call.
     ReadsChanged(tikv::Error),
     /// The commit is running, or its future was dropped.
@@ -73,34 +83,27 @@ enum State {
 /// A native commit, which is kept so that a later call gets its result. The mutex makes it `Sync`.
 struct RunningCommit(Mutex<BoxFuture<'static, tikv::Result<Committed>>>);
 
-/// It also hides the type of a future, which would count towards the compiler's depth limit in each
-/// function of the program that awaits it.
-pub(super) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
 impl fmt::Debug for RunningCommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("RunningCommit")
     }
 }
 
-struct SetOnDrop(Arc<AtomicBool>);
+struct CallOnDrop<F: Fn()>(F);
 
-impl Drop for SetOnDrop {
+impl<F: Fn()> Drop for CallOnDrop<F> {
     fn drop(&mut self) {
-        self.0.store(true, SeqCst);
+        self.0();
     }
 }
 
 impl Ending {
-    pub(super) fn new(native: &Transaction) -> tikv::Result<Self> {
-        let ending = Ending {
+    pub(super) fn new(native: &Transaction) -> Self {
+        Ending {
             state: State::Open,
             attempt: native.clone(),
             is_aborted: false,
-            is_commit_dropped: Arc::default(),
-        };
-        ending.stop_if_dropped(native)?;
-        Ok(ending)
+        }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -113,10 +116,8 @@ impl Ending {
     }
 
     pub(super) async fn commit(&mut self, txn: &Context) -> Result<Option<Timestamp>> {
-        self.is_commit_dropped.store(false, SeqCst);
-        let _dropped = SetOnDrop(self.is_commit_dropped.clone());
         match self.state {
-            State::Open | State::CheckingReads => self.commit_first(txn).await,
+            State::Open | State::Starting => self.commit_first(txn).await,
             State::Committing(_) | State::CommitFailed(_) => Box::pin(self.commit_again(txn)).await,
             State::Discarded if txn.native.key_count() > 0 => {
                 return Err(Error::OperationAfterCommitError);
@@ -153,7 +154,7 @@ impl Ending {
     }
 
     async fn commit_first(&mut self, txn: &Context) {
-        self.state = State::CheckingReads;
+        self.state = State::Starting;
         if let Some(reads) = &txn.reads
             && let Err(conflict) = reads.before_commit().await
         {
@@ -186,8 +187,7 @@ impl Ending {
             .begin_with(txn.options.to_pessimistic().native())
             .await?;
         new.buffer().set_limits(0, 0);
-        self.stop_if_dropped(&new)?;
-        if let Err(error) = take_over(&client, &txn.native, &new).await {
+        if let Err(error) = take_over(&client, &self.attempt, &new).await {
             return new.rollback().await.and(Err(error));
         }
         self.attempt = new;
@@ -196,6 +196,7 @@ impl Ending {
     }
 
     async fn commit_attempt(&mut self) {
+        let _stop = CallOnDrop(self.attempt.commit_stopper());
         let commit = Box::pin(self.attempt.clone().commit());
         self.state = State::Committing(RunningCommit(Mutex::new(commit)));
         self.await_commit().await;
@@ -227,7 +228,9 @@ impl Ending {
             Ok(Outcome::Committed(commit_ts)) => self.state = State::Committed(commit_ts),
             Ok(Outcome::NotCommitted) => {
                 self.is_aborted = true;
-                self.state = State::CommitFailed(interrupted());
+                // A temporary error, so that the commit can be repeated.
+                let late = DeadlineExceeded::new(Why::Response, 0, Some(commit.cause.clone()));
+                self.state = State::CommitFailed(tikv::Error::DeadlineExceeded(late.into()));
             }
             Ok(Outcome::TooOld) | Err(_) => {}
         }
@@ -247,20 +250,4 @@ impl Ending {
         }
         Ok(())
     }
-
-    /// Makes a commit fail before its deciding request, unless a `commit` still waits for it.
-    fn stop_if_dropped(&self, attempt: &Transaction) -> tikv::Result<()> {
-        let is_dropped = self.is_commit_dropped.clone();
-        attempt.set_commit_check(move |_| {
-            if is_dropped.load(SeqCst) {
-                return Err(interrupted());
-            }
-            Ok(())
-        })
-    }
-}
-
-/// The error of a commit that was stopped. It is temporary, so the commit can be repeated.
-fn interrupted() -> tikv::Error {
-    tikv::Error::DeadlineExceeded(DeadlineExceeded::new(Why::Response, 0, None).into())
 }

@@ -2,8 +2,10 @@
 
 mod blocking;
 mod client;
+mod comparison;
 mod drop_check;
 mod ending;
+mod guard_keys;
 mod options;
 mod read_check;
 mod read_set;

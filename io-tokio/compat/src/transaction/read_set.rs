@@ -7,7 +7,7 @@ use tikv::buffer::MemBuffer;
 use tikv::{Key, KeyRange};
 
 /// The bytes that an entry counts beside its keys.
-const ENTRY_BYTES: usize = 64;
+const ENTRY_BYTES: usize = 112;
 
 /// The part of a row that a read returns.
 #[derive(Clone, Copy, Debug, PartialEq)]

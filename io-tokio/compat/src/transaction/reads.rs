@@ -9,14 +9,13 @@ use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned};
 use crate::range::{BoundRange, native_range};
 use crate::scan;
 
-/// Writes the reads of a type that has `ensure_open`, which returns the native object, and
-/// `read_check`.
+/// Writes the reads of a type that has `reader`, which returns the native object, and `read_check`.
 macro_rules! reads {
     () => {
         /// Reads the value of a key.
         pub async fn get(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
             let key = native_key(key);
-            let value = self.ensure_open()?.get(&key).await?;
+            let value = self.reader().await?.get(&key).await?;
             self.record_keys(&[key], Detail::Value);
             Ok(owned(value))
         }
@@ -24,7 +23,7 @@ macro_rules! reads {
         /// Returns whether a key has a value.
         pub async fn key_exists(&mut self, key: impl Into<Key>) -> Result<bool> {
             let key = native_key(key);
-            let exists = self.ensure_open()?.key_exists(&key).await?;
+            let exists = self.reader().await?.key_exists(&key).await?;
             self.record_keys(&[key], Detail::Existence);
             Ok(exists)
         }
@@ -35,7 +34,7 @@ macro_rules! reads {
             keys: impl IntoIterator<Item = impl Into<Key>>,
         ) -> Result<IntoIter<KvPair>> {
             let keys = native_keys(keys);
-            let values = self.ensure_open()?.batch_get(&keys).await?;
+            let values = self.reader().await?.batch_get(&keys).await?;
             self.record_keys(&keys, Detail::Value);
             Ok(found(&keys, values).into_iter())
         }
@@ -88,7 +87,7 @@ macro_rules! reads {
         ) -> Result<IntoIter<$Row>> {
             let range = native_range(range);
             let order = scan::Order::$order;
-            let scan = order.apply(self.ensure_open()?.scan(&range));
+            let scan = order.apply(self.reader().await?.scan(&range));
             let rows = scan::$collect(scan, limit).await?;
             if let Some((check, txn)) = self.read_check() {
                 check.record_range(txn, order.covered(range, &rows, limit), Detail::$detail);
@@ -122,7 +121,7 @@ impl Snapshot {
         self.0
     }
 
-    fn ensure_open(&self) -> Result<&tikv::Snapshot> {
+    async fn reader(&self) -> Result<&tikv::Snapshot> {
         Ok(&self.0)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A native transaction ends with its commit, and a rollback record may keep its start timestamp
 //! from ever committing. So a new one takes over its writes. That one locks their keys, and fails
-//! if any was committed since the first began, which is the rule of an optimistic commit.
+//! if any was committed since the failed one began, which is the rule of an optimistic commit.
 
 use tikv::buffer::merge::Overlay;
 use tikv::error::ConflictReason;
@@ -26,6 +26,9 @@ pub(super) async fn take_over(
     };
     // This fails if GC may have removed a deletion, which the locks would then have missed.
     client.snapshot_at(start_ts).batch_get(keys.first()).await?;
+    // After this read, no async commit of the keys can get a timestamp below the start of `new`. So
+    // a further attempt looks for conflicts only from there on, above the rollback record of `new`.
+    new.snapshot().batch_get(&keys).await?;
     for key in keys {
         let flags = failed.buffer().flags(&key).unwrap_or_default();
         if flags.presumes_not_exists() && locked.get(&key).is_some_and(|it| it.exists) {

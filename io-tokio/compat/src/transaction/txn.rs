@@ -5,11 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use std::vec::IntoIter;
 
+use futures_util::FutureExt;
 use tikv::ErrorKind;
 use tikv::buffer::merge::Overlay;
 
 use super::drop_check;
-use super::ending::{BoxFuture, Context, Ending};
+use super::ending::{Context, Ending};
+use super::guard_keys::GuardKeys;
 use super::options::TransactionOptions;
 use super::read_check::ReadCheck;
 use super::read_set::Detail;
@@ -52,10 +54,16 @@ impl Mutation {
 /// have not seen. Read with [`get_for_update`](Self::get_for_update) to prevent that.
 ///
 /// In `tikv-client`, a lock call fails with a conflict if it has waited for another transaction, or
-/// if a commit has overtaken it. Here it continues only if the results of the transaction's plain
-/// reads are unchanged. The commit checks later reads, and fails with the same error. Reads that
-/// cannot be repeated within the request timeout count as changed, as do more than about 64 MiB of
-/// keys. After eight successful checks, only the commit makes another.
+/// if another commits its key first. Here it continues only if the results of the transaction's
+/// plain reads are unchanged. After a read that has bypassed a lock, earlier commits of the key count
+/// too. The commit checks later reads, and fails with the same error. Reads that cannot be repeated
+/// within the request timeout count as changed, as do about half a million keys or more. After
+/// eight successful checks, only the commit makes another.
+///
+/// A client remembers the keys for which transactions have waited before their first plain read,
+/// and then failed. So that retries succeed, a transaction that has waited for such a key takes its
+/// snapshot at its first read, unless [`start_timestamp`](Self::start_timestamp) or
+/// [`native`](Self::native) was called.
 #[derive(Debug)]
 pub struct Transaction {
     context: Context,
@@ -69,12 +77,14 @@ impl Transaction {
         native: tikv::Transaction,
         client: Arc<tikv::TransactionClient>,
         options: TransactionOptions,
+        guard_keys: &Arc<GuardKeys>,
         request_timeout: Duration,
-    ) -> Result<Self> {
+    ) -> Self {
         drop_check::on_begin();
-        let check_reads = || ReadCheck::install(&native, client.clone(), request_timeout);
-        Ok(Self {
-            ending: Ending::new(&native)?,
+        let check_reads =
+            || ReadCheck::install(&native, client.clone(), guard_keys.clone(), request_timeout);
+        Self {
+            ending: Ending::new(&native),
             context: Context {
                 reads: options.is_pessimistic().then(check_reads),
                 native,
@@ -84,7 +94,7 @@ impl Transaction {
                 is_native_used: AtomicBool::new(false),
             },
             may_removal_hang: AtomicBool::new(false),
-        })
+        }
     }
 
     reads!();
@@ -96,17 +106,30 @@ impl Transaction {
     /// After this call, a [commit](Self::commit) that has failed cannot be repeated.
     pub fn native(&self) -> &tikv::Transaction {
         self.context.is_native_used.store(true, Relaxed);
+        self.fix_snapshot();
         &self.context.native
     }
 
     /// Converts into the native transaction, which has no drop check, and no check of plain reads.
+    ///
+    /// If it has read without a lock after a wait for one, its commit fails with the conflict of
+    /// that wait.
     pub fn into_native(mut self) -> tikv::Transaction {
+        if let Some((check, native)) = self.read_check()
+            && let Some(conflict) = check.unchecked_conflict()
+        {
+            let error = tikv::Error::WriteConflict(conflict.into());
+            // This fails only if the transaction has ended.
+            _ = native.set_commit_check(move |_| Err(error.clone()));
+        }
         self.ending.hand_over();
         self.context.native.clone()
     }
 
-    /// Returns the timestamp at which it reads.
+    /// Returns the timestamp at which it began. It also reads there, unless an earlier read has
+    /// [taken a new snapshot](Self#plain-reads-in-a-pessimistic-transaction).
     pub fn start_timestamp(&self) -> Timestamp {
+        self.fix_snapshot();
         self.context.native.start_timestamp().into()
     }
 
@@ -118,7 +141,7 @@ impl Transaction {
     }
 
     /// Reads a key and protects it against other writers. A pessimistic transaction locks it and
-    /// returns its newest value; a later [`get`](Self::get) still reads at the start timestamp.
+    /// returns its newest value; a later [`get`](Self::get) still reads from the snapshot.
     pub async fn get_for_update(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
         if !self.context.options.is_pessimistic() {
             let key = key.into();
@@ -175,10 +198,15 @@ impl Transaction {
             Overlay::Deleted => false,
             Overlay::Unknown => native.snapshot().has_cached_value(&key),
         };
-        match has_value {
-            true => Err(Error::DuplicateKeyInsertion),
-            false => self.lock(native.insert(key, value.into())).await,
+        if has_value {
+            self.before_duplicate().await?;
+            return Err(Error::DuplicateKeyInsertion);
         }
+        let inserted = self.run_lock_call(native.insert(key, value.into())).await;
+        if matches!(inserted, Err(tikv::Error::KeyExists { .. })) {
+            self.before_duplicate().await?;
+        }
+        self.map_lock_error(inserted)
     }
 
     /// Deletes a key, whether or not it exists.
@@ -220,15 +248,15 @@ impl Transaction {
     /// [`Error::PessimisticLockError`]. After [`Error::UndeterminedError`], the transaction may be
     /// committed now or later. After any other error nothing is written, and its locks are removed.
     ///
-    /// If the future is dropped, the commit stops unless its deciding request has begun.
+    /// If the future is dropped, the commit stops, unless a request that may commit was sent.
     ///
     /// After a drop, an undetermined outcome or a temporary failure, the call can be repeated. The
     /// writes take effect at most once. It then fails with a conflict if one of its keys was
-    /// written since the transaction began, and may do so after a second failure. Other errors are
-    /// returned again.
+    /// written since the transaction began. Other errors are returned again.
     pub async fn commit(&mut self) -> Result<Option<Timestamp>> {
         self.check_writable()?;
-        let commit: BoxFuture<'_, _> = Box::pin(self.ending.commit(&self.context));
+        // Otherwise its type would count towards the compiler's depth limit in each caller.
+        let commit = self.ending.commit(&self.context).boxed();
         Ok(commit.await?.map(Into::into))
     }
 
@@ -239,8 +267,7 @@ impl Transaction {
     /// other error a lock may have stayed, and the call can be repeated.
     pub async fn rollback(&mut self) -> Result<()> {
         self.check_writable()?;
-        let rollback: BoxFuture<'_, _> = Box::pin(self.ending.rollback(&self.context));
-        rollback.await
+        self.ending.rollback(&self.context).boxed().await
     }
 
     /// Extends the primary lock to 20 s from now. Returns its TTL in milliseconds, which counts
@@ -276,6 +303,27 @@ impl Transaction {
             return Err(Error::OperationAfterCommitError);
         }
         Ok(())
+    }
+
+    async fn reader(&self) -> Result<&tikv::Transaction> {
+        let native = self.ensure_open()?;
+        if let Some(check) = &self.context.reads {
+            check.before_read(native).await.map_err(pd_error)?;
+        }
+        Ok(native)
+    }
+
+    fn fix_snapshot(&self) {
+        if let Some(check) = &self.context.reads {
+            check.fix_snapshot();
+        }
+    }
+
+    async fn before_duplicate(&self) -> Result<()> {
+        match &self.context.reads {
+            Some(check) => self.map_lock_error(check.before_duplicate().await),
+            None => Ok(()),
+        }
     }
 
     fn read_check(&self) -> Option<(&ReadCheck, &tikv::Transaction)> {
