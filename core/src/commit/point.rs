@@ -40,7 +40,7 @@ struct PointState {
     /// The commit of the primary, then the prewrite of each mutation if prewrites may commit.
     parts: SmallVec<[PartState; 16]>,
     forbidden: bool,
-    /// Whether it is to be forbidden as soon as a part is missing again.
+    /// Whether no more requests are sent, although earlier ones may commit.
     is_stopping: bool,
     /// The commit timestamp of the last attempt.
     commit_ts: Timestamp,
@@ -140,7 +140,7 @@ impl CommitPoint {
         state.forbidden.then_some(()).ok_or(state.commit_ts)
     }
 
-    /// As [`forbid`](Self::forbid). If that fails, a part that is refused later is not sent again.
+    /// As [`forbid`](Self::forbid). Even if that fails, no part is sent again.
     pub(super) fn stop(&self) -> Result<(), Timestamp> {
         self.state.lock().is_stopping = true;
         self.forbid()
@@ -162,8 +162,7 @@ impl CommitGuard for CommitPoint {
 
     fn try_start(&self, parts: &CommitParts) -> bool {
         let mut state = self.state.lock();
-        state.forbidden |= state.is_stopping && state.is_incomplete();
-        if state.forbidden {
+        if state.forbidden || state.is_stopping {
             return false;
         }
         state.commit_ts = parts.commit_ts;
@@ -290,14 +289,15 @@ mod tests {
     }
 
     #[test]
-    fn after_a_stop_only_a_part_that_may_be_applied_is_sent_again() {
+    fn after_a_stop_no_part_is_sent_again() {
         for may_be_applied in [false, true] {
             let point = CommitPoint::new(None);
             let commit = primary(7.into());
             assert!(point.try_start(&commit));
             assert_eq!(point.stop(), Err(7.into()));
             point.on_failure(&commit, may_be_applied);
-            assert_eq!(point.try_start(&commit), may_be_applied);
+            assert!(!point.try_start(&commit));
+            assert_eq!(point.forbid().is_err(), may_be_applied);
         }
     }
 }

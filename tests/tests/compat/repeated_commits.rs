@@ -61,7 +61,7 @@ async fn a_commit_that_is_dropped_during_its_prewrite_takes_effect_only_if_repea
 async fn a_commit_that_is_dropped_after_its_decision_cannot_be_rolled_back() -> Result<()> {
     for options in two_phase_modes() {
         let (tikv, mut txn) = writer(options).await?;
-        fail_once(&tikv, "Commit", Failure::Delay(SECOND));
+        fail_once(&tikv, "Commit", Failure::Delay(SECOND * 3 / 4));
         assert!(timeout(SECOND / 2, txn.commit()).await.is_err());
         let error = txn.rollback().await.unwrap_err();
         assert!(matches!(error, Error::UndeterminedError(_)), "{error:?}");
@@ -184,5 +184,42 @@ async fn a_commit_can_be_repeated_many_times() -> Result<()> {
         txn.commit().await?;
         assert!(is_committed(&tikv).await);
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_commit_sends_nothing_after_an_attempt_of_unknown_outcome() -> Result<()> {
+    let one_phase = Options::new_optimistic().try_one_pc();
+    for (options, command) in [(Options::default(), "Commit"), (one_phase, "Prewrite")] {
+        for (failure, is_applied) in [
+            (Failure::StaleCommand, false),
+            (Failure::Delay(100 * SECOND), false),
+            (Failure::LoseReply, true),
+        ] {
+            let (tikv, client) = start().await;
+            let mut txn = begin(&client, options.clone()).await;
+            txn.put(key("a"), "2").await?;
+            fail(&tikv, command, failure);
+            assert!(timeout(SECOND / 5, txn.commit()).await.is_err());
+            clear_rules(&tikv);
+            let rolled_back = timeout(SECOND, txn.rollback()).await.unwrap();
+            assert_eq!(rolled_back.is_err(), is_applied, "{rolled_back:?}");
+            sleep(200 * SECOND).await;
+            assert_eq!(tikv.get("a").unwrap() == "2", is_applied);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_commit_does_not_wait_for_the_locks_of_a_dropped_one() -> Result<()> {
+    let (tikv, mut txn) = writer(Options::new_optimistic()).await?;
+    fail_once(&tikv, "Prewrite", Failure::NotLeader);
+    txn.commit().await.unwrap_err();
+    fail(&tikv, "BatchGet", Failure::Delay(SECOND));
+    fail(&tikv, "PessimisticRollback", Failure::Delay(SECOND));
+    assert!(timeout(SECOND / 2, txn.commit()).await.is_err());
+    txn.commit().await?;
+    assert!(is_committed(&tikv).await);
     Ok(())
 }

@@ -329,7 +329,7 @@ async fn a_commit_that_a_read_has_bypassed_is_a_conflict() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_a_duplicate_nor_a_native_commit_hides_a_changed_read() -> Result<()> {
+async fn a_duplicate_key_does_not_hide_a_changed_read() -> Result<()> {
     let (_tikv, client) = start().await;
     let mut txn = pessimistic(&client).await;
     behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await?;
@@ -337,7 +337,6 @@ async fn neither_a_duplicate_nor_a_native_commit_hides_a_changed_read() -> Resul
     for name in ["a", "b"] {
         assert_conflict(txn.insert(key(name), "3").await.unwrap_err());
     }
-    assert!(txn.into_native().commit().await.unwrap_err().is_conflict());
     Ok(())
 }
 

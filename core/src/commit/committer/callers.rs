@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering::Acquire;
 
 use futures_util::future::{Either, select};
 
-use super::Committer;
+use super::{ABORT_GRACE, Committer};
 use crate::base::{DeadlineExceeded, Error, Instant, Result, Timestamp, Why};
 use crate::commit::input::token_of;
 use crate::commit::phase::undetermined;
 use crate::commit::shared::{AwaitedCommit, SharedCommit};
-use crate::task::QueuePermit;
+use crate::driver::Io;
+use crate::task::{QueuePermit, until};
 use crate::txn::unattended::Abandoned;
 
 /// Signals to a commit that its caller has stopped waiting before the end.
@@ -41,14 +42,18 @@ impl Committer {
         awaited
     }
 
-    /// Runs `work` until the signal. After that it continues only if it may have committed.
+    /// Runs `work` until the signal. If requests in flight may commit then, it waits briefly for
+    /// their responses, so that a healthy commit leaves no locks.
     pub(super) async fn unless_stopped<T>(
         &self,
+        io: &Io<'_>,
         signal: &Abandoned,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         match select(pin!(signal.wait()), pin!(work)).await {
-            Either::Left(((), work)) if self.point.stop().is_err() => work.await,
+            Either::Left(((), work)) if self.point.stop().is_err() => {
+                until(io, Some(io.now() + ABORT_GRACE), Why::Response, work).await?
+            }
             Either::Left(_) => {
                 let exceeded = DeadlineExceeded::new(Why::CallerDeadline, 0, None);
                 Err(Error::DeadlineExceeded(exceeded.into()))

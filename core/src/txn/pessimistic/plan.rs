@@ -40,7 +40,8 @@ pub(crate) struct LockOptions {
     /// Whether the locks get no `min_commit_ts`. A prewrite would inherit it, and readers could
     /// then push a serializable commit past the timestamp of its validation.
     pub(crate) is_unpushable: bool,
-    /// Whether a plain read has bypassed a lock. Only set if [conflicts](super::conflicts) are checked.
+    /// Whether a plain read has bypassed a lock. Only set if [conflicts](super::conflicts) are
+    /// checked.
     pub(crate) follows_bypass: bool,
 }
 

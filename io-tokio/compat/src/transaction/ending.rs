@@ -1,4 +1,5 @@
-//! The commit and the rollback of a transaction, also after a commit that has failed or was dropped.
+//! The commit and the rollback of a transaction, also after a commit that has failed or was
+//! dropped.
 //!
 //! In `tikv-client`, a dropped commit stops, a failed one can be repeated, and a rollback decides
 //! one whose response was lost. Programs use these to retry without repeating an effect.
@@ -59,6 +60,8 @@ pub(super) struct Ending {
     attempt: Transaction,
     /// Whether `settle` has aborted the attempt, which leaves its locks to others.
     is_aborted: bool,
+    /// The next attempt, while it takes over the writes. It stays here if that fails or is dropped.
+    successor: Option<Transaction>,
 }
 
 #[derive(Debug)]
@@ -103,6 +106,7 @@ impl Ending {
             state: State::Open,
             attempt: native.clone(),
             is_aborted: false,
+            successor: None,
         }
     }
 
@@ -167,8 +171,8 @@ impl Ending {
     }
 
     async fn commit_again(&mut self, txn: &Context) {
-        self.settle(txn).await;
         self.await_commit().await;
+        self.settle(txn).await;
         let may_succeed = matches!(&self.state, State::CommitFailed(error) if error.is_temporary());
         if !may_succeed || txn.is_native_used.load(SeqCst) {
             return;
@@ -187,9 +191,11 @@ impl Ending {
             .begin_with(txn.options.to_pessimistic().native())
             .await?;
         new.buffer().set_limits(0, 0);
+        self.successor = Some(new.clone());
         if let Err(error) = take_over(&client, &self.attempt, &new).await {
             return new.rollback().await.and(Err(error));
         }
+        self.successor = None;
         self.attempt = new;
         self.is_aborted = false;
         Ok(())
@@ -237,6 +243,9 @@ impl Ending {
     }
 
     async fn remove_locks(&self, txn: &Context) -> tikv::Result<()> {
+        if let Some(successor) = &self.successor {
+            return successor.rollback_checked().await;
+        }
         if !self.is_aborted {
             return self.attempt.rollback_checked().await;
         }

@@ -1,8 +1,8 @@
 //! The keys that a program locks before it reads the data which they guard.
 //!
-//! Each commit under such a lock outdates the snapshots of all its waiters. They would each take the
-//! lock, work and fail in turn, so that one transaction commits for each pass through the queue. So
-//! once a transaction has failed that way, later ones take their snapshot after the wait.
+//! Each commit under such a lock outdates the snapshots of all its waiters. They would each take
+//! the lock, work and fail in turn, so that one transaction commits for each pass through the
+//! queue. So once a transaction has failed that way, later ones take their snapshot after the wait.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};

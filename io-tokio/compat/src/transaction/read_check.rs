@@ -1,9 +1,9 @@
 //! Decides whether a pessimistic transaction may continue where `tikv-client` reports a conflict.
 //!
 //! There, a lock call fails if it has waited for another transaction, or if another commits its key
-//! first. The program then begins again, and its plain reads see that commit. To continue is only as
-//! safe if those reads would return the same now. So the lock call compares the earlier reads with
-//! a new snapshot, and the commit repeats that if there were later ones.
+//! first. The program then begins again, and its plain reads see that commit. To continue is only
+//! as safe if those reads would return the same now. So the lock call compares the earlier reads
+//! with a new snapshot, and the commit repeats that if there were later ones.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -164,7 +164,7 @@ impl ReadCheck {
     }
 
     /// The conflict of an earlier lock call, if there are reads that it has not checked.
-    pub(super) fn unchecked_conflict(&self) -> Option<WriteConflict> {
+    fn unchecked_conflict(&self) -> Option<WriteConflict> {
         let state = self.state();
         let has_unchecked_reads = state.read_bytes() > state.unchanged_bytes;
         state.conflict.clone().filter(|_| has_unchecked_reads)

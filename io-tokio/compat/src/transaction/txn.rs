@@ -55,10 +55,10 @@ impl Mutation {
 ///
 /// In `tikv-client`, a lock call fails with a conflict if it has waited for another transaction, or
 /// if another commits its key first. Here it continues only if the results of the transaction's
-/// plain reads are unchanged. After a read that has bypassed a lock, earlier commits of the key count
-/// too. The commit checks later reads, and fails with the same error. Reads that cannot be repeated
-/// within the request timeout count as changed, as do about half a million keys or more. After
-/// eight successful checks, only the commit makes another.
+/// plain reads are unchanged. After a read that has bypassed a lock, earlier commits of the key
+/// count too. The commit checks later reads, and fails with the same error. Reads that cannot be
+/// repeated within the request timeout count as changed, as do about half a million keys or more.
+/// After eight successful checks, only the commit makes another.
 ///
 /// A client remembers the keys for which transactions have waited before their first plain read,
 /// and then failed. So that retries succeed, a transaction that has waited for such a key takes its
@@ -112,16 +112,9 @@ impl Transaction {
 
     /// Converts into the native transaction, which has no drop check, and no check of plain reads.
     ///
-    /// If it has read without a lock after a wait for one, its commit fails with the conflict of
-    /// that wait.
+    /// **Its commit does not check those that were made before this call either**, so it can
+    /// overwrite the commit for which a lock call has waited. Read with `get_for_update`.
     pub fn into_native(mut self) -> tikv::Transaction {
-        if let Some((check, native)) = self.read_check()
-            && let Some(conflict) = check.unchecked_conflict()
-        {
-            let error = tikv::Error::WriteConflict(conflict.into());
-            // This fails only if the transaction has ended.
-            _ = native.set_commit_check(move |_| Err(error.clone()));
-        }
         self.ending.hand_over();
         self.context.native.clone()
     }
@@ -248,11 +241,12 @@ impl Transaction {
     /// [`Error::PessimisticLockError`]. After [`Error::UndeterminedError`], the transaction may be
     /// committed now or later. After any other error nothing is written, and its locks are removed.
     ///
-    /// If the future is dropped, the commit stops, unless a request that may commit was sent.
+    /// If the future is dropped, the commit stops. A request that it has sent may still commit.
     ///
     /// After a drop, an undetermined outcome or a temporary failure, the call can be repeated. The
-    /// writes take effect at most once. It then fails with a conflict if one of its keys was
-    /// written since the transaction began. Other errors are returned again.
+    /// writes take effect at most once, after about four more round trips. It then fails with a
+    /// conflict if one of its keys was written since the transaction began. Other errors are
+    /// returned again.
     pub async fn commit(&mut self) -> Result<Option<Timestamp>> {
         self.check_writable()?;
         // Otherwise its type would count towards the compiler's depth limit in each caller.
@@ -263,8 +257,8 @@ impl Transaction {
     /// Discards the writes, and waits until the locks are removed, also those of a failed commit.
     ///
     /// A commit that was dropped or is undetermined is aborted if it is still undecided. The call
-    /// returns [`Error::UndeterminedError`] if that commit has taken effect, or may do so. After any
-    /// other error a lock may have stayed, and the call can be repeated.
+    /// returns [`Error::UndeterminedError`] if that commit has taken effect, or may do so. After
+    /// any other error a lock may have stayed, and the call can be repeated.
     pub async fn rollback(&mut self) -> Result<()> {
         self.check_writable()?;
         self.ending.rollback(&self.context).boxed().await
