@@ -65,7 +65,9 @@ fn parse(source: &str) -> (Vec<Method>, BTreeSet<String>) {
                 continue;
             };
             let rest = rest.split("\n    where").next().unwrap_or_default();
-            let returns = rest.rsplit_once(") -> ").map_or("", |(_, returns)| returns);
+            // Arguments on lines of their own may be closures, whose results are not the method's.
+            let end = &rest[rest.find("\n    )").unwrap_or(0)..];
+            let returns = end.rsplit_once(") -> ").map_or("", |(_, returns)| returns);
             let name = words(rest).next().expect("a name");
             if name == "try_next" {
                 lazy.insert(receiver.to_owned());
