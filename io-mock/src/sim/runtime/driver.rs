@@ -18,6 +18,10 @@ use crate::sim::runtime::feed_call;
 use crate::sim::state::Shared;
 use crate::sim::trace::request_tally::RequestTally;
 
+/// The labels under which the mock itself waits on a client's driver. They are no calls of the
+/// client, but a slow one ends like a call that has timed out.
+const OWN_WAITS: [&str; 3] = ["served stream", "served watch", "spill_file"];
+
 /// Drives one client of a [`Simulation`](crate::sim::Simulation).
 ///
 /// Clones belong to the same client. Its background work stops when the last one is dropped.
@@ -281,6 +285,7 @@ impl Driver for SimDriver {
         }
         if let (Measure::CallEnded(ended), Some(failures)) = (measure, self.client.failures.get())
             && !matches!(ended.result, CallResult::Ok | CallResult::Dropped)
+            && !OWN_WAITS.contains(&ended.call)
         {
             failures.fetch_add(1, Ordering::Relaxed);
             FAILURES_ON_THREAD.set(FAILURES_ON_THREAD.get() + 1);
