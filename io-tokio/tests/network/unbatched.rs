@@ -137,8 +137,8 @@ async fn a_read_that_times_out_does_not_fail_its_store() {
     assert!(!report.backoffs.contains_key(&BackoffKind::TikvRpc));
 }
 
-/// h2 forgets most cancelled calls, and by default closes the connection after 1,024 frames for
-/// them.
+/// h2 tracks few cancelled calls, and by default closes the connection after 1,024 frames for the
+/// others.
 #[tokio::test(start_paused = true)]
 async fn late_responses_to_cancelled_calls_do_not_close_the_connection() {
     let setup = Setup::new().await;

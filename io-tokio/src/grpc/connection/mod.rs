@@ -106,7 +106,7 @@ impl Connection {
             .max_frame_size((window_bytes / 32).clamp(16 << 10, FRAME_BYTES_MAX))
             .initial_stream_window_size(window_bytes)
             .initial_connection_window_size(WINDOW_BYTES_MAX)
-            // h2 forgets cancelled calls, and counts their late responses as faults of the server.
+            // h2 tracks few cancelled calls, and counts late responses to others as server faults.
             // With a limit, the timeouts of some calls would close the connection of all others.
             .max_local_error_reset_streams(None)
             .handshake(TokioIo::new(transport))
