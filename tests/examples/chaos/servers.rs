@@ -266,9 +266,14 @@ impl Server {
         self.signal(if is_paused { "STOP" } else { "CONT" })
     }
 
-    fn signal(&mut self, signal: &str) -> Result {
+    /// The id of the process, which must be running.
+    pub(crate) fn process_id(&mut self) -> Result<u32> {
         self.check_running()?;
-        let id = self.process.as_ref().ok_or("the server is killed")?.id();
+        Ok(self.process.as_ref().ok_or("the server is killed")?.id())
+    }
+
+    fn signal(&mut self, signal: &str) -> Result {
+        let id = self.process_id()?;
         // The shell's own `kill`: a system may lack the program.
         let script = format!("kill -s {signal} {id}");
         match Command::new("sh").args(["-c", &script]).status()?.success() {

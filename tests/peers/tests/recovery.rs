@@ -8,7 +8,7 @@ mod traffic;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use statistics::{Call, Statistics};
+use statistics::{Call, Statistics, late_failures};
 use traffic::{HostReplacer, RequestCounter};
 
 #[test]
@@ -35,6 +35,8 @@ fn failed_and_separate_calls_count_as_waiting_but_not_in_the_spread() {
     };
     assert_eq!(Statistics::of(&calls), expected);
     assert_eq!(Statistics::of(&calls[..1]).spread, Duration::ZERO);
+    assert_eq!(late_failures(&calls, zero), 1);
+    assert_eq!(late_failures(&calls, zero + ms(1)), 0);
 }
 
 #[test]

@@ -19,24 +19,27 @@ import (
 	"github.com/tikv/client-go/v2/txnkv"
 )
 
-const probeTimeout = 30 * time.Second
-
 func probe(pd []string) {
 	client := must(txnkv.NewClient(pd))
+	timeout := 30 * time.Second
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
-		go func() {
-			if err := transact(client, words[1], words[2:]); err != nil {
+		if words[0] == "timeout" {
+			timeout = must(time.ParseDuration(words[1] + "ms"))
+			continue
+		}
+		go func(timeout time.Duration) {
+			if err := transact(client, timeout, words[1], words[2:]); err != nil {
 				fmt.Printf("%s %q\n", words[0], err.Error())
 			} else {
 				fmt.Println(words[0])
 			}
-		}()
+		}(timeout)
 	}
 }
 
 // transact reads, writes, or locks and writes the keys one by one, and commits.
-func transact(client *txnkv.Client, verb string, keys []string) error {
+func transact(client *txnkv.Client, timeout time.Duration, verb string, keys []string) error {
 	txn, err := client.Begin()
 	if err != nil {
 		return err
@@ -45,17 +48,17 @@ func transact(client *txnkv.Client, verb string, keys []string) error {
 	txn.SetEnableAsyncCommit(true)
 	txn.SetPessimistic(verb == "lock")
 	for _, key := range keys {
-		if err := access(client, txn, verb, []byte(key)); err != nil {
+		if err := access(client, timeout, txn, verb, []byte(key)); err != nil {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	return txn.Commit(ctx)
 }
 
-func access(client *txnkv.Client, txn *txnkv.KVTxn, verb string, key []byte) error {
-	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+func access(client *txnkv.Client, timeout time.Duration, txn *txnkv.KVTxn, verb string, key []byte) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	switch verb {
 	case "read":

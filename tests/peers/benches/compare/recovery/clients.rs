@@ -14,7 +14,7 @@ use tokio::time::timeout_at;
 
 use super::Result;
 use super::cluster::{Cluster, REGIONS, key};
-use super::probe::TIMEOUT;
+use super::probe::{LOG_VARIABLE, TIMEOUT};
 use super::proxy::Proxy;
 use super::servers::NODES;
 use super::statistics::Call;
@@ -25,6 +25,23 @@ pub struct Program {
     /// The name on the command line of the probe.
     pub name: &'static str,
     pub path: PathBuf,
+}
+
+/// The settings of all clients of one run.
+#[derive(Clone, Copy)]
+pub struct Settings {
+    /// The timeout of each step of a transaction.
+    pub timeout: Duration,
+    pub logs_slow_calls: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            timeout: TIMEOUT,
+            logs_slow_calls: false,
+        }
+    }
 }
 
 /// A running client. Dropping it kills the process, and closes its proxies.
@@ -54,10 +71,20 @@ pub struct Measured {
 
 /// Starts all clients, and fills their region caches. Clients that run at the same time need
 /// different groups, from 1 to 9.
-pub async fn start(programs: &[Program], cluster: &Cluster, group: u8) -> Result<Vec<Client>> {
+pub async fn start(
+    programs: &[Program],
+    settings: Settings,
+    cluster: &Cluster,
+    group: u8,
+) -> Result<Vec<Client>> {
     let mut clients = Vec::new();
     for (index, program) in (1..).zip(programs) {
-        let mut client = Client::start(program, cluster, Ipv4Addr::new(127, 0, group, index))?;
+        let mut client = Client::start(
+            program,
+            settings,
+            cluster,
+            Ipv4Addr::new(127, 0, group, index),
+        )?;
         for region in 0..REGIONS {
             client.call("read", &key(region, "warm-up"))?;
         }
@@ -68,13 +95,20 @@ pub async fn start(programs: &[Program], cluster: &Cluster, group: u8) -> Result
         if warm_up.requests[0] < REGIONS {
             return Err(format!("{} bypasses its proxies", program.title).into());
         }
+        // Only now, since the calls of the warm-up all start at once.
+        writeln!(client.input, "timeout {}", settings.timeout.as_millis())?;
         clients.push(client);
     }
     Ok(clients)
 }
 
 impl Client {
-    fn start(program: &Program, cluster: &Cluster, host: Ipv4Addr) -> Result<Self> {
+    fn start(
+        program: &Program,
+        settings: Settings,
+        cluster: &Cluster,
+        host: Ipv4Addr,
+    ) -> Result<Self> {
         let mut proxies = JoinSet::new();
         let requests = <[Arc<AtomicUsize>; 2]>::default();
         for (index, server) in cluster.addresses.iter().copied().enumerate() {
@@ -93,6 +127,7 @@ impl Client {
         let pd = Vec::from_iter(pd.map(|it| format!("{host}:{}", it.port())));
         let mut command = Command::new(&program.path);
         command.args(["probe", program.name, &pd.join(",")]);
+        command.envs(settings.logs_slow_calls.then_some((LOG_VARIABLE, "1")));
         let process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut process = process.map_err(|error| format!("can't start {command:?}: {error}"))?;
         // Both are piped.

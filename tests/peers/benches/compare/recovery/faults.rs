@@ -1,21 +1,21 @@
 //! The faults of servers, and the load that runs during each.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::{interval, sleep};
 
 use super::Result;
-use super::clients::{self, Client, Measured, Program};
+use super::clients::{self, Client, Measured, Program, Settings};
 use super::cluster::{self, Cluster, REGIONS, key};
-use super::probe::TIMEOUT;
 use super::servers::NODES;
+use super::stall::Stall;
 
 /// The first regions get most calls. The others are seldom used.
 const BUSY_REGIONS: usize = 30;
 /// One of this many calls goes to a region that is seldom used.
 const SELDOM: usize = 5;
 const SPLITS: usize = 30;
-/// The store that is killed or frozen.
+/// The store that is killed, frozen or stalled.
 const VICTIM: usize = 0;
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -27,8 +27,23 @@ pub enum Fault {
     NewAddresses,
     KilledStore,
     FrozenStore,
+    /// The threads whose names begin with this stop.
+    Stall(&'static str),
     PdLeader,
     PdRestart,
+}
+
+/// The calls of all clients during one fault.
+pub struct FaultRun {
+    pub measured: Vec<Measured>,
+    /// The time at which PD has reported that a stalled store leads no region.
+    pub moved_at: Option<Instant>,
+}
+
+/// A store that is stalled until this is dropped.
+struct StalledStore {
+    _threads: Stall,
+    moved_at: Instant,
 }
 
 /// Runs new clients at `rate` calls a second during a fault. It is undone after their last call.
@@ -36,15 +51,17 @@ pub async fn measure(
     fault: Fault,
     cluster: &mut Cluster,
     programs: &[Program],
+    settings: Settings,
     rate: u32,
-) -> Result<Vec<Measured>> {
+) -> Result<FaultRun> {
     cluster.reset().await?;
-    let mut clients = clients::start(programs, cluster, 1).await?;
-    tokio::select! {
-        result = load(&mut clients, rate) => result?,
+    let mut clients = clients::start(programs, settings, cluster, 1).await?;
+    let stalled = tokio::select! {
+        result = load(&mut clients, fault, rate) => result.map(|()| None)?,
         result = cause(fault, cluster) => result?,
-    }
-    let measured = clients::finish(clients, TIMEOUT).await?;
+    };
+    let measured = clients::finish(clients, settings.timeout).await?;
+    let moved_at = stalled.map(|it| it.moved_at);
     cluster.check_running()?;
     let victim = &mut cluster.servers.stores[VICTIM..=VICTIM];
     match fault {
@@ -52,12 +69,13 @@ pub async fn measure(
         Fault::FrozenStore => victim[0].set_paused(false)?,
         _ => {}
     }
-    Ok(measured)
+    Ok(FaultRun { measured, moved_at })
 }
 
 /// Starts reads and writes in turn, whether or not earlier calls have ended. It ends only with an error.
-async fn load(clients: &mut [Client], rate: u32) -> Result {
+async fn load(clients: &mut [Client], fault: Fault, rate: u32) -> Result {
     let mut ticks = interval(SECOND / rate);
+    let mut order = oorandom::Rand32::new(0);
     for n in 0.. {
         ticks.tick().await;
         // The factor 7 visits all regions, out of the order of their leaders' stores.
@@ -66,10 +84,20 @@ async fn load(clients: &mut [Client], rate: u32) -> Result {
         } else {
             n / 2 * 7 % BUSY_REGIONS
         };
-        let verb = if n % 2 == 0 { "read" } else { "write" };
-        // No client is always the first.
+        let decides_verb = if matches!(fault, Fault::Stall(_)) {
+            region
+        } else {
+            n
+        };
+        let verb = if decides_verb % 2 == 0 {
+            "read"
+        } else {
+            "write"
+        };
+        // No client is always the first, not even for one region.
+        let first = order.rand_u32() as usize % clients.len();
         for turn in 0..clients.len() {
-            let client = &mut clients[(n / 2 + turn) % clients.len()];
+            let client = &mut clients[(first + turn) % clients.len()];
             client.call(verb, &key(region, &format!("value/{}/{n}", client.host)))?;
         }
     }
@@ -77,8 +105,9 @@ async fn load(clients: &mut [Client], rate: u32) -> Result {
 }
 
 /// Causes a fault, and returns when the load should end.
-async fn cause(fault: Fault, cluster: &mut Cluster) -> Result {
+async fn cause(fault: Fault, cluster: &mut Cluster) -> Result<Option<StalledStore>> {
     sleep(SECOND).await;
+    let mut stalled = None;
     let victim = &mut cluster.servers.stores[VICTIM..=VICTIM];
     let seconds_left = match fault {
         Fault::None => 8,
@@ -104,6 +133,16 @@ async fn cause(fault: Fault, cluster: &mut Cluster) -> Result {
             victim[0].set_paused(true)?;
             15
         }
+        Fault::Stall(prefix) => {
+            let threads = Stall::begin(victim[0].process_id()?, prefix)?;
+            sleep(3 * SECOND).await;
+            cluster.evict_leaders(VICTIM).await?;
+            stalled = Some(StalledStore {
+                _threads: threads,
+                moved_at: Instant::now(),
+            });
+            15
+        }
         Fault::PdLeader => {
             cluster.change_pd_leader().await?;
             6
@@ -117,7 +156,7 @@ async fn cause(fault: Fault, cluster: &mut Cluster) -> Result {
         }
     };
     sleep(seconds_left * SECOND).await;
-    Ok(())
+    Ok(stalled)
 }
 
 /// One step of a rolling restart. The store gets its leaders back before the next step.

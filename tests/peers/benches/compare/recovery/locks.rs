@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Result;
-use super::clients::{self, Client, Measured, Program};
+use super::clients::{self, Client, Measured, Program, Settings};
 use super::cluster::{Cluster, key};
 
 const LOCKS: usize = 100;
@@ -42,7 +42,7 @@ pub async fn measure(
     let mut groups = Vec::new();
     let mut writing = JoinSet::new();
     for (group, writer) in (1..).zip(writers) {
-        let clients = clients::start(programs, cluster, group).await?;
+        let clients = clients::start(programs, Settings::default(), cluster, group).await?;
         for client in &clients {
             writing.spawn(writer.leave_locks(cluster.admin.clone(), keys(client)));
         }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! just compare recovery FOLDER
-//! just compare recovery FOLDER --events pd-leader,pd-restart
+//! just compare recovery FOLDER --events pd-leader,pd-restart --timeouts 5s
+//! just compare recovery FOLDER --events rolling --timeouts 30s,30s,30s --log-slow-calls
 //! COMPARE_PROFILE=dev just compare recovery FOLDER      without optimization, which builds faster
 //! ```
 //!
@@ -17,7 +18,11 @@
 //! rate, so its cached leader is often stale. No two writes conflict. A killed or frozen store stays
 //! so until all calls have ended.
 //!
-//! All clients have one-phase and async commit on, a timeout of 30 s, and otherwise their defaults.
+//! A stall stops some threads of one store, which needs Linux. PD moves its leaders 3 s later. Each
+//! region is then only read or only written, so that the calls that do not hang repair no route.
+//!
+//! Each event runs once for each timeout. Only the restart to new addresses runs just with the
+//! last one. All clients have one-phase and async commit on, and otherwise their defaults.
 //! Only the retries of `tikv-client` are raised, so that they last as long as the timeout.
 //!
 //! # The columns
@@ -26,7 +31,8 @@
 //!
 //! | column | meaning |
 //! |---|---|
-//! | failed calls | transactions that return an error, or take more than 30 s |
+//! | failed calls | transactions that return an error, or take longer than the timeout |
+//! | late failures | the failed calls that began 2 s or more after PD has reported the last move from a stalled store |
 //! | slowest call | the highest latency, also of a failed call |
 //! | waiting | the sum over all calls of the latency above 0.25 s |
 //! | requests | the gRPC messages from a client's first call to the end of its last one |
@@ -62,30 +68,48 @@ mod proxy;
 #[path = "../../../../examples/chaos/servers.rs"]
 #[allow(dead_code, reason = "shared with `just chaos`")]
 mod servers;
+mod stall;
 mod statistics;
 mod tables;
 mod traffic;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{env, fs, process};
 
 use clap::builder::PossibleValuesParser;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::Result;
-use clients::Program;
+use clients::{Program, Settings};
 use cluster::Cluster;
 use faults::Fault;
 use locks::Writer;
 
 /// The rows of the first table: name, title, fault.
-const FAULTS: [(&str, &str, Fault); 8] = [
+const FAULTS: [(&str, &str, Fault); 12] = [
     ("none", "no fault", Fault::None),
     ("splits", "30 splits", Fault::Splits),
     ("rolling", "a rolling restart", Fault::RollingRestart),
     ("moving", "the same to new addresses", Fault::NewAddresses),
     ("kill", "a killed store", Fault::KilledStore),
     ("freeze", "a frozen store", Fault::FrozenStore),
+    (
+        "read-pool",
+        "a stalled read pool",
+        Fault::Stall("unified-read"),
+    ),
+    (
+        "scheduler",
+        "a stalled scheduler",
+        Fault::Stall("sched-worker"),
+    ),
+    ("apply", "stalled apply threads", Fault::Stall("apply")),
+    (
+        "raft-disk",
+        "a stalled Raft log",
+        Fault::Stall("store-writer"),
+    ),
     ("pd-leader", "a new leader of PD", Fault::PdLeader),
     ("pd-restart", "a restart of PD", Fault::PdRestart),
 ];
@@ -108,6 +132,12 @@ pub struct Args {
     /// Add a client: benches/compare/recovery/probe.rs, built as an example of tests/peers in another checkout.
     #[arg(long, value_name = "PROGRAM")]
     release_probe: Option<PathBuf>,
+    /// The timeouts of the calls; separated by commas. Repeat one to repeat its runs.
+    #[arg(long, value_delimiter = ',', default_value = "1s,5s,30s", value_parser = humantime::parse_duration)]
+    timeouts: Vec<Duration>,
+    /// Print each delayed call of all clients, and the attempts of those of this client.
+    #[arg(long)]
+    log_slow_calls: bool,
     /// The calls that each client starts in a second.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rate: u32,
@@ -172,9 +202,24 @@ async fn measure(args: &Args, programs: &[Program], dir: &Path) -> Result {
         tables::print_fault_header();
     }
     for (_, title, fault) in faults {
-        let measured = faults::measure(fault, cluster, programs, args.rate).await?;
-        let is_of_pd = matches!(fault, Fault::PdLeader | Fault::PdRestart);
-        tables::print_fault(title, &measured, is_of_pd);
+        // Each store has only one other address.
+        let skipped = if fault == Fault::NewAddresses {
+            args.timeouts.len() - 1
+        } else {
+            0
+        };
+        for &timeout in &args.timeouts[skipped..] {
+            let settings = Settings {
+                timeout,
+                logs_slow_calls: args.log_slow_calls,
+            };
+            let run = faults::measure(fault, cluster, programs, settings, args.rate).await?;
+            let is_of_pd = matches!(fault, Fault::PdLeader | Fault::PdRestart);
+            tables::print_fault(title, timeout, &run, is_of_pd);
+            if args.log_slow_calls {
+                tables::print_slow_calls(&run.measured);
+            }
+        }
     }
     if !locks.is_empty() {
         let writers = locks.iter().map(|it| Writer {

@@ -55,3 +55,13 @@ impl Statistics {
         }
     }
 }
+
+/// The number of failed calls that began 2 s or more after the leaders have moved.
+pub fn late_failures(calls: &[Call], moved_at: Instant) -> usize {
+    let is_late = |call: &&Call| call.start >= moved_at + Duration::from_secs(2);
+    calls
+        .iter()
+        .filter(is_late)
+        .filter(|call| call.has_failed)
+        .count()
+}

@@ -3,32 +3,57 @@
 use std::time::Duration;
 
 use super::clients::Measured;
-use super::statistics::Statistics;
+use super::faults::FaultRun;
+use super::statistics::{Statistics, THRESHOLD, late_failures};
 use crate::cell;
 
 const REQUESTS: &str = "requests to stores | requests to PD";
 
 pub fn print_fault_header() {
     println!(
-        "\n| event | calls | failed calls | slowest call, s | waiting, s | {REQUESTS} \
-         | first to last delayed call, s |\n|{}",
-        "---|".repeat(8)
+        "\n| event | timeout | calls | failed calls | late failures | slowest call, s | waiting, s | \
+         {REQUESTS} | first to last delayed call, s |\n|{}",
+        "---|".repeat(10)
     );
 }
 
-pub fn print_fault(title: &str, measured: &[Measured], has_spread: bool) {
+pub fn print_fault(title: &str, timeout: Duration, run: &FaultRun, has_spread: bool) {
+    let measured = &run.measured;
+    let late = |moved_at| {
+        cell(
+            measured
+                .iter()
+                .map(|it| late_failures(&it.calls, moved_at).to_string()),
+        )
+    };
     let all = Vec::from_iter(measured.iter().map(|it| Statistics::of(&it.calls)));
     let column = |text: fn(&Statistics) -> String| cell(all.iter().map(text));
     let spread = has_spread.then(|| column(|it| seconds(it.spread)));
     println!(
-        "| {title} | {} | {} | {} | {} | {} | {} |",
+        "| {title} | {timeout:?} | {} | {} | {} | {} | {} | {} | {} |",
         measured[0].calls.len(),
         column(|it| it.failed.to_string()),
+        run.moved_at.map(late).unwrap_or_default(),
         column(|it| seconds(it.slowest)),
         column(|it| format!("{:.1}", it.waiting.as_secs_f64())),
         requests(measured),
         spread.unwrap_or_default(),
     );
+}
+
+/// Prints the calls that are delayed for any client. The clients make equal calls at the same time.
+pub fn print_slow_calls(measured: &[Measured]) {
+    let first = &measured[0].calls;
+    for (number, call) in first.iter().enumerate() {
+        let latencies = measured.iter().map(|it| it.calls[number].latency);
+        if latencies.clone().any(|latency| latency > THRESHOLD) {
+            let start = seconds(call.start - first[0].start);
+            eprintln!(
+                "call {number} at {start} s: {}",
+                cell(latencies.map(seconds))
+            );
+        }
+    }
 }
 
 pub fn print_lock_header() {
