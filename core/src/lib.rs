@@ -26,6 +26,8 @@ mod telemetry;
 
 mod backoff;
 
+mod health;
+
 pub mod driver;
 
 mod task;
@@ -82,10 +84,11 @@ pub use base::{codec, config, error};
 pub use call::{RequestSource, TraceContext, TraceFlags};
 pub use dispatch::{Page, PageIter};
 pub use feed::{Change, ChangeBatch};
+pub use health::Liveness;
 pub use pd::{MetadataChange, MinResolved, SafePointChange};
 pub use raw::{Checksum, ColumnFamily, Swap, Ttl};
 pub use replica::{Isolation, ReplicaRead};
-pub use routing::store::{Engine, Liveness};
+pub use routing::store::Engine;
 pub use telemetry::stats;
 pub use txn::pessimistic::LockedKey;
 pub use wire::{HttpRequest, HttpResponse, batch_commands, tso};

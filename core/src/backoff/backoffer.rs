@@ -115,6 +115,12 @@ impl Backoffer {
         if let Some(cap) = cap {
             delay = self.capped(delay, cap);
         }
+        if let Some((early_kind, end)) = self.history.as_ref().and_then(|it| it.first_early_end)
+            && early_kind == kind
+            && now < end
+        {
+            delay = delay.min(end - now);
+        }
         if let Some(deadline) = self.deadline {
             delay = delay.min(deadline - now);
         }
@@ -174,6 +180,18 @@ impl Backoffer {
             history.excluded += delay;
         }
         history.kinds[kind as usize] += delay;
+    }
+
+    /// Records that a recovery has ended the last backoff before `planned_end`. If the first such
+    /// retry is in vain, the call only waits for the rest of that backoff. Otherwise it would wait
+    /// longer than without the retry.
+    pub(crate) fn on_ended_early(&mut self, kind: BackoffKind, planned_end: Instant) {
+        let history = self.history.get_or_insert_default();
+        if history.first_early_end.is_none() {
+            history.first_early_end = Some((kind, planned_end));
+            let completed = &mut self.completed[kind as usize];
+            *completed = completed.saturating_sub(1);
+        }
     }
 
     /// Schedules a backoff from `now` that a recovery may end. Returns its earliest end.
@@ -357,6 +375,8 @@ pub(super) struct BackoffHistory {
     lock_retries_until: Option<Instant>,
     /// The times at which the last two backoffs would have ended without recoveries.
     scheduled_ends: [Instant; 2],
+    /// The kind and the planned end of the first backoff that a recovery has ended.
+    first_early_end: Option<(BackoffKind, Instant)>,
     /// The most recent failures, oldest first.
     causes: SmallVec<[Cause; CAUSES_KEPT]>,
     /// The last lock that was waited for.

@@ -337,6 +337,14 @@ planted_bugs! {
     WaitForEachAbandonedLock = "wait-for-each-abandoned-lock",
     /// Extends the locks of open transactions after their client is closed.
     HeartbeatsAfterClose = "heartbeats-after-close",
+    /// Checks no route after a request has timed out, was dropped, or was refused as busy.
+    NoCheckAfterMiss = "no-check-after-miss",
+    /// Keeps a sent request at its store although another one leads.
+    StayAtFormerLeader = "stay-at-former-leader",
+    /// Ignores the response to a request that was sent again elsewhere.
+    IgnoreFirstResponse = "ignore-first-response",
+    /// Sends a raw write to the new leader while it is in flight at the former one.
+    ResendRawWrites = "resend-raw-writes",
 }
 
 /// Whether this bug is enabled on the current thread.

@@ -64,6 +64,9 @@ impl Call<'_> {
             let end = self.sleep(kind, awaited, now, delay).await;
             timer.stop(self, |pause| Measure::Backoff { kind, pause });
             self.backoff.slept(kind, end.since(now));
+            if end < now + delay {
+                self.backoff.on_ended_early(kind, now + delay);
+            }
             if self.backoff.is_past_deadline(io.now()) {
                 return Err(self.deadline_exceeded(Why::Backoff(kind), None));
             }

@@ -50,18 +50,7 @@ struct KeepOpen<'a, 'io> {
 
 impl Drop for KeepOpen<'_, '_> {
     fn drop(&mut self) {
-        if !self.sending.withdraw()
-            && self.sending.is_in_flight()
-            && self.late.all.count() < OPEN_MAX
-            && let Some(reply) = self.sending.detach()
-        {
-            let keys = self.request.mutations.iter();
-            self.late.requests.lock().push(LateRequest {
-                reply,
-                keys: keys.map(|it| Bytes::copy_from_slice(&it.key)).collect(),
-                _counted: self.late.all.add(1),
-            });
-        }
+        self.late.keep(&mut self.sending, self.request);
     }
 }
 
@@ -109,6 +98,22 @@ impl LateRequests {
             address,
             sent,
         })))
+    }
+
+    /// Keeps a request open whose sender no longer waits for it.
+    pub(super) fn keep(&self, sending: &mut Perform<'_, '_>, request: &PessimisticLockRequest) {
+        if !sending.withdraw()
+            && sending.is_in_flight()
+            && self.all.count() < OPEN_MAX
+            && let Some(reply) = sending.detach()
+        {
+            let keys = request.mutations.iter();
+            self.requests.lock().push(LateRequest {
+                reply,
+                keys: keys.map(|it| Bytes::copy_from_slice(&it.key)).collect(),
+                _counted: self.all.add(1),
+            });
+        }
     }
 
     /// Takes the requests out, if there are any.

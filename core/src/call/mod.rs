@@ -11,6 +11,7 @@
 //! | `measure` | metric events that statistics do not include |
 //! | `first_response` | requests to a region that have a stream of responses |
 //! | `late` | lock requests that are still in flight after their timeout |
+//! | `resumed` | a request that stays open while it is sent to another store |
 //! | `row_limit` | the rows of a read after a request has timed out |
 //! | `source`, `trace` | the request source and the trace context |
 
@@ -22,6 +23,7 @@ mod limits;
 mod measure;
 mod observe;
 mod options;
+mod resumed;
 mod row_limit;
 mod source;
 mod trace;
@@ -269,8 +271,8 @@ impl<'a> Call<'a> {
         self.send_or_reroute(rpc, None::<&NoReroute>)
     }
 
-    /// As [`send`](Self::send). If the request has to wait for its connection, `reroute` looks for
-    /// a better address meanwhile.
+    /// As [`send`](Self::send). If the request waits for its connection or is overdue, `reroute`
+    /// looks for a better route meanwhile.
     #[expect(clippy::manual_async_fn, reason = "it would keep the request twice")]
     pub(crate) fn send_or_reroute(
         &mut self,

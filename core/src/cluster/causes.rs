@@ -29,7 +29,7 @@ impl Cluster {
     /// The cause for work on a key that has had no response: its leader, or PD if that is unknown.
     pub(crate) fn no_response_at(&self, key: Option<LookupKey<'_>>) -> Error {
         match key.and_then(|key| self.regions.cached_at(key)) {
-            Some(region) => region.peers()[region.leader_index()].store.timeout_error(),
+            Some(region) => region.leader_store().timeout_error(),
             None => self.pd.loss(),
         }
     }

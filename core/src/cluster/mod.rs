@@ -8,7 +8,8 @@
 //! | `region_refresh` | reloading all regions of a range |
 //! | `region_scan` | a page of PD's regions, without gaps |
 //! | `store_monitor`, `store_probes` | resolving stores; probing them |
-//! | `replica_queries` | asking the replicas of a region for its leader |
+//! | `test_reads` | trivial reads that show whether a replica responds, and which one leads |
+//! | `route_checks` | finding the new leaders of a store that gives no useful response |
 //! | `causes` | the server or lock that other work waits for, for timeouts |
 //! | `periodic` | the periodic requests to PD |
 //! | `features` | the check that all stores have a feature |
@@ -33,11 +34,12 @@ mod region_listing;
 mod region_loader;
 mod region_refresh;
 mod region_scan;
-mod replica_queries;
 mod resource_control;
+mod route_checks;
 mod safe_timestamps;
 mod store_monitor;
 mod store_probes;
+mod test_reads;
 #[cfg(test)]
 mod tests;
 
@@ -55,8 +57,9 @@ pub(crate) use oracle::TimestampSource;
 pub(crate) use region_listing::RegionListing;
 pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
 pub(crate) use resource_control::controller::ResourceGroups;
+pub(crate) use route_checks::ROUND_INTERVAL;
 pub(crate) use safe_timestamps::SafeTimestamps;
-pub(crate) use store_monitor::{StoreMonitor, with_heartbeat};
+pub(crate) use store_monitor::{ReadTest, StoreMonitor, with_heartbeat};
 
 /// The parts of a client that all its transactions, snapshots and calls share.
 pub(crate) struct Cluster {
@@ -75,7 +78,7 @@ pub(crate) struct Cluster {
     /// Whether a store has confirmed that it supports TTLs for raw values.
     pub(crate) supports_ttl: AtomicBool,
     activity: periodic::Activity,
-    replica_queries: Arc<replica_queries::ReplicaQueries>,
+    route_checks: route_checks::RouteChecks,
 }
 
 impl Cluster {
@@ -97,7 +100,7 @@ impl Cluster {
             late_requests: Gauge::default(),
             supports_ttl: AtomicBool::new(false),
             activity: periodic::Activity::default(),
-            replica_queries: Arc::default(),
+            route_checks: route_checks::RouteChecks::default(),
             pd,
             stores,
             call_options,

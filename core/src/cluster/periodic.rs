@@ -107,7 +107,7 @@ impl Cluster {
 
     async fn run_round(&self, io: &Io<'_>, listing: StoreListing, deadline: Instant) {
         let stores = &self.stores;
-        let slow = stores.table.compare_health(io.now());
+        stores.compare_health(io);
         self.regions.sweep_many(io.now());
         let once = self.call_options.for_one_attempt();
         let options = match listing {
@@ -116,9 +116,6 @@ impl Cluster {
             // The next request that needs a feature of the stores lists them first.
             StoreListing::Skipped => return stores.table.mark_outdated(),
         };
-        for store in slow {
-            stores.request_health_feedback(io, store);
-        }
         stores.probe_unused(io);
         let mut call = Call::new(io, options, budget::UNLIMITED).with_deadline(Some(deadline));
         // After a failure the next round tries again.

@@ -243,12 +243,10 @@ impl RegionLoader {
         });
     }
 
-    /// Reloads a region, which stays in use meanwhile. Concurrent callers share the load. After a
-    /// failure, the cache is unchanged.
-    pub(crate) async fn reload(self: &Arc<Self>, io: &Io<'_>, region: &CachedRegion) {
-        let of = LoadOf::Successor(region.ver_id());
-        let key = region.start().clone();
-        let _ = self.start_load(io, of, RegionQuery::Holding(key)).await;
+    /// The cached region that has replaced this one, or else the region itself.
+    pub(crate) fn current(&self, region: &Arc<CachedRegion>) -> Arc<CachedRegion> {
+        self.cached(region.start())
+            .unwrap_or_else(|| region.clone())
     }
 
     /// Waits for a shared load of the region.
@@ -352,7 +350,7 @@ impl RegionLoader {
     }
 
     /// Caches a region that PD has returned.
-    async fn insert(
+    pub(super) async fn insert(
         &self,
         call: &Call<'_>,
         found: RegionData,

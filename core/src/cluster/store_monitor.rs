@@ -1,18 +1,20 @@
 //! Resolves stores with PD, and sends them requests that are not for a region. (client-go:
 //! `storeCache`)
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use tikv_proto::metapb;
 
 use super::Background;
 use crate::backoff::budget;
-use crate::base::{Error, Instant, Result, TransportError, Why};
+use crate::base::{Error, Instant, Mutex, Result, TransportError, Why};
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Io, ResponseStream, Rpc};
 use crate::pd::PdClient;
-use crate::routing::{Liveness, ResolveState, StoreEntry, StoreTable};
+use crate::routing::{CachedRegion, Liveness, ResolveState, StoreEntry, StoreTable};
 use crate::task::{Flights, Loads, join_all};
 use crate::telemetry::metrics::{ClusterState, Measure, StoreReading};
 use crate::wire::context::{AttemptContext, RequestContext};
@@ -39,7 +41,33 @@ pub(crate) struct StoreMonitor {
     /// The wait for a new list after the client has been idle.
     pub(super) renewals: Arc<Flights<(), ()>>,
     loads: Arc<Loads<u64, Result<()>>>,
-    pub(super) probes: Arc<Flights<u64, Liveness>>,
+    /// The probes in flight, by their store.
+    pub(super) probes: Arc<Flights<(u64, ProbeKind), Liveness>>,
+    /// The last test of each store's reads, and the time at which it began.
+    pub(super) read_tests: Mutex<BTreeMap<u64, (ReadTest, Instant)>>,
+}
+
+/// A store has at most one probe of each kind in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ProbeKind {
+    HealthCheck,
+    /// A health check that a very slow store passes too. No caller waits for it.
+    LongHealthCheck,
+    TestRead,
+}
+
+/// A test of whether a store serves reads.
+#[derive(Clone)]
+pub(crate) struct ReadTest {
+    pub(crate) region: Arc<CachedRegion>,
+    /// The index of the store's peer.
+    pub(crate) index: usize,
+    /// The time within which a response passes the test.
+    pub(crate) limit: Duration,
+}
+
+impl ReadTest {
+    pub(crate) const LIMIT_MAX: Duration = Duration::from_millis(500);
 }
 
 impl StoreMonitor {
@@ -53,6 +81,7 @@ impl StoreMonitor {
             call_options,
             renewals: Arc::default(),
             probes: Arc::default(),
+            read_tests: Mutex::default(),
         }
     }
 

@@ -1,22 +1,28 @@
-//! Checks the liveness of stores. An unreachable one is probed until it recovers: every second
-//! while calls need it, and otherwise with backoff. (client-go: `Store.requestLiveness`,
+//! The prober: sends the probes that the health of a store needs, and reports its changes.
+//!
+//! A store that is lost or unresponsive is probed until it recovers: every second while calls need
+//! it, and otherwise with backoff. (client-go: `Store.requestLiveness`,
 //! `startHealthCheckLoopIfNeeded`)
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb::GetHealthFeedbackRequest;
 use tikv_proto::metapb;
 
-use super::{StoreMonitor, with_heartbeat};
+use super::store_monitor::{ProbeKind, ReadTest, StoreMonitor, with_heartbeat};
 use crate::backoff::{Service, budget};
-use crate::base::{Error, TransportError, Why};
+use crate::base::{Error, Instant, Result, TransportError, Why, boxed, earliest};
 use crate::call::Call;
 use crate::driver::{Io, Rpc};
+use crate::health::{
+    self, AvoidReason, AvoidanceChange, LONG_CHECK_FACTOR, NeededProbe, Probed, Signal,
+};
 use crate::pd::BRIEF_PD_TIMEOUT;
-use crate::routing::{Liveness, Probed, ResolveState, StoreEntry};
-use crate::task::{Flight, join_all, until};
+use crate::routing::{Liveness, ResolveState, StoreEntry};
+use crate::task::{Flight, join_all, sleep, until};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::{Command, HealthCheckRequest, Response, ServingStatus};
@@ -30,6 +36,11 @@ const PROBE_DELAY_NEEDED: Duration = Duration::from_secs(1);
 const PROBE_DELAY_IN_USE: Duration = Duration::from_secs(10);
 /// The longest delay.
 const PROBE_DELAY_MAX: Duration = Duration::from_secs(60);
+/// The least interval between the tests that late reads cause at one store.
+const READ_TEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for which a store has to meet the limit of the test that it has failed. That limit may
+/// come from one hasty caller, and be below the usual latency of the store.
+const SHORT_LIMIT_KEPT: Duration = Duration::from_secs(300);
 /// The timeout of a request for health feedback.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of probes after which a store is resolved again: in a container, it may have
@@ -68,11 +79,48 @@ impl StoreMonitor {
         }
     }
 
-    /// Probes the unreachable stores that no call has needed lately, in the background.
+    /// Probes a lost store that a replica names as its new leader, and waits briefly for the result.
+    /// It has probably restarted, and the next regular probe may be a second away.
+    pub(crate) async fn probe_new_leader(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        store: &Arc<StoreEntry>,
+    ) {
+        let now = call.now();
+        if store.liveness() == Liveness::Unreachable
+            && store.claim_probe(now, PROBE_DELAY_MIN).is_some()
+        {
+            let end = earliest(call.deadline(), Some(now + PROBE_DELAY_MIN));
+            let _ = until(
+                call.io(),
+                end,
+                Why::StoreProbe,
+                self.probe(call.io(), store),
+            )
+            .await;
+        }
+    }
+
+    /// Compares the read latencies of the stores since the last call, and reports the changes that
+    /// these, slow scores and the passing of time have caused.
+    pub(super) fn compare_health(self: &Arc<Self>, io: &Io<'_>) {
+        let stores = self.table.all();
+        health::compare(stores.iter().map(|store| store.health()), io.now());
+        for store in &stores {
+            self.report_avoidance(io, store);
+        }
+    }
+
+    /// Probes the stores that are not healthy and had no probe lately, in the background.
     pub(super) fn probe_unused(self: &Arc<Self>, io: &Io<'_>) {
         for store in self.table.all() {
-            if store.claim_probe(io.now(), PROBE_DELAY_IN_USE).is_some() {
-                drop(self.probe(io, &store));
+            if store.health().needed_probe(io.now()) == Some(NeededProbe::Feedback)
+                || store.claim_probe(io.now(), PROBE_DELAY_IN_USE).is_some()
+            {
+                let stores = self.clone();
+                io.spawn("ask_for_health", move |io| async move {
+                    stores.send_needed_probe(&io, &store).await;
+                });
             }
         }
     }
@@ -103,109 +151,263 @@ impl StoreMonitor {
         join_all(unwatched.iter().map(|store| self.probe(io, store))).await;
     }
 
-    /// Requests health feedback from a slow store in the background. The response has a slow score,
-    /// and its latency shows whether the store is still slow.
-    pub(super) fn request_health_feedback(self: &Arc<Self>, io: &Io<'_>, store: Arc<StoreEntry>) {
-        let stores = self.clone();
-        io.spawn("ask_for_health", move |io| async move {
-            let Some(endpoint) = store.endpoint() else {
-                return;
-            };
-            let command = GetHealthFeedbackRequest::default().into();
-            let mut call = Call::new(&io, &stores.call_options, budget::UNLIMITED);
-            let deadline = io.now() + HEALTH_TIMEOUT;
-            let _ = stores.send(&mut call, &endpoint, command, deadline).await;
-            let now = call.ended_at();
-            store.health().on_probe(now.since(io.began()), now);
-        });
+    /// Sends the probe that can show a store's recovery, and records its result.
+    async fn send_needed_probe(self: &Arc<Self>, io: &Io<'_>, store: &Arc<StoreEntry>) {
+        let began = io.now();
+        match store.health().needed_probe(began) {
+            None => {}
+            Some(NeededProbe::HealthCheck) => _ = self.probe(io, store).await,
+            Some(NeededProbe::TestRead) => {
+                let failed = self.read_tests.lock().get(&store.id()).cloned();
+                let Some((mut test, failed_at)) = failed else {
+                    return;
+                };
+                if began.since(failed_at) >= SHORT_LIMIT_KEPT {
+                    test.limit = ReadTest::LIMIT_MAX;
+                }
+                if self.passes_test(io, &test).await {
+                    self.observe(io, store, Signal::TestPassed);
+                }
+            }
+            // The response has a slow score, and its latency shows whether the store is still slow.
+            Some(NeededProbe::Feedback) => {
+                let Some(endpoint) = store.endpoint() else {
+                    return;
+                };
+                let command = GetHealthFeedbackRequest::default().into();
+                let mut call = Call::new(io, &self.call_options, budget::UNLIMITED);
+                let _ = self
+                    .send(&mut call, &endpoint, command, began + HEALTH_TIMEOUT)
+                    .await;
+                self.observe(io, store, Signal::Feedback(io.now().since(began)));
+            }
+        }
     }
 
-    /// Probes a store, and starts to watch it if it is not reachable. Requests that fail at the
-    /// same time share one probe. It continues if the future is dropped.
+    /// Sends a store a health check. Requests that fail at the same time share one. It continues if
+    /// the future is dropped.
     pub(crate) fn probe(
         self: &Arc<Self>,
         io: &Io<'_>,
         store: &Arc<StoreEntry>,
-    ) -> impl Future<Output = Liveness> + Send + use<> {
-        let (stores, of) = (self.clone(), store.clone());
-        let probe = move |io: Io<'static>| async move {
-            // A store that hangs is reported once, as unreachable.
-            io.never_report_slow();
-            let (found, cause) = stores.check_health(&io, &of).await;
-            io.note(RoutingMeasure::HealthCheck {
-                address: &of.meta().address,
-                time: io.now().since(io.began()),
-                is_ok: found == Liveness::Reachable,
-            });
-            match of.on_probed(found, cause, io.now()) {
-                Probed::Unchanged => {}
-                Probed::Lost(cause) => {
-                    let store = of.id();
-                    io.report(&Event::StoreUnreachable { store, cause });
-                    stores.pd.note_liveness(&io, Some(store), true);
-                    watch(Arc::downgrade(&stores), &io, of);
-                }
-                Probed::Back(after) => {
-                    io.report(&Event::StoreReachable {
-                        store: of.id(),
-                        address: of.address().unwrap_or_default(),
-                        after,
-                    });
-                    stores.pd.note_liveness(&io, Some(of.id()), false);
-                    let recoveries = stores.call_options.recoveries();
-                    recoveries.on_served(Service::Store(of.id()), io.now());
-                }
+    ) -> BoxFuture<'static, Liveness> {
+        self.start_probe(io, store, ProbeKind::HealthCheck, |stores, io, store| async move {
+            let usual = stores.call_options.config.stores.liveness_timeout;
+            let timeout = store.health().check_timeout(usual, io.now());
+            let signal = stores.check_health(&io, &store, timeout).await;
+            if matches!(&signal, Signal::CheckFailed { cause: Error::Transport(failure), .. } if failure.error.is_response_timeout()) {
+                stores.start_long_check(&io, &store);
             }
-            found
-        };
-        let found = self.probes.join(io, "probe_store", store.id(), probe);
-        async { found.await.unwrap_or(Liveness::Unknown) }
+            stores.observe(&io, &store, signal);
+        })
     }
 
-    /// Sends a health check. Returns the liveness, and the cause of a failure.
-    async fn check_health(&self, io: &Io<'_>, store: &StoreEntry) -> (Liveness, Option<Error>) {
-        let failed = |error: TransportError| Some(store.failure(error));
-        let Some(endpoint) = store.endpoint() else {
-            return (Liveness::Unreachable, None);
+    /// As [`probe`](Self::probe), for a request that can go on without the result. It waits only
+    /// for the usual timeout, even if the check of a slow store has a longer one.
+    pub(crate) async fn probe_briefly(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        store: &Arc<StoreEntry>,
+    ) -> Liveness {
+        let now = io.now();
+        let usual = self.call_options.config.stores.liveness_timeout;
+        let end = (store.health().check_timeout(usual, now) > usual).then(|| now + usual);
+        let found = until(io, end, Why::StoreProbe, self.probe(io, store)).await;
+        found.unwrap_or_else(|_| store.liveness())
+    }
+
+    /// Starts a health check that tells a slow store from a dead one. The short checks go on beside
+    /// it, since they notice sooner that a store is back.
+    fn start_long_check(self: &Arc<Self>, io: &Io<'_>, store: &Arc<StoreEntry>) {
+        let check = |stores: Arc<Self>, io: Io<'static>, store: Arc<StoreEntry>| async move {
+            let usual = stores.call_options.config.stores.liveness_timeout;
+            let signal = stores
+                .check_health(&io, &store, usual.saturating_mul(LONG_CHECK_FACTOR))
+                .await;
+            stores.observe(&io, &store, signal);
+            // The store may have been paused, and be fast again. Its checks are then short again.
+            if store.health().check_timeout(usual, io.now()) > usual {
+                stores.probe(&io, &store).await;
+            }
         };
-        let not_serving = |status: ServingStatus| {
-            failed(TransportError::Connect {
-                address: endpoint.address().clone(),
+        drop(self.start_probe(io, store, ProbeKind::LongHealthCheck, check));
+    }
+
+    /// Tests whether a store serves reads, once the last test is long enough ago. Concurrent
+    /// callers share the test. It continues if the future is dropped.
+    pub(crate) fn test_reads(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        test: ReadTest,
+    ) -> BoxFuture<'static, Liveness> {
+        let store = test.region.peers()[test.index].store.clone();
+        self.start_probe(
+            io,
+            &store,
+            ProbeKind::TestRead,
+            |stores, io, store| async move {
+                let last = stores
+                    .read_tests
+                    .lock()
+                    .get(&store.id())
+                    .map(|(_, began)| *began);
+                let due = last.map_or(Instant::ZERO, |began| began + READ_TEST_INTERVAL);
+                let slept = sleep(&io, due.since(io.now()), Why::StoreProbe).await;
+                if slept.is_err() || store.health().is_out_of_service() {
+                    return;
+                }
+                let started = (test.clone(), io.now());
+                stores.read_tests.lock().insert(store.id(), started);
+                if stores.fails_test(&io, &test).await {
+                    stores.observe(&io, &store, Signal::TestFailed);
+                }
+            },
+        )
+    }
+
+    /// Starts a probe unless one of its kind is in flight. The future has the liveness after it.
+    fn start_probe<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        store: &Arc<StoreEntry>,
+        kind: ProbeKind,
+        probe: impl FnOnce(Arc<Self>, Io<'static>, Arc<StoreEntry>) -> F + Send + 'static,
+    ) -> BoxFuture<'static, Liveness> {
+        let stores = self.clone();
+        let store = store.clone();
+        let key = (store.id(), kind);
+        let found = self
+            .probes
+            .join(io, "probe_store", key, move |io| async move {
+                // A store that hangs is reported once, as unreachable or as avoided.
+                io.never_report_slow();
+                probe(stores, io, store.clone()).await;
+                store.liveness()
+            });
+        boxed(async { found.await.unwrap_or(Liveness::Unknown) })
+    }
+
+    /// Sends a health check, and returns its result.
+    async fn check_health(&self, io: &Io<'_>, store: &StoreEntry, timeout: Duration) -> Signal {
+        let began = io.now();
+        let result = self.request_status(io, store, began + timeout).await;
+        io.note(RoutingMeasure::HealthCheck {
+            address: &store.meta().address,
+            time: io.now().since(began),
+            is_ok: matches!(result, Ok(ServingStatus::Serving)),
+        });
+        let found = match result {
+            Ok(ServingStatus::Serving) => return Signal::CheckPassed { began },
+            Ok(ServingStatus::Unknown | ServingStatus::ServiceUnknown) => Liveness::Unknown,
+            Ok(ServingStatus::NotServing) | Err(_) => Liveness::Unreachable,
+        };
+        let cause = match result {
+            Ok(status) => store.failure(TransportError::Connect {
+                address: store.meta().address.clone(),
                 message: format!("the health check says {status:?}").into(),
-            })
+            }),
+            Err(cause) => cause,
         };
+        Signal::CheckFailed {
+            found,
+            cause,
+            began,
+        }
+    }
+
+    async fn request_status(
+        &self,
+        io: &Io<'_>,
+        store: &StoreEntry,
+        deadline: Instant,
+    ) -> Result<ServingStatus> {
+        let endpoint = store.endpoint().ok_or_else(|| store.timeout_error())?;
         let command = Command::HealthCheck(HealthCheckRequest::default());
         let mut call = Call::new(io, &self.call_options, budget::UNLIMITED);
-        let deadline = call.now() + call.config().stores.liveness_timeout;
         match call.send(Rpc::new(&endpoint, &command, deadline)).await {
-            Ok(Response::HealthCheck(reply)) => match reply.status() {
-                ServingStatus::Serving => (Liveness::Reachable, None),
-                status @ (ServingStatus::Unknown | ServingStatus::ServiceUnknown) => {
-                    (Liveness::Unknown, not_serving(status))
-                }
-                status @ ServingStatus::NotServing => (Liveness::Unreachable, not_serving(status)),
-            },
+            Ok(Response::HealthCheck(reply)) => Ok(reply.status()),
             // A server that responds at all is reachable.
-            Err(error) if error.is_unimplemented() => (Liveness::Reachable, None),
-            Ok(_) => (Liveness::Unreachable, None),
-            Err(error) => (Liveness::Unreachable, failed(error)),
+            Err(error) if error.is_unimplemented() => Ok(ServingStatus::Serving),
+            Ok(_) => Err(store.timeout_error()),
+            Err(error) => Err(store.failure(error)),
+        }
+    }
+
+    /// Records an observation, reports what it has changed, and starts the probes of a new state.
+    pub(crate) fn observe(self: &Arc<Self>, io: &Io<'_>, store: &Arc<StoreEntry>, signal: Signal) {
+        let id = store.id();
+        let has_failed_test = matches!(signal, Signal::TestFailed);
+        let change = store.health().on(signal, io.now());
+        if has_failed_test || change != Probed::Unchanged {
+            watch(Arc::downgrade(self), io, store.clone());
+        }
+        match change {
+            Probed::Unchanged => {}
+            Probed::Lost(cause) => {
+                io.report(&Event::StoreUnreachable { store: id, cause });
+                self.pd.note_liveness(io, Some(id), true);
+            }
+            Probed::Back(after) => {
+                let address = store.address().unwrap_or_default();
+                io.report(&Event::StoreReachable {
+                    store: id,
+                    address,
+                    after,
+                });
+                self.pd.note_liveness(io, Some(id), false);
+                let recoveries = self.call_options.recoveries();
+                recoveries.on_served(Service::Store(id), io.now());
+            }
+        }
+        self.report_avoidance(io, store);
+    }
+
+    fn report_avoidance(self: &Arc<Self>, io: &Io<'_>, store: &Arc<StoreEntry>) {
+        let Some(change) = store.health().take_change(io.now()) else {
+            return;
+        };
+        let id = store.id();
+        let address = store.meta().address.clone();
+        match change {
+            AvoidanceChange::Began(reason) => {
+                if let Some((label, reason)) = reason.label_and_text() {
+                    io.report(&Event::StoreAvoided {
+                        store: id,
+                        address,
+                        reason,
+                    });
+                    io.note(RoutingMeasure::Invalidation(label));
+                }
+                // All requests leave before they fail, so none would find that the store is down.
+                if matches!(reason, AvoidReason::Unresponsive | AvoidReason::LeaderLeft) {
+                    self.start_long_check(io, store);
+                }
+            }
+            AvoidanceChange::Ended(after) => {
+                io.report(&Event::StoreNoLongerAvoided {
+                    store: id,
+                    address,
+                    after,
+                });
+            }
         }
     }
 }
 
-/// Probes a store until it responds, it is removed, or the client is dropped.
+/// Probes a store that is lost or unresponsive, until its state changes, it is removed, or the
+/// client is dropped.
 fn watch(stores: Weak<StoreMonitor>, io: &Io<'_>, store: Arc<StoreEntry>) {
-    let Some(since) = store.lost_since() else {
+    let Some(since) = store.watched_since() else {
         return;
     };
     io.spawn("watch_store", move |io| async move {
         let mut delay = PROBE_DELAY_MIN;
         loop {
             io.sleep_until(io.now() + delay, Why::StoreProbe).await;
-            // A later outage has a task of its own.
+            // A later state has a task of its own.
             let stores = stores
                 .upgrade()
-                .filter(|_| store.lost_since() == Some(since));
+                .filter(|_| store.watched_since() == Some(since));
             let Some(stores) = stores else {
                 return;
             };
@@ -214,7 +416,7 @@ fn watch(stores: Weak<StoreMonitor>, io: &Io<'_>, store: Arc<StoreEntry>) {
                 if delay <= PROBE_DELAY_NEEDED {
                     stores.recheck(&io, &store, due.number);
                 }
-                stores.probe(&io, &store).await;
+                stores.send_needed_probe(&io, &store).await;
             }
             delay = next_delay(delay, io.now().since(since));
         }

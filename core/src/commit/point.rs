@@ -8,6 +8,7 @@
 //! earlier attempts; a transport error decides nothing.
 
 use std::fmt;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use smallvec::{SmallVec, smallvec};
@@ -15,7 +16,7 @@ use smallvec::{SmallVec, smallvec};
 use super::safe_point_check::SafePointCheck;
 use crate::base::{Instant, Mutex, Result, Timestamp};
 use crate::call::Call;
-use crate::dispatch::{CommitGuard, CommitParts};
+use crate::dispatch::{CommitGuard, CommitParts, OpenEnd};
 use crate::plant;
 
 /// The parts that must be executed to commit a transaction: the commit of its primary or, with
@@ -39,6 +40,8 @@ impl fmt::Debug for CommitPoint {
 struct PointState {
     /// The commit of the primary, then the prewrite of each mutation if prewrites may commit.
     parts: SmallVec<[PartState; 16]>,
+    /// The attempts that are in flight beside later ones. Their parts count as lost meanwhile.
+    open: Vec<Arc<CommitParts>>,
     forbidden: bool,
     /// Whether no more requests are sent, although earlier ones may commit.
     is_stopping: bool,
@@ -81,6 +84,7 @@ impl CommitPoint {
     pub(super) fn new(check: Option<SafePointCheck>) -> Self {
         let state = Mutex::new(PointState {
             parts: smallvec![PartState::Missing],
+            open: Vec::new(),
             forbidden: false,
             is_stopping: false,
             commit_ts: Timestamp::ZERO,
@@ -115,18 +119,21 @@ impl CommitPoint {
     /// Whether a prewrite that counts towards the commit may have been executed with an unknown
     /// result.
     pub(super) fn has_lost_prewrites(&self) -> bool {
-        self.state.lock().parts[PRIMARY + 1..].contains(&PartState::Lost)
+        let state = self.state.lock();
+        (PRIMARY + 1..state.parts.len()).any(|part| state.of(part) == PartState::Lost)
     }
 
     /// Whether an attempt at these parts may have been executed with an unknown result.
     pub(super) fn may_be_applied(&self, parts: &CommitParts) -> bool {
         let state = self.state.lock();
-        (parts.indexes.iter()).any(|part| state.parts[*part] == PartState::Lost)
+        (parts.indexes.iter()).any(|part| state.of(*part) == PartState::Lost)
     }
 
     /// Records that no attempt at these parts was executed, or ever will be.
     pub(super) fn prove_missing(&self, parts: &CommitParts) {
-        self.state.lock().change(parts, |_| PartState::Missing);
+        let mut state = self.state.lock();
+        state.open.retain(|open| open.indexes != parts.indexes);
+        state.change(parts, |_| PartState::Missing);
     }
 
     /// Forbids the commit.
@@ -180,12 +187,39 @@ impl CommitGuard for CommitPoint {
             other => other,
         });
     }
+
+    fn on_kept_open(&self, attempt: &Arc<CommitParts>) {
+        self.state.lock().open.push(attempt.clone());
+        // From now on, `parts` has only the other attempts.
+        self.on_failure(attempt, false);
+    }
+
+    fn on_open_ended(&self, attempt: &Arc<CommitParts>, end: OpenEnd) {
+        let mut state = self.state.lock();
+        let Some(index) = state.open.iter().position(|it| Arc::ptr_eq(it, attempt)) else {
+            return;
+        };
+        state.open.swap_remove(index);
+        state.change(attempt, |part| match (end, part) {
+            (OpenEnd::Refused, _) | (_, PartState::NotNeeded) => part,
+            (OpenEnd::Used, PartState::Missing) => PartState::Sent,
+            (OpenEnd::Used | OpenEnd::Lost, _) => PartState::Lost,
+        });
+    }
 }
 
 impl PointState {
+    /// The state of a part, including the attempts that are kept open.
+    fn of(&self, part: usize) -> PartState {
+        if self.open.iter().any(|open| open.indexes.contains(&part)) {
+            return PartState::Lost;
+        }
+        self.parts[part]
+    }
+
     fn is_incomplete(&self) -> bool {
         plant!(UnansweredIsFailed => true);
-        self.parts.contains(&PartState::Missing)
+        (0..self.parts.len()).any(|part| self.of(part) == PartState::Missing)
     }
 
     fn change(&mut self, parts: &CommitParts, change: impl Fn(PartState) -> PartState) {
@@ -286,6 +320,37 @@ mod tests {
         assert!(!point.may_be_applied(&commit));
         point.on_failure(&commit, true);
         assert!(point.may_be_applied(&commit) && !point.has_lost_prewrites());
+    }
+
+    #[test]
+    fn a_commit_with_open_attempts_can_be_forbidden_only_once_all_are_refused() {
+        use OpenEnd::{Lost, Refused, Used};
+        // The ends of two open attempts, whether a third one is refused, and the part's state.
+        for (ends, is_refused, expected) in [
+            ([Refused, Refused], true, PartState::Missing),
+            ([Refused, Refused], false, PartState::Sent),
+            ([Lost, Refused], true, PartState::Lost),
+            ([Refused, Used], true, PartState::Sent),
+            ([Refused, Used], false, PartState::Lost),
+        ] {
+            let point = CommitPoint::new(None);
+            let commit = primary(7.into());
+            let open = ends.map(|_| Arc::new(commit.clone()));
+            for attempt in &open {
+                assert!(point.try_start(attempt));
+                point.on_kept_open(attempt);
+            }
+            assert!(point.try_start(&commit));
+            if is_refused {
+                point.on_failure(&commit, false);
+            }
+            for (attempt, end) in open.iter().zip(ends) {
+                assert!(point.forbid().is_err() && point.may_be_applied(&commit));
+                point.on_open_ended(attempt, end);
+            }
+            assert_eq!(point.state.lock().of(PRIMARY), expected, "{ends:?}");
+            assert_eq!(point.forbid().is_ok(), expected == PartState::Missing);
+        }
     }
 
     #[test]

@@ -69,6 +69,24 @@ pub(crate) trait CommitGuard: Debug + Send + Sync {
 
     /// Records that the last attempt failed or was rejected.
     fn on_failure(&self, parts: &CommitParts, may_be_applied: bool);
+
+    /// Records that the last attempt stays in flight beside later ones. It may have been executed
+    /// until its end is recorded, with the same `Arc`.
+    fn on_kept_open(&self, attempt: &Arc<CommitParts>);
+
+    /// Records the end of an attempt that was kept open.
+    fn on_open_ended(&self, attempt: &Arc<CommitParts>, end: OpenEnd);
+}
+
+/// The end of an attempt that was kept open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OpenEnd {
+    /// It was not executed.
+    Refused,
+    /// It may have been executed, and its response is not used.
+    Lost,
+    /// Its response is used, so it is the last attempt again. A later one in flight is given up.
+    Used,
 }
 
 /// The parts of a commit that one request executes. Only the [`CommitGuard`] reads the fields.

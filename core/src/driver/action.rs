@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use futures_core::Stream;
 
-use super::endpoint_health::StoreHealth;
 use super::request_stream::RequestStream;
-use super::search_rounds::SearchHistory;
 use super::spill_file::SpillFile;
 use crate::base::{Advertiser, Error, Instant, RwLock, Timestamp, TransportError, Why};
+use crate::health::StoreHealth;
 use crate::wire::batch_commands::frame::Answer;
 use crate::wire::context::RequestContext;
 use crate::wire::{Command, HttpRequest, HttpResponse, Response};
@@ -173,7 +172,6 @@ pub struct Endpoint {
     health: Arc<StoreHealth>,
     accepts_batches: bool,
     was_reached: AtomicBool,
-    searches: SearchHistory,
     /// The `zone` label of the store, which may change while its address stays.
     zone: RwLock<Option<Arc<str>>>,
     connection: OnceLock<Box<dyn Any + Send + Sync>>,
@@ -198,7 +196,6 @@ impl Endpoint {
             health,
             accepts_batches,
             was_reached: AtomicBool::new(false),
-            searches: SearchHistory::default(),
             zone: RwLock::default(),
             connection: OnceLock::new(),
         })
@@ -212,7 +209,6 @@ impl Endpoint {
             health: Arc::default(),
             accepts_batches: false,
             was_reached: AtomicBool::new(false),
-            searches: SearchHistory::default(),
             zone: RwLock::default(),
             connection: OnceLock::new(),
         })
@@ -236,11 +232,6 @@ impl Endpoint {
     /// The health state of the store.
     pub(crate) fn health(&self) -> &StoreHealth {
         &self.health
-    }
-
-    /// The recent searches of requests that have waited for a connection.
-    pub(crate) fn searches(&self) -> &SearchHistory {
-        &self.searches
     }
 
     pub(crate) fn set_zone(&self, zone: Option<Arc<str>>) {

@@ -19,6 +19,7 @@ use crate::base::error::limit;
 use crate::base::{
     BackoffKind, Error, Instant, Mutex, OnDrop, Timestamp, TransportError, Why, boxed_with,
 };
+use crate::health::Signal;
 use crate::telemetry::event::{Event, SLOW_CALL, SLOW_CALL_FAILURES};
 use crate::telemetry::metrics::{CallResult, EndedCall, Measure, ResultCell};
 use crate::telemetry::trace::{TraceCategories, TraceEvent};
@@ -206,7 +207,7 @@ impl<'d> Io<'d> {
             Payload::Decoded(response) => Ok(*response),
             Payload::Encoded(encoded) => {
                 if let Some(score) = encoded.slow_score {
-                    rpc.to.health().on_slow_score(score.get(), self.now());
+                    rpc.to.health().on(Signal::Score(score.get()), self.now());
                 }
                 encoded.decode_with(rpc.command, address, decoding)
             }

@@ -22,6 +22,8 @@
 //! - After [`Driver::cancel`], the reply is ignored.
 //! - A driver may [report](Responder::set_connecting) that a request waits for its connection. If
 //!   it can also [withdraw](Driver::withdraw) the request, calls do not wait at a silent address.
+//! - A driver may [sweep](SlowCallWatch) its pending actions. A request that hangs then has its
+//!   route checked after a second. Without sweeps, that happens when it times out or is dropped.
 //! - [`Driver::spawn`] runs background tasks until they end or the driver is dropped.
 //! - A closed driver completes all pending actions: sleeps with [`Reply::Woke`], and the others
 //!   with [`TransportError::Closed`].
@@ -110,21 +112,17 @@
 // stepper          `Stepper`: a driver that its user steps by hand
 // io               `Io`: the core's side, which turns actions into futures
 // perform          the future of one action
-// endpoint_health  the slowness signals of a store, which its `Endpoint` holds
-// search_rounds    the searches for a better address of a store, which its `Endpoint` holds
 // expected_wait    whether a call waits for another transaction
 // task_progress    the progress of a background task, which its `Io` holds
 // test_driver      the driver of unit tests
 pub(crate) mod action;
 pub(crate) mod awaited_tasks;
 pub(crate) mod contract;
-pub(crate) mod endpoint_health;
 mod expected_wait;
 pub(crate) mod io;
 pub(crate) mod perform;
 mod request_stream;
 pub(crate) mod responder;
-pub(crate) mod search_rounds;
 mod spill_file;
 mod stepper;
 pub(crate) mod task_progress;

@@ -13,7 +13,7 @@ use super::contract::Ticket;
 use super::io::Io;
 use super::responder::ReplySlot;
 use crate::backoff::Backoffer;
-use crate::base::TransportError;
+use crate::base::{Instant, TransportError};
 use crate::plant;
 
 impl<'d> Io<'d> {
@@ -22,6 +22,17 @@ impl<'d> Io<'d> {
         Perform {
             io: self,
             stage: Stage::New(action),
+            sent: None,
+            watched: None,
+            reroute: None,
+        }
+    }
+
+    /// Waits for the reply to a request that was kept open. Dropping the future cancels it.
+    pub(crate) fn resume<'a>(&'a self, request: OpenRequest) -> Perform<'a, 'd> {
+        Perform {
+            io: self,
+            stage: Stage::Started(request.slot, request.ticket, (0, 0), None),
             sent: None,
             watched: None,
             reroute: None,
@@ -38,36 +49,53 @@ pub(crate) struct Perform<'a, 'd> {
     sent: Option<&'a mut bool>,
     /// The retries of the call, while this wait is to be reported if it becomes slow.
     watched: Option<&'a Backoffer>,
-    /// The sender that searches for a better address, until its search begins.
+    /// The sender that searches for a better route, until its search ends.
     reroute: Option<&'a dyn Reroute>,
 }
 
-/// The sender of a request that can go to another server if its connection does not open.
+/// The time without a response after which a request is overdue. With four sweeps in a second, its
+/// sender learns of that within a second.
+pub(crate) const OVERDUE_AFTER: Duration = Duration::from_millis(750);
+/// The shortest wait after which a dropped request may have met a timeout of the application.
+pub(crate) const DROPPED_LATE: Duration = Duration::from_millis(50);
+
+/// The sender of a request that can go to another server.
 pub(crate) trait Reroute: Sync {
-    /// Runs while the request waits for its connection, and returns when a better address is known.
-    /// The request is then withdrawn, and fails with the returned error.
-    fn search<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, TransportError>;
+    /// The time from which the request is overdue. Zero starts the search at once, without a sweep.
+    fn overdue_at(&self) -> Instant;
+
+    /// Runs while the request waits for its connection or is overdue. When a better route is known,
+    /// it returns the address at which the request waits. An unsent request is then withdrawn.
+    fn search<'a>(&'a self, io: &'a Io<'_>, request: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>>;
+
+    /// Offers the sender a request that has a better route, and may have been sent. If it returns
+    /// `true`, the attempt ends as a timeout, and the sender must [resume](Io::resume) the request.
+    fn keep_open(&self, _request: OpenRequest) -> bool {
+        false
+    }
 }
 
-/// The error of a request that has left this address for a better one.
-pub(crate) fn rerouted_from(address: &Arc<str>) -> TransportError {
-    TransportError::Connect {
-        address: address.clone(),
-        message: "no connection yet, and another address is known by now".into(),
-    }
+/// A request that is still in flight after its attempt has ended.
+pub(crate) struct OpenRequest {
+    slot: Arc<ReplySlot>,
+    ticket: Ticket,
 }
 
 /// The sender of a request that has no other address.
 pub(crate) enum NoReroute {}
 
 impl Reroute for NoReroute {
-    fn search<'a>(&'a self, _: &'a Io<'_>) -> BoxFuture<'a, TransportError> {
+    fn overdue_at(&self) -> Instant {
+        match *self {}
+    }
+
+    fn search<'a>(&'a self, _: &'a Io<'_>, _: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>> {
         match *self {}
     }
 }
 
-/// The search for a better address, while it runs.
-type Search<'a> = Option<BoxFuture<'a, TransportError>>;
+/// The search for a better route, while it runs.
+type Search<'a> = Option<BoxFuture<'a, Arc<str>>>;
 
 enum Stage<'a> {
     New(Action<'a>),
@@ -91,7 +119,7 @@ impl<'a> Perform<'a, '_> {
         self
     }
 
-    /// Lets a request leave a connection that does not open. Its reply is then a
+    /// Lets a request leave a server that does not respond. Its reply is then a
     /// [`Reply::Response`] with an error, also if it is a timestamp.
     pub(crate) fn rerouted_by(mut self, sender: Option<&'a dyn Reroute>) -> Self {
         plant!(WaitAtSilentAddress => self);
@@ -99,21 +127,35 @@ impl<'a> Perform<'a, '_> {
         self
     }
 
-    /// Searches for a better address while the request waits for its connection. Returns the error
-    /// of the request once it is withdrawn.
+    /// Searches for a better route. Returns the error of the attempt once it has ended for one.
     #[cold]
     fn poll_search(&mut self, cx: &mut Context<'_>) -> Option<TransportError> {
-        let Stage::Started(.., search) = &mut self.stage else {
+        let sender = self.reroute?;
+        let Stage::Started(slot, ticket, _, search) = &mut self.stage else {
             return None;
         };
-        if let Some(sender) = self.reroute.take() {
-            *search = Some(sender.search(self.io));
-        }
-        let Poll::Ready(error) = search.as_mut()?.as_mut().poll(cx) else {
+        let running = search.get_or_insert_with(|| sender.search(self.io, slot.clone()));
+        let Poll::Ready(address) = running.as_mut().poll(cx) else {
             return None;
         };
         *search = None;
-        self.withdraw().then_some(error)
+        self.reroute = None;
+        let request = OpenRequest {
+            slot: slot.clone(),
+            ticket: *ticket,
+        };
+        if self.withdraw() {
+            let message = "no connection yet, and another address is known by now".into();
+            return Some(TransportError::Connect { address, message });
+        }
+        if !sender.keep_open(request) {
+            return None;
+        }
+        self.detach();
+        Some(TransportError::Deadline {
+            address,
+            sent: true,
+        })
     }
 
     fn note_sent(&mut self) {
@@ -138,6 +180,14 @@ impl<'a> Perform<'a, '_> {
         is_withdrawn
     }
 
+    /// As [`detach`](Self::detach), for a request that another task will [resume](Io::resume).
+    pub(crate) fn hand_over(&mut self) -> Option<OpenRequest> {
+        let Stage::Started(_, ticket, ..) = self.stage else {
+            return None;
+        };
+        self.detach().map(|slot| OpenRequest { slot, ticket })
+    }
+
     /// Stops waiting without cancelling the action. Returns its reply, if it has started and not
     /// ended.
     pub(crate) fn detach(&mut self) -> Option<Arc<ReplySlot>> {
@@ -159,7 +209,14 @@ impl Future for Perform<'_, '_> {
             Stage::New(action) => {
                 let io = self.io;
                 let is_watched = self.watched.is_some();
-                let (slot, responder) = ReplySlot::new(io.label, io.began(), is_watched, cx);
+                let overdue_at = self
+                    .reroute
+                    .map_or(Instant::FAR_FUTURE, Reroute::overdue_at);
+                if overdue_at == Instant::ZERO {
+                    cx.waker().wake_by_ref();
+                }
+                let (slot, responder) =
+                    ReplySlot::new(io.label, io.began(), is_watched, overdue_at, cx);
                 let target = match action {
                     Action::Send(rpc) | Action::Open(rpc) => (rpc.region(), rpc.to.store_id()),
                     _ => (None, None),
@@ -174,10 +231,10 @@ impl Future for Perform<'_, '_> {
             }
             Stage::Started(slot, _, (region, store), _) => {
                 let polled = slot.poll(cx);
-                let is_connecting = polled.is_pending() && slot.is_connecting();
+                let is_stalled = polled.is_pending() && (slot.is_connecting() || slot.is_overdue());
                 if polled.is_pending()
                     && let Some(retries) = self.watched
-                    && slot.is_overdue()
+                    && slot.is_slow()
                 {
                     let known = |id: &u64| Some(*id).filter(|id| *id != 0);
                     let target = (known(region), known(store));
@@ -185,7 +242,7 @@ impl Future for Perform<'_, '_> {
                         .report_slow_wait(retries, target, Duration::ZERO, None);
                     self.watched = None;
                 }
-                if is_connecting && let Some(error) = self.poll_search(cx) {
+                if is_stalled && let Some(error) = self.poll_search(cx) {
                     return Poll::Ready(Some(Reply::Response(Err(error))));
                 }
                 if let Poll::Ready(reply) = &polled {

@@ -33,10 +33,10 @@ impl Responder {
         self.0.as_ref().map_or(Instant::ZERO, |slot| slot.began)
     }
 
-    /// Returns a watch on the waiting call; `None` if this wait is not to be reported as slow.
+    /// Returns a watch on the waiting call; `None` if the length of this wait changes nothing.
     pub fn watch(&self) -> Option<SlowCallWatch> {
         let slot = self.0.as_ref();
-        let slot = slot.filter(|slot| slot.is_watched && !slot.is_overdue());
+        let slot = slot.filter(|slot| slot.may_become_slow() || slot.may_become_overdue());
         slot.cloned().map(SlowCallWatch)
     }
 
@@ -66,11 +66,12 @@ impl Responder {
 }
 
 /// Lets a call report [`Event::SlowCall`](super::Event::SlowCall) while it still waits for an
-/// action.
+/// action, and lets a request without a response look for another server.
 ///
-/// A driver that logs sweeps its pending actions a few times per second, and checks the
+/// A driver sweeps its pending actions a few times per second, and checks the
 /// [watch](Responder::watch) of each, so that no request needs a timer. Without sweeps, a slow call
-/// is reported when its action ends.
+/// is reported when its action ends, and the first requests to a store that hangs wait for their
+/// timeouts.
 #[derive(Clone)]
 pub struct SlowCallWatch(Arc<ReplySlot>);
 
@@ -79,7 +80,11 @@ impl SlowCallWatch {
     /// task may need.
     pub fn check(&self, now: Instant) {
         let slot = &self.0;
-        if now.since(slot.began) < SLOW_CALL || slot.is_overdue.swap(true, Ordering::AcqRel) {
+        let is_slow = slot.may_become_slow() && now.since(slot.began) >= SLOW_CALL;
+        let is_overdue = slot.may_become_overdue() && now >= slot.overdue_at;
+        slot.is_slow.fetch_or(is_slow, Ordering::AcqRel);
+        slot.is_overdue.fetch_or(is_overdue, Ordering::AcqRel);
+        if !is_slow && !is_overdue {
             return;
         }
         let waker = slot.state.lock().waker.clone();
@@ -116,6 +121,10 @@ pub(crate) struct ReplySlot {
     /// Whether the call reports this wait if it becomes slow.
     is_watched: bool,
     /// Whether a [`SlowCallWatch`] has found the call slow.
+    is_slow: AtomicBool,
+    /// The time from which the sender looks for a better route; zero for at once.
+    overdue_at: Instant,
+    /// Whether that time is known to have come.
     is_overdue: AtomicBool,
     /// Whether the driver has reported that the request waits for a connection.
     is_connecting: AtomicBool,
@@ -131,17 +140,21 @@ struct ResponderState {
 
 impl ReplySlot {
     /// Creates the slot that a call waits on, and the responder that fills it.
+    #[inline(always)]
     pub(crate) fn new(
         label: &'static str,
         began: Instant,
         is_watched: bool,
+        overdue_at: Instant,
         cx: &Context<'_>,
     ) -> (Arc<Self>, Responder) {
         let slot = Arc::new(ReplySlot {
             label,
             began,
             is_watched,
-            is_overdue: AtomicBool::new(false),
+            is_slow: AtomicBool::new(false),
+            overdue_at,
+            is_overdue: AtomicBool::new(overdue_at == Instant::ZERO),
             is_connecting: AtomicBool::new(false),
             state: Mutex::new(ResponderState {
                 waker: Some(cx.waker().clone()),
@@ -149,6 +162,18 @@ impl ReplySlot {
             }),
         });
         (slot.clone(), Responder(Some(slot)))
+    }
+
+    pub(crate) fn is_slow(&self) -> bool {
+        self.is_slow.load(Ordering::Acquire)
+    }
+
+    fn may_become_slow(&self) -> bool {
+        self.is_watched && !self.is_slow()
+    }
+
+    fn may_become_overdue(&self) -> bool {
+        self.overdue_at != Instant::FAR_FUTURE && !self.is_overdue()
     }
 
     pub(crate) fn is_overdue(&self) -> bool {

@@ -154,7 +154,7 @@ impl PdClient {
         let (endpoint, forwarder) = (Endpoint::pd(url.clone()), via.cloned().map(Endpoint::pd));
         let mut rpc = Rpc::new(&endpoint, &command, deadline);
         rpc.via = forwarder.as_ref();
-        let search = self.leader_search(url);
+        let search = self.leader_search(url, call.now());
         let is_to_leader = via.is_none() && self.discovery.is_leader(url);
         let reroute = is_to_leader.then_some(&search);
         let sent = call.send_or_reroute(rpc, reroute).await;

@@ -1,5 +1,7 @@
-//! Looks for another leader while an unsent request waits for its connection to PD's leader.
-//! `dispatch::reroute` does the same for stores.
+//! Looks for another leader of PD while a request waits for its connection or is overdue, and after
+//! one was dropped. `dispatch::to_region::reroute` does the same for stores.
+//!
+//! Only an unsent request leaves. One that was sent ends within `pd.timeout`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +10,11 @@ use futures_util::future::BoxFuture;
 
 use super::PdClient;
 use crate::backoff::budget;
-use crate::base::{TransportError, Why, boxed};
+use crate::base::{Instant, Why, boxed};
 use crate::call::Call;
-use crate::driver::Io;
-use crate::driver::perform::{Reroute, rerouted_from};
+use crate::driver::perform::{DROPPED_LATE, OVERDUE_AFTER, Reroute};
+use crate::driver::responder::ReplySlot;
+use crate::driver::{Io, TsoRequest};
 use crate::task::sleep;
 
 /// The interval at which the request checks whether another leader is known.
@@ -19,8 +22,45 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl PdClient {
     /// The search for a request that goes directly to `leader`.
-    pub(super) fn leader_search<'a>(&'a self, leader: &'a Arc<str>) -> impl Reroute + use<'a> {
-        LeaderSearch { pd: self, leader }
+    pub(super) fn leader_search<'a>(
+        &'a self,
+        leader: &'a Arc<str>,
+        sent_at: Instant,
+    ) -> impl Reroute + use<'a> {
+        LeaderSearch {
+            pd: self,
+            leader,
+            sent_at,
+        }
+    }
+
+    /// Looks for another allocator in the background, since a request was dropped without its
+    /// timestamp. If callers drop all requests before they fail, nothing else would.
+    #[cold]
+    pub(super) fn on_timestamp_dropped(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        request: &TsoRequest,
+        sent_at: Instant,
+    ) {
+        let now = io.now();
+        if now.since(sent_at) < DROPPED_LATE || !self.discovery.claim_follower_query(now) {
+            return;
+        }
+        if request.group.is_some() {
+            return drop(self.look_up_allocator(io));
+        }
+        let pd = self.clone();
+        let leader = request.url.clone();
+        io.spawn("pd_member_refresh", async move |io| {
+            pd.ask_followers(&io, &leader).await
+        });
+    }
+
+    async fn ask_followers(&self, io: &Io<'_>, leader: &Arc<str>) {
+        let call = Call::new(io, &self.call_options, budget::UNLIMITED);
+        // After a failure, the next request without a response tries again.
+        let _ = self.query_followers(&call, leader).await;
     }
 }
 
@@ -28,24 +68,28 @@ struct LeaderSearch<'a> {
     pd: &'a PdClient,
     /// The URL at which the request waits.
     leader: &'a Arc<str>,
+    sent_at: Instant,
 }
 
 impl Reroute for LeaderSearch<'_> {
-    fn search<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, TransportError> {
+    fn overdue_at(&self) -> Instant {
+        self.sent_at + OVERDUE_AFTER
+    }
+
+    fn search<'a>(&'a self, io: &'a Io<'_>, _: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>> {
         let pd = self.pd;
         let leader = self.leader;
         boxed(async move {
             while pd.discovery.is_leader(leader) {
                 if sleep(io, CHECK_INTERVAL, Why::MemberRefresh).await.is_err() {
-                    return TransportError::Closed { sent: false };
+                    // The driver is closed, and fails the request.
+                    return std::future::pending().await;
                 }
                 if pd.discovery.is_leader(leader) && pd.discovery.claim_follower_query(io.now()) {
-                    let call = Call::new(io, &pd.call_options, budget::UNLIMITED);
-                    // After a failure, the next round tries again.
-                    let _ = pd.query_followers(&call, leader).await;
+                    pd.ask_followers(io, leader).await;
                 }
             }
-            rerouted_from(leader)
+            leader.clone()
         })
     }
 }

@@ -18,7 +18,7 @@ use super::gc::NULL_KEYSPACE;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::{Service, budget};
 use crate::base::{
-    Advertiser, BackoffKind, Error, KeyMode, Result, Timestamp, TransportError, Why, boxed,
+    Advertiser, BackoffKind, Error, KeyMode, OnDrop, Result, Timestamp, TransportError, Why, boxed,
 };
 use crate::call::Call;
 use crate::driver::perform::Reroute;
@@ -133,7 +133,8 @@ impl PdClient {
             Allocator::Member(url) => (url, None),
             Allocator::Primary(url, group) => (url, Some(group)),
         };
-        let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
+        let now = call.now();
+        let deadline = call.request_deadline(now, call.config().pd.timeout)?;
         let request = TsoRequest {
             url,
             cluster_id: self.cluster_id(),
@@ -144,10 +145,13 @@ impl PdClient {
             None => (self.forwarder(), Advertiser::Pd),
             Some(_) => (None, Advertiser::TsoService),
         };
-        let search = self.leader_search(&request.url);
+        let search = self.leader_search(&request.url, now);
         let is_to_leader = via.is_none() && group.is_none();
         let reroute = is_to_leader.then_some::<&dyn Reroute>(&search);
+        let io = call.io();
+        let if_dropped = OnDrop(|| self.on_timestamp_dropped(io, &request, now));
         let granted = call.timestamp(&request, via.as_ref(), reroute).await;
+        std::mem::forget(if_dropped);
         let route = (&request.url, via.as_ref());
         let granted = granted.map_err(|error| match error {
             // Also for a readable response with timestamps that went backwards.

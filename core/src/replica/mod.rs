@@ -1,6 +1,6 @@
 //! Replica selection: the replica of a region to which each attempt of a request goes.
 //!
-//! Nothing here sends, sleeps or reads a clock: `dispatch/to_region.rs` does.
+//! Nothing here sends, sleeps or reads a clock: `dispatch::to_region` does.
 //!
 //! | file | contents |
 //! |---|---|
@@ -22,4 +22,4 @@ mod tests;
 
 pub use read_options::{Isolation, ReplicaRead};
 pub(crate) use read_options::{ReadOptions, ReplicaChoice, SelectorOptions};
-pub(crate) use selector::{SelectedReplica, Selector};
+pub(crate) use selector::{AttemptRoute, SelectedReplica, Selector};

@@ -12,6 +12,8 @@ pub(super) struct Candidate {
     pub(super) is_stale: bool,
     /// Its store is unreachable.
     pub(super) is_lost: bool,
+    /// Its store ignores test reads, or reports an unknown health.
+    pub(super) is_out_of_service: bool,
     pub(super) is_slow: bool,
     /// Its store has the preferred labels.
     pub(super) matches: bool,
@@ -49,6 +51,9 @@ impl Candidate {
             return None;
         }
         let mut score = 0;
+        if !self.is_out_of_service {
+            score |= IN_SERVICE;
+        }
         if !self.is_slow {
             score |= NOT_SLOW;
         }
@@ -91,6 +96,7 @@ impl Candidate {
     }
 }
 
+const IN_SERVICE: u8 = 32;
 const NOT_SLOW: u8 = 16;
 const LABEL_MATCH: u8 = 8;
 const PREFER_LEADER: u8 = 4;
@@ -136,7 +142,8 @@ mod tests {
         let prefer = with(mixed, |it| it.prefer_leader = true);
         let learners = with(plain, |it| it.learner_only = true);
         let tried = not_ready(follower, 1);
-        let all = NOT_SLOW | LABEL_MATCH | NOT_ATTEMPTED;
+        let hung = with(follower, |it| it.is_out_of_service = true);
+        let all = IN_SERVICE | NOT_SLOW | LABEL_MATCH | NOT_ATTEMPTED;
         for (candidate, criteria, score) in [
             (leader, plain, all),
             (follower, plain, all | NORMAL_PEER),
@@ -149,6 +156,7 @@ mod tests {
             (slow(leader), plain, all - NOT_SLOW),
             (slow(follower), plain, (all | NORMAL_PEER) - NOT_SLOW),
             (tried, plain, (all | NORMAL_PEER) - NOT_ATTEMPTED),
+            (hung, plain, (all | NORMAL_PEER) - IN_SERVICE),
             (follower, learners, all),
             (learner, learners, all | NORMAL_PEER),
             (learner, plain, all | NORMAL_PEER),
@@ -173,7 +181,7 @@ mod tests {
         ] {
             for (candidate, score) in [(leader, Some(of_leader)), (follower, of_follower)] {
                 let candidate = with(slow(candidate), |it| it.matches = matches);
-                let score = score.map(|score| score | NOT_ATTEMPTED);
+                let score = score.map(|score| score | IN_SERVICE | NOT_ATTEMPTED);
                 assert_eq!(candidate.score(&criteria), score, "{criteria:?}");
             }
         }

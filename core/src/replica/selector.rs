@@ -16,6 +16,7 @@ use super::score::{Candidate, Criteria};
 use crate::backoff::base_ms;
 use crate::base::{BackoffKind, Error, Instant, Random, TransportError};
 use crate::driver::Endpoint;
+use crate::health::{AvoidReason, Signal};
 use crate::routing::{
     CachedRegion, Effect, Flag, Hint, InvalidReason, Liveness, RegionError, RegionVerdict,
     ReplicaFlag, ResolveState, RetryDecision, Route, StoreEntry, has_store_failed, judge,
@@ -40,6 +41,33 @@ pub(crate) struct SelectedReplica<'a> {
     pub(crate) busy_threshold_ms: u32,
     /// The backoff before this attempt: the store was busy at its last one.
     pub(crate) backoff: Option<Box<DeferredBackoff>>,
+}
+
+/// The peers of an attempt, as indexes into those of its region.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AttemptRoute {
+    pub(crate) index: usize,
+    /// The peer whose store receives the request, and may forward it.
+    pub(crate) contacted: usize,
+    /// The cached leader when the attempt was selected.
+    pub(crate) known_leader: usize,
+    /// Whether the peer serves it only as the leader.
+    pub(crate) needs_leader: bool,
+    /// Whether it is a read that could have gone to another replica.
+    pub(crate) has_alternatives: bool,
+}
+
+impl AttemptRoute {
+    /// The direct route to the cached leader, which has this index.
+    pub(crate) fn to_leader(index: usize) -> Self {
+        AttemptRoute {
+            index,
+            contacted: index,
+            known_leader: index,
+            needs_leader: true,
+            has_alternatives: false,
+        }
+    }
 }
 
 /// A store that forwards requests.
@@ -79,8 +107,9 @@ pub(crate) struct Selector<'a> {
     /// Allows one more attempt although the region has been invalidated.
     once_more: bool,
     pub(super) deferred: Vec<(u64, DeferredBackoff)>,
-    probe: BusyProbe,
-    hints_followed: usize,
+    /// The index of the cached leader when the current attempt was selected.
+    known_leader: u32,
+    hints_followed: u32,
     /// The reason for which `next` has last found no replica.
     failure: SelectorFailure,
     pub(super) ties: Ties<'a>,
@@ -143,16 +172,6 @@ impl Choice {
     }
 }
 
-/// Counts the `ServerIsBusy` errors of one leader. A stuck read pool returns them before Raft is
-/// consulted, so a former leader never returns `NotLeader`. After two of them another replica is
-/// tried once, and its hint corrects the cached leader.
-#[derive(Debug, Default)]
-struct BusyProbe {
-    leader: Option<usize>,
-    count: u32,
-    fired: bool,
-}
-
 /// The tie-breaker for equal scores.
 #[derive(Debug)]
 pub(super) enum Ties<'a> {
@@ -194,7 +213,7 @@ impl<'a> Selector<'a> {
             target: None,
             once_more: false,
             deferred: Vec::new(),
-            probe: BusyProbe::default(),
+            known_leader: 0,
             hints_followed: 0,
             failure: SelectorFailure::Exhausted,
             ties: Ties::Drawn(random),
@@ -266,13 +285,15 @@ impl<'a> Selector<'a> {
         self.replicas[choice.index].attempts += 1;
         self.stays_stale = choice.stale_read;
         self.target = Some(choice);
+        let leader = self.region.leader_index();
+        self.known_leader = leader as u32;
         let backoff = self.take_deferred(peer.store.id()).map(Box::new);
         Some(SelectedReplica {
             peer: peer.peer,
             store: &peer.store,
             endpoint,
             via,
-            is_leader: choice.index == self.region.leader_index(),
+            is_leader: choice.index == leader,
             replica_read: choice.replica_read,
             stale_read: choice.stale_read,
             busy_threshold_ms: self.options.busy_threshold_ms,
@@ -303,7 +324,7 @@ impl<'a> Selector<'a> {
             .cloned()
     }
 
-    /// Records the duration of the attempt, whatever its result.
+    /// Records the duration of an attempt that has failed.
     pub(crate) fn spent(&mut self, time: Duration) {
         if let Some(target) = self.target {
             let ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
@@ -332,7 +353,8 @@ impl<'a> Selector<'a> {
                 self.region.set_proxy(target.proxy);
             }
             let plain = !target.replica_read && !target.stale_read;
-            if plain {
+            // A former leader completes the requests that it has begun.
+            if plain && self.region.leader_index() == self.known_leader as usize {
                 self.region.switch_leader(target.index);
             }
         }
@@ -366,15 +388,29 @@ impl<'a> Selector<'a> {
         verdict
     }
 
-    /// The index of the peer that the current attempt goes to, and its endpoint. `None` if another
-    /// store forwards it.
-    pub(crate) fn direct_target(&self) -> Option<(usize, Arc<Endpoint>)> {
-        let target = self.target.filter(|target| target.proxy.is_none())?;
-        Some((target.index, self.target_store()?.endpoint()?))
+    /// The route of the current attempt.
+    pub(crate) fn current(&self) -> Option<AttemptRoute> {
+        let target = self.target?;
+        Some(AttemptRoute {
+            index: target.index,
+            contacted: target.contacted(),
+            known_leader: self.known_leader as usize,
+            // The leader gets a stale read as a plain one.
+            needs_leader: !target.replica_read
+                && (!target.stale_read || target.index == self.known_leader as usize),
+            has_alternatives: self.accepts_any_replica()
+                || target.replica_read
+                || target.stale_read,
+        })
+    }
+
+    /// Whether the next attempt goes to the leader, if that is usable.
+    pub(crate) fn is_for_leader(&self) -> bool {
+        self.options.read_type == ReplicaRead::Leader
     }
 
     /// Whether the current attempt is the first of a read that any replica can serve.
-    pub(crate) fn accepts_any_replica(&self) -> bool {
+    fn accepts_any_replica(&self) -> bool {
         self.options.read_type != ReplicaRead::Leader && self.attempts == 1
     }
 
@@ -406,7 +442,7 @@ impl<'a> Selector<'a> {
             let direct = Choice::direct(leader, self.stays_stale);
             return Some(Choice { proxy, ..direct });
         }
-        if self.is_usable(leader) && !self.replicas[leader].has(ReplicaFlag::SuspectNotLeader) {
+        if self.is_usable(leader) {
             if self.avoids_busy() && self.is_busy(leader, now) {
                 let criteria = Criteria::idle_within(self.busy_threshold());
                 if let Some(index) = self.best(&criteria, now) {
@@ -470,18 +506,11 @@ impl<'a> Selector<'a> {
         })
     }
 
-    /// The best candidate, or else a leader that was only suspected. `None` ends the attempts.
+    /// The best candidate. `None` ends the attempts.
     fn best_or_give_up(&mut self, criteria: &Criteria, now: Instant) -> Option<usize> {
         let best = self.best(criteria, now);
         if best.is_some() {
             return best;
-        }
-        let leader = self.region.leader_index();
-        if self.replicas[leader].has(ReplicaFlag::SuspectNotLeader) {
-            self.replicas[leader].clear(ReplicaFlag::SuspectNotLeader);
-            if self.is_usable(leader) {
-                return Some(leader);
-            }
         }
         // Slow replicas do not invalidate the region.
         let is_slow = |replica: &Replica| replica.has(ReplicaFlag::DeadlineExceeded);
@@ -541,6 +570,7 @@ impl<'a> Selector<'a> {
             is_learner: peer.peer.role() == metapb::PeerRole::Learner,
             is_stale: self.is_stale(index),
             is_lost: peer.store.liveness() == Liveness::Unreachable,
+            is_out_of_service: peer.store.health().is_out_of_service(),
             is_slow: peer.store.health().is_slow(now),
             matches: peer.store.has_labels(self.options.labels)
                 && (self.options.stores.is_empty()
@@ -567,6 +597,7 @@ impl<'a> Selector<'a> {
     }
 
     /// Whether the replica can be tried as the leader.
+    #[inline(always)]
     fn is_usable(&self, index: usize) -> bool {
         let replica = &self.replicas[index];
         self.region.peers()[index].store.liveness() == Liveness::Reachable
@@ -617,7 +648,7 @@ impl<'a> Selector<'a> {
         if self.region.peers()[index].store.liveness() != Liveness::Reachable {
             return Hint::Unreachable;
         }
-        match self.hints_followed < self.replicas.len() + HINTS_BEYOND_REPLICAS {
+        match (self.hints_followed as usize) < self.replicas.len() + HINTS_BEYOND_REPLICAS {
             true => Hint::Good { index },
             false => Hint::Circular { index },
         }
@@ -632,7 +663,6 @@ impl<'a> Selector<'a> {
                 Effect::UseLeader => self.options.read_type = ReplicaRead::Leader,
                 Effect::OnceMore => self.once_more = true,
                 Effect::DropBusyThreshold => self.options.busy_threshold_ms = 0,
-                Effect::CountBusy => self.count_busy(),
                 Effect::Flag(flag) => self.with_target(|replica, _| replica.set(flag)),
                 Effect::CountFastRetry => self.with_target(|replica, _| {
                     replica.fast_retries = replica.fast_retries.saturating_add(1);
@@ -640,7 +670,9 @@ impl<'a> Selector<'a> {
                 Effect::EstimatedWait(wait) => {
                     self.with_target(|_, store| store.set_estimated_wait(wait, now));
                 }
-                Effect::MarkSlow => self.with_target(|_, store| store.health().mark_slow(now)),
+                Effect::MarkSlow => self.with_target(|_, store| {
+                    store.health().on(Signal::Marked(AvoidReason::Busy), now);
+                }),
                 Effect::NeedCheck => self.with_target(|_, store| {
                     store.mark_need_check();
                 }),
@@ -672,35 +704,15 @@ impl<'a> Selector<'a> {
         self.hints_followed += 1;
         let replica = &mut self.replicas[index];
         replica.clear(ReplicaFlag::NotLeader);
-        replica.clear(ReplicaFlag::SuspectNotLeader);
         if replica.is_exhausted() {
             replica.attempts = ATTEMPTS_MAX - 1;
             replica.time_ms = 0;
         }
         self.region.switch_leader(index);
+        // The store may have failed and restarted since the region was loaded.
+        self.replicas[index].epoch = self.region.peers()[index].epoch();
         if self.is_usable(index) {
             self.options.read_type = ReplicaRead::Leader;
-        }
-    }
-
-    pub(super) fn count_busy(&mut self) {
-        let leader = self.region.leader_index();
-        let on_leader = self.target.is_some_and(|target| target.index == leader);
-        let probes = self.options.read_type == ReplicaRead::Leader
-            && !self.options.stale_read
-            && on_leader
-            && !self.probe.fired;
-        if !probes {
-            return;
-        }
-        if self.probe.leader != Some(leader) {
-            self.probe.leader = Some(leader);
-            self.probe.count = 0;
-        }
-        self.probe.count += 1;
-        if self.probe.count == BUSY_BEFORE_SUSPECT {
-            self.probe.fired = true;
-            self.replicas[leader].set(ReplicaFlag::SuspectNotLeader);
         }
     }
 
@@ -730,6 +742,5 @@ impl Ties<'_> {
 
 const ATTEMPTS_MAX: u32 = 10;
 const TIME_MS_MAX: u32 = 50_000;
-pub(super) const BUSY_BEFORE_SUSPECT: u32 = 2;
 /// The number of leader hints, beyond one for each replica, after which they count as circular.
 const HINTS_BEYOND_REPLICAS: usize = 2;

@@ -11,12 +11,13 @@ use smallvec::SmallVec;
 use tikv_proto::metapb;
 
 use super::index::RegionIndex;
-use super::store::{Liveness, StoreTable};
+use super::store::StoreTable;
 use super::{
     BuildError, CachedRegion, Flag, InsertMode, Inserted, InvalidReason, RegionData, RegionTtl,
     RegionVerId,
 };
 use crate::base::{Instant, Key, KeyRange, RwLock};
+use crate::health::Liveness;
 
 /// All cached regions. (client-go: `RegionCache`)
 #[derive(Debug)]
@@ -253,6 +254,30 @@ impl RegionCache {
     fn page(&self, range: &KeyRange) -> Vec<Arc<CachedRegion>> {
         let index = self.index.read();
         index.overlapping(range).take(PAGE).cloned().collect()
+    }
+
+    /// Returns up to `limit` unexpired regions whose cached leader is on a store, among the next
+    /// few pages from `cursor` on. Advances the cursor, which wraps around.
+    pub(crate) fn led_by(
+        &self,
+        store: u64,
+        cursor: &mut Key,
+        limit: usize,
+        now: Instant,
+    ) -> Vec<Arc<CachedRegion>> {
+        let index = self.index.read();
+        let mut found = Vec::new();
+        for (scanned, region) in index.from(cursor).enumerate() {
+            if found.len() == limit || scanned == 8 * PAGE {
+                *cursor = region.start().clone();
+                return found;
+            }
+            if region.leader_store().id() == store && !region.is_expired(now) {
+                found.push(region.clone());
+            }
+        }
+        *cursor = Key::EMPTY;
+        found
     }
 
     /// Scans `limit` regions from `cursor` on, evicts the expired ones and advances pending

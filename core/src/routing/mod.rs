@@ -16,7 +16,7 @@
 //! | `bench` | the cache for benchmarks |
 //!
 //! A new region error goes into `region_error`. If it needs a new `Effect`, `replica/selector.rs`
-//! or `dispatch/to_region.rs` applies that; for a new kind of backoff, see `backoff`.
+//! or `dispatch::to_region` applies that; for a new kind of backoff, see `backoff`.
 
 mod bench;
 mod cache;
@@ -29,6 +29,7 @@ pub(crate) mod store;
 mod tests;
 mod tree;
 
+pub(crate) use crate::health::Liveness;
 pub use bench::RegionTable;
 #[cfg(test)]
 pub(crate) use cache::MissReason;
@@ -42,6 +43,4 @@ pub(crate) use region_error::{
     Effect, Hint, RegionError, RegionVerdict, ReplicaFlag, RetryDecision, Route, has_store_failed,
     judge, rerouted_verdict, transport_verdict,
 };
-pub(crate) use store::{
-    Engine, Label, Liveness, Probed, ResolveState, StoreEntry, StoreMeta, StoreTable,
-};
+pub(crate) use store::{Engine, Label, ResolveState, StoreEntry, StoreMeta, StoreTable};

@@ -1,7 +1,7 @@
 //! Classifies region errors and transport errors, and decides what to do about each, as a value.
 //!
 //! [`RegionError::classify`] decodes an error and [`judge`] decides. `replica/selector.rs` and
-//! `dispatch/to_region.rs` apply the verdict. No I/O, no clock, no loop; the table in
+//! `dispatch::to_region` apply the verdict. No I/O, no clock, no loop; the table in
 //! `tests/region_error.rs` is the specification. A new error needs a variant, a branch in
 //! `classify` and a row in that table; the compiler finds the other matches, except for the default
 //! of `relocation_backoff`. (client-go: `RegionRequestSender.onRegionError`, `onSendFail`)
@@ -14,12 +14,12 @@ use smallvec::SmallVec;
 use tikv_proto::{errorpb, metapb};
 
 use self::RetryDecision::{Backoff, Close, Fail, Postpone, Probe, Relocate, Retry};
-use super::store::Liveness;
 use super::{InvalidReason, RegionVerId};
 use crate::base::error::refusal::summary;
 use crate::base::error::server_text::{INCOMPATIBLE_PROTOCOL, ServerText};
 use crate::base::error::{ENTRY_TOO_LARGE, INCOMPATIBLE_REQUEST};
 use crate::base::{BackoffKind, Error, Key, KeyRange, RegionRefusal, TransportError, grpc_code};
+use crate::health::Liveness;
 use crate::plant;
 
 /// The reason why a store did not serve a request that reached it.
@@ -419,9 +419,6 @@ pub(crate) enum Effect {
     OnceMore,
     /// Stops the request from avoiding busy replicas.
     DropBusyThreshold,
-    /// Counts a `ServerIsBusy` without an estimated wait. After two, a leader is suspected of
-    /// having lost its leadership without noticing.
-    CountBusy,
     /// Counts an error of the replica that is first retried without backoff.
     CountFastRetry,
     /// Records the store's estimated queueing time.
@@ -441,7 +438,6 @@ pub(crate) enum ReplicaFlag {
     DataNotReady = 2,
     NotLeader = 4,
     ServerBusy = 8,
-    SuspectNotLeader = 16,
 }
 
 fn verdict(then: RetryDecision, effects: &[Effect]) -> RegionVerdict {
@@ -525,7 +521,7 @@ pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> Region
     }
 }
 
-/// Decides what to do after an unsent request has left a connection that did not open, because a
+/// Decides what to do after an unsent request has been withdrawn, because a
 /// better route is known. A read that any replica can serve treats its replica as too slow, and so
 /// does not depend on it any more.
 pub(crate) fn rerouted_verdict(accepts_any_replica: bool) -> RegionVerdict {
@@ -587,7 +583,7 @@ fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> R
                 return verdict(Relocate, &effects);
             }
         }
-        None => effects.extend([Effect::MarkSlow, Effect::CountBusy]),
+        None => effects.push(Effect::MarkSlow),
     }
     // A leader that is known to be busy is skipped, so the request does not wait for it.
     let waits_for_leader = route.can_retry_leader && !(avoids && route.on_leader);

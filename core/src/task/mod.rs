@@ -20,5 +20,5 @@ pub(crate) use byte_limit::{ByteLimit, BytePermit};
 pub(crate) use concurrent::{Unordered, join_all, try_join_all, unordered};
 pub(crate) use key_queue::{KeyQueues, QueuePermit};
 pub(crate) use shared_load::{Loads, grace_period};
-pub(crate) use singleflight::{Dropped, Flight, Flights};
+pub(crate) use singleflight::{CompletionGuard, Dropped, Flight, Flights};
 pub(crate) use wait::{AbortOnDrop, attached, detached, sleep, until, yield_now};

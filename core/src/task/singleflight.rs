@@ -204,7 +204,15 @@ impl<V: Clone> Flight<V> {
 }
 
 /// Ends a flight whose work is dropped before its end.
-struct CompletionGuard<V: Clone>(Arc<Flight<V>>);
+#[derive(Default)]
+pub(crate) struct CompletionGuard<V: Clone>(Arc<Flight<V>>);
+
+impl<V: Clone> CompletionGuard<V> {
+    /// The flight that ends when this guard is dropped.
+    pub(crate) fn flight(&self) -> Arc<Flight<V>> {
+        self.0.clone()
+    }
+}
 
 impl<V: Clone> Drop for CompletionGuard<V> {
     fn drop(&mut self) {

@@ -206,6 +206,28 @@ pub enum Event {
         /// The region.
         region: u64,
     },
+    /// A store is slow or does not serve requests, although it has not failed a health check. Reads
+    /// that any replica can serve prefer other stores. Reported again if the reason changes. Level:
+    /// warning.
+    #[non_exhaustive]
+    StoreAvoided {
+        /// The store id.
+        store: u64,
+        /// The address of the store.
+        address: Arc<str>,
+        /// A description for the operator.
+        reason: &'static str,
+    },
+    /// Reads no longer [avoid](Self::StoreAvoided) a store. Level: information.
+    #[non_exhaustive]
+    StoreNoLongerAvoided {
+        /// The store id.
+        store: u64,
+        /// The address of the store.
+        address: Arc<str>,
+        /// The time for which it was avoided.
+        after: Duration,
+    },
 }
 
 /// The duration from which a call is reported as slow.

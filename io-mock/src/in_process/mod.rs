@@ -20,7 +20,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use tikv_core::driver::{Driver, Instant, Reply, Responder, Rpc, TransportError, TsoRequest};
+use tikv_core::driver::{
+    Driver, Instant, Reply, Responder, Rpc, SlowCallWatch, TransportError, TsoRequest,
+};
 use tikv_core::wire::Response;
 use tikv_proto::cdcpb::ChangeDataEvent;
 
@@ -59,6 +61,9 @@ pub(crate) struct Inner {
     waiting: BTreeMap<WaiterId, Waiter>,
     /// The deadlines of waiting requests of in-process clients. Entries outlast the response.
     deadlines: BTreeSet<(Instant, WaiterId)>,
+    /// The waiting requests of in-process clients that may become overdue, by the time of their
+    /// one sweep. Entries outlast the response.
+    sweeps: BTreeMap<(Instant, WaiterId), SlowCallWatch>,
     /// When the next lock wait times out, as the threads know it.
     alarm_ms: Option<u64>,
     /// The last change of which watches have been notified.
@@ -69,6 +74,9 @@ pub(crate) struct Inner {
 
 /// Gets the response to a request that has waited.
 pub(crate) type Waiter = Box<dyn FnOnce(Result<Response, GrpcError>) + Send>;
+
+/// The time by which a driver that sweeps regularly has found a request overdue.
+const SWEPT_AFTER: Duration = Duration::from_secs(1);
 
 /// The error text that a [`Waiter`] gets when the deadline of its request has passed.
 const DEADLINE_EXCEEDED: &str = "the deadline of the client has passed";
@@ -85,6 +93,7 @@ impl Shared {
                 cluster,
                 waiting: BTreeMap::new(),
                 deadlines: BTreeSet::new(),
+                sweeps: BTreeMap::new(),
                 alarm_ms: None,
                 feed_readers: BTreeMap::new(),
             }),
@@ -163,7 +172,14 @@ impl Shared {
         let revision = inner.cluster.pd().watch_revision();
         let is_news = std::mem::replace(&mut inner.announced, revision) != revision;
         let readers = inner.take_feed_readers();
+        let mut swept = Vec::new();
+        while let Some(first) = inner.sweeps.first_entry()
+            && first.key().0 <= self.now()
+        {
+            swept.push(first.remove());
+        }
         drop(inner);
+        swept.iter().for_each(|watch| watch.check(self.now()));
         readers.into_iter().for_each(Waker::wake);
         if next_ms.is_some_and(|next| before.is_none_or(|before| next < before)) {
             self.wake_threads();
@@ -196,6 +212,10 @@ impl Shared {
             if let CommandReply::Waiting(id) = answer
                 && let Some(reply) = reply.take()
             {
+                let sweep = (self.now() + SWEPT_AFTER, id);
+                inner
+                    .sweeps
+                    .extend(reply.watch().map(|watch| (sweep, watch)));
                 let address = address.clone();
                 let waiter = move |response: Result<Response, GrpcError>| {
                     let to_client = |error: GrpcError| match error.message == DEADLINE_EXCEEDED {
@@ -246,7 +266,8 @@ impl Shared {
             Instant::ZERO + Duration::from_millis(after)
         });
         let deadline = inner.deadlines.first().map(|(deadline, _)| *deadline);
-        timer.into_iter().chain(deadline).min()
+        let sweep = inner.sweeps.keys().next().map(|(at, _)| *at);
+        timer.into_iter().chain(deadline).chain(sweep).min()
     }
 
     /// Gets a timestamp, through the member at `via` if that is given.

@@ -70,7 +70,7 @@ fn execute_or_inject(
     mut command: Command,
     wait_policy: WaitPolicy,
 ) -> StoreReply {
-    let region = context(&command).map(|context| context.region_id);
+    let region = region_of_injections(&command);
     let failure = cluster.take_failure(Some(store), region, &command);
     cluster.adapt_request(now_ms, store, &mut command);
     if let Some(failure) = failure
@@ -89,6 +89,13 @@ fn execute_or_inject(
         cluster.record_protocol_violation(now_ms, store, label, &response.encode());
     }
     Ok(reply)
+}
+
+/// The region whose injected failures apply to a request. They are counted, and meant for the
+/// requests of the application, so a client's test reads get none.
+fn region_of_injections(command: &Command) -> Option<u64> {
+    let context = context(command).filter(|it| it.request_source != "route_check")?;
+    Some(context.region_id)
 }
 
 /// Makes a request fail.
@@ -329,7 +336,7 @@ fn injected(cluster: &mut ClusterState, store: StoreId, command: &Command) -> Op
     if !cluster.is_up(store) {
         return None;
     }
-    let region = context(command)?.region_id;
+    let region = region_of_injections(command)?;
     let error = cluster.take_injected(store, region, command.label())?;
     region_error_reply(command, error)
 }

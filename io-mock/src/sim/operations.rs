@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::task::Waker;
 
-use tikv_core::driver::{Instant, Reply, Responder, TransportError, Why};
+use tikv_core::driver::{Instant, Reply, Responder, SlowCallWatch, TransportError, Why};
 
 use crate::address_book::Node;
 use crate::sim::client_id::ClientId;
@@ -26,6 +26,10 @@ pub(crate) struct RunningOperations {
     calls: BTreeMap<CallKey, Call>,
     /// The tasks for the executor to wake.
     pub(crate) woken: Vec<Waker>,
+    /// The requests of the last sweep, which the executor checks without the lock.
+    pub(crate) swept: Vec<SlowCallWatch>,
+    /// Whether a sweep is scheduled.
+    pub(crate) has_sweep: bool,
 }
 
 /// Task, name and start time identify a call.
@@ -180,6 +184,22 @@ impl RunningOperations {
         let pending = self.pending.get(&waiter.action);
         let waker = pending.and_then(|pending| pending.reply.set_connecting(is_connecting));
         self.woken.extend(waker);
+    }
+
+    /// Collects the requests that may become overdue, except those of paused clients. Returns
+    /// whether there are any, including those.
+    pub(crate) fn sweep(&mut self, is_paused: impl Fn(ClientId) -> bool) -> bool {
+        self.has_sweep = false;
+        for pending in self.pending.values() {
+            if !matches!(pending.reason, WaitReason::Time { .. })
+                && let Some(watch) = pending.reply.watch()
+            {
+                self.has_sweep = true;
+                self.swept
+                    .extend((!is_paused(pending.client)).then_some(watch));
+            }
+        }
+        self.has_sweep
     }
 
     /// Removes an action that is complete. Returns its responder.

@@ -30,6 +30,8 @@
 //! - `scans`: scans of all kinds beside writers. Checks: all rules for transactions.
 //! - `serializable`: serializable transactions beside writers of all other modes; range deletions;
 //!   `settle` during commits. Checks: a serial replay, in the order of real time.
+//! - `sick_server`: calls of every kind, while one server stays sick for minutes. Checks: soon after
+//!   its leaders have moved, the client does as well as a new one; no outcome becomes worse.
 //! - `txn_register`: reads, writes and updates in one call, beside transactions. Checks: each key
 //!   is linearizable; commits are ordered by real time.
 //! - `write_skew`: switch one of two lamps. Checks: never both off if the other one is locked.
@@ -45,7 +47,8 @@
 //!
 //! In seeds whose last digit is 6, messages take no time, and most clients have a timeout near the
 //! time of a commit. A loop of retries without a wait then stops the clock, which is the violation
-//! "retry without a wait". `progress` and runs with `--server-timing false` keep their latency.
+//! "retry without a wait". `progress`, `sick_server` and runs with `--server-timing false` keep
+//! their latency.
 //!
 //! # Runs without faults
 //!
@@ -95,6 +98,7 @@ pub mod replica_reads;
 pub mod scans;
 mod serializable;
 mod settling;
+mod sick_server;
 mod tuning;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_register;
@@ -178,6 +182,7 @@ workloads! {
     BusyKeys = busy_keys, "busy-keys";
     Serializable = serializable, "serializable";
     GroupCommit = group_commit, "group-commit";
+    SickServer = sick_server, "sick-server";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the
@@ -299,12 +304,13 @@ impl Workload {
             Workload::Admin => admin::configure(run),
             Workload::Feed => feed::draw_cluster(run),
             Workload::Progress => run.fault_free().configure(progress::configure),
+            Workload::SickServer => run.fault_free().configure(sick_server::configure),
             _ => run,
         };
         let (timing, run) = match (self, server_timing) {
             (_, Some(false)) => (Timing::default(), run),
-            // The bounds of that workload are multiples of the latency.
-            (Workload::Progress, _) => (Timing::full(run.config()), run),
+            // The bounds of these workloads are multiples of the latency.
+            (Workload::Progress | Workload::SickServer, _) => (Timing::full(run.config()), run),
             _ if seed % 10 == 6 => (
                 Timing::draw(run.config()).with_fast_disks(),
                 run.configure(|config| config.latency = Latency::NONE),
@@ -371,8 +377,8 @@ impl Workload {
 
     /// Runs the workload and all checks.
     pub(crate) async fn check(self, sim: Sim) -> CheckResult {
-        // That workload has outages of its own, in which locks expire.
-        if self != Workload::Progress {
+        // These workloads have outages of their own, in which locks expire.
+        if !matches!(self, Workload::Progress | Workload::SickServer) {
             sim.watch_lock_expiry();
         }
         healing::keep_survivors(&sim);

@@ -1,7 +1,6 @@
 //! The connections to a store while batching is off: each request is a unary call. (client-go:
 //! `connArray`, with `MaxBatchSize = 0`)
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -21,6 +20,9 @@ const REQUESTS_PER_CONNECTION: usize = 8;
 /// After a message of this size, each concurrent request gets a connection, as with batching.
 const LARGE_BYTES: usize = 64 << 10;
 
+/// The shortest wait after which a cancelled request may have met a timeout of the application.
+const CANCELLED_LATE: Duration = Duration::from_millis(50);
+
 /// The connections to one address. There is at least one.
 #[derive(Debug)]
 pub(crate) struct UnaryPool {
@@ -30,6 +32,26 @@ pub(crate) struct UnaryPool {
     slots: usize,
     has_large_messages: AtomicBool,
     turn: AtomicUsize,
+    /// The index of the connection that is tried first.
+    preferred: AtomicUsize,
+}
+
+/// A request in flight. If it ends without a response, its connection is tried last from then on:
+/// behind a proxy that responds to pings, nothing else shows that a connection is dead.
+struct AwaitedResponse<'a> {
+    pool: &'a UnaryPool,
+    index: usize,
+    /// The time from which the response counts as missing.
+    due: Option<Instant>,
+}
+
+impl Drop for AwaitedResponse<'_> {
+    fn drop(&mut self) {
+        if self.due.is_some_and(|due| Instant::now() >= due) {
+            let next = (self.index + 1) % self.pool.channels.len();
+            self.pool.preferred.store(next, Ordering::Relaxed);
+        }
+    }
 }
 
 impl UnaryPool {
@@ -46,6 +68,7 @@ impl UnaryPool {
             slots,
             has_large_messages: AtomicBool::new(false),
             turn: AtomicUsize::new(0),
+            preferred: AtomicUsize::new(0),
         }
     }
 
@@ -60,7 +83,9 @@ impl UnaryPool {
         set_connecting: &impl Fn(bool),
     ) -> Result<(Bytes, Duration), TransportError> {
         self.note_size(&request.body);
-        let (began, (channel, slots)) = (Instant::now(), self.choose());
+        let began = Instant::now();
+        let index = self.choose();
+        let (channel, slots) = &self.channels[index];
         let mut _slot = None;
         if priority < PRIORITY_HIGH {
             // Also before the wait for a slot, so that all requests can leave a silent address.
@@ -74,7 +99,13 @@ impl UnaryPool {
         // A slot often becomes free at the deadline, when the request before it times out.
         channel.claim(claim, deadline)?;
         let queued = began.elapsed();
+        let mut awaited = AwaitedResponse {
+            pool: self,
+            index,
+            due: Some(deadline.min(began + queued + CANCELLED_LATE)),
+        };
         let response = channel.call(request, deadline).await?;
+        awaited.due.take();
         self.note_size(&response);
         Ok((response, queued))
     }
@@ -85,25 +116,34 @@ impl UnaryPool {
         }
     }
 
-    /// The first connection with few requests, so that the others open only under load.
-    fn choose(&self) -> &(Arc<UnaryChannel>, Semaphore) {
+    /// The index of the first connection with few requests, so that the others open only under load.
+    fn choose(&self) -> usize {
         let few = if self.has_large_messages.load(Ordering::Relaxed) {
             1
         } else {
             REQUESTS_PER_CONNECTION.min(self.slots)
         };
-        let mut channels = self.channels.iter();
-        let first = channels.find(|(_, free)| self.slots - free.available_permits() < few);
+        let mut indexes = self.indexes_from(self.preferred.load(Ordering::Relaxed));
+        let first = indexes.find(|index| self.in_flight(*index) < few);
         first.unwrap_or_else(|| self.least_loaded())
     }
 
-    /// The connection with the most free slots. Equal ones take turns.
-    fn least_loaded(&self) -> &(Arc<UnaryChannel>, Semaphore) {
+    /// The index of the connection with the fewest requests. Equal ones take turns.
+    fn least_loaded(&self) -> usize {
         let first = self.turn.fetch_add(1, Ordering::Relaxed) % self.channels.len();
-        let (before, rest) = self.channels.split_at(first);
-        let all = rest.iter().chain(before);
-        let least = all.min_by_key(|(_, slots)| Reverse(slots.available_permits()));
-        least.unwrap_or(&self.channels[first])
+        let least = self
+            .indexes_from(first)
+            .min_by_key(|index| self.in_flight(*index));
+        least.unwrap_or(first)
+    }
+
+    fn indexes_from(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
+        (first..self.channels.len()).chain(0..first)
+    }
+
+    fn in_flight(&self, index: usize) -> usize {
+        let (_, free) = &self.channels[index];
+        self.slots - free.available_permits()
     }
 
     /// Makes the next requests open new connections.

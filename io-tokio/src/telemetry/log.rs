@@ -125,6 +125,24 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
             let address = Escaped::new(address);
             info!(target: "tikv", store, %address, ?after, "store is available again");
         }
+        Event::StoreAvoided {
+            store,
+            address,
+            reason,
+            ..
+        } => {
+            let address = Escaped::new(address);
+            warn!(target: "tikv", store, %address, reason, "store is avoided");
+        }
+        Event::StoreNoLongerAvoided {
+            store,
+            address,
+            after,
+            ..
+        } => {
+            let address = Escaped::new(address);
+            info!(target: "tikv", store, %address, ?after, "store is no longer avoided");
+        }
         Event::PdUnavailable { cause } => {
             warn!(target: "tikv", %cause, "PD is unavailable");
         }

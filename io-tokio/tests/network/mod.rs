@@ -14,6 +14,7 @@ mod passing_faults;
 mod pd;
 mod pd_http;
 mod round_trips;
+mod sick_stores;
 mod silent_addresses;
 mod unbatched;
 mod watches;

@@ -60,7 +60,7 @@ struct Options {
     #[arg(long, num_args = 1.., value_name = "FILE", conflicts_with_all = DRAWN_BY_SEEDS)]
     input: Vec<PathBuf>,
     /// admin, append, bank, busy-keys, combined, feed, gc, group-commit, healing, mixed,
-    /// pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable,
+    /// pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable, sick-server,
     /// txn-register or write-skew; or `all`, for each seed of each workload.
     #[arg(long, default_value = "bank", value_parser = workloads)]
     workload: WorkloadList,

@@ -30,6 +30,16 @@ impl Request {
         }
     }
 
+    /// Whether this is a get with which a transactional client checks a route.
+    pub fn is_test_read(&self) -> bool {
+        let Command::Get(get) = &self.message else {
+            return false;
+        };
+        get.context
+            .as_ref()
+            .is_some_and(|it| it.request_source == "route_check")
+    }
+
     /// Whether this is a command of that [name](command_name).
     #[track_caller]
     pub fn is(&self, name: &str) -> bool {

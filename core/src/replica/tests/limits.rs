@@ -119,24 +119,19 @@ fn latency_counts_for_reads_that_have_a_choice() {
         let mut selector = Selector::new(&world.region, options(&[request]), &RANDOM);
         let store = selector.next(world.now).unwrap().store;
         (0..100).for_each(|_| selector.record_latency(Duration::from_secs(60)));
-        world.stores.compare_health(world.now);
+        crate::health::compare([store.health()].into_iter(), world.now);
         assert_eq!(store.health().is_slow(world.now), is_slow, "{request}");
     }
 }
 
 #[test]
-fn busy_followers_do_not_make_the_leader_suspect() {
-    for (request, index) in [("read", 1), ("mixed", 0)] {
-        let world = World::new(&[request]);
-        let mut selector = Selector::new(&world.region, options(&[request]), &RANDOM);
-        selector.next(world.now).unwrap();
-        selector.target.as_mut().unwrap().index = index;
-        (0..BUSY_BEFORE_SUSPECT).for_each(|_| selector.count_busy());
-        assert!(
-            !selector.replicas[0].has(ReplicaFlag::SuspectNotLeader),
-            "{request}"
-        );
-    }
+fn a_late_success_of_a_former_leader_does_not_restore_it() {
+    let world = World::new(&["read"]);
+    let mut selector = world.selector(&["read"]);
+    selector.next(world.now).unwrap();
+    world.region.switch_leader(2);
+    selector.on_success();
+    assert_eq!(world.region.leader_index(), 2);
 }
 
 #[test]

@@ -166,7 +166,7 @@ fn error(name: &str) -> RegionError {
 fn probed(selector: &mut Selector<'_>, found: Liveness, now: Instant) -> RegionVerdict {
     let contacted = selector.target.unwrap().contacted();
     let store = selector.region.peers()[contacted].store.clone();
-    store.on_probed(found, None, now);
+    store.on_probed(found, now);
     selector.on_probed(found, now);
     RegionVerdict {
         then: RetryDecision::Backoff(BackoffKind::TikvRpc),

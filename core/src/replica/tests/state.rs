@@ -13,7 +13,7 @@ fn can_fast_retry() {
         let then = selector.on_region_error(&busy, world.now).then;
         assert_eq!(then, RetryDecision::Postpone(BackoffKind::TikvServerBusy));
     }
-    // With an estimate, so that the leader is not suspected and gets all of its ten attempts.
+    // The leader gets all of its ten attempts.
     let (world, busy) = (World::new(&["read"]), error("W"));
     let mut selector = world.selector(&["read"]);
     for attempt in 1..=12 {
@@ -65,17 +65,16 @@ fn replica_flag() {
         ReplicaFlag::DataNotReady,
         ReplicaFlag::NotLeader,
         ReplicaFlag::ServerBusy,
-        ReplicaFlag::SuspectNotLeader,
     ];
     for (index, flag) in all.into_iter().enumerate() {
         replica.set(flag);
         let set: Vec<bool> = all.iter().map(|flag| replica.has(*flag)).collect();
-        assert_eq!(set, [0, 1, 2, 3, 4].map(|other| other <= index));
+        assert_eq!(set, [0, 1, 2, 3].map(|other| other <= index));
     }
     for (index, flag) in all.into_iter().enumerate() {
         replica.clear(flag);
         let set = all.map(|flag| replica.has(flag));
-        assert_eq!(set, [0, 1, 2, 3, 4].map(|other| other > index));
+        assert_eq!(set, [0, 1, 2, 3].map(|other| other > index));
     }
 }
 

@@ -206,9 +206,15 @@ impl CachedRegion {
         &self.peers
     }
 
+    /// The store of the cached leader.
+    #[inline]
+    pub(crate) fn leader_store(&self) -> &Arc<StoreEntry> {
+        &self.peers[self.leader_index()].store
+    }
+
     /// The error of the leader's store, if it is unreachable.
     pub(crate) fn leader_loss(&self) -> Option<Error> {
-        self.peers[self.leader_index()].store.loss()
+        self.leader_store().loss()
     }
 
     /// The error of an unreachable store with a peer, preferably the leader's.

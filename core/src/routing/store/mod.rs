@@ -1,4 +1,4 @@
-//! The cached state of the stores: address, labels, liveness and load.
+//! The cached state of the stores: address, labels and load. `health` has their liveness.
 //!
 //! There is one [`StoreEntry`] per id for the life of the client, shared by every region with a
 //! peer there, so requests in flight see a new address or label at once. Nothing here queries PD or
@@ -8,15 +8,15 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tikv_proto::metapb;
 
 use crate::base::{Counted, Error, Feature, Gauge, Instant, Mutex, Result, RwLock, TransportError};
-use crate::driver::endpoint_health::StoreHealth;
-use crate::driver::{Endpoint, endpoint_health};
+use crate::driver::Endpoint;
+use crate::health::{AvoidReason, DueProbe, Liveness, Signal, StoreHealth};
 use crate::plant;
 use crate::task::ByteLimit;
 use crate::wire::support::{AtomicMissing, Missing, has_safe_latest_reads, unsupported};
@@ -26,7 +26,6 @@ use crate::wire::support::{AtomicMissing, Missing, has_safe_latest_reads, unsupp
 pub(crate) struct StoreEntry {
     id: u64,
     fail_epoch: AtomicU32,
-    liveness: AtomicU8,
     health: Arc<StoreHealth>,
     /// The requests in flight, counted only if there is a limit.
     in_flight: Gauge,
@@ -54,38 +53,6 @@ struct StoreRecord {
     meta: Arc<StoreMeta>,
     /// `None` until the store is resolved.
     endpoint: Option<Arc<Endpoint>>,
-    /// Set while the store is not reachable.
-    loss: Option<Loss>,
-}
-
-/// The start and cause of a store's outage.
-#[derive(Clone, Debug)]
-struct Loss {
-    since: Instant,
-    cause: Error,
-    /// The start of the last probe, and the number of probes since the first failure.
-    probed_at: Instant,
-    probes: u32,
-}
-
-/// A probe of an unreachable store that the caller must start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DueProbe {
-    /// The time since the previous one.
-    pub(crate) after: Duration,
-    /// Its number in this outage, from 1.
-    pub(crate) number: u32,
-}
-
-/// The change that a probe caused.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Probed {
-    /// No change.
-    Unchanged,
-    /// The store became unreachable with this error. The caller must watch it until it recovers.
-    Lost(Error),
-    /// The store is reachable again after an outage of this duration.
-    Back(Duration),
 }
 
 /// The metadata of a store, from PD.
@@ -137,25 +104,11 @@ pub(crate) enum ResolveState {
     Tombstone,
 }
 
-/// The reachability of a store, as far as this client knows. (client-go: `livenessState`)
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum Liveness {
-    /// The store is not known to have failed.
-    Reachable,
-    /// The store did not respond to the last health check, or reported that it is not serving. It
-    /// is checked again until it serves.
-    Unreachable,
-    /// The store responds, but reports an unknown serving status.
-    Unknown,
-}
-
 impl StoreEntry {
     fn new(id: u64) -> Self {
         StoreEntry {
             id,
             fail_epoch: AtomicU32::new(0),
-            liveness: AtomicU8::new(Liveness::Reachable as u8),
             health: Arc::default(),
             in_flight: Gauge::default(),
             feed_slots: OnceLock::new(),
@@ -169,7 +122,6 @@ impl StoreEntry {
                 state: ResolveState::Unresolved,
                 meta: Arc::default(),
                 endpoint: None,
-                loss: None,
             }),
         }
     }
@@ -254,78 +206,52 @@ impl StoreEntry {
             )
             .is_ok();
         if first {
-            self.health.mark_slow(now);
+            self.health.on(Signal::Marked(AvoidReason::Failed), now);
             self.mark_need_check();
         }
         first
     }
 
+    #[inline]
     pub(crate) fn liveness(&self) -> Liveness {
-        match self.liveness.load(Ordering::Acquire) {
-            REACHABLE => Liveness::Reachable,
-            UNREACHABLE => Liveness::Unreachable,
-            _ => Liveness::Unknown,
-        }
+        self.health.liveness()
     }
 
-    /// Records the result of a probe, and the cause if it failed.
-    pub(crate) fn on_probed(&self, found: Liveness, cause: Option<Error>, now: Instant) -> Probed {
-        let mut record = self.record.write();
-        self.liveness.store(found as u8, Ordering::Release);
-        if found == Liveness::Reachable {
-            return match record.loss.take() {
-                Some(loss) => Probed::Back(now.since(loss.since)),
-                None => Probed::Unchanged,
-            };
-        }
-        let before = record.loss.take();
-        let is_new = before.is_none();
-        let times = |loss: &Loss| (loss.since, loss.probed_at, loss.probes);
-        let (since, probed_at, probes) = before.as_ref().map_or((now, now, 0), times);
-        // A probe that has no cause keeps the earlier one.
-        let cause = cause.or(before.map(|loss| loss.cause));
-        let cause = cause.unwrap_or_else(|| self.no_response(&record));
-        record.loss = Some(Loss {
-            since,
-            cause: cause.clone(),
-            probed_at,
-            probes,
-        });
-        match is_new {
-            true => Probed::Lost(cause),
-            false => Probed::Unchanged,
-        }
+    /// Records the result of a health check that takes no time.
+    #[cfg(test)]
+    pub(crate) fn on_probed(&self, found: Liveness, now: Instant) -> crate::health::Probed {
+        let signal = match found {
+            Liveness::Reachable => Signal::CheckPassed { began: now },
+            _ => Signal::CheckFailed {
+                found,
+                cause: self.timeout_error(),
+                began: now,
+            },
+        };
+        self.health.on(signal, now)
     }
 
-    /// Records the start of a probe, if the store is unreachable and had none within `gap`.
+    /// Records the start of a probe, if the store is [watched](Self::watched_since) and had none
+    /// within `gap`.
     pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<DueProbe> {
         plant!(LostStoreUnwatched => None);
-        let is_due = |record: &StoreRecord| {
-            let is_old = |loss: &Loss| now.since(loss.probed_at) >= gap;
-            record.outage().is_some_and(is_old)
-        };
-        // Many requests ask, and few probe.
-        if !is_due(&self.record.read()) {
-            return None;
-        }
-        let mut record = Some(self.record.write()).filter(|record| is_due(record))?;
-        let loss = record.loss.as_mut()?;
-        let after = now.since(std::mem::replace(&mut loss.probed_at, now));
-        loss.probes = loss.probes.wrapping_add(1);
-        let number = loss.probes;
-        Some(DueProbe { after, number })
+        self.health
+            .claim_probe(now, gap)
+            .filter(|_| !self.is_removed())
     }
 
-    /// The start of the store's outage; `None` if it is reachable or removed.
-    pub(crate) fn lost_since(&self) -> Option<Instant> {
-        self.record.read().outage().map(|loss| loss.since)
+    /// The time since which the store is unresponsive or lost; `None` also if it is removed.
+    pub(crate) fn watched_since(&self) -> Option<Instant> {
+        self.health.watched_since().filter(|_| !self.is_removed())
+    }
+
+    fn is_removed(&self) -> bool {
+        self.resolve_state() == ResolveState::Tombstone
     }
 
     /// The error for a request to this store that got no response in time.
     pub(crate) fn timeout_error(&self) -> Error {
-        let record = self.record.read();
-        let loss = record.loss.as_ref().map(|loss| loss.cause.clone());
-        loss.unwrap_or_else(|| self.no_response(&record))
+        self.loss().unwrap_or_else(|| self.no_response())
     }
 
     /// The error of a request that was sent to the store.
@@ -336,8 +262,8 @@ impl StoreEntry {
         }
     }
 
-    fn no_response(&self, record: &StoreRecord) -> Error {
-        let address = record.meta.address.clone();
+    fn no_response(&self) -> Error {
+        let address = self.meta().address.clone();
         let error = TransportError::Deadline {
             address,
             sent: true,
@@ -347,11 +273,7 @@ impl StoreEntry {
 
     /// The cause of the store's outage, if it is not reachable.
     pub(crate) fn loss(&self) -> Option<Error> {
-        self.record
-            .read()
-            .loss
-            .as_ref()
-            .map(|loss| loss.cause.clone())
+        self.health.loss()
     }
 
     /// Marks the store for a check with PD; `false` if it is marked already, unresolved or removed.
@@ -364,7 +286,7 @@ impl StoreEntry {
         resolved
     }
 
-    /// The statistics that tell whether the store is slow.
+    /// The liveness and the slowness of the store.
     pub(crate) fn health(&self) -> &StoreHealth {
         &self.health
     }
@@ -419,9 +341,8 @@ impl StoreEntry {
         let before = record.state;
         record.state = ResolveState::Resolved;
         if before == ResolveState::Tombstone {
-            // No task probes it any more.
-            record.loss = None;
-            self.liveness.store(REACHABLE, Ordering::Release);
+            // The time is only needed to report an outage, and a removed store has none.
+            self.health.on(Signal::Rejoined, Instant::ZERO);
         }
         if *record.meta == meta && before != ResolveState::Tombstone {
             return;
@@ -457,14 +378,6 @@ impl StoreEntry {
         }
         self.has_moved.store(true, Ordering::Release);
         record.state = ResolveState::Tombstone;
-    }
-}
-
-impl StoreRecord {
-    /// The loss of a store that has to be probed: one that is not removed.
-    fn outage(&self) -> Option<&Loss> {
-        let is_removed = self.state == ResolveState::Tombstone;
-        self.loss.as_ref().filter(|_| !is_removed)
     }
 }
 
@@ -657,17 +570,6 @@ impl StoreTable {
         stores.cloned().collect()
     }
 
-    /// Compares the read latencies of the stores since the last call. Returns the stores whose
-    /// health feedback should be requested.
-    pub(crate) fn compare_health(&self, now: Instant) -> Vec<Arc<StoreEntry>> {
-        let stores: Vec<Arc<StoreEntry>> = self.stores.read().values().cloned().collect();
-        endpoint_health::compare(stores.iter().map(|store| store.health()), now);
-        let needs_feedback = |store: &Arc<StoreEntry>| {
-            store.liveness() == Liveness::Reachable && store.health().needs_probe(now)
-        };
-        stores.into_iter().filter(needs_feedback).collect()
-    }
-
     /// The stores that are marked for a check with PD.
     pub(crate) fn need_check(&self) -> Vec<Arc<StoreEntry>> {
         let is_due = |store: &&Arc<StoreEntry>| store.resolve_state() == ResolveState::NeedCheck;
@@ -679,9 +581,6 @@ impl StoreTable {
             .collect()
     }
 }
-
-const REACHABLE: u8 = Liveness::Reachable as u8;
-const UNREACHABLE: u8 = Liveness::Unreachable as u8;
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,5 @@
 use super::*;
+use crate::health::Probed;
 
 fn pd_store(id: u64, address: &str, labels: &[(&str, &str)]) -> metapb::Store {
     metapb::Store {
@@ -172,20 +173,20 @@ fn failures_at_one_time_count_once() {
 #[test]
 fn one_caller_watches_for_the_return_of_a_lost_store() {
     let store = StoreEntry::new(1);
-    let probe = |found| store.on_probed(found, None, NOW);
+    let probe = |found| store.on_probed(found, NOW);
     let lost = || Probed::Lost(store.timeout_error());
     assert_eq!(probe(Liveness::Reachable), Probed::Unchanged);
     assert_eq!(probe(Liveness::Unknown), lost());
     assert_eq!(probe(Liveness::Unreachable), Probed::Unchanged);
     assert_eq!(store.liveness(), Liveness::Unreachable);
-    assert!(store.loss().is_some() && store.lost_since() == Some(NOW));
+    assert!(store.loss().is_some() && store.watched_since() == Some(NOW));
 
     let later = NOW + Duration::from_secs(3);
-    let back = store.on_probed(Liveness::Reachable, None, later);
+    let back = store.on_probed(Liveness::Reachable, later);
     assert_eq!(back, Probed::Back(Duration::from_secs(3)));
     assert_eq!(store.loss(), None);
-    assert_eq!(store.lost_since(), None);
-    assert_eq!(probe(Liveness::Unreachable), lost());
+    assert_eq!(store.watched_since(), None);
+    assert_eq!(store.on_probed(Liveness::Unreachable, later), lost());
 }
 
 #[test]
@@ -193,7 +194,7 @@ fn one_caller_probes_a_lost_store_in_each_gap() {
     let (store, gap) = (StoreEntry::new(1), Duration::from_secs(1));
     let claim = |at| Some(store.claim_probe(at, gap)?.number);
     assert_eq!(claim(NOW + gap), None);
-    store.on_probed(Liveness::Unreachable, None, NOW);
+    store.on_probed(Liveness::Unreachable, NOW);
     let claims = [NOW, NOW + gap, NOW + gap, NOW + 2 * gap].map(claim);
     assert_eq!(claims, [None, Some(1), None, Some(2)]);
 }
@@ -216,9 +217,9 @@ fn a_store_that_returns_from_tombstone_is_reachable() {
     let (stores, up) = (StoreTable::new(), pd_store(1, "a", &[]));
     stores.resolve(1, Some(&up));
     let store = stores.get_or_add(1);
-    store.on_probed(Liveness::Unreachable, None, NOW);
+    store.on_probed(Liveness::Unreachable, NOW);
     stores.resolve(1, None);
-    assert_eq!(store.lost_since(), None);
+    assert_eq!(store.watched_since(), None);
     stores.resolve(1, Some(&up));
     assert_eq!(
         (store.liveness(), store.loss()),

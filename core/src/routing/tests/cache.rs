@@ -1,8 +1,8 @@
 //! The cache and its regions, case by case.
 
 use super::*;
+use crate::health::Liveness;
 use crate::routing::cache::GC_REGIONS;
-use crate::routing::store::Liveness;
 
 struct Fixture {
     stores: StoreTable,
@@ -456,7 +456,7 @@ fn each_sweep_visits_the_next_part_of_the_cache() {
     // Past the last one it begins again.
     assert_eq!(f.cache.collect(&cursor, GC_REGIONS, at(0)), Key::EMPTY);
     let store = f.stores.get(3).unwrap();
-    store.on_probed(Liveness::Unreachable, None, at(0));
+    store.on_probed(Liveness::Unreachable, at(0));
     f.cache.collect(&Key::EMPTY, GC_REGIONS, at(0));
     assert!(f.region(2).has_flag(Flag::ExpireAfterTtl));
     assert!(!f.region(90).has_flag(Flag::ExpireAfterTtl));

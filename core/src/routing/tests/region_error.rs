@@ -2,17 +2,15 @@
 
 use super::*;
 use crate::base::{BackoffKind, Error, TransportError};
+use crate::health::Liveness;
 use crate::routing::region_error::Hint;
-use crate::routing::store::Liveness;
 use tikv_proto::errorpb;
 
 use BackoffKind::{
     MaxTsNotSynced, RegionMiss, RegionNotInitialized, RegionScheduling, TikvDiskFull,
     TikvServerBusy,
 };
-use Effect::{
-    CountBusy, CountFastRetry, DropBusyThreshold, Invalidate, MarkSlow, SwitchLeader, UseLeader,
-};
+use Effect::{CountFastRetry, DropBusyThreshold, Invalidate, MarkSlow, SwitchLeader, UseLeader};
 use InvalidReason::Other;
 use RetryDecision::{Backoff, Close, Fail, Postpone, Probe, Relocate, Retry};
 
@@ -176,15 +174,15 @@ fn every_region_error_has_its_verdict() {
     let (backoff, postpone) = (Backoff(TikvServerBusy), Postpone(TikvServerBusy));
     let flag = Effect::Flag(ReplicaFlag::ServerBusy);
     let stalled = busy(0, "raftstore");
-    check(&stalled, leader, backoff, &[MarkSlow, CountBusy]);
-    check(&stalled, follower, postpone, &[MarkSlow, CountBusy, flag]);
+    check(&stalled, leader, backoff, &[MarkSlow]);
+    check(&stalled, follower, postpone, &[MarkSlow, flag]);
     let wait = Effect::EstimatedWait(Duration::from_millis(10));
     check(&busy(10, ""), leader, backoff, &[wait]);
     check(&busy(10, ""), threshold, postpone, &[wait, flag]);
     check(&busy(10, ""), batched, Relocate, &[wait]);
     let expired = busy(0, "deadline is exceeded");
     check(&expired, timed, Retry, &[too_slow]);
-    check(&expired, leader, backoff, &[MarkSlow, CountBusy]);
+    check(&expired, leader, backoff, &[MarkSlow]);
 
     for (error, kind) in [
         (error(|e| e.disk_full = set()), TikvDiskFull),

@@ -363,7 +363,10 @@ impl Locking<'_> {
     async fn try_to_remove(&self, call: &Call<'_>, locks: &[TxnLock]) -> bool {
         let mut once = call.options().clone();
         once.retries = false;
-        let deadline = earliest(call.deadline(), Some(call.now() + CHECK_TIME_MAX));
+        // The holder may release its lock meanwhile, and only a later request can take it then.
+        let now = call.now();
+        let time = CHECK_TIME_MAX.min(self.call.wait.left(now) / 2);
+        let deadline = earliest(call.deadline(), Some(now + time));
         let mut step = Call::new(call.io(), &once, budget::UNLIMITED)
             .with_deadline(deadline)
             .in_stage(TxnStage::Locking);

@@ -44,6 +44,11 @@ impl LockWait {
         self.end - self.began
     }
 
+    /// The rest of the wait.
+    pub(super) fn left(&self, now: Instant) -> Duration {
+        self.end - now
+    }
+
     /// Whether the wait has timed out.
     pub(super) fn is_over(&self, now: Instant) -> bool {
         self.on_the_wire(now) == NO_WAIT

@@ -8,6 +8,7 @@ use crate::base::error::server_text::ServerText;
 
 impl Response {
     /// Whether the store gave up before it executed the request.
+    #[inline(always)]
     pub(crate) fn is_snapshot_timeout(&self) -> bool {
         macro_rules! by_field {
             ($field:ident, $is_timeout:expr; $($variant:ident)*) => {

@@ -163,14 +163,17 @@ impl Executor {
     }
 
     /// Completes the actions whose replies have arrived, and wakes the readers of streams and
-    /// the tasks that have begun to wait for a connection.
+    /// the tasks that have begun to wait for a connection, or whose request is overdue.
     fn complete_replies(&self) {
         loop {
             let mut state = self.shared.lock();
             let mut replies = std::mem::take(&mut state.replies);
             let mut woken = std::mem::take(&mut state.feed_calls.woken);
             woken.append(&mut state.operations.woken);
+            let swept = std::mem::take(&mut state.operations.swept);
+            let now = state.now;
             drop(state);
+            swept.iter().for_each(|watch| watch.check(now));
             woken.into_iter().for_each(Waker::wake);
             if replies.is_empty() {
                 return;

@@ -15,6 +15,7 @@ mod planted;
 mod recovery;
 mod service_times;
 mod stale_reads;
+mod sweeps;
 pub(crate) mod transport;
 
 use std::collections::BTreeSet;
@@ -149,6 +150,8 @@ pub(crate) enum Event {
     EndWaits,
     /// A server continues with a request that takes time.
     Service(WaiterId),
+    /// The drivers look for overdue requests.
+    Sweep,
     /// A sleep ends.
     Wake(Waiter),
     /// A recurring fault happens.
@@ -359,6 +362,7 @@ impl SimState {
             let requests = self.operations.count_request(self.now, task, &reply);
             let label = reply.label();
             self.protocol_checks.count_request(client, requests, label);
+            self.schedule_sweep();
         }
         let request = match action {
             Action::Send(rpc) => {
@@ -533,6 +537,7 @@ impl SimState {
             Event::Tso(event) => self.tso_event(event),
             Event::Feed(event) => self.feed_event(event),
             Event::Service(ticket) => self.continue_service(ticket),
+            Event::Sweep => self.sweep(),
             Event::EndWaits => self.end_waits(),
             Event::Wake(waiter) => {
                 self.recorder.woke(self.now, waiter.call);

@@ -27,6 +27,7 @@ impl SimState {
             | Event::Tso(TsoEvent::Check { .. } | TsoEvent::Expire { .. })
             | Event::Expire(_)
             | Event::EndWaits
+            | Event::Sweep
             // An open change feed always has messages to come.
             | Event::Feed(_)
             | Event::Wake(_)

@@ -128,6 +128,9 @@ impl SimState {
         whole: Command,
         address: &Arc<str>,
     ) -> ServeResult {
+        if let Some(result) = self.sick_result(node, asked, address) {
+            return result;
+        }
         let ready_at = self.service.ready_at(node, &whole, self.now);
         if ready_at > self.now {
             let stage = Stage::Queued {

@@ -51,9 +51,11 @@ impl Tap {
         Ok((Tap { record, streamed }, client))
     }
 
-    /// The requests since the last call.
+    /// The requests since the last call, without the test reads of route checks.
     fn sent(&self) -> Vec<SentRequest> {
-        self.record.take_store_requests()
+        let mut sent = self.record.take_store_requests();
+        sent.retain(|it| it.context.request_source != "route_check");
+        sent
     }
 
     fn last(&self) -> SentRequest {

@@ -110,7 +110,10 @@ fn requests_and_the_locks_that_they_meet_are_traced() {
         tap.trace(TraceCategories::REQUEST);
         keep_busy(&sim, "k", "Get", 1);
         snapshot.get("k").await?;
-        let events = tap.events();
+        // The followers get test reads during the backoff, and in the round after it.
+        sim.sleep(Duration::from_secs(1)).await;
+        let mut events = tap.events();
+        events.retain(|event| !matches!(event, TraceEvent::RequestSent { store, .. } | TraceEvent::RequestEnded { store, .. } if *store != leader));
         assert_eq!(names(&events), ["RequestSent", "RequestEnded"].repeat(2));
         let TraceEvent::RequestSent {
             command: "Get",

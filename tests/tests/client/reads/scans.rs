@@ -40,7 +40,7 @@ fn locked_rows_are_read_together() {
             let wanted: Vec<_> = (0..20).map(|n| n.to_string()).collect();
             assert_eq!(found, wanted);
         }
-        assert!(seen.count("Get") + seen.count("BatchGet") <= 2);
+        assert!(seen.count_if(|it| it.is_any(&["Get", "BatchGet"]) && !it.is_test_read()) <= 2);
         Ok(())
     });
 }

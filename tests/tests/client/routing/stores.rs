@@ -207,7 +207,8 @@ fn fail_busy_server_kv() {
         keep_busy(&sim, "a", "Get", 1);
         let snapshot = client.snapshot().await?;
         let stores = stores_of(&seen, read(&snapshot, "1")).await?;
-        assert_eq!(stores.len(), 2, "one refuses: {stores:?}");
+        let test_reads = seen.count_if(|it| it.is_test_read());
+        assert_eq!(stores.len() - test_reads, 2, "one refuses: {stores:?}");
         Ok(())
     });
 }

@@ -18,6 +18,10 @@ const NOT_COMPARED: [&str; 4] = ["cluster_id", "peer", "region_epoch", "region_i
 /// The requests to stores since the last call.
 pub(super) fn take_requests(record: &ClientRecord) -> Vec<Value> {
     record.requests.take_selected(|sent| {
+        // The number of test reads during a backoff depends on its jitter.
+        if sent.context.request_source == "route_check" {
+            return None;
+        }
         let mut command = sent.command.clone();
         command.set_context(Box::new(sent.context.clone()));
         Some(request(sent.store?, &command))

@@ -25,8 +25,7 @@ fn need_expire_region_after_ttl() {
     };
     let down_peer = |it: &World| it.servers().region(1).down = vec![2];
     let failing_store = |it: &World| assert!(it.store(2).fail(it.store(2).fail_epoch(), it.now()));
-    let lost_store =
-        |it: &World| drop(it.store(2).on_probed(Liveness::Unreachable, None, it.now()));
+    let lost_store = |it: &World| drop(it.store(2).on_probed(Liveness::Unreachable, it.now()));
     assert_eq!(loads(|_| {}), 1);
     assert_eq!(loads(down_peer), 2);
     assert_eq!(loads(failing_store), 2);

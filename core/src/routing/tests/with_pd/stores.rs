@@ -190,7 +190,9 @@ fn region_cache_handle_health_status() {
     // The second report comes too soon.
     for (after_ms, score, secs) in [(0, 100, 60), (0, 90, 60), (1_000, 90, 30), (1_000, 50, 0)] {
         world.sleep(after_ms);
-        endpoint.health().on_slow_score(score, world.now());
+        endpoint
+            .health()
+            .on(crate::health::Signal::Score(score), world.now());
         assert_eq!([slow_for(1), slow_for(2)], [secs, 0], "{score}");
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`connection`] | connections that break, stall or lose responses; paused clients |
 //! | [`store`] | stores that stop, are slow, overloaded or full, or crash during a write |
+//! | [`sickness`] | servers at which some or all requests hang or are refused, for minutes |
 //! | [`topology`] | stores that join, leave or move; peers and regions that move between stores |
 //! | [`region`] | splits, merges, leader changes, also at the very request that is served |
 //! | [`replica`] | leaders without a majority or in transfer, lagging peers, learners, witnesses |
@@ -33,6 +34,7 @@ mod pd_start;
 mod region;
 mod replica;
 mod scheduler;
+mod sickness;
 pub(crate) mod state;
 mod store;
 mod timestamps;

@@ -10,6 +10,7 @@ use tikv_core::Timestamp;
 use tikv_core::driver::{Instant, Reply};
 use tikv_proto::metapb;
 
+use crate::address_book::Node;
 use crate::check::Violation;
 use crate::cluster::region::{RegionId, StoreId};
 use crate::cluster::version::ServerVersion;
@@ -27,6 +28,7 @@ pub(crate) struct FaultState {
     pub(crate) disk_full_until: BTreeMap<StoreId, Instant>,
     /// Stores that no other store can reach.
     pub(crate) isolated_stores: BTreeSet<StoreId>,
+    pub(crate) sick_servers: BTreeMap<Node, Sickness>,
     pub(crate) unapplied_splits: BTreeMap<(StoreId, RegionId), UnappliedSplit>,
     /// Addresses that stores have left.
     pub(crate) free_addresses: Vec<String>,
@@ -56,6 +58,24 @@ pub(crate) struct FaultState {
     pub(crate) reads_on_unknown_leaders: Vec<ReadOnUnknownLeader>,
     /// `None` unless the seed has drawn versions.
     pub(crate) upgrade: Option<RollingUpgrade>,
+}
+
+/// The requests that a server does not serve. None of them reaches the check of leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(any(test, feature = "workloads")), expect(dead_code))]
+pub(crate) enum Sickness {
+    /// A store's read pool has stalled. A member of PD only grants timestamps and lists the members.
+    ReadsHang,
+    /// A store's scheduler has stalled. A member of PD grants no timestamps.
+    WritesHang,
+    /// The server refuses requests as overloaded.
+    Busy,
+    /// The server responds only to the pings of HTTP/2.
+    OnlyPings,
+    /// Requests hang at a store, and its health check reports that as TiKV does.
+    HungDisk,
+    /// A store can't reach the others, so only its stale reads and health checks get responses.
+    CutOff,
 }
 
 /// An upgrade of one server after the other.

@@ -365,6 +365,12 @@ impl SimState {
         let Some(target) = target.filter(|target| self.network.is_up(*target)) else {
             return self.end_tso_stream(stream, &broken(&request.url));
         };
+        if self.do_timestamps_hang(node) || self.do_timestamps_hang(target) {
+            if let Some(open) = self.tso_streams.stream(stream) {
+                open.mute = true;
+            }
+            return;
+        }
         if request.group.is_none()
             && let Some(refusal) = self.tso_refusal_while_starting(target, &request.url)
         {

@@ -59,7 +59,7 @@ fn replica_read_access_path_by_leader_case() {
         "
         read       |          | 1L             | ok
         read       | W,B      | 1L 1L 1L       | ok busy*2
-        read       | B,B,B,B,B,B,B,B,B,B,B | 1L 1L 2L 3L 1L 1L 1L 1L 1L 1L 1L 1L | ok busy*11
+        read       | B,B,B,B,B,B,B,B,B,B,B | 1L 1L 1L 1L 1L 1L 1L 1L 1L 1L 2L 3L | ok busy*9
         read       | N        | 1L 2L          | ok rs*1
         read       | N,N      | 1L 2L 3L       | ok rs*2
         read       | N,N,N    | 1L 2L 3L       | again rs*3 x
@@ -146,7 +146,7 @@ fn replica_read_access_path_by_stale_read_case() {
 fn replica_read_access_path_by_try_idle_replica_case() {
     check(
         "
-        write thr10 | B,B      | 1L 1L 2L       | ok busy*2
+        write thr10 | B,B      | 1L 1L 1L       | ok busy*2
         read thr10  | W,W      | 1L 2R 3R       | ok
         read thr10  | W,W,W    | 1L 2R 3R 1L    | ok busy*1
         read thr10  | N,N3,W,N | 1L 2L 3L 3L    | again busy*1 rs*2 x
@@ -197,31 +197,35 @@ fn replica_read_access_path_by_learner_case() {
     check("learner | B | 4R 1L | ok");
 }
 
-/// A line after a probe shows the cached leader. (client-go: TestReplicaSelectorLeaderBusyProbe)
+/// client-go sends the request itself to a follower after two refusals. Here a test read looks for
+/// the leader after the first one, so the request goes only to a store that leads. (client-go:
+/// TestReplicaSelectorLeaderBusyProbe)
 #[test]
 fn replica_selector_leader_busy_probe() {
     check(
         "
-        read     | B          | 1L 1L             | ok busy*1
-        read     | B,B        | 1L 1L 2L          | ok busy*2
-        read     | B,B,N3     | 1L 1L 2L 3L       | ok busy*2
-        +read    |            | 3L                | ok
-        read     | B,B,N1,B,B | 1L 1L 2L 1L 1L 1L | ok busy*4
-        +read    |            | 1L                | ok
-        read     | B,B,N      | 1L 1L 2L 3L       | ok busy*2 rs*1
-        read     | B,N2,B,B   | 1L 1L 2L 2L 3L    | ok busy*3
-        read     | B,W,B      | 1L 1L 1L 2L       | ok busy*3
-        read     | B,B,N,N    | 1L 1L 2L 3L 1L    | ok busy*2 rs*2
-        +read    |            | 1L                | ok
-        stale    | B,B        | 1s 2S 3S          | ok
-        follower | B,B        | 2R 3R 1L          | ok
-        read one | B,B,B      | 1L 1L 1L 1L       | ok busy*3
+        read         | B          | 1L 1L             | ok busy*1
+        read         | B,B,B,B    | 1L 1L 1L 1L 1L    | ok busy*4
+        +read        |            | 1L                | ok
+        read         | B,B,N3     | 1L 1L 1L 3L       | ok busy*2
+        +read        |            | 3L                | ok
+        read         | B,W,B      | 1L 1L 1L 1L       | ok busy*3
+        stale        | B,B        | 1s 2S 3S          | ok
+        follower     | B,B        | 2R 3R 1L          | ok
+        read one     | B,B,B      | 1L 1L 1L 1L       | ok busy*3
+        read nextgen | B,B,B      | 1L 1L 1L 1L       | ok busy*3
         ",
     );
-    // `WithLeaderOnly` turns client-go's probe off. Here reads that only the leader may serve probe
-    // too: the probe is a plain request, which a follower refuses.
-    check("read nextgen | B,B,N1,B | 1L 1L 2L 1L 1L | ok busy*3");
-    check("read nextgen | B,B,N3 | 1L 1L 2L 3L | ok busy*2");
+    // `WithLeaderOnly` turns client-go's probe off. Here such reads have their route checked too.
+    for request in ["read", "write", "read nextgen"] {
+        let sender = Sender::new(request);
+        *sender.stores.new_leader.lock() = Some(3);
+        sender
+            .stores
+            .answer(|attempt| if attempt.store == 1 { "B" } else { "" });
+        sender.expect(request, "1L 3L", "ok busy*1");
+        sender.expect(request, "3L", "ok");
+    }
 }
 
 /// (client-go: TestReplicaReadAccessPathByBasicCase)

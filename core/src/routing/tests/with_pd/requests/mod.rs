@@ -37,7 +37,8 @@
 //!
 //! Two intended differences from client-go have marks of their own. `s` is a stale read at the
 //! leader, which is sent as a plain read. `lost` is a store that fails its health check: the
-//! request moves on at once, where client-go has one `tikvRPC` backoff.
+//! request moves on at once, where client-go has one `tikvRPC` backoff. Also, a request never
+//! goes to a follower only because the leader was busy twice: a test read does that.
 
 mod access_paths;
 mod edge_cases;
@@ -100,13 +101,13 @@ impl Sender {
             let store = world.store(id);
             let is = |state: &str| has(&format!("{state}{id}"));
             if is("slow") {
-                store.health().on_slow_score(100, now);
+                store.health().on(crate::health::Signal::Score(100), now);
             }
             if is("lost") {
-                store.on_probed(Liveness::Unreachable, None, now);
+                store.on_probed(Liveness::Unreachable, now);
             }
             if is("unknown") {
-                store.on_probed(Liveness::Unknown, None, now);
+                store.on_probed(Liveness::Unknown, now);
             }
             if is("failed") || is("unchecked") {
                 store.fail(store.fail_epoch(), now);

@@ -1,5 +1,5 @@
 //! Stores that record each attempt, and fail it with the error that a test names. Backoffs are
-//! counted and take no time.
+//! counted and take no time. Test reads are not recorded.
 //!
 //! | error | |
 //! |---|---|
@@ -29,6 +29,8 @@ pub(super) struct Scripted {
     script: Mutex<Script>,
     attempts: Mutex<Vec<Attempt>>,
     counts: Mutex<BTreeMap<&'static str, u32>>,
+    /// The store that serves test reads. The others refuse them as busy, which changes no route.
+    pub(super) new_leader: Mutex<Option<u64>>,
     /// The addresses whose connections were closed.
     pub(super) closed: Mutex<Vec<String>>,
 }
@@ -61,6 +63,7 @@ impl Scripted {
             script: Mutex::new(Box::new(|_: &Attempt| String::new())),
             attempts: Mutex::default(),
             counts: Mutex::default(),
+            new_leader: Mutex::default(),
             closed: Mutex::default(),
         })
     }
@@ -97,6 +100,11 @@ impl Scripted {
             context: rpc.context.unwrap().attempt.clone(),
         };
         assert_eq!(attempt.context.peer.unwrap().store_id, attempt.store);
+        if attempt.context.request_source == "route_check" {
+            let is_leader = *self.new_leader.lock() == Some(attempt.store);
+            let refusal = region_error(if is_leader { "" } else { "B" });
+            return responder.complete(Reply::response(Ok(response(rpc.command, refusal))));
+        }
         let name = (*self.script.lock())(&attempt);
         if name == "D" || name == "C" {
             let contacted = attempt.via.unwrap_or(attempt.store);

@@ -327,7 +327,7 @@ fn prefer_leader() {
     for (store, attempt) in [(1, "1L"), (2, "2R"), (3, "3R")] {
         sender.expect("prefer T", attempt, "ok");
         let (store, now) = (sender.world.store(store), sender.world.now());
-        store.on_probed(Liveness::Unreachable, None, now);
+        store.on_probed(Liveness::Unreachable, now);
     }
     sender.expect("prefer T", "", "again x");
 }

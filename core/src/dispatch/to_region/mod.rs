@@ -3,30 +3,37 @@
 //! `routing` classifies errors and `replica` selects the replica; this file applies their
 //! decisions. If a retry to the same region cannot help, the caller must locate the region again.
 //! (client-go: `RegionRequestSender`)
+//!
+//! | file | contents |
+//! |---|---|
+//! | `reroute` | the checks that an attempt without a useful response starts |
+//! | `leaving` | the results of those checks for which a request goes on elsewhere |
+//! | `resend` | a request that goes on elsewhere while its first attempt stays open |
+
+mod leaving;
+mod reroute;
+mod resend;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tikv_proto::errorpb;
 
+use self::leaving::WhenOverdue;
+use self::reroute::{BetterRoute, LastAttempt};
 use super::concurrency::feed_slot;
 use super::measure;
 use super::request::{Relocate, RequestKind, SendOptions, SendOutcome, Sent};
-use super::reroute::AddressSearch;
 use crate::backoff::Service;
 use crate::base::error::limit;
-use crate::base::{BackoffKind, Error, Instant, Result, TransportError, Why, boxed};
+use crate::base::{BackoffKind, Error, Instant, Mutex, Result, TransportError, Why, boxed};
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
-use crate::driver::perform::{Reroute, rerouted_from};
 use crate::driver::{Io, Rpc};
+use crate::health::{AccessKind, Signal};
 use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
-use crate::routing::{
-    CachedRegion, Effect, Flag, Liveness, RegionError, RegionVerdict, RetryDecision,
-};
+use crate::routing::{CachedRegion, Effect, Liveness, RegionError, RegionVerdict, RetryDecision};
 use crate::task::{BytePermit, join_all, until};
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::command::RequestEncoder;
@@ -51,10 +58,11 @@ where
     let mut command: Command = request.into();
     command.add_prefixes(cluster.regions.codec());
     async move {
-        let mut attempts = Attempts::new(cluster, call, region, options);
+        let mut attempts = Attempts::new(cluster, call, region, &command, options);
         let outcome = attempts.send_with_retries(call, &mut command).await;
-        if !call.may_back_off() && !matches!(outcome, Ok(SendOutcome::Response(_))) {
-            attempts.give_up();
+        // The caller goes on with a reloaded region, so its route needs no check.
+        if call.may_back_off() && outcome.is_ok() {
+            attempts.state = LastAttempt::Settled;
         }
         if call.is_measured() && attempts.sends > 0 {
             attempts.measure(call, &command, &outcome);
@@ -73,6 +81,7 @@ const REFUSAL_TIME_MAX: Duration = Duration::from_secs(1);
 /// The attempts of one request.
 struct Attempts<'a> {
     cluster: &'a Arc<Cluster>,
+    io: &'a Io<'a>,
     selector: Selector<'a>,
     options: &'a SendOptions,
     may_be_applied: bool,
@@ -81,41 +90,54 @@ struct Attempts<'a> {
     first_read: Option<ReadTarget>,
     /// The error of the last attempt.
     last_error: Option<Error>,
-    /// Whether the current attempt has found a better route while it waited for its connection.
-    has_better_route: AtomicBool,
+    /// Set once the current attempt has found a better route.
+    better_route: Mutex<Option<Box<BetterRoute>>>,
     /// Whether the options of the call forbid its backoffs, or limit their time.
     has_limited_retries: bool,
-}
-
-impl Reroute for Attempts<'_> {
-    fn search<'a>(&'a self, io: &'a Io<'_>) -> BoxFuture<'a, TransportError> {
-        boxed(async move {
-            let Some((target, silent)) = self.selector.direct_target() else {
-                return std::future::pending().await;
-            };
-            let leader = self.selector.region().leader_index();
-            // The followers may be unable to serve a read, and it returns to the leader only after
-            // a backoff.
-            let must_stay = target == leader && self.has_limited_retries;
-            let search = AddressSearch {
-                cluster: self.cluster,
-                region: self.selector.region(),
-                target,
-                silent: &silent,
-                leader,
-                accepts_any_replica: self.selector.accepts_any_replica() && !must_stay,
-            };
-            search.run(io).await;
-            self.has_better_route.store(true, Ordering::Relaxed);
-            rerouted_from(silent.address())
-        })
-    }
+    /// The number of earlier attempts that were kept open at other stores.
+    kept_open: u8,
+    when_overdue: WhenOverdue,
+    access: AccessKind,
+    state: LastAttempt,
+    /// The time at which the last attempt was sent.
+    sent_at: Instant,
+    /// Whether that attempt has gone to a leader whose store was suspected.
+    is_at_suspect: bool,
+    /// The time for which the first attempt has waited for the check of its route.
+    check_wait_ms: u8,
 }
 
 /// The failure of one attempt.
 enum AttemptFailure {
     Region(Box<errorpb::Error>),
     Transport(TransportError),
+}
+
+/// Checks that a response matches `command` and has no region error. Removes the key prefixes.
+#[inline(always)]
+fn check_response(
+    cluster: &Cluster,
+    target: &SelectedReplica<'_>,
+    command: &Command,
+    response: &mut Response,
+) -> Result<(), AttemptFailure> {
+    let address = target.endpoint.address();
+    if response.label() != command.label() {
+        return Err(AttemptFailure::Transport(TransportError::Decode {
+            address: address.clone(),
+            message: format!("no answer to {}", command.label()).into(),
+        }));
+    }
+    response
+        .remove_prefixes(cluster.regions.codec(), address)
+        .map_err(AttemptFailure::Transport)?;
+    match response.take_region_error() {
+        None if response.is_snapshot_timeout() => {
+            Err(AttemptFailure::Region(Box::new(deadline_exceeded())))
+        }
+        None => Ok(()),
+        Some(error) => reject(error),
+    }
 }
 
 /// Fails an attempt with its region error.
@@ -165,6 +187,7 @@ impl<'a> Attempts<'a> {
         cluster: &'a Arc<Cluster>,
         call: &Call<'a>,
         region: &'a Arc<CachedRegion>,
+        command: &Command,
         options: &'a SendOptions,
     ) -> Self {
         let call_options = call.options();
@@ -182,13 +205,25 @@ impl<'a> Attempts<'a> {
         replicas.forwarding = call.config().forwarding;
         Attempts {
             cluster,
+            io: call.io(),
             selector: Selector::new(region, replicas, call_options.random()),
             options,
             may_be_applied: false,
             sends: 0,
             first_read: None,
             last_error: None,
-            has_better_route: AtomicBool::new(false),
+            better_route: Mutex::default(),
+            kept_open: 0,
+            when_overdue: WhenOverdue::of(command),
+            access: if command.is_read() {
+                AccessKind::Read
+            } else {
+                AccessKind::Write
+            },
+            state: LastAttempt::Settled,
+            sent_at: Instant::ZERO,
+            is_at_suspect: false,
+            check_wait_ms: 0,
             has_limited_retries: !call_options.retries || call_options.retry_timeout.is_some(),
         }
     }
@@ -199,12 +234,22 @@ impl<'a> Attempts<'a> {
         command: &mut Command,
     ) -> Result<SendOutcome<Response>> {
         let is_read = self.options.kind.is_read() || matches!(command, Command::BufferBatchGet(_));
-        // A scan that is not polled keeps its requests.
-        let is_limited = is_read && !matches!(call.io().label, "scan" | "raw_scan");
+        // A scan that is not polled keeps its requests. A resend has the permit of its first attempt.
+        let is_limited =
+            is_read && self.kept_open == 0 && !matches!(call.io().label, "scan" | "raw_scan");
         let reads = &self.cluster.background.reads;
         let permit = is_limited.then(|| reads.enter(RequestEncoder::new(None, command).len));
         if let Some(permit) = permit.as_ref().filter(|it| it.number.is_some()) {
             boxed(wait_for_bytes(call, permit, reads.max)).await?;
+        }
+        if self
+            .selector
+            .region()
+            .leader_store()
+            .health()
+            .is_suspected(self.access)
+        {
+            boxed(self.check_before_sending(call)).await;
         }
         loop {
             if self.selector.lost_stores().next().is_some() {
@@ -218,12 +263,16 @@ impl<'a> Attempts<'a> {
                     call.end_attempt_timeout();
                 }
                 if let Some(backoff) = self.selector.longest_deferred() {
-                    call.back_off(backoff.kind, backoff.cause).await?;
+                    boxed(self.wait_for_busy_store(call, backoff.kind, backoff.cause)).await?;
                 }
                 return Ok(SendOutcome::Relocate(self.out_of_replicas()));
             };
             if let Some(backoff) = &target.backoff {
-                call.back_off(backoff.kind, backoff.cause.clone()).await?;
+                if boxed(self.wait_for_busy_store(call, backoff.kind, backoff.cause.clone()))
+                    .await?
+                {
+                    continue;
+                }
                 now = call.now();
             }
             if let Some(checks) = self.cluster.preflight(call, command) {
@@ -233,6 +282,7 @@ impl<'a> Attempts<'a> {
             let failure = match self.attempt(call, &target, command, now).await? {
                 Ok(mut response) => match self.accept(call, &target, command, &mut response) {
                     Ok(()) => {
+                        self.state = LastAttempt::Settled;
                         call.on_served();
                         self.report_recovery(call, &target);
                         if self.options.is_divisible {
@@ -244,6 +294,7 @@ impl<'a> Attempts<'a> {
                 },
                 Err(error) => AttemptFailure::Transport(error),
             };
+            self.selector.spent(call.ended_at().since(self.sent_at));
             match failure {
                 AttemptFailure::Region(error) => {
                     let handled = boxed(self.on_region_error(call, &target, *error));
@@ -252,7 +303,10 @@ impl<'a> Attempts<'a> {
                     }
                 }
                 AttemptFailure::Transport(error) => {
-                    boxed(self.on_transport_error(call, &target, error)).await?;
+                    let handled = boxed(self.on_no_response(call, &target, command, error));
+                    if let Some(outcome) = handled.await? {
+                        return Ok(outcome);
+                    }
                 }
             }
         }
@@ -267,15 +321,6 @@ impl<'a> Attempts<'a> {
             if !target.replica_read && !target.stale_read {
                 recoveries.on_served(Service::Leader(self.selector.region().id()), now);
             }
-        }
-    }
-
-    /// Ends a request that may not back off. It has not tried the other replicas, so the next one
-    /// would go to the same, which may be a former leader. The region stays usable during the
-    /// reload: its leader may only be busy, and PD may be down.
-    fn give_up(&self) {
-        if self.last_error.is_some() {
-            self.selector.region().set_flag(Flag::DelayedReady);
         }
     }
 
@@ -353,7 +398,9 @@ impl<'a> Attempts<'a> {
             return Err(call.deadline_exceeded(Why::CallerDeadline, self.last_error.take()));
         }
         self.sends += 1;
-        *self.has_better_route.get_mut() = false;
+        self.state = LastAttempt::InFlight;
+        self.sent_at = now;
+        self.is_at_suspect = target.store.health().is_suspected(self.access) && target.is_leader;
         let sent = {
             let time = self.execution_time(call, now, deadline);
             let mut context = self.context(call, target, time);
@@ -385,20 +432,13 @@ impl<'a> Attempts<'a> {
             sent
         };
         drop(in_flight);
-        let time = call.ended_at().since(now);
-        self.selector.spent(time);
+        self.state = LastAttempt::Failed;
+        let time = call.ended_at().since(self.sent_at);
         self.selector.record_latency(time);
-        // An attempt timeout is short on purpose, and leads to another replica instead.
-        if self.options.is_divisible
-            && call.attempt_timeout().is_none()
-            && matches!(&sent, Err(error) if error.is_response_timeout())
-        {
-            call.row_limit.on_timeout(call.rows_requested);
-        }
         Ok(sent)
     }
 
-    /// Checks that a response matches `command` and has no region error. Removes the key prefixes.
+    /// [Checks](check_response) a response, and records that its replica has served the request.
     fn accept(
         &mut self,
         call: &Call<'_>,
@@ -406,25 +446,19 @@ impl<'a> Attempts<'a> {
         command: &Command,
         response: &mut Response,
     ) -> Result<(), AttemptFailure> {
-        let (codec, address) = (self.cluster.regions.codec(), target.endpoint.address());
-        if response.label() != command.label() {
-            return Err(AttemptFailure::Transport(TransportError::Decode {
-                address: address.clone(),
-                message: format!("no answer to {}", command.label()).into(),
-            }));
+        check_response(self.cluster, target, command, response)?;
+        self.selector.on_success();
+        let health = target.store.health();
+        if health.is_suspected(self.access)
+            && !target.replica_read
+            && !is_stale_read(target, target.is_leader)
+        {
+            health.on(Signal::Served(self.access, self.sent_at), call.ended_at());
         }
-        response
-            .remove_prefixes(codec, address)
-            .map_err(AttemptFailure::Transport)?;
-        match response.take_region_error() {
-            None if response.is_snapshot_timeout() => {
-                return Err(AttemptFailure::Region(Box::new(deadline_exceeded())));
-            }
-            None => self.selector.on_success(),
-            Some(error) => reject(error)?,
+        if !self.selector.is_for_leader() {
+            health.on_read_served(call.ended_at().since(self.sent_at));
         }
         if call.io().progress().is_some() {
-            let health = target.store.health();
             health.on_unattended_response(call.ended_at());
         }
         Ok(())
@@ -527,17 +561,26 @@ impl<'a> Attempts<'a> {
         target: &SelectedReplica<'_>,
         error: errorpb::Error,
     ) -> Result<Option<Relocate>> {
+        // A search may have ended just before the response came.
+        self.take_better_route();
         let error = RegionError::classify(error);
+        self.record_failure(error.may_be_applied());
+        if let RegionError::NotLeader { leader: Some(peer) } = &error {
+            self.on_leader_hint(call, target.store, peer).await;
+        }
         let verdict = self.selector.on_region_error(&error, call.now());
         let has_new_regions = self.apply_effects(call, target, &verdict, &error);
         let cause = error.to_error(self.selector.region().id(), target.store.id());
         self.last_error = Some(cause.clone());
-        self.record_failure(error.may_be_applied());
         if self.options.is_once() && self.may_be_applied {
             return Err(cause);
         }
         match verdict.then {
             RetryDecision::Retry | RetryDecision::Postpone(_) | RetryDecision::Probe => Ok(None),
+            RetryDecision::Backoff(kind @ BackoffKind::TikvServerBusy) => {
+                self.wait_for_busy_store(call, kind, cause).await?;
+                Ok(None)
+            }
             RetryDecision::Backoff(kind) => {
                 call.back_off(kind, cause).await?;
                 Ok(None)
@@ -546,9 +589,36 @@ impl<'a> Attempts<'a> {
                 let backoff = error.relocation_backoff(has_new_regions);
                 Ok(Some(Relocate { backoff, cause }))
             }
-            RetryDecision::Fail => Err(cause),
+            RetryDecision::Fail => {
+                self.state = LastAttempt::Settled;
+                Err(cause)
+            }
             RetryDecision::Close => Err(Error::Closed),
         }
+    }
+
+    /// Returns the outcome of the request if the attempt was kept open beside a resend, and `None`
+    /// if the request is to be sent again.
+    async fn on_no_response(
+        &mut self,
+        call: &mut Call<'_>,
+        target: &SelectedReplica<'_>,
+        command: &Command,
+        error: TransportError,
+    ) -> Result<Option<SendOutcome<Response>>> {
+        let is_rerouted = match self.take_better_route() {
+            Some(BetterRoute::BesideOpen(first)) => {
+                return self
+                    .resend(call, target, command, first, error)
+                    .await
+                    .map(Some);
+            }
+            Some(BetterRoute::Known) => !error.may_have_been_sent(),
+            None => false,
+        };
+        self.on_transport_error(call, target, error, is_rerouted)
+            .await?;
+        Ok(None)
     }
 
     async fn on_transport_error(
@@ -556,10 +626,26 @@ impl<'a> Attempts<'a> {
         call: &mut Call<'_>,
         target: &SelectedReplica<'_>,
         error: TransportError,
+        is_rerouted: bool,
     ) -> Result<()> {
         self.record_failure(error.may_have_been_sent());
-        let is_rerouted = *self.has_better_route.get_mut();
-        let verdict = if is_rerouted && !error.may_have_been_sent() {
+        // An attempt timeout is short on purpose, and leads to another replica instead.
+        if self.options.is_divisible
+            && call.attempt_timeout().is_none()
+            && error.is_response_timeout()
+        {
+            call.row_limit.on_timeout(call.rows_requested);
+        }
+        match error {
+            // Also if it is unsent: requests that hang may have filled the store's queue.
+            TransportError::Deadline { sent, .. } => self.on_timeout(sent),
+            _ if error.is_response_timeout() => self.on_timeout(true),
+            TransportError::Closed { .. } | TransportError::Refused(_) => {
+                self.state = LastAttempt::Settled
+            }
+            _ => {}
+        }
+        let verdict = if is_rerouted {
             self.selector.on_rerouted(call.now())
         } else {
             self.selector.on_transport_error(&error, call.now())
@@ -579,7 +665,10 @@ impl<'a> Attempts<'a> {
             // Started even without time left: otherwise calls with short timeouts would never
             // detect an unresponsive store.
             RetryDecision::Probe => {
-                let probe = self.cluster.stores.probe(call.io(), target.contacted());
+                let probe = self
+                    .cluster
+                    .stores
+                    .probe_briefly(call.io(), target.contacted());
                 let found = match call.wait(Why::StoreProbe, probe).await {
                     Ok(found) => found,
                     Err(Error::Closed) => return Err(Error::Closed),
@@ -640,7 +729,6 @@ impl<'a> Attempts<'a> {
                 | Effect::UseLeader
                 | Effect::OnceMore
                 | Effect::DropBusyThreshold
-                | Effect::CountBusy
                 | Effect::CountFastRetry
                 | Effect::EstimatedWait(_)
                 | Effect::MarkSlow => {}

@@ -1,0 +1,120 @@
+//! Checks many regions in one request to PD.
+//!
+//! PD's leaders are only hints. If it lags, it names a former leader, at which requests may hang.
+//! So the named peer has to serve a test read, unless PD has a newer region than the cache.
+
+use std::sync::Arc;
+
+use super::schedule::ALLOWANCE_MAX;
+use super::{StoreChecks, has_other_leader};
+use crate::backoff::budget;
+use crate::base::KeyRange;
+use crate::call::Call;
+use crate::cluster::Cluster;
+use crate::cluster::region_loader::PAGE;
+use crate::cluster::test_reads::FoundLeader;
+use crate::driver::Io;
+use crate::routing::{CachedRegion, InsertMode, Inserted, RegionVerId};
+use crate::task::join_all;
+
+/// A region, and the index of the peer that PD names as its leader.
+type LeaderHint = (Arc<CachedRegion>, usize);
+
+impl StoreChecks {
+    /// After a failure the cache is unchanged, and a later round tries again.
+    pub(super) async fn ask_pd(
+        self: &Arc<Self>,
+        cluster: &Arc<Cluster>,
+        io: &Io<'_>,
+        regions: Vec<Arc<CachedRegion>>,
+    ) {
+        if regions.is_empty() || cluster.pd.is_lost() {
+            return;
+        }
+        let loader = &cluster.regions;
+        let once = cluster.call_options.for_one_attempt();
+        let mut call = Call::new(io, &once, budget::UNLIMITED);
+        // Some of the regions may have split.
+        let ranges = disjoint_ranges(regions);
+        let found = cluster.pd.scan_regions(&mut call, &ranges, 2 * PAGE).await;
+        let mut hints = Vec::new();
+        for found in found.unwrap_or_default() {
+            let Some(data) = loader.decode(found).filter(|data| !data.range.is_empty()) else {
+                continue;
+            };
+            let leader = data
+                .leader
+                .filter(|it| it.id != 0 && it.store_id != self.store.id());
+            let Some(leader) = leader else {
+                continue;
+            };
+            let cached = loader.cache.get(RegionVerId::of(&data.meta));
+            if cached
+                .as_ref()
+                .is_some_and(|it| has_other_leader(it, &self.store))
+            {
+                continue;
+            }
+            let index = cached.as_ref().and_then(|it| it.index_of(&leader));
+            if let Some(hint) = cached.zip(index) {
+                hints.push(hint);
+                continue;
+            }
+            let mode = InsertMode {
+                invalidate_old: true,
+                from_pd_leader: true,
+            };
+            if let Ok(Inserted::Added(region)) = loader.insert(&call, data, mode).await {
+                self.on_moved(cluster, io, region.id());
+            }
+        }
+        self.confirm(cluster, io, hints).await;
+    }
+
+    /// Tests one hint, and two more for each that was right.
+    async fn confirm(
+        self: &Arc<Self>,
+        cluster: &Arc<Cluster>,
+        io: &Io<'_>,
+        mut hints: Vec<LeaderHint>,
+    ) {
+        if hints.is_empty() {
+            return;
+        }
+        // Otherwise one wrong hint could come first in every round.
+        let first = cluster.call_options.random().below(hints.len() as u64);
+        hints.rotate_left(first as usize);
+        let mut hints = hints.into_iter();
+        let mut allowance = 1;
+        while allowance > 0 {
+            let mut tests = Vec::new();
+            for hint in hints.by_ref().take(allowance) {
+                tests.push(self.follow_hint(cluster, io, hint));
+            }
+            let right = join_all(tests).await.into_iter().filter(|it| *it).count();
+            allowance = (2 * right).min(ALLOWANCE_MAX);
+        }
+    }
+
+    /// Returns whether the hint is right.
+    async fn follow_hint(
+        self: &Arc<Self>,
+        cluster: &Arc<Cluster>,
+        io: &Io<'_>,
+        (region, index): LeaderHint,
+    ) -> bool {
+        let is_right = cluster.stores.ask_for_leader(io, &region, index).await
+            == FoundLeader::Confirmed(index);
+        if is_right {
+            self.switch_leader(cluster, io, &region, index);
+        }
+        is_right
+    }
+}
+
+/// The sorted ranges of regions. One that overlaps an earlier one is left out.
+fn disjoint_ranges(mut regions: Vec<Arc<CachedRegion>>) -> Vec<KeyRange> {
+    regions.sort_by(|one, other| one.start().cmp(other.start()));
+    regions.dedup_by(|next, kept| kept.contains(next.start()));
+    regions.iter().map(|it| it.range().clone()).collect()
+}

@@ -1,0 +1,110 @@
+//! Decides whether a request without a response goes on elsewhere. No I/O and no clock.
+
+use crate::plant;
+use crate::wire::Command;
+
+/// The conditions under which a request that may have been sent is also sent to another store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WhenOverdue {
+    /// It never is. The second execution of a raw write could overwrite a later one.
+    Stays,
+    /// Once another store leads. The request is cheap, and a second execution changes nothing.
+    FollowsLeader,
+    /// The same. It is overdue only after the time for which TiKV lets it wait for a lock.
+    FollowsLeaderAfterWait,
+    /// Only if its store is out of service. The read may be expensive, and a former leader
+    /// completes one that it has begun.
+    LeavesUnresponsive,
+}
+
+/// The results of the checks of a route.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RouteFacts {
+    /// The request still waits for its connection.
+    pub(super) is_unsent: bool,
+    /// Its store has a new address, or it needs the leader and that is on another store.
+    pub(super) is_outdated: bool,
+    /// Its store is unresponsive or lost.
+    pub(super) is_out_of_service: bool,
+    /// It is a read that another replica could serve, and one of those is in service.
+    pub(super) has_alternative: bool,
+}
+
+impl WhenOverdue {
+    #[inline]
+    pub(super) fn of(command: &Command) -> Self {
+        match command {
+            Command::PessimisticLock(_) => Self::FollowsLeaderAfterWait,
+            Command::Get(_)
+            | Command::RawGet(_)
+            | Command::RawGetKeyTtl(_)
+            | Command::Prewrite(_)
+            | Command::Flush(_) => Self::FollowsLeader,
+            _ if command.maintains_locks() => Self::FollowsLeader,
+            _ if command.is_read() => Self::LeavesUnresponsive,
+            _ => plant!(ResendRawWrites => Self::FollowsLeader, else Self::Stays),
+        }
+    }
+
+    /// Whether the request has a better route. One that [stays](Self::Stays) takes it only if it
+    /// can still be withdrawn.
+    pub(super) fn has_better_route(self, facts: RouteFacts) -> bool {
+        if facts.is_out_of_service {
+            return facts.is_outdated || facts.has_alternative;
+        }
+        facts.is_outdated && (facts.is_unsent || self != Self::LeavesUnresponsive)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::WhenOverdue::*;
+    use super::*;
+
+    #[test]
+    fn only_requests_that_may_be_executed_twice_go_on_elsewhere() {
+        for (command, expected) in [
+            (Command::Get(Default::default()), FollowsLeader),
+            (Command::Prewrite(Default::default()), FollowsLeader),
+            (Command::Commit(Default::default()), FollowsLeader),
+            (
+                Command::PessimisticLock(Default::default()),
+                FollowsLeaderAfterWait,
+            ),
+            (Command::Scan(Default::default()), LeavesUnresponsive),
+            (Command::Coprocessor(Default::default()), LeavesUnresponsive),
+            (Command::RawPut(Default::default()), Stays),
+            (Command::RawBatchDelete(Default::default()), Stays),
+            (Command::RawCompareAndSwap(Default::default()), Stays),
+            (Command::DeleteRange(Default::default()), Stays),
+        ] {
+            assert_eq!(WhenOverdue::of(&command), expected, "{}", command.label());
+        }
+    }
+
+    #[test]
+    fn a_scan_that_was_sent_leaves_only_a_store_that_is_out_of_service() {
+        for (words, of_get, of_scan) in [
+            ("", false, false),
+            ("unsent alternative", false, false),
+            ("out-of-service", false, false),
+            ("outdated", true, false),
+            ("outdated unsent", true, true),
+            ("outdated out-of-service", true, true),
+            ("alternative out-of-service", true, true),
+        ] {
+            let facts = RouteFacts {
+                is_unsent: words.contains("unsent"),
+                is_outdated: words.contains("outdated"),
+                is_out_of_service: words.contains("out-of-service"),
+                has_alternative: words.contains("alternative"),
+            };
+            assert_eq!(FollowsLeader.has_better_route(facts), of_get, "{words}");
+            assert_eq!(
+                LeavesUnresponsive.has_better_route(facts),
+                of_scan,
+                "{words}"
+            );
+        }
+    }
+}

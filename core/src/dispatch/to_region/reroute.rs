@@ -1,0 +1,440 @@
+//! Has the route of an attempt checked if it gets no useful response: it waits long for its
+//! connection, is overdue, times out, is dropped, or is refused as busy.
+//!
+//! A slow link or an expensive request looks the same as a store that hangs. So only the result of
+//! a check changes a route. `cluster::route_checks` looks for another leader, and
+//! `cluster::store_probes` tests whether the store serves reads. Both continue without the request.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, Either, join, select};
+use tikv_proto::metapb;
+
+use super::Attempts;
+use super::leaving::{RouteFacts, WhenOverdue};
+use crate::base::{BackoffKind, Error, Instant, Result, Why, boxed};
+use crate::call::Call;
+use crate::cluster::{OVERDUE, ROUND_INTERVAL, ReadTest};
+use crate::driver::Io;
+use crate::driver::perform::{DROPPED_LATE, OVERDUE_AFTER, OpenRequest, Reroute};
+use crate::driver::responder::ReplySlot;
+use crate::health::Signal;
+use crate::pd::BRIEF_PD_TIMEOUT;
+use crate::plant;
+use crate::replica::AttemptRoute;
+use crate::routing::{InvalidReason, Liveness, StoreEntry};
+use crate::task::{sleep, until};
+
+/// Most connections open within this time, so that they cause no check.
+const CONNECT_TIME: Duration = Duration::from_millis(200);
+/// The time for which a read of many keys causes no check.
+const SCAN_TIME: Duration = Duration::from_secs(1);
+/// The longest time for which a request waits for a check before it is sent.
+const CHECK_WAIT_MAX: Duration = Duration::from_millis(250);
+/// A check that takes this much longer than ten times the last one is not awaited.
+const CHECK_WAIT_MARGIN: Duration = Duration::from_millis(10);
+
+/// A store that needs this long only to name another leader is suspected.
+const SLOW_HINT_TIME: Duration = Duration::from_millis(150);
+/// The most attempts of a request that are kept open. A resend can return to the same store, for
+/// example as a stale read that no follower can serve.
+const KEPT_OPEN_MAX: u8 = 3;
+
+/// The state of the last attempt. It decides whether the end of the request starts a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LastAttempt {
+    /// There is none, it says nothing against its route, or its check has started.
+    Settled,
+    /// The first one waits for the check of its route.
+    AwaitsCheck,
+    InFlight,
+    Failed,
+}
+
+/// The result of the search of an attempt.
+pub(super) enum BetterRoute {
+    /// The request takes it if it was withdrawn.
+    Known,
+    /// The request takes it, and also stays open where it is.
+    BesideOpen(OpenRequest),
+}
+
+impl Reroute for Attempts<'_> {
+    fn overdue_at(&self) -> Instant {
+        if self.is_at_suspect {
+            return Instant::ZERO;
+        }
+        self.sent_at + OVERDUE_AFTER
+    }
+
+    fn search<'a>(&'a self, _: &'a Io<'_>, request: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>> {
+        boxed(async move {
+            let Some(address) = self.find_better_route(&request).await else {
+                return std::future::pending().await;
+            };
+            *self.better_route.lock() = Some(Box::new(BetterRoute::Known));
+            address
+        })
+    }
+
+    fn keep_open(&self, request: OpenRequest) -> bool {
+        plant!(StayAtFormerLeader => false);
+        let stays = self.when_overdue == WhenOverdue::Stays
+            || self.options.is_once()
+            || self.has_limited_retries
+            || self.kept_open == KEPT_OPEN_MAX;
+        if !stays {
+            *self.better_route.lock() = Some(Box::new(BetterRoute::BesideOpen(request)));
+        }
+        !stays
+    }
+}
+
+impl Drop for Attempts<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.state != LastAttempt::Settled {
+            self.on_unsettled_end();
+        }
+    }
+}
+
+impl Attempts<'_> {
+    pub(super) fn take_better_route(&self) -> Option<BetterRoute> {
+        self.better_route.lock().take().map(|route| *route)
+    }
+
+    /// Has the leader checked before the first attempt, since its store is suspected. Otherwise
+    /// each region that has left the store would lose a call with a short timeout, or a raw write.
+    ///
+    /// The store may well serve the request. So this waits only for a check that is likely to end
+    /// soon, and for at most a quarter of the call's time.
+    pub(super) async fn check_before_sending(&mut self, call: &Call<'_>) {
+        let region = self.selector.region();
+        let store = region.leader_store();
+        let is_used = store.liveness() == Liveness::Reachable || call.config().forwarding;
+        if !is_used || !self.selector.is_for_leader() {
+            return;
+        }
+        let Some(check) = self.cluster.check_leader(self.io, region, store) else {
+            return;
+        };
+        let now = call.now();
+        let left = call.deadline().map_or(Duration::MAX, |it| it.since(now));
+        let limit = CHECK_WAIT_MAX.min(left / 4);
+        if let Some(expected) = check.expected_time.filter(|time| *time < limit) {
+            let end = now + limit.min(expected * 10 + CHECK_WAIT_MARGIN);
+            self.state = LastAttempt::AwaitsCheck;
+            let _ = until(self.io, Some(end), Why::Response, check.ended()).await;
+            self.state = LastAttempt::Settled;
+            self.check_wait_ms = call
+                .now()
+                .since(now)
+                .as_millis()
+                .try_into()
+                .unwrap_or(u8::MAX);
+        }
+    }
+
+    /// Backs off after a store has refused an attempt as busy. TiKV does that before it checks
+    /// whether it leads, so the backoff for a leader ends once another store leads. Returns `true` if
+    /// another store leads now.
+    pub(super) async fn wait_for_busy_store(
+        &mut self,
+        call: &mut Call<'_>,
+        kind: BackoffKind,
+        cause: Error,
+    ) -> Result<bool> {
+        let region = self.selector.region();
+        let leader = region.leader_index();
+        let (_, busy_store) = cause.region_and_store();
+        // A read with a busy threshold has asked for such refusals.
+        let is_expected = self.options.kind.is_read()
+            && !call.options().reads.busy_threshold.is_zero()
+            && !self.store(leader).estimated_wait(call.now()).is_zero();
+        let is_leader_busy = busy_store == Some(self.store(leader).id()) && !is_expected;
+        // A check may have found the new leader while the refusal was on its way.
+        let has_moved = self
+            .selector
+            .current()
+            .is_some_and(|route| route.needs_leader && self.has_new_leader(route));
+        if has_moved {
+            self.leave_replaced_region();
+            return Ok(true);
+        }
+        let backoff = call.back_off(kind, cause);
+        if !is_leader_busy {
+            return backoff.await.map(|()| false);
+        }
+        self.state = LastAttempt::Settled;
+        self.suspect_leader(self.store(leader));
+        let route = AttemptRoute::to_leader(leader);
+        let new_leader = async {
+            while !self.has_new_leader(route) {
+                self.next_leader_check(route).await?;
+            }
+            self.leave_replaced_region();
+            Ok(true)
+        };
+        match select(backoff, pin!(new_leader)).await {
+            Either::Left((ended, _)) => ended.map(|()| false),
+            Either::Right((ended, _)) => ended,
+        }
+    }
+
+    /// Updates the health of two stores, after the store `from` has named a `leader`.
+    pub(super) async fn on_leader_hint(
+        &self,
+        call: &Call<'_>,
+        from: &StoreEntry,
+        leader: &metapb::Peer,
+    ) {
+        let now = call.now();
+        // Each of its other regions would cost a call as much time.
+        if now.since(self.sent_at) >= SLOW_HINT_TIME {
+            from.health()
+                .on(Signal::Missed(self.access, self.sent_at), now);
+        }
+        let region = self.selector.region();
+        if let Some(index) = region
+            .index_of(leader)
+            .filter(|it| *it != region.leader_index())
+        {
+            self.cluster
+                .stores
+                .probe_new_leader(call, self.store(index))
+                .await;
+        }
+    }
+
+    /// Starts the checks of an attempt that has timed out.
+    pub(super) fn on_timeout(&mut self, was_sent: bool) {
+        self.state = LastAttempt::Settled;
+        let Some(route) = self.selector.current() else {
+            return;
+        };
+        if self.has_lost_time_to_check() {
+            return self.end_suspicion();
+        }
+        self.on_missed(route);
+        let store = self.store(route.contacted);
+        if !was_sent && self.cluster.claim_link_check(store, self.io.now()) {
+            self.cluster.stores.resolve_later(self.io, vec![store.id()]);
+        }
+    }
+
+    /// Starts the checks of a request that is dropped, or that gives up after a failure. It has not
+    /// tried all replicas, so the next request would take the same route.
+    #[cold]
+    fn on_unsettled_end(&self) {
+        let now = self.io.now();
+        if self.state == LastAttempt::AwaitsCheck || self.has_lost_time_to_check() {
+            self.end_suspicion();
+        } else if self.state == LastAttempt::Failed {
+            let region = self.selector.region();
+            if self.selector.is_for_leader() && !region.is_expired(now) {
+                self.suspect_leader(region.leader_store());
+            }
+        } else if let Some(route) = self.selector.current()
+            && now.since(self.sent_at) >= DROPPED_LATE
+        {
+            self.on_missed(route);
+            // Only a failed health check begins the forwarding, or changes the store that does it.
+            let store = self.store(route.contacted);
+            if self.cluster.call_options.config.forwarding
+                && self.cluster.claim_link_check(store, now)
+            {
+                drop(self.cluster.stores.probe(self.io, store));
+            }
+        }
+    }
+
+    /// Whether the attempt might have had its response by now, had it not waited for a check.
+    fn has_lost_time_to_check(&self) -> bool {
+        let waited = Duration::from_millis(self.check_wait_ms.into());
+        self.is_at_suspect && self.sends == 1 && self.io.now().since(self.sent_at) < waited * 10
+    }
+
+    /// Lets the next request go to the leader at once. Otherwise the checks themselves could make
+    /// all calls with a tight limit fail, and no response would ever end the suspicion.
+    fn end_suspicion(&self) {
+        let now = self.io.now();
+        let health = self.selector.region().leader_store().health();
+        health.on(Signal::Served(self.access, now), now);
+    }
+
+    fn on_missed(&self, route: AttemptRoute) {
+        if route.needs_leader {
+            self.suspect_leader(self.store(route.index));
+        }
+        if self.acts_on_read_test(route) {
+            drop(self.test_reads(route));
+        }
+    }
+
+    fn suspect_leader(&self, store: &Arc<StoreEntry>) {
+        plant!(NoCheckAfterMiss => return);
+        let missed = Signal::Missed(self.access, self.sent_at);
+        self.cluster.stores.observe(self.io, store, missed);
+        self.cluster
+            .check_leader(self.io, self.selector.region(), store);
+    }
+
+    /// Whether this read, or the next one with its options, could avoid an unresponsive store.
+    fn acts_on_read_test(&self, route: AttemptRoute) -> bool {
+        route.has_alternatives || !self.selector.is_for_leader()
+    }
+
+    /// Tests whether the store serves a trivial read within the time that this one has waited. A
+    /// store that has never been much faster than that is distant, and gets more time.
+    fn test_reads(&self, route: AttemptRoute) -> Option<BoxFuture<'static, Liveness>> {
+        let health = self.store(route.index).health();
+        if health.is_out_of_service() {
+            return None;
+        }
+        let waited = self.io.now().since(self.sent_at);
+        let test = ReadTest {
+            region: self.selector.region().clone(),
+            index: route.index,
+            limit: waited
+                .max(health.fastest_read() * 2)
+                .clamp(DROPPED_LATE, ReadTest::LIMIT_MAX),
+        };
+        Some(self.cluster.stores.test_reads(self.io, test))
+    }
+
+    /// Repeats the checks of a stalled attempt until it has a better route. Returns the address at
+    /// which it waits; `None` if the driver is closed, which fails the request.
+    async fn find_better_route(&self, request: &ReplySlot) -> Option<Arc<str>> {
+        let route = self.selector.current()?;
+        let store = self.store(route.contacted);
+        let address = store.meta().address.clone();
+        let mut is_recorded = false;
+        loop {
+            let now = self.io.now();
+            let is_unsent = request.is_connecting();
+            let late_at = self.sent_at + self.usual_time(is_unsent);
+            let is_late = now >= late_at;
+            if !is_late && !self.is_at_suspect {
+                sleep(self.io, late_at.since(now), Why::Response)
+                    .await
+                    .ok()?;
+                continue;
+            }
+            let health = self.store(route.index).health();
+            // A scan may be late at a healthy store.
+            let is_unusual = is_unsent
+                || self.when_overdue != WhenOverdue::LeavesUnresponsive
+                || health.is_out_of_service();
+            if is_late
+                && is_unusual
+                && route.needs_leader
+                && !std::mem::replace(&mut is_recorded, true)
+            {
+                health.on(Signal::Missed(self.access, self.sent_at), now);
+            }
+            let facts = RouteFacts {
+                is_unsent,
+                is_outdated: store.meta().address != address
+                    || (route.needs_leader && self.has_new_leader(route)),
+                is_out_of_service: health.is_out_of_service(),
+                has_alternative: is_late && self.has_alternative(route),
+            };
+            if self.when_overdue.has_better_route(facts) {
+                self.leave_replaced_region();
+                return Some(address);
+            }
+            let (checked, ()) = join(self.next_check(route, is_late), async {
+                // The address of a deleted pod drops packets.
+                if is_unsent && self.cluster.claim_link_check(store, now) {
+                    let resolved = self.cluster.stores.resolve(self.io, vec![store.id()]);
+                    let _ = until(
+                        self.io,
+                        Some(now + BRIEF_PD_TIMEOUT),
+                        Why::Response,
+                        resolved,
+                    )
+                    .await;
+                }
+            })
+            .await;
+            checked.ok()?;
+        }
+    }
+
+    /// The time within which a healthy store accepts the connection, or responds.
+    fn usual_time(&self, is_unsent: bool) -> Duration {
+        match self.when_overdue {
+            _ if is_unsent => CONNECT_TIME,
+            WhenOverdue::FollowsLeaderAfterWait => OVERDUE,
+            WhenOverdue::LeavesUnresponsive => SCAN_TIME,
+            WhenOverdue::Stays | WhenOverdue::FollowsLeader => OVERDUE_AFTER,
+        }
+    }
+
+    /// Starts the checks that could give the attempt a better route, and waits for one of them.
+    async fn next_check(&self, route: AttemptRoute, is_late: bool) -> Result<()> {
+        // Other requests do not act on the result, and a test would only add load.
+        let needs_test = self.acts_on_read_test(route)
+            || (self.when_overdue == WhenOverdue::LeavesUnresponsive && self.has_new_leader(route));
+        let test = (is_late && needs_test).then(|| self.test_reads(route));
+        let leader_check = self.next_leader_check(route);
+        let Some(test) = test.flatten() else {
+            return leader_check.await;
+        };
+        match select(pin!(leader_check), test).await {
+            Either::Left((checked, _)) => checked,
+            // A closed driver ends each test at once.
+            Either::Right(_) => sleep(self.io, Duration::from_millis(1), Why::Response).await,
+        }
+    }
+
+    /// Waits for the next check of the leader, or for half a round if there is none.
+    async fn next_leader_check(&self, route: AttemptRoute) -> Result<()> {
+        let region = self.selector.region();
+        if route.needs_leader
+            && let Some(check) = self
+                .cluster
+                .check_leader(self.io, region, self.store(route.index))
+        {
+            check.ended().await;
+            return Ok(());
+        }
+        sleep(self.io, ROUND_INTERVAL / 2, Why::Response).await
+    }
+
+    fn store(&self, index: usize) -> &Arc<StoreEntry> {
+        &self.selector.region().peers()[index].store
+    }
+
+    /// Whether the cache has a leader that was unknown when the attempt was selected.
+    fn has_new_leader(&self, route: AttemptRoute) -> bool {
+        let known = [route.index, route.known_leader].map(|index| self.store(index).id());
+        let current = self.cluster.regions.current(self.selector.region());
+        current.has_leader() && !known.contains(&current.leader_store().id())
+    }
+
+    fn has_alternative(&self, route: AttemptRoute) -> bool {
+        // The followers may be unable to serve a read, and it returns to the leader only after a
+        // backoff.
+        let must_stay = route.index == route.known_leader && self.has_limited_retries;
+        // If it keeps returning here, its last resend is left for a new leader.
+        let has_resends_left = self.kept_open + 1 < KEPT_OPEN_MAX;
+        let mut peers = self.selector.region().peers().iter();
+        route.has_alternatives
+            && has_resends_left
+            && !must_stay
+            && peers.any(|peer| !peer.store.health().is_out_of_service())
+    }
+
+    /// Makes the request locate its region again if that was replaced in the cache, since only the
+    /// cached one has the new leader.
+    fn leave_replaced_region(&self) {
+        let region = self.selector.region();
+        if !Arc::ptr_eq(&self.cluster.regions.current(region), region) {
+            region.invalidate(InvalidReason::Other, self.io.now());
+        }
+    }
+}

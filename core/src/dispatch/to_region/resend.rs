@@ -1,0 +1,243 @@
+//! Sends a request on a better route while its first attempt stays open.
+//!
+//! The first store may only be slow, and may have executed the request. Cancelling it could turn a
+//! success into a timeout or an undetermined commit. So the first response without a region error
+//! is used, from either store. The other attempt counts as one whose response was lost.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, Either, select};
+
+use super::reroute::LastAttempt;
+use super::{AttemptFailure, Attempts, check_response};
+use crate::base::{Error, Key, Result, TransportError, boxed};
+use crate::call::Call;
+use crate::cluster::LookupKey;
+use crate::dispatch::request::{
+    CommitGuard, CommitParts, OpenEnd, Relocate, SendOptions, SendOutcome,
+};
+use crate::driver::Rpc;
+use crate::driver::perform::OpenRequest;
+use crate::health::AccessKind;
+use crate::plant;
+use crate::replica::SelectedReplica;
+use crate::routing::{CachedRegion, RegionError};
+use crate::wire::{Command, RegionResponse, Response};
+
+/// The side whose result ends the request.
+enum Winner {
+    First(Response),
+    Resend(Result<SendOutcome<Response>>),
+}
+
+/// The record of the first attempt. Dropping it before its end counts it as lost.
+struct FirstAttempt {
+    commits: Option<(Arc<dyn CommitGuard>, Arc<CommitParts>)>,
+    is_open: AtomicBool,
+    /// Whether it or a resend has failed, and may have been executed.
+    is_any_lost: AtomicBool,
+}
+
+impl Attempts<'_> {
+    /// Ends the request whose attempt at `target` is still open as `request`. `error` describes
+    /// that attempt so far.
+    pub(super) fn resend<'r>(
+        &'r mut self,
+        call: &'r mut Call<'_>,
+        target: &'r SelectedReplica<'_>,
+        command: &'r Command,
+        request: OpenRequest,
+        error: TransportError,
+    ) -> BoxFuture<'r, Result<SendOutcome<Response>>> {
+        self.state = LastAttempt::Settled;
+        self.sends += 1;
+        let end = self.sent_at + self.timeout(call);
+        let deadline = call.deadline().map_or(end, |deadline| deadline.min(end));
+        let mut request = call.resume(request, Rpc::new(&target.endpoint, command, deadline));
+        let first = FirstAttempt::keep_open(self.options);
+        let cause = target.contacted().failure(error);
+        boxed(async move {
+            let first_response = async {
+                let received = request.response().await.map_err(AttemptFailure::Transport);
+                let checked = received.and_then(|mut response| {
+                    check_response(self.cluster, target, command, &mut response).map(|()| response)
+                });
+                let response = checked.map_err(|failure| first.on_failure(failure)).ok();
+                plant!(IgnoreFirstResponse => None, else response)
+            };
+            let resend = self.send_again(call, command.clone(), &first, cause);
+            let winner = self.race(first_response, resend).await;
+            let outcome = match winner {
+                Winner::First(response) => {
+                    first.end(OpenEnd::Used);
+                    call.end_with(&request);
+                    call.on_served();
+                    // The resend may have been dropped in flight.
+                    self.may_be_applied = true;
+                    return Ok(SendOutcome::Response(response));
+                }
+                Winner::Resend(outcome) => outcome,
+            };
+            self.may_be_applied |= first.is_open() || first.is_any_lost.load(Ordering::Relaxed);
+            // The commit now waits for a lock, and may time out. That is a definite failure only if
+            // the first store has refused its attempt by then.
+            if let Ok(SendOutcome::Response(Response::Prewrite(response))) = &outcome
+                && !response.errors.is_empty()
+                && first.commits.is_some()
+            {
+                request.finish_in_background(move |received| {
+                    if let Some(error) = received.ok().and_then(|mut it| it.take_region_error()) {
+                        first.on_failure(AttemptFailure::Region(Box::new(error)));
+                    }
+                });
+            }
+            outcome
+        })
+    }
+
+    /// Waits for the result that decides. `first` is `None` if that attempt has failed.
+    async fn race(
+        &self,
+        first: impl Future<Output = Option<Response>>,
+        resend: impl Future<Output = Result<SendOutcome<Response>>>,
+    ) -> Winner {
+        match select(pin!(first), pin!(resend)).await {
+            Either::Left((Some(response), _)) => Winner::First(response),
+            Either::Left((None, resend)) => Winner::Resend(resend.await),
+            Either::Right((outcome, first)) => {
+                let decides = match &outcome {
+                    Ok(SendOutcome::Response(_)) => true,
+                    // The caller has to build other requests, and can't wait for the first attempt
+                    // meanwhile. A test read has only shown that the new leader serves reads.
+                    Ok(SendOutcome::Relocate(_)) => self.access == AccessKind::Read,
+                    Err(_) => false,
+                };
+                if !decides && let Some(response) = first.await {
+                    return Winner::First(response);
+                }
+                Winner::Resend(outcome)
+            }
+        }
+    }
+
+    /// Sends the request with the usual retries. It also follows the changes of its region for as
+    /// long as one region can serve it, since the caller would give up the first attempt.
+    async fn send_again(
+        &self,
+        call: &mut Call<'_>,
+        mut command: Command,
+        first: &FirstAttempt,
+        cause: Error,
+    ) -> Result<SendOutcome<Response>> {
+        let mut options = self.options.clone();
+        options.is_retry = true;
+        let original = self.selector.region();
+        let prefix_len = self
+            .cluster
+            .regions
+            .codec()
+            .prefix()
+            .map_or(0, |it| it.len());
+        let keys = keys_of(&command).into_iter();
+        let keys: Vec<Key> = keys
+            .map(|key| key.slice(prefix_len.min(key.len())..).into())
+            .collect();
+        let can_serve = |region: &CachedRegion| {
+            let is_same = region.id() == original.id() && region.range() == original.range();
+            is_same || (!keys.is_empty() && keys.iter().all(|key| region.contains(key)))
+        };
+        // The application may have chosen a region that does not hold the keys.
+        let key = keys.first().filter(|key| original.contains(key));
+        let lookup = LookupKey::At(key.unwrap_or(original.start()));
+        loop {
+            let region = self.cluster.regions.locate(call, lookup).await?;
+            if !can_serve(&region) {
+                return Ok(SendOutcome::Relocate(Relocate {
+                    backoff: None,
+                    cause,
+                }));
+            }
+            let mut attempts = Attempts::new(self.cluster, call, &region, &command, &options);
+            attempts.kept_open = self.kept_open + 1;
+            let outcome = attempts.send_with_retries(call, &mut command).await;
+            first
+                .is_any_lost
+                .fetch_or(attempts.may_be_applied, Ordering::Relaxed);
+            let needs_reload = region.invalid_reason().is_some();
+            match outcome {
+                Ok(SendOutcome::Relocate(relocate)) if needs_reload && first.is_open() => {
+                    relocate.back_off(call).await?;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+/// The keys of a request that does the same in any region that holds them; none for other requests.
+fn keys_of(command: &Command) -> Vec<&Bytes> {
+    match command {
+        Command::Get(get) => vec![&get.key],
+        Command::RawGet(get) => vec![&get.key],
+        Command::CheckTxnStatus(check) => vec![&check.primary_key],
+        Command::TxnHeartBeat(beat) => vec![&beat.primary_lock],
+        Command::Commit(commit) => commit.keys.iter().collect(),
+        Command::BatchRollback(rollback) => rollback.keys.iter().collect(),
+        Command::CheckSecondaryLocks(check) => check.keys.iter().collect(),
+        Command::PessimisticRollback(rollback) => rollback.keys.iter().collect(),
+        Command::ResolveLock(resolve) => resolve.keys.iter().collect(),
+        Command::Prewrite(prewrite) => prewrite.mutations.iter().map(|it| &it.key).collect(),
+        Command::PessimisticLock(lock) => lock.mutations.iter().map(|it| &it.key).collect(),
+        _ => Vec::new(),
+    }
+}
+
+impl FirstAttempt {
+    fn keep_open(options: &SendOptions) -> Self {
+        let commits = options.commits.clone();
+        let commits = commits.map(|(guard, parts)| (guard, Arc::new(parts)));
+        if let Some((guard, attempt)) = &commits {
+            guard.on_kept_open(attempt);
+        }
+        FirstAttempt {
+            commits,
+            is_open: AtomicBool::new(true),
+            is_any_lost: AtomicBool::new(false),
+        }
+    }
+
+    fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Relaxed)
+    }
+
+    fn on_failure(&self, failure: AttemptFailure) {
+        let may_be_applied = match failure {
+            AttemptFailure::Region(error) => RegionError::classify(*error).may_be_applied(),
+            AttemptFailure::Transport(error) => error.may_have_been_sent(),
+        };
+        self.is_any_lost.fetch_or(may_be_applied, Ordering::Relaxed);
+        self.end(if may_be_applied {
+            OpenEnd::Lost
+        } else {
+            OpenEnd::Refused
+        });
+    }
+
+    /// Only the first end counts.
+    fn end(&self, end: OpenEnd) {
+        if self.is_open.swap(false, Ordering::Relaxed)
+            && let Some((guard, attempt)) = &self.commits
+        {
+            guard.on_open_ended(attempt, end);
+        }
+    }
+}
+
+impl Drop for FirstAttempt {
+    fn drop(&mut self) {
+        self.end(OpenEnd::Lost);
+    }
+}

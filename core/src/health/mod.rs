@@ -1,0 +1,211 @@
+//! The health of a store: the one owner of its liveness and its slowness.
+//!
+//! Requests and probes pass their observations here as [`Signal`]s. Nothing here sends a request or
+//! reads a clock: `cluster::store_probes` sends the probes that a state needs.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `mod` | [`StoreHealth`], which shares the machine between threads |
+//! | `machine` | the states, with their diagram |
+//! | `slowness` | the signals that a store is slow |
+
+mod machine;
+mod slowness;
+#[cfg(test)]
+mod tests;
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
+
+use self::machine::HealthMachine;
+use crate::base::{Error, Instant, Mutex};
+
+pub use machine::Liveness;
+#[cfg(test)]
+use machine::State;
+pub(crate) use machine::{
+    AccessKind, AvoidanceChange, DueProbe, LONG_CHECK_FACTOR, NeededProbe, Probed, Signal,
+};
+pub(crate) use slowness::AvoidReason;
+
+/// The health of one store, shared by all that send requests to it.
+#[derive(Debug, Default)]
+pub(crate) struct StoreHealth {
+    machine: Mutex<HealthMachine>,
+    copy: StateCopy,
+    /// The number of reads in this round that could have gone to another store.
+    reads: AtomicU64,
+    /// Their total duration.
+    reads_us: AtomicU64,
+    /// The shortest time in which it has served such a read, in microseconds; 0 before the first.
+    fastest_us: AtomicU64,
+    /// Milliseconds on the driver's clock at which it last responded to unattended work.
+    cleanup_ms: AtomicU64,
+}
+
+/// The parts of the machine's state that requests read without its lock. Written under that lock.
+#[derive(Debug, Default)]
+struct StateCopy {
+    liveness: AtomicU8,
+    is_unresponsive: AtomicBool,
+    is_suspected: [AtomicBool; 2],
+    /// Nanoseconds on the driver's clock until which it counts as slow.
+    slow_until: AtomicU64,
+}
+
+impl StoreHealth {
+    /// Records an observation.
+    pub(crate) fn on(&self, signal: Signal, now: Instant) -> Probed {
+        let mut machine = self.machine.lock();
+        let change = machine.on(signal, now);
+        let copy = &self.copy;
+        let liveness = machine
+            .loss
+            .as_ref()
+            .map_or(Liveness::Reachable, |(found, _)| *found);
+        copy.liveness.store(liveness as u8, Ordering::Release);
+        copy.is_unresponsive
+            .store(machine.is_unresponsive, Ordering::Relaxed);
+        for access in [AccessKind::Read, AccessKind::Write] {
+            copy.is_suspected[access as usize]
+                .store(machine.is_suspected(access), Ordering::Relaxed);
+        }
+        let slow_until = machine.slowness.slow_until();
+        copy.slow_until
+            .store(slow_until.as_nanos(), Ordering::Relaxed);
+        change
+    }
+
+    #[cfg(test)]
+    fn state(&self, now: Instant) -> State {
+        self.machine.lock().state(now)
+    }
+
+    #[inline]
+    pub(crate) fn liveness(&self) -> Liveness {
+        match self.copy.liveness.load(Ordering::Acquire) {
+            REACHABLE => Liveness::Reachable,
+            UNREACHABLE => Liveness::Unreachable,
+            _ => Liveness::Unknown,
+        }
+    }
+
+    /// Whether the newest request of this kind with a known result has got no useful response.
+    #[inline]
+    pub(crate) fn is_suspected(&self, access: AccessKind) -> bool {
+        self.copy.is_suspected[access as usize].load(Ordering::Relaxed)
+    }
+
+    /// Whether other stores should be preferred.
+    pub(crate) fn is_slow(&self, now: Instant) -> bool {
+        now.as_nanos() < self.copy.slow_until.load(Ordering::Relaxed)
+            || self.copy.is_unresponsive.load(Ordering::Relaxed)
+    }
+
+    /// Whether it is unresponsive or lost.
+    pub(crate) fn is_out_of_service(&self) -> bool {
+        self.copy.is_unresponsive.load(Ordering::Relaxed) || self.liveness() != Liveness::Reachable
+    }
+
+    /// The cause of the store's outage, if it is not reachable.
+    pub(crate) fn loss(&self) -> Option<Error> {
+        let machine = self.machine.lock();
+        machine.loss.as_ref().map(|(_, cause)| cause.clone())
+    }
+
+    /// The last slow score that the store has reported.
+    pub(crate) fn slow_score(&self) -> Option<u8> {
+        self.machine.lock().slowness.score()
+    }
+
+    /// Whether the client's own signals mark the store as slow, whatever its score.
+    pub(crate) fn seems_slow(&self, now: Instant) -> bool {
+        let machine = self.machine.lock();
+        machine.is_unresponsive || machine.slowness.seems_slow(now)
+    }
+
+    /// The request that can show the store's recovery, if its state needs one.
+    pub(crate) fn needed_probe(&self, now: Instant) -> Option<NeededProbe> {
+        self.machine.lock().needed_probe(now)
+    }
+
+    /// The start of its state, if it is unresponsive or lost.
+    pub(crate) fn watched_since(&self) -> Option<Instant> {
+        self.machine.lock().watched_since()
+    }
+
+    /// Records the start of a probe, if it is unresponsive or lost, and had none within `gap`.
+    pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<DueProbe> {
+        self.machine.lock().claim_probe(now, gap)
+    }
+
+    /// The timeout of a health check. It exceeds the `usual` one if the store has lately needed more.
+    pub(crate) fn check_timeout(&self, usual: Duration, now: Instant) -> Duration {
+        self.machine.lock().check_timeout(usual, now)
+    }
+
+    /// Returns the change since the last call. The caller must report it.
+    pub(crate) fn take_change(&self, now: Instant) -> Option<AvoidanceChange> {
+        self.machine.lock().take_change(now)
+    }
+
+    /// The store has responded to work that no caller waits for.
+    pub(crate) fn on_unattended_response(&self, now: Instant) {
+        // Written rarely, since all threads read this cache line.
+        if now.as_millis() >= self.cleanup_ms.load(Ordering::Relaxed) + 100 {
+            self.cleanup_ms.store(now.as_millis(), Ordering::Relaxed);
+        }
+    }
+
+    /// The time of the last [`on_unattended_response`](Self::on_unattended_response), up to 100 ms
+    /// early.
+    pub(crate) fn last_unattended_response(&self) -> Instant {
+        Instant::from_millis(self.cleanup_ms.load(Ordering::Relaxed))
+    }
+
+    /// Records the duration of a read that could have gone to another store.
+    pub(crate) fn on_read(&self, elapsed: Duration) {
+        let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.reads_us.fetch_add(us, Ordering::Relaxed);
+    }
+
+    /// Records that it has served such a read. A race may lose a value, which a later read repairs.
+    pub(crate) fn on_read_served(&self, elapsed: Duration) {
+        let us = u64::try_from(elapsed.as_micros())
+            .unwrap_or(u64::MAX)
+            .max(1);
+        let fastest = self.fastest_us.load(Ordering::Relaxed);
+        if fastest == 0 || us < fastest {
+            self.fastest_us.store(us, Ordering::Relaxed);
+        }
+    }
+
+    /// The shortest time in which it has served such a read; zero before the first.
+    pub(crate) fn fastest_read(&self) -> Duration {
+        Duration::from_micros(self.fastest_us.load(Ordering::Relaxed))
+    }
+
+    /// The mean time of this round's reads, if there were enough of them. Begins a new round.
+    fn take_mean(&self) -> Option<Duration> {
+        let reads = self.reads.swap(0, Ordering::Relaxed);
+        let us = self.reads_us.swap(0, Ordering::Relaxed);
+        (reads >= READS_MIN).then(|| Duration::from_micros(us / reads))
+    }
+}
+
+/// Ends a round: compares the mean read latencies of the stores.
+pub(crate) fn compare<'a>(stores: impl Iterator<Item = &'a StoreHealth>, now: Instant) {
+    let means: Vec<_> = stores
+        .filter_map(|store| Some((store, store.take_mean()?)))
+        .collect();
+    let typical = slowness::median(means.iter().map(|(_, mean)| *mean).collect());
+    for (store, mean) in means {
+        store.on(Signal::Latency { mean, typical }, now);
+    }
+}
+
+/// The fewest reads in a round that give a usable mean.
+const READS_MIN: u64 = 10;
+const REACHABLE: u8 = Liveness::Reachable as u8;
+const UNREACHABLE: u8 = Liveness::Unreachable as u8;

@@ -1,0 +1,172 @@
+//! The signals that a store is slow, and the time for which each applies. (client-go:
+//! `StoreHealthStatus`)
+//!
+//! | signal | duration |
+//! |---|---|
+//! | the slow score in responses | while 80 or more; without reports it falls by 20 a minute |
+//! | read latency far above that of other stores, or its own | a minute; slow probes extend it |
+//! | a failure, a busy error, or a leader that has left while requests hung | 15 s |
+//!
+//! Latency is compared with the median of the stores, because a comparison with a store's own past
+//! alone misses constant slowness.
+
+use std::time::Duration;
+
+use crate::base::Instant;
+
+/// The reason for which reads avoid a store that passes its health check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AvoidReason {
+    /// It has failed a health check lately.
+    Failed,
+    Busy,
+    /// Another store has taken over a region while a request had no response.
+    LeaderLeft,
+    SlowScore,
+    Latency,
+    Unresponsive,
+}
+
+impl AvoidReason {
+    /// The name in metrics, and the text in the log. A failure is reported as an outage instead.
+    pub(crate) fn label_and_text(self) -> Option<(&'static str, &'static str)> {
+        Some(match self {
+            Self::Failed => return None,
+            Self::Busy => ("avoid_store_busy", "it refuses requests as busy"),
+            Self::LeaderLeft => (
+                "avoid_store_leader_left",
+                "requests got no response, and another store has taken over their region",
+            ),
+            Self::SlowScore => ("avoid_store_slow_score", "it reports a high slow score"),
+            Self::Latency => (
+                "avoid_store_latency",
+                "its reads take much longer than usual",
+            ),
+            Self::Unresponsive => (
+                "avoid_store_unresponsive",
+                "it does not respond to a test read in time, and other stores do",
+            ),
+        })
+    }
+}
+
+/// The median of several stores; the lower one of two, so that at least half of the stores are not
+/// slow.
+pub(super) fn median(mut means: Vec<Duration>) -> Option<Duration> {
+    means.sort_unstable();
+    (means.len() > 1).then(|| means[(means.len() - 1) / 2])
+}
+
+/// The signals that a store is slow.
+#[derive(Debug, Default)]
+pub(super) struct SlownessSignals {
+    marked_until: Instant,
+    marked_for: Option<AvoidReason>,
+    /// The time until which it counts as slow because of its read latency.
+    late_until: Instant,
+    /// The latency threshold that it last exceeded.
+    late_threshold: Duration,
+    /// Its read latency in rounds below the threshold.
+    usual: Option<Duration>,
+    /// Its slow score, and the time of that report.
+    score: Option<(u8, Instant)>,
+}
+
+impl SlownessSignals {
+    pub(super) fn slow_until(&self) -> Instant {
+        self.marked_until
+            .max(self.late_until)
+            .max(self.score_until())
+    }
+
+    /// The signal that applies `now`. Of several, it is the one that usually lasts longest.
+    pub(super) fn reason(&self, now: Instant) -> Option<AvoidReason> {
+        if now < self.score_until() {
+            return Some(AvoidReason::SlowScore);
+        }
+        if now < self.late_until {
+            return Some(AvoidReason::Latency);
+        }
+        self.marked_for.filter(|_| now < self.marked_until)
+    }
+
+    /// Whether the client's own signals mark the store as slow, whatever its score.
+    pub(super) fn seems_slow(&self, now: Instant) -> bool {
+        now < self.marked_until.max(self.late_until)
+    }
+
+    /// Whether to request health feedback. Reads avoid a slow store, so they can't show a recovery.
+    pub(super) fn needs_feedback(&self, now: Instant) -> bool {
+        now < self.late_until.max(self.score_until())
+    }
+
+    pub(super) fn score(&self) -> Option<u8> {
+        self.score.map(|(score, _)| score)
+    }
+
+    pub(super) fn mark(&mut self, reason: AvoidReason, now: Instant) {
+        // The first reason stays, so that the log does not alternate between two.
+        if now >= self.marked_until || self.marked_for == Some(AvoidReason::Failed) {
+            self.marked_for = Some(reason);
+        }
+        self.marked_until = now + SLOW_MARK;
+    }
+
+    /// The time until which the slow score applies without a new report.
+    fn score_until(&self) -> Instant {
+        match self.score {
+            Some((score, at)) if score >= SLOW_SCORE => {
+                let above = u32::from(score - SLOW_SCORE);
+                at + (SCORE_POINT * above).max(SCORE_FRESH)
+            }
+            _ => Instant::ZERO,
+        }
+    }
+
+    pub(super) fn on_slow_score(&mut self, score: u8, now: Instant) {
+        // Two connections can deliver an old and a new score in either order.
+        let is_other = |(last, at)| last != score && now.since(at) < SCORE_INTERVAL;
+        if !self.score.is_some_and(is_other) {
+            self.score = Some((score, now));
+        }
+    }
+
+    pub(super) fn on_round(&mut self, mean: Duration, typical: Option<Duration>, now: Instant) {
+        let late_threshold = match typical.or(self.usual) {
+            Some(typical) => (typical * LATE_FACTOR).max(typical + LATE_MIN),
+            None => LATE_ALWAYS,
+        };
+        if mean >= late_threshold.min(LATE_ALWAYS) {
+            self.late_threshold = late_threshold;
+            self.late_until = now + LATE_MARK;
+        } else {
+            self.usual = Some(self.usual.map_or(mean, |usual| (usual + mean) / 2));
+        }
+    }
+
+    pub(super) fn on_probe(&mut self, elapsed: Duration, now: Instant) {
+        if now < self.late_until && elapsed >= self.late_threshold {
+            self.late_until = now + LATE_MARK;
+        }
+    }
+}
+
+/// The lowest slow score of a slow store.
+const SLOW_SCORE: u8 = 80;
+/// The shortest interval between two changes of the score.
+pub(super) const SCORE_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest time for which a score applies.
+const SCORE_FRESH: Duration = Duration::from_secs(15);
+/// The time in which a score falls by one without a new report.
+const SCORE_POINT: Duration = Duration::from_secs(3);
+/// The time for which a failure marks a store as slow.
+const SLOW_MARK: Duration = Duration::from_secs(15);
+
+/// A slow store has at least this multiple of the typical latency,
+const LATE_FACTOR: u32 = 3;
+/// and exceeds the typical latency by at least this much.
+const LATE_MIN: Duration = Duration::from_millis(10);
+/// A latency that is slow whatever the typical one is.
+const LATE_ALWAYS: Duration = Duration::from_secs(30);
+/// The time for which high latency marks a store as slow: the same as for a score of 100.
+const LATE_MARK: Duration = Duration::from_secs(60);

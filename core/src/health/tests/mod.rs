@@ -1,0 +1,4 @@
+//! The tests of a store's health.
+
+mod machine;
+mod slowness;
