@@ -69,7 +69,8 @@ fn corrupt_request(mut command: Command) -> Command {
         (Bug::IgnoreLocks, Command::Get(get)) => read_committed(&mut get.context),
         (Bug::IgnoreLocks, Command::BatchGet(get)) => read_committed(&mut get.context),
         (Bug::IgnoreLocks, Command::Scan(scan)) => read_committed(&mut scan.context),
-        (Bug::ReadBehind, Command::Get(get)) => get.version -= back,
+        // A test read has the version 1.
+        (Bug::ReadBehind, Command::Get(get)) => get.version = get.version.saturating_sub(back),
         (Bug::ReadBehind, Command::BatchGet(get)) => get.version -= back,
         (Bug::ReadBehind, Command::Scan(scan)) => scan.version -= back,
         (Bug::IgnoreConflicts, Command::Prewrite(prewrite)) => {
