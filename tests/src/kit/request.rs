@@ -30,14 +30,14 @@ impl Request {
         }
     }
 
-    /// Whether this is a get with which a transactional client checks a route.
+    /// Whether this is a get with which the client checks a route.
     pub fn is_test_read(&self) -> bool {
-        let Command::Get(get) = &self.message else {
-            return false;
+        let context = match &self.message {
+            Command::Get(get) => get.context.as_ref(),
+            Command::RawGet(get) => get.context.as_ref(),
+            _ => None,
         };
-        get.context
-            .as_ref()
-            .is_some_and(|it| it.request_source == "route_check")
+        context.is_some_and(|it| it.request_source == "route_check")
     }
 
     /// Whether this is a command of that [name](command_name).

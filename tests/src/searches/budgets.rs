@@ -12,6 +12,8 @@ use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::sim::{Sim, Simulation};
 use tikv_proto::{errorpb, metapb};
 
+use crate::kit::Requests;
+
 type Raw = RawClient;
 type Transactional = TransactionClient;
 type Ends = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
@@ -309,6 +311,7 @@ fn each<C: Clone + 'static>(
 ) {
     for (index, (disaster, strike)) in disasters().into_iter().enumerate() {
         for &(name, call) in calls.iter().skip(index % step).step_by(step) {
+            let mut test_reads = 0;
             let report = Simulation::seed(1)
                 // Nobody repairs what is broken before there were faults.
                 .start_without_faults()
@@ -317,6 +320,8 @@ fn each<C: Clone + 'static>(
                 .run(async |sim| {
                     let client = connect(&sim).await.expect("all is well");
                     warm_up(&client).await.expect("all is well");
+                    let seen = Requests::record(&sim);
+                    let began = sim.now();
                     sim.with_cluster(|cluster, _| strike(cluster));
                     let outcome = sim.within(LONGEST, call(client)).await;
                     let outcome = outcome.unwrap_or_else(|| panic!("{name} while {disaster}"));
@@ -324,9 +329,16 @@ fn each<C: Clone + 'static>(
                         panic!("{name} succeeds while {disaster}");
                     };
                     assert!(!error.to_string().is_empty());
+                    // Routes are checked for as long as a store is busy, so their limit is a rate.
+                    test_reads = seen.count_if(|it| it.is_test_read()) as u64;
+                    let seconds = sim.now().since(began).as_secs() + 1;
+                    assert!(
+                        test_reads <= 10 * seconds,
+                        "{test_reads} test reads in {seconds} s for {name} while {disaster}"
+                    );
                     Ok(())
                 });
-            let requests = report.stats.rpcs;
+            let requests = report.stats.rpcs - test_reads;
             assert!(requests < 3_000, "{requests} for {name} while {disaster}");
         }
     }
