@@ -21,7 +21,8 @@ use crate::task::{Unordered, sleep, until};
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, RegionResponse};
 
-/// The request source of test reads, by which TiKV's metrics tell them from the application's.
+/// The request source of test reads. It distinguishes them from the application's requests in
+/// TiKV's metrics.
 const SOURCE: &str = "route_check";
 /// Long enough for a slow new leader. A longer time than `grpc.keepalive_timeout` would delay the
 /// replacement of a dead stream, which waits for the deadlines of its requests.
