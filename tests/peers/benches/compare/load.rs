@@ -10,6 +10,7 @@ use clap::{Parser, ValueEnum};
 use crate::counters::{self, Counters};
 use crate::numbers::{Latencies, processor_time};
 use crate::puts;
+use crate::rate::Plan;
 use crate::records::{Records, Table};
 use crate::ycsb::{Generator, Workload};
 
@@ -29,6 +30,8 @@ pub struct Load {
     seconds: f64,
     #[command(flatten)]
     records: Records,
+    /// Calls a second. Without it, each caller starts a call when its last one has ended.
+    rate: Option<f64>,
 }
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
@@ -225,14 +228,19 @@ impl Load {
             self.client,
             Client::TikvPessimistic | Client::TikvClientPessimistic
         );
+        let plan = self.rate.map(|rate| Plan::start(rate, seconds));
         let start = |caller: usize| {
-            let shared = shared.clone();
+            let (shared, plan) = (shared.clone(), plan.clone());
             tokio::spawn(async move {
                 let (clients, records, generator) = &*shared;
                 let client = &clients[caller % clients.len()];
                 let (mut times, mut at) = (Vec::new(), Instant::now());
-                while at < end {
-                    let n = caller + callers * times.len();
+                loop {
+                    let next = match &plan {
+                        Some(plan) => plan.next().await,
+                        None => (at < end).then(|| (caller + callers * times.len(), at)),
+                    };
+                    let Some((n, began)) = next else { break };
                     match work {
                         Work::Repeat(operation) => client.operate(operation, n).await,
                         Work::Ycsb(_) => records.operate(client.table(), generator, n as u64).await,
@@ -242,9 +250,8 @@ impl Load {
                                 .await
                         }
                     }
-                    let now = Instant::now();
-                    times.push(now - at);
-                    at = now;
+                    at = Instant::now();
+                    times.push(at - began);
                 }
                 times
             })

@@ -31,6 +31,14 @@
 //! subtracted. The run prints the resulting round trip to an echo server, and fails if a client's
 //! p50 is less than its round trips need.
 //!
+//! # A fixed rate
+//!
+//! By default each caller starts a call when its last one has ended, so a faster client puts more
+//! load on the server. `--rate 500` offers all clients 500 calls a second at equal intervals, and
+//! `--rate 80%` first measures each row without a rate, and offers that share of the lowest median.
+//! A call is timed from its planned start, so its wait for a free caller counts. The CPU time
+//! includes that of the thread that starts the calls.
+//!
 //! # The calls of YCSB
 //!
 //! The workloads are those of `tikv bench`. All clients draw the same sequence of operations, and
@@ -114,6 +122,7 @@ mod load;
 #[allow(dead_code, reason = "shared with the examples")]
 mod numbers;
 mod puts;
+mod rate;
 mod recorder;
 mod records;
 mod recovery;
@@ -133,6 +142,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use counters::Counters;
 use delay::Delay;
 use load::{Client, Load, Operation, Work, argument};
+use rate::Rate;
 use records::Records;
 use summary::{Figure, Figures, Measured, Ratio};
 use ycsb::Workload;
@@ -206,6 +216,10 @@ struct Args {
     /// The numbers of callers, in place of those that the rows have.
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     callers: Vec<u16>,
+    /// Offer all clients this rate: calls a second, or a share of the slowest client's throughput,
+    /// such as 80%. Calls are timed from their planned start.
+    #[arg(long, conflicts_with_all = ["instructions", "release_program"])]
+    rate: Option<Rate>,
     /// The number of records that are loaded for YCSB.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     records: u64,
@@ -266,6 +280,8 @@ struct Row {
     name: String,
     work: Work,
     callers: usize,
+    /// The offered calls a second.
+    rate: Option<f64>,
 }
 
 impl Args {
@@ -304,6 +320,7 @@ impl Args {
                     name: name.clone(),
                     work,
                     callers,
+                    rate: None,
                 };
                 let table: &mut Vec<Row> = &mut tables[table];
                 if !table.contains(&row) {
@@ -418,7 +435,9 @@ impl Run<'_> {
             print_header(&columns);
             let mut measured = Vec::new();
             for row in rows {
-                measured.push(self.print_row(row, clients, threads).await?);
+                let mut row = row.clone();
+                row.rate = self.offered_rate(&row, clients, threads).await?;
+                measured.push(self.print_row(&row, clients, threads).await?);
             }
             for own in (0..clients.len()).filter(|index| clients[*index].is_own()) {
                 let against_best = |(row, measured)| self.against_best(row, measured, own);
@@ -432,6 +451,26 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The calls a second that `--rate` stands for in this row.
+    async fn offered_rate(
+        &mut self,
+        row: &Row,
+        clients: &[Client],
+        threads: usize,
+    ) -> Result<Option<f64>> {
+        let share = match self.args.rate {
+            None => return Ok(None),
+            Some(Rate::PerSecond(rate)) => return Ok(Some(rate)),
+            Some(Rate::OfSlowest(share)) => share,
+        };
+        let mut rounds = vec![Vec::new(); clients.len()];
+        for index in (0..3).flat_map(|_| 0..clients.len()) {
+            rounds[index].push(self.measure(row, clients[index], threads).await?);
+        }
+        let rates = Measured { clients, rounds }.medians(|it| it.rate);
+        Ok(rates.into_iter().reduce(f64::min).map(|it| it * share))
     }
 
     /// Measures a row, and prints the medians.
@@ -607,6 +646,7 @@ impl Run<'_> {
             self.records.loaded.to_string(),
             self.records.inserted.to_string(),
         ]);
+        program.args(row.rate.map(|it| it.to_string()));
         let store_time = || self.args.store_pid.map_or(Ok(0.0), cost::processor_micros);
         let store_before = store_time()?;
         let output = program.output();

@@ -1,6 +1,6 @@
 // One measurement of client-go, for the benchmark `compare`:
 //
-//	load CLIENT PD OPERATION CALLERS SECONDS PREFIX LOADED INSERTED
+//	load CLIENT PD OPERATION CALLERS SECONDS PREFIX LOADED INSERTED [RATE]
 //
 // It makes the same calls as benches/compare/load.rs, and prints the same figures. For `load probe`,
 // see probe.go.
@@ -70,10 +70,16 @@ func main() {
 	for _, n := range firstPuts {
 		operate(n)
 	}
+	run := func(duration time.Duration) []time.Duration {
+		if len(os.Args) > 9 {
+			return repeatAtRate(operate, callers, duration, must(strconv.ParseFloat(os.Args[9], 64)))
+		}
+		return repeat(operate, callers, duration)
+	}
 	// Opens connections and loads regions.
-	warmUp := repeat(operate, callers, duration/5)
+	warmUp := run(duration / 5)
 	began, before := time.Now(), cpuTime()
-	times := repeat(operate, callers, duration)
+	times := run(duration)
 	elapsed, cpu := time.Since(began), cpuTime()-before
 	slices.Sort(times)
 	count := float64(len(times))
