@@ -32,6 +32,8 @@ pub(crate) const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent attempts.
 const ATTEMPTS_MAX: usize = 5;
+/// The duration from which a name lookup counts as the cause of a request's timeout.
+const LATE_LOOKUP: Duration = Duration::from_millis(250);
 
 /// Makes the connections of a driver, and the headers of their calls.
 #[derive(Debug)]
@@ -67,6 +69,16 @@ impl Dialer {
             .entry(address.clone())
             .or_default()
             .clone()
+    }
+
+    /// The error of a request whose deadline has passed. It names a lookup that has kept it unsent.
+    pub(crate) fn timeout_error(&self, address: &Arc<str>, sent: bool) -> TransportError {
+        let address = address.clone();
+        if !sent && let Some(message) = self.path(&address).late_lookup(LATE_LOOKUP) {
+            let message = message.into();
+            return TransportError::Connect { address, message };
+        }
+        TransportError::Deadline { address, sent }
     }
 
     /// Connects to a store's address or a URL of PD, and waits for the server's HTTP/2 settings.
@@ -140,7 +152,7 @@ impl Dialer {
             TransportError::Address { address, message }
         })?;
         let (mapped, path) = (self.address_map.get(&server), self.path(address));
-        let tcp = self.tcp.starting_at(path.begin_attempt());
+        let tcp = self.tcp.begin_attempt(&path);
         let (mut stage, limit) = (ConnectStage::Stream, self.config.connect_timeout);
         let connecting = async {
             let target = mapped.as_ref().unwrap_or(&server).to_string();
@@ -162,7 +174,12 @@ impl Dialer {
             }
             Ok(Ok(Err(error))) => error,
             Ok(Err(panic)) => io::Error::other(&*panic),
-            Err(_) => stage.timed_out(limit),
+            Err(_) => match path.late_lookup(Duration::ZERO) {
+                Some(text) if stage == ConnectStage::Stream => {
+                    io::Error::new(io::ErrorKind::TimedOut, text)
+                }
+                _ => stage.timed_out(limit),
+            },
         };
         path.skip_address();
         let failure = ConnectFailure {
@@ -244,6 +261,27 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn a_lookup_that_hangs_is_named_and_does_not_delay_the_end_of_the_runtime() {
+        static GATE: Mutex<()> = Mutex::new(());
+        let _closed = GATE.lock();
+        let mut config = Config::default();
+        config.grpc.connect_timeout = 2 * LATE_LOOKUP;
+        let mut dialer = Dialer::new(&config).unwrap();
+        dialer.tcp.set_lookup(|_| {
+            drop(GATE.lock());
+            Ok(Vec::new())
+        });
+        let (runtime, address) = (tokio::runtime::Runtime::new().unwrap(), "pd:1".into());
+        let tasks = Tasks::new(runtime.handle().clone());
+        let failed = runtime.block_on(dialer.connect(&address, &tasks));
+        for error in [failed.unwrap_err(), dialer.timeout_error(&address, false)] {
+            assert!(error.to_string().contains("DNS lookup of pd"), "{error}");
+        }
+        assert!(dialer.timeout_error(&address, true).may_have_been_sent());
+        drop(runtime);
+    }
 
     #[tokio::test]
     async fn an_address_that_only_accepts_connections_does_not_hide_the_next_one() {

@@ -42,13 +42,8 @@ pub(crate) async fn open(
     more: impl Stream<Item = Bytes> + Send + 'static,
     deadline: Instant,
 ) -> Result<impl Stream<Item = Result<Bytes, TransportError>>, TransportError> {
-    let address = channel.address().clone();
-    let unsent = |_| TransportError::Deadline {
-        address: address.clone(),
-        sent: false,
-    };
     let connection = timeout_at(deadline, usable_connection(&channel)).await;
-    let connection = connection.map_err(unsent)??;
+    let connection = connection.map_err(|_| channel.unsent())??;
     let mut headers = channel.dialer().metadata(&connection, first.path, None)?;
     for (name, value) in first.metadata {
         headers.insert(*name, MetadataValue::from_static(value));

@@ -75,7 +75,7 @@ impl HttpClient {
                 message,
                 sent,
             }),
-            Err(_) => Err(TransportError::Deadline { address, sent }),
+            Err(_) => Err(self.dialer.timeout_error(&address, sent)),
         }
     }
 

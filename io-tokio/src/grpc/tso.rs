@@ -409,8 +409,8 @@ impl TsoStream {
             }
         }
         for (waiter, sent) in late {
-            let address = self.channel.address().clone();
-            waiter.complete(Err(TransportError::Deadline { address, sent }));
+            let (dialer, address) = (self.channel.dialer(), self.channel.address());
+            waiter.complete(Err(dialer.timeout_error(address, sent)));
         }
     }
 

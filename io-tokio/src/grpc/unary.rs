@@ -165,10 +165,7 @@ impl UnaryChannel {
 
     /// The error of a request that was not sent before its deadline.
     pub(crate) fn unsent(&self) -> TransportError {
-        TransportError::Deadline {
-            address: self.address.clone(),
-            sent: false,
-        }
+        self.dialer.timeout_error(&self.address, false)
     }
 
     /// Sends a request; the encoded response, at the latest at the deadline.
@@ -206,10 +203,7 @@ impl UnaryChannel {
             PathAndQuery,
         ) -> Result<Response<T>, Status>,
     ) -> Result<T, TransportError> {
-        let late = |sent| TransportError::Deadline {
-            address: self.address.clone(),
-            sent,
-        };
+        let late = |sent| self.dialer.timeout_error(&self.address, sent);
         let connection = timeout_at(deadline, self.connection()).await;
         let connection = connection.map_err(|_| late(false))??;
         // From here on the request may leave the process at any moment.

@@ -188,7 +188,7 @@ impl Target {
     /// # Dropping the future
     ///
     /// No connection is left behind. A name lookup continues, and later calls for that name share
-    /// it.
+    /// it. If it is slow, its result also serves later calls while their own lookup is running.
     pub async fn connect_tcp(&self, address: &str) -> io::Result<TcpStream> {
         let connected = self.tcp.connect(address).await;
         connected.map_err(|error| with_context(error, address))

@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub mod connector;
+mod lookup;
 pub(crate) mod path;
 pub(crate) mod status;
 pub(crate) mod tcp;

@@ -1,11 +1,12 @@
 //! The state that all connections to one `host:port` share, so that a retry avoids what has failed.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::lookup::NameLookup;
 use crate::runtime::sync::lock;
 
 /// The network path to a server.
@@ -14,6 +15,8 @@ pub(crate) struct NetworkPath {
     rotation: Mutex<AddressRotation>,
     /// The start of the last wait that has ended in a timeout.
     silent_since: watch::Sender<Option<Instant>>,
+    /// The name lookup that attempts to connect wait for, while it is running.
+    lookup: Mutex<Weak<NameLookup>>,
 }
 
 #[derive(Debug, Default)]
@@ -29,6 +32,23 @@ impl NetworkPath {
         let mut rotation = lock(&self.rotation);
         rotation.is_tried = true;
         rotation.first
+    }
+
+    /// Records that an attempt to connect waits for a name lookup.
+    pub(super) fn on_wait_for(&self, lookup: Arc<NameLookup>) {
+        *lock(&self.lookup) = Arc::downgrade(&lookup);
+    }
+
+    /// The text of an error for that lookup, if it has been running for at least `least`.
+    pub(crate) fn late_lookup(&self, least: Duration) -> Option<String> {
+        let lookup = lock(&self.lookup).upgrade()?;
+        let (name, time) = (&lookup.name, lookup.began.elapsed());
+        let text = || {
+            format!(
+                "the DNS lookup of {name} has had no result for {time:.1?}; check the name servers"
+            )
+        };
+        (time >= least).then(text)
     }
 
     /// Lets the next attempts begin at another IP address. Connections that fail together count

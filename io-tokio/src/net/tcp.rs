@@ -1,15 +1,12 @@
-//! TCP connections: name lookups and socket options.
+//! TCP connections: the order of a name's addresses, and socket options.
 
-use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{io, vec};
 
 use futures_core::future::BoxFuture;
-use futures_util::FutureExt;
-use futures_util::future::Shared;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use socket2::SockRef;
@@ -17,8 +14,9 @@ use tokio::net::TcpStream;
 use tower_service::Service;
 
 use super::address::Address;
+use super::lookup::NameLookups;
+use super::path::NetworkPath;
 use super::status;
-use crate::runtime::sync::lock;
 
 /// Opens TCP connections. Clones share their name lookups.
 #[derive(Clone, Debug)]
@@ -30,23 +28,28 @@ pub(crate) struct Tcp {
 
 impl Tcp {
     pub(crate) fn new(connect_timeout: Duration, user_timeout: Duration) -> Self {
+        let look_up = |name: &str| Ok((name, 0).to_socket_addrs()?.collect());
         Tcp {
-            resolver: Resolver::new(|name| Ok((name, 0).to_socket_addrs()?.collect())),
+            resolver: Resolver {
+                lookups: NameLookups::new(look_up, connect_timeout),
+                first: 0,
+                path: Arc::default(),
+            },
             connect_timeout,
             user_timeout,
         }
     }
 
-    /// A clone that tries the addresses of a name from this index on, and then those before it.
-    pub(crate) fn starting_at(&self, first: usize) -> Self {
+    /// A clone for an attempt to connect, which begins at the path's current address.
+    pub(crate) fn begin_attempt(&self, path: &Arc<NetworkPath>) -> Self {
         let mut tcp = self.clone();
-        tcp.resolver.first = first;
+        (tcp.resolver.first, tcp.resolver.path) = (path.begin_attempt(), path.clone());
         tcp
     }
 
     #[cfg(test)]
     pub(crate) fn set_lookup(&mut self, look_up: fn(&str) -> io::Result<Vec<SocketAddr>>) {
-        self.resolver = Resolver::new(look_up);
+        self.resolver.lookups = NameLookups::new(look_up, self.connect_timeout);
     }
 
     pub(crate) fn user_timeout(&self) -> Duration {
@@ -79,38 +82,14 @@ impl Tcp {
     }
 }
 
-type NameLookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<str>>>>;
-
-/// Runs one lookup per name at a time. A lookup can't be cancelled, and blocks a thread of the pool
-/// that the application's file I/O uses, too.
+/// The resolver of hyper's connector.
 #[derive(Clone, Debug)]
 struct Resolver {
-    look_up: fn(&str) -> io::Result<Vec<SocketAddr>>,
-    pending: Arc<Mutex<BTreeMap<String, NameLookup>>>,
+    lookups: Arc<NameLookups>,
     /// The index of the address to try first, modulo their number.
     first: usize,
-}
-
-impl Resolver {
-    fn new(look_up: fn(&str) -> io::Result<Vec<SocketAddr>>) -> Self {
-        Resolver {
-            look_up,
-            pending: Arc::default(),
-            first: 0,
-        }
-    }
-
-    fn start(&self, name: &str) -> NameLookup {
-        let (this, name) = (self.clone(), name.to_owned());
-        let thread = tokio::task::spawn_blocking(move || {
-            let found = (this.look_up)(&name);
-            lock(&this.pending).remove(&name);
-            found
-        });
-        let found = thread.map(|found| found.unwrap_or_else(|error| Err(error.into())));
-        let found = found.map(|found| found.map_err(|error| error.to_string().into()));
-        found.boxed().shared()
-    }
+    /// Learns which lookup an attempt to connect waits for.
+    path: Arc<NetworkPath>,
 }
 
 impl Service<Name> for Resolver {
@@ -123,14 +102,11 @@ impl Service<Name> for Resolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let mut pending = lock(&self.pending);
-        let entry = pending.entry(name.as_str().to_owned());
-        let lookup = entry.or_insert_with_key(|name| self.start(name)).clone();
-        let failed = |message: Arc<str>| io::Error::other(&*message);
-        let first = self.first;
+        let this = self.clone();
         Box::pin(async move {
-            let mut addresses = lookup.await.map_err(failed)?;
-            let first = first % addresses.len().max(1);
+            let on_wait = |lookup| this.path.on_wait_for(lookup);
+            let mut addresses = this.lookups.resolve(name.as_str(), on_wait).await?;
+            let first = this.first % addresses.len().max(1);
             addresses.rotate_left(first);
             Ok(addresses.into_iter())
         })
@@ -139,8 +115,6 @@ impl Service<Name> for Resolver {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
     use tokio::net::TcpListener;
 
     use super::*;
@@ -170,39 +144,12 @@ mod tests {
         let working = TcpListener::bind(("127.0.0.3", address.port()))
             .await
             .unwrap();
-        let tcp = Tcp {
-            resolver: Resolver::new(|_| {
-                Ok([2, 3].map(|host| ([127, 0, 0, host], 0).into()).into())
-            }),
-            ..Tcp::new(Duration::from_secs(1), Duration::from_secs(3))
-        };
+        let mut tcp = Tcp::new(Duration::from_secs(1), Duration::from_secs(3));
+        tcp.set_lookup(|_| Ok([2, 3].map(|host| ([127, 0, 0, host], 0).into()).into()));
         let stream = tcp.connect(&format!("pd:{}", address.port())).await;
         assert_eq!(
             stream.unwrap().peer_addr().unwrap(),
             working.local_addr().unwrap()
         );
-    }
-
-    #[test]
-    fn a_name_is_looked_up_once_at_a_time_and_never_cached() {
-        static GATE: Mutex<()> = Mutex::new(());
-        static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
-        let mut resolver = Resolver::new(|_| {
-            LOOKUPS.fetch_add(1, Ordering::SeqCst);
-            drop(GATE.lock());
-            Ok(vec![SocketAddr::from(([127, 0, 0, 1], 0))])
-        });
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let _context = runtime.enter();
-        let mut look_up = || resolver.call("tikv0".parse().unwrap());
-
-        let closed = GATE.lock();
-        (0..30).for_each(|_| drop(look_up()));
-        let last = look_up();
-        drop(closed);
-        assert_eq!(runtime.block_on(last).unwrap().len(), 1);
-        assert_eq!(LOOKUPS.load(Ordering::SeqCst), 1);
-        runtime.block_on(look_up()).unwrap();
-        assert_eq!(LOOKUPS.load(Ordering::SeqCst), 2);
     }
 }

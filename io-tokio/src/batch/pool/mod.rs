@@ -419,11 +419,7 @@ impl Pool {
         };
         self.follow_up(follow_ups);
         for (cancelled, sent_at) in late {
-            let address = self.address.clone();
-            let error = TransportError::Deadline {
-                address,
-                sent: cancelled.sent,
-            };
+            let error = self.dialer.timeout_error(&self.address, cancelled.sent);
             self.note_ended(now, &cancelled.completion, sent_at, Outcome::Failed(&error));
             cancelled.completion.complete(Err(error));
         }
