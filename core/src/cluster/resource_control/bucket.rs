@@ -63,6 +63,16 @@ pub(super) struct Bucket {
     next_request_at: Instant,
 }
 
+/// Permits a negative balance while PD's response is late. The grant repays it, so that many clients
+/// of a slow PD do not exceed the rate of their group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Credit {
+    /// The time from which it grows.
+    pub(super) since: Instant,
+    /// The rate that it provides together with the last grant.
+    pub(super) fill_rate: f64,
+}
+
 impl Bucket {
     /// Creates a bucket with one second's worth of tokens and no refill. A request to PD is due at
     /// once.
@@ -126,6 +136,24 @@ impl Bucket {
         }
         self.charge(now, tokens);
         Ok(wait)
+    }
+
+    /// The time from which the balance and the credit are enough for a request.
+    pub(super) fn covered_at(&self, now: Instant, tokens: f64, credit: Credit) -> Option<Instant> {
+        let from = now.max(credit.since);
+        let missing = tokens - self.available(from) - self.limit_of(credit, from);
+        let wait = Duration::try_from_secs_f64(missing.max(0.0) / credit.fill_rate).ok()?;
+        Some(from + wait.min(PERIOD))
+    }
+
+    /// Cancels the debt that a credit has permitted, because no grant will repay it.
+    pub(super) fn write_off(&mut self, now: Instant, credit: Credit) {
+        self.count(now);
+        self.tokens += self.limit_of(credit, now).min(-self.tokens).max(0.0);
+    }
+
+    fn limit_of(&self, credit: Credit, now: Instant) -> f64 {
+        (credit.fill_rate - self.rate).max(0.0) * now.since(credit.since).as_secs_f64()
     }
 
     /// Takes tokens, even if the balance becomes negative. A negative number returns tokens.
@@ -318,6 +346,25 @@ mod tests {
         // One that has enough goes on as it is.
         bucket.refill_without_pd(at(19), 100.0);
         assert_eq!(bucket.available(at(20)), 110.0);
+    }
+
+    #[test]
+    fn a_credit_raises_the_rate_to_that_of_the_group_and_is_repaid() {
+        let (since, fill_rate) = (at(1), 100.0);
+        let credit = Credit { since, fill_rate };
+        let mut bucket = bucket(0.0, 20.0, Capacity::Any);
+        for (now, tokens, expected) in [(0, 20.0, 1), (0, 120.0, 2), (2, 120.0, 2), (2, 220.0, 3)] {
+            assert_eq!(
+                bucket.covered_at(at(now), tokens, credit),
+                Some(at(expected))
+            );
+        }
+        bucket.charge(at(2), 130.0);
+        let mut without_grant = bucket.clone();
+        without_grant.write_off(at(2), credit);
+        assert_eq!(without_grant.available(at(2)), -10.0);
+        bucket.refill(at(2), grant(100.0, 0, 0), 0.0);
+        assert_eq!(bucket.available(at(2)), 10.0);
     }
 
     #[test]

@@ -3,11 +3,12 @@
 //! client: `ResourceGroupsController`)
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tikv_proto::resource_manager::TokenBucketsRequest;
+use tikv_proto::resource_manager::{TokenBucketRequest, TokenBucketResponse, TokenBucketsRequest};
 
 use super::cost::predicted_bytes;
 use super::{Costs, GroupLimiter, PERIOD, RequestWork, Settings, Units};
@@ -16,7 +17,7 @@ use crate::base::{Error, Mutex, Result, RwLock, Why};
 use crate::call::{Call, CallOptions, is_exempt};
 use crate::driver::Io;
 use crate::pd::{DEFAULT_GROUP, PdClient};
-use crate::task::{Dropped, Flights, Loads, grace_period};
+use crate::task::{Dropped, Flight, Flights, Loads, grace_period, until};
 use crate::telemetry::metrics::Measure;
 use crate::wire::Command;
 
@@ -25,6 +26,8 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// After this time without PD's response, units accrue at the group's own rate (PD:
 /// `ltb-token-rpc-max-delay`).
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The shortest interval at which a waiting request checks the credit of its group.
+const CREDIT_CHECK_MIN: Duration = Duration::from_millis(10);
 /// The metadata key of the cost settings in PD.
 const COSTS_KEY: &[u8] = b"resource_group/controller";
 
@@ -137,10 +140,35 @@ impl ResourceGroups {
                 io.sleep_until(refused.next_request_at, Why::RequestUnits)
                     .await;
             }
-            call.wait(Why::RequestUnits, self.request_tokens(io))
-                .await
-                .map_err(|error| error.or_last(|| self.pd.loss()))??;
-            has_requested = true;
+            let granted = self.wait_for_grant_or_credit(io, group, refused.tokens);
+            let granted = call.wait(Why::RequestUnits, granted).await;
+            has_requested |= granted.map_err(|error| error.or_last(|| self.pd.loss()))??;
+        }
+    }
+
+    /// Requests tokens. Returns `true` once that has ended, or `false` once PD is so late that the
+    /// group's credit covers `tokens`.
+    async fn wait_for_grant_or_credit(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        group: &Mutex<GroupLimiter>,
+        tokens: f64,
+    ) -> Result<bool> {
+        let mut request = pin!(self.request_tokens(io));
+        let began = io.now();
+        loop {
+            let now = io.now();
+            let covered_at = group.lock().covered_at(now, tokens);
+            if covered_at == Some(now) {
+                return Ok(false);
+            }
+            // Other requests compete for the credit. The checks become rarer, as they may be many.
+            let earliest = now + CREDIT_CHECK_MIN.max(now.since(began) / 4);
+            let check_at = covered_at.max(Some(earliest));
+            match until(io, check_at, Why::RequestUnits, &mut request).await {
+                Err(Error::DeadlineExceeded(_)) => {}
+                ended => return Ok(ended?.map(|_| true)?),
+            }
         }
     }
 
@@ -259,22 +287,79 @@ impl ResourceGroups {
                         .client_id
                         .get_or_init(|| groups.call_options.random().draw()),
                 };
-                let mut call = Call::new(&io, &groups.call_options, budget::UNLIMITED)
-                    .with_deadline(Some(now + RESPONSE_TIMEOUT));
-                let responses = groups.pd.token_buckets(&mut call, request).await;
-                for (group, request) in requests {
-                    let (mut group, now) = (group.lock(), io.now());
-                    match &responses {
-                        Ok(responses) => {
-                            let name = &request.resource_group_name;
-                            let response =
-                                responses.iter().find(|it| it.resource_group_name == *name);
-                            group.on_grant(now, response);
-                        }
-                        Err(_) => group.on_request_failed(now, &request),
-                    }
-                }
-                responses.is_ok()
+                groups.exchange(&io, request, requests).await
             })
     }
+
+    /// Sends a request for tokens, and applies the result to its groups. Returns whether PD has
+    /// responded within [`RESPONSE_TIMEOUT`].
+    async fn exchange(
+        self: Arc<Self>,
+        io: &Io<'_>,
+        request: TokenBucketsRequest,
+        parts: Vec<GroupRequest>,
+    ) -> bool {
+        let (groups, sent) = (self.clone(), Arc::<Flight<_>>::default());
+        sent.spawn(io, "acquire_token_buckets", async move |io| {
+            let deadline = io.now() + groups.call_options.config.pd.timeout;
+            let call = Call::new(&io, &groups.call_options, budget::UNLIMITED);
+            let mut call = call.with_deadline(Some(deadline));
+            groups.pd.token_buckets(&mut call, request).await
+        });
+        let end = Some(io.now() + RESPONSE_TIMEOUT);
+        let Ok(Ok(responses)) = until(io, end, Why::RequestUnits, sent.wait()).await else {
+            for (group, _) in &parts {
+                group.lock().on_grant(io.now(), None);
+            }
+            io.spawn("acquire_token_buckets", async move |io| {
+                if let Ok(responses) = sent.wait().await {
+                    self.on_late_result(&io, &parts, responses);
+                }
+            });
+            return false;
+        };
+        for (group, request) in &parts {
+            match &responses {
+                Ok(all) => group.lock().on_grant(io.now(), response_to(request, all)),
+                Err(_) => group.lock().on_request_failed(io.now(), request),
+            }
+        }
+        responses.is_ok()
+    }
+
+    /// A PD that is always slow has still counted the consumption, and still divides the rate.
+    fn on_late_result(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        parts: &[GroupRequest],
+        responses: Result<Vec<TokenBucketResponse>>,
+    ) {
+        let Ok(responses) = responses else {
+            for (group, request) in parts {
+                group
+                    .lock()
+                    .report(&request.consumption_since_last_request.unwrap_or_default());
+            }
+            return;
+        };
+        for (group, request) in parts {
+            let response = response_to(request, &responses);
+            if let Some(granted) = response.and_then(|it| it.granted_r_u_tokens.first()) {
+                group.lock().add_grant(io.now(), granted);
+            }
+        }
+        // The periodic report reloads the settings only after a response in time.
+        drop(self.list(io));
+    }
+}
+
+/// A group, and its part of a request for tokens.
+type GroupRequest = (Arc<Mutex<GroupLimiter>>, TokenBucketRequest);
+
+fn response_to<'a>(
+    request: &TokenBucketRequest,
+    responses: &'a [TokenBucketResponse],
+) -> Option<&'a TokenBucketResponse> {
+    let name = &request.resource_group_name;
+    responses.iter().find(|it| it.resource_group_name == *name)
 }

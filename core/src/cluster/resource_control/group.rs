@@ -5,16 +5,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tikv_proto::resource_manager::{
-    Consumption, RequestUnitItem, ResourceGroup, TokenBucketRequest, TokenBucketResponse,
-    token_bucket_request,
+    Consumption, GrantedRuTokenBucket, RequestUnitItem, ResourceGroup, TokenBucketRequest,
+    TokenBucketResponse, token_bucket_request,
 };
 
-use super::bucket::{Bucket, Capacity, Grant, PERIOD};
+use super::bucket::{Bucket, Capacity, Credit, Grant, PERIOD};
 use super::cost::{Costs, combine, sum, units};
 use crate::base::Instant;
 
 /// A group requests somewhat more than it uses, so that it notices when PD has more.
 const AMPLIFICATION: f64 = 1.1;
+/// The least time after which a response of PD is late.
+const LATE_MIN: Duration = Duration::from_millis(10);
 
 /// The settings of a group, from PD.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,6 +66,10 @@ pub(crate) struct GroupLimiter {
     requested_at: Instant,
     /// `requested_at` of the last request to PD that has ended.
     completed_request_began: Instant,
+    /// The duration of the last request to PD that was granted in time.
+    latency: Duration,
+    /// Set while a request to PD is awaited.
+    credit: Option<Credit>,
     /// Whether PD's last grant could be used at once, which means that it has more.
     has_reserve: bool,
     /// The total consumption of completed requests, and the part of it that each store knows.
@@ -72,7 +78,7 @@ pub(crate) struct GroupLimiter {
 }
 
 /// There are not enough tokens.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct OutOfTokens {
     /// The time until there would be, if PD grants none.
     pub(crate) wait: Duration,
@@ -80,6 +86,8 @@ pub(crate) struct OutOfTokens {
     pub(crate) requested_at: Instant,
     /// The earliest time of the next request to PD.
     pub(crate) next_request_at: Instant,
+    /// The number of tokens that the request needs.
+    pub(crate) tokens: f64,
 }
 
 impl GroupLimiter {
@@ -92,6 +100,8 @@ impl GroupLimiter {
             per_second: 0.0,
             requested_at: now,
             completed_request_began: now,
+            latency: Duration::ZERO,
+            credit: None,
             has_reserve: false,
             completed: Consumption::default(),
             known_to: BTreeMap::new(),
@@ -106,12 +116,22 @@ impl GroupLimiter {
         limit: Duration,
     ) -> Result<Duration, OutOfTokens> {
         self.wanted += tokens;
+        if self.covered_at(now, tokens) == Some(now) {
+            self.bucket.charge(now, tokens);
+            return Ok(Duration::ZERO);
+        }
         let taken = self.bucket.take(now, tokens, limit);
         taken.map_err(|wait| OutOfTokens {
             wait,
+            tokens,
             requested_at: self.completed_request_began,
             next_request_at: self.bucket.next_request_at(now).unwrap_or(now),
         })
+    }
+
+    /// The time from which a request is served on credit, if PD has not responded by then.
+    pub(super) fn covered_at(&self, now: Instant, tokens: f64) -> Option<Instant> {
+        self.bucket.covered_at(now, tokens, self.credit?)
     }
 
     /// Takes tokens for work that is done already.
@@ -175,6 +195,13 @@ impl GroupLimiter {
         self.per_second = (self.per_second + self.wanted / elapsed) / 2.0;
         let needed = (self.needed() * AMPLIFICATION).max(self.wanted);
         (self.wanted, self.requested_at) = (0.0, now);
+        // If the group is at its limit, this client's share may be small. It would take long to
+        // repay a credit, so PD's usual latency gives none.
+        let is_limited = !self.has_reserve;
+        self.credit = Some(Credit {
+            since: now + LATE_MIN.max(2 * self.latency * u32::from(is_limited)),
+            fill_rate: self.settings.fill_rate,
+        });
         let item = RequestUnitItem {
             value: (needed - self.bucket.available(now)).max(0.0),
             ..Default::default()
@@ -192,12 +219,20 @@ impl GroupLimiter {
     /// Applies PD's response, which omits groups that PD does not have.
     pub(crate) fn on_grant(&mut self, now: Instant, response: Option<&TokenBucketResponse>) {
         self.completed_request_began = self.requested_at;
-        let granted = response.and_then(|response| response.granted_r_u_tokens.first());
-        let Some(granted) = granted else {
-            self.has_reserve = false;
-            self.bucket.refill_without_pd(now, self.settings.fill_rate);
-            return;
-        };
+        let credit = self.credit.take();
+        if let Some(granted) = response.and_then(|it| it.granted_r_u_tokens.first()) {
+            self.latency = now.since(self.requested_at);
+            return self.add_grant(now, granted);
+        }
+        self.has_reserve = false;
+        if let Some(credit) = credit {
+            self.bucket.write_off(now, credit);
+        }
+        self.bucket.refill_without_pd(now, self.settings.fill_rate);
+    }
+
+    /// Adds tokens from PD, also from a response that was no longer awaited.
+    pub(crate) fn add_grant(&mut self, now: Instant, granted: &GrantedRuTokenBucket) {
         let tokens = granted.granted_tokens.unwrap_or_default();
         let is_number = tokens.tokens.is_finite() && tokens.tokens > 0.0;
         let grant = Grant {
@@ -224,8 +259,7 @@ impl GroupLimiter {
 #[cfg(test)]
 mod tests {
     use tikv_proto::resource_manager::{
-        BackgroundSettings, GrantedRuTokenBucket, GroupRequestUnitSettings, TokenBucket,
-        TokenLimitSettings,
+        BackgroundSettings, GroupRequestUnitSettings, TokenBucket, TokenLimitSettings,
     };
 
     use super::*;
