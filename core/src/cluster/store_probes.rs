@@ -14,7 +14,7 @@ use tikv_proto::metapb;
 
 use super::store_monitor::{ProbeKind, ReadTest, StoreMonitor, with_heartbeat};
 use crate::backoff::{Service, budget};
-use crate::base::{Error, Instant, Result, TransportError, Why, boxed, earliest};
+use crate::base::{Instant, Result, TransportError, Why, boxed, earliest};
 use crate::call::Call;
 use crate::driver::{Io, Rpc};
 use crate::health::{
@@ -195,7 +195,7 @@ impl StoreMonitor {
             let usual = stores.call_options.config.stores.liveness_timeout;
             let timeout = store.health().check_timeout(usual, io.now());
             let signal = stores.check_health(&io, &store, timeout).await;
-            if matches!(&signal, Signal::CheckFailed { cause: Error::Transport(failure), .. } if failure.error.is_response_timeout()) {
+            if matches!(&signal, Signal::CheckFailed { cause, .. } if cause.is_response_timeout()) {
                 stores.start_long_check(&io, &store);
             }
             stores.observe(&io, &store, signal);

@@ -55,7 +55,11 @@ impl PdClient {
         mut failures: QueryFailures,
         (began, before): (Instant, NextHops),
     ) -> Result<()> {
-        let of_leader = self.find_leader_url(call, &first, &mut failures).await;
+        // The leader may be as slow as the member that has responded.
+        let timeout = MEMBER_TIMEOUT.max(call.now().since(began) * 3 / 2);
+        let of_leader = self
+            .find_leader_url(call, &first, timeout, &mut failures)
+            .await;
 
         let (route, after) = self.discovery.finish_refresh(
             &first,
@@ -94,24 +98,42 @@ impl PdClient {
         };
         // The decision to forward needs the result of the leader's query.
         let overlaps = self.cluster_id() == 0 && !call.config().forwarding;
+        let query = |url: Arc<str>, is_member: bool, timeout: Duration| async move {
+            let list = self.usable_member_list(call, &url, timeout).await;
+            (url, is_member, list)
+        };
         let (mut next, mut queries) = (urls.iter().enumerate(), Unordered::new());
+        let mut may_repeat = false;
         loop {
             if let Some((index, url)) = next.next() {
                 // PD may be slower than the short timeout, and no other member is left to try.
-                let may_be_slow = self.availability.may_be_slow();
-                let timeout = match may_be_slow && index + 1 == members {
+                let is_long = self.availability.may_be_slow() && index + 1 == members;
+                let timeout = match is_long {
                     true => call.config().pd.timeout,
                     false => MEMBER_TIMEOUT,
                 };
-                let query = self.usable_member_list(call, url, timeout);
-                queries.push(async move { (url, index < members, query.await) });
+                queries.push(query(url.clone(), index < members, timeout));
+                may_repeat |= is_long;
+            }
+            // The last member may be down, and all others slow.
+            let others = &urls[..members.saturating_sub(1)];
+            if may_repeat && others.iter().all(|url| failures.of(url).is_some()) {
+                may_repeat = false;
+                let is_slow =
+                    |url: &&Arc<str>| failures.of(url).is_some_and(Error::is_response_timeout);
+                for url in others.iter().filter(is_slow) {
+                    queries.push(query(url.clone(), true, call.config().pd.timeout));
+                }
             }
             let next_at = (overlaps && next.len() > 0).then(|| call.now() + NEXT_ENDPOINT_DELAY);
             match until(call.io(), next_at, Why::MemberRefresh, queries.next()).await {
-                Ok(Some((url, _, Ok(reply)))) => return Ok((url.clone(), reply)),
+                Ok(Some((url, _, Ok(reply)))) => {
+                    failures.unreachable.retain(|(failed, _)| *failed != url);
+                    return Ok((url, reply));
+                }
                 Err(Error::DeadlineExceeded(_)) => {}
                 Ok(Some((_, _, Err(Error::Closed)))) | Err(_) => return Err(Error::Closed),
-                Ok(Some((url, is_member, Err(error)))) => failures.add(url, error, is_member),
+                Ok(Some((url, is_member, Err(error)))) => failures.add(&url, error, is_member),
                 Ok(None) => return Err(failures.error()),
             }
         }
@@ -123,14 +145,15 @@ impl PdClient {
         &self,
         call: &Call<'_>,
         (from, list): &MemberList,
+        timeout: Duration,
         failures: &mut QueryFailures,
     ) -> Option<MemberList> {
         // Requests keep their route until the new one is complete.
         let mut members = self.discovery.snapshot();
         members.learn(from, list).ok()?;
         let urls = members.leader_candidates().iter();
-        let urls = urls.filter(|url| !failures.unreachable.iter().any(|(it, _)| it == *url));
-        let query = async |url| (url, self.member_list(call, url, MEMBER_TIMEOUT).await);
+        let urls = urls.filter(|url| failures.of(url).is_none());
+        let query = async |url| (url, self.member_list(call, url, timeout).await);
         let mut queries = Unordered::new();
         urls.for_each(|url| queries.push(query(url)));
         while let Some((url, reply)) = queries.next().await {
@@ -199,6 +222,12 @@ impl QueryFailures {
             _ if is_not_pd(&error) => self.not_pd = Some(error),
             _ => self.of_member = Some(error),
         }
+    }
+
+    /// The error of a server that was unreachable.
+    fn of(&self, url: &Arc<str>) -> Option<&Error> {
+        let failure = self.unreachable.iter().find(|(failed, _)| failed == url);
+        failure.map(|(_, error)| error)
     }
 
     /// The most useful error. Another cluster may have got the address of a former member. Its

@@ -5,7 +5,9 @@
 //! seconds: PD forwards requests to the microservice, but only to the default group. (PD Go client:
 //! `serviceModeKeeper`, `tsoServiceDiscovery`)
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tikv_proto::tsopb::{
     FindGroupByKeyspaceIdRequest, FindGroupByKeyspaceIdResponse, RequestHeader,
@@ -14,6 +16,7 @@ use tikv_proto::tsopb::{
 use tikv_proto::{pdpb, tsopb};
 
 use super::allocator::Allocator;
+use super::client::MEMBER_TIMEOUT;
 use super::gc::NULL_KEYSPACE;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::{Service, budget};
@@ -237,18 +240,30 @@ impl PdClient {
     /// are not in the group do not know it.
     async fn find_primary(&self, call: &mut Call<'_>, servers: &[String]) -> Result<Allocator> {
         let mut last = no_primary("no server of the timestamp microservice is known");
-        for server in servers {
-            let url = self.discovery.with_scheme(server);
-            match self.query_primary(call, &url).await {
+        let long = call.config().pd.timeout;
+        let short =
+            |server: &String| (self.discovery.with_scheme(server), long.min(MEMBER_TIMEOUT));
+        let mut queries: VecDeque<_> = servers.iter().map(short).collect();
+        while let Some((url, timeout)) = queries.pop_front() {
+            match self.query_primary(call, &url, timeout).await {
                 Err(Error::Closed) => return Err(Error::Closed),
                 Err(error) => last = error,
                 found => return found,
+            }
+            // The server may only be slow. It gets more time if no other one knows the primary.
+            if last.is_response_timeout() && timeout < long {
+                queries.push_back((url, long));
             }
         }
         Err(last)
     }
 
-    async fn query_primary(&self, call: &mut Call<'_>, url: &Arc<str>) -> Result<Allocator> {
+    async fn query_primary(
+        &self,
+        call: &mut Call<'_>,
+        url: &Arc<str>,
+        timeout: Duration,
+    ) -> Result<Allocator> {
         let keyspace_id = self.codec().keyspace().unwrap_or(NULL_KEYSPACE);
         let request = FindGroupByKeyspaceIdRequest {
             header: Some(RequestHeader {
@@ -262,7 +277,8 @@ impl PdClient {
             mod_revision: self.timestamps.revision(),
         };
         let command = Command::FindGroupByKeyspaceId(request);
-        let reply = match self.send_to_member(call, url, command).await? {
+        let deadline = call.now() + timeout;
+        let reply = match self.send(call, url, None, command, deadline).await? {
             Response::FindGroupByKeyspaceId(reply) => reply,
             other => {
                 let message = format!("FindGroupByKeyspaceID was answered with {}", other.label());

@@ -288,6 +288,11 @@ pub enum ErrorKind {
 }
 
 impl Error {
+    /// Whether a request was sent, and had no response in time.
+    pub(crate) fn is_response_timeout(&self) -> bool {
+        matches!(self, Error::Transport(failure) if failure.error.is_response_timeout())
+    }
+
     /// Whether a new transaction that does the same may succeed (conflicts, deadlocks, locks that
     /// were lost). An [undetermined](Error::is_undetermined) commit never is. Neither are the
     /// `…TooOld` errors: the transaction would take as long again.
