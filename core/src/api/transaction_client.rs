@@ -4,8 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-
 use super::admin::locks::Locks;
 use super::admin::oracle::Oracle;
 use super::admin::pd::Pd;
@@ -21,7 +19,7 @@ use crate::base::{Feature, KeyMode, ProtocolConfig, Result, Timestamp, boxed};
 use crate::call::{CallOptions, counted};
 use crate::dispatch::ClientHandle;
 use crate::driver::Driver;
-use crate::txn::timestamps::{before, new_timestamp};
+use crate::txn::timestamps::new_timestamp;
 use crate::wire::TikvRequest;
 
 /// A client for TiKV's transactional API (client-go: `txnkv.Client`, `KVStore`).
@@ -266,11 +264,13 @@ impl TransactionClient {
     /// the data serves it without contacting the leader. A read that meets a lock goes to the
     /// leader.
     ///
-    /// This call usually sends no request: the timestamp is derived from a recent one from PD
-    /// (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`).
+    /// This call waits for PD only if the client has had no timestamp within the last `age`. While
+    /// stale reads are less than 20 s apart, the client refreshes that timestamp and the GC safe
+    /// point in the background (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`).
     ///
-    /// The safe timestamp of each replica advances every few seconds. An `age` of 5 s is enough in
-    /// most clusters; if it is not, the leader serves the read.
+    /// Choose an `age` a few seconds above TiKV's `resolved-ts.advance-ts-interval`, which is 20 s
+    /// by default. A replica may lack the data of a younger snapshot, and the leader then serves the
+    /// read.
     ///
     /// If the snapshot is newer than a replica's safe timestamp, a replica that has just become
     /// leader can miss an async commit that is in progress and whose commit timestamp is below the
@@ -281,7 +281,7 @@ impl TransactionClient {
     /// # use std::time::Duration;
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// let near = client
-    ///     .stale_snapshot(Duration::from_secs(5))
+    ///     .stale_snapshot(Duration::from_secs(30))
     ///     .await?
     ///     .with_labels([("zone", "eu-1")]);
     /// let price = near.get("price/7").await?;
@@ -298,7 +298,10 @@ impl TransactionClient {
     /// Safe at any time: the call changes no data.
     #[doc(alias = "GetStaleTimestamp")]
     pub async fn stale_snapshot(&self, age: Duration) -> Result<Snapshot> {
-        let version = self.timestamp_of_past(age).await?;
+        let version = counted!(self.handle, "timestamp", TSO_MS, |call| {
+            self.shared.read_services.stale_timestamp(call, age).await
+        });
+        let version = boxed(version).await?;
         Ok(self.snapshot_at(version).with_stale_read(true))
     }
 
@@ -395,24 +398,6 @@ impl TransactionClient {
     /// dropped.
     pub async fn close(self, grace: Duration) -> Closed {
         close(&self.handle, grace).await
-    }
-
-    /// Returns the timestamp of `age` ago by PD's clock. Uses an estimate if that is certainly in
-    /// the past.
-    fn timestamp_of_past(&self, age: Duration) -> BoxFuture<'_, Result<Timestamp>> {
-        let oracle = &self.handle.cluster.oracle;
-        boxed(counted!(self.handle, "timestamp", TSO_MS, |call| {
-            let known = oracle.low_resolution(call).await?;
-            let since = oracle.age_of(known, call.now()).as_millis();
-            let since = u64::try_from(since).unwrap_or(u64::MAX);
-            let now = Timestamp::new(known.physical_ms().saturating_add(since), 0);
-            let estimate = before(now, age)?;
-            match oracle.has_reached(estimate) {
-                true => Ok(estimate),
-                // After a leader change, PD's clock may stand still for seconds.
-                false => before(oracle.timestamp(call).await?, age),
-            }
-        }))
     }
 }
 

@@ -96,7 +96,7 @@ pub enum Why {
     MemberRefresh,
     /// Waiting for a health check of a store that has failed.
     StoreProbe,
-    /// The interval between reloads of the store list, or of the keyspace, from PD.
+    /// The interval between reloads of the store list, of the keyspace, or of a cached timestamp.
     StoreList,
     /// Waiting for a range task to end.
     RangeTask,
@@ -122,7 +122,7 @@ pub enum Why {
     /// Waiting for an earlier lock call of the transaction, which continues after its future is
     /// dropped.
     EarlierLockCall,
-    /// The interval between reloads of all regions from PD.
+    /// The interval between reloads of regions from PD.
     RegionRefresh,
     /// Waiting while other reads use `requests.max_queued_bytes`.
     QueuedReads,

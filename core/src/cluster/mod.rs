@@ -7,11 +7,13 @@
 //! | `region_listing` | loading the next regions of a scan |
 //! | `region_refresh` | reloading all regions of a range |
 //! | `region_scan` | a page of PD's regions, without gaps |
+//! | `replica_search` | reloading the regions that lack a preferred replica |
 //! | `store_monitor`, `store_probes` | resolving stores; probing them |
 //! | `test_reads` | trivial reads that show whether a replica responds, and which one leads |
 //! | `route_checks` | finding the new leaders of a store that gives no useful response |
 //! | `causes` | the server or lock that other work waits for, for timeouts |
 //! | `periodic` | the periodic requests to PD |
+//! | `refresher` | refreshing a cached value while it is in use |
 //! | `features` | the check that all stores have a feature |
 //! | `preflight` | the checks before each request to a store |
 //! | `oracle` | timestamps, and estimates of PD's clock |
@@ -29,11 +31,13 @@ mod lock_waiters;
 mod oracle;
 mod periodic;
 mod preflight;
+mod refresher;
 mod region_groups;
 mod region_listing;
 mod region_loader;
 mod region_refresh;
 mod region_scan;
+mod replica_search;
 mod resource_control;
 mod route_checks;
 mod safe_timestamps;
@@ -54,6 +58,7 @@ pub(crate) use background::{Background, BackgroundTask};
 pub(crate) use causes::OVERDUE;
 pub(crate) use lock_waiters::LockWaiters;
 pub(crate) use oracle::TimestampSource;
+use refresher::Refresher;
 pub(crate) use region_listing::RegionListing;
 pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
 pub(crate) use resource_control::controller::ResourceGroups;
@@ -77,8 +82,11 @@ pub(crate) struct Cluster {
     pub(crate) late_requests: Gauge,
     /// Whether a store has confirmed that it supports TTLs for raw values.
     pub(crate) supports_ttl: AtomicBool,
+    /// Keeps the timestamp and the safe point current while stale reads are in use.
+    pub(crate) stale_reads: Arc<Refresher>,
     activity: periodic::Activity,
     route_checks: route_checks::RouteChecks,
+    replica_search: replica_search::ReplicaSearch,
 }
 
 impl Cluster {
@@ -88,7 +96,7 @@ impl Cluster {
         let safe_timestamps = SafeTimestamps::new(pd.clone(), stores.clone(), call_options.clone());
         Cluster {
             safe_timestamps: Arc::new(safe_timestamps),
-            oracle: Arc::new(TimestampSource::new(pd.clone())),
+            oracle: Arc::new(TimestampSource::new(pd.clone(), call_options.clone())),
             regions: Arc::new(RegionLoader::new(
                 pd.clone(),
                 stores.clone(),
@@ -99,8 +107,10 @@ impl Cluster {
             lock_waiters: Arc::default(),
             late_requests: Gauge::default(),
             supports_ttl: AtomicBool::new(false),
+            stale_reads: Arc::default(),
             activity: periodic::Activity::default(),
             route_checks: route_checks::RouteChecks::default(),
+            replica_search: replica_search::ReplicaSearch::default(),
             pd,
             stores,
             call_options,

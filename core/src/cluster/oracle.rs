@@ -4,9 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::{Cluster, Refresher};
+use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, boxed};
-use crate::call::Call;
+use crate::call::{Call, CallOptions};
+use crate::driver::Io;
 use crate::pd::PdClient;
+use crate::task::Flights;
 use crate::telemetry::metrics::AdminMeasure;
 
 /// The largest regression of timestamps that calls wait out.
@@ -15,6 +19,8 @@ const LAG_MS_MAX: u64 = 30_000;
 const FAR_RETRIES_MAX: u32 = 10;
 /// The longest backoff before these.
 const FAR_BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// The least age at which the low-resolution timestamp is refreshed before it expires.
+const EARLY_REFRESH_MIN: Duration = Duration::from_secs(1);
 
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
@@ -25,12 +31,19 @@ pub(crate) struct TimestampSource {
     newest: AtomicU64,
     /// PD's clock minus the driver's at that time, in microseconds and wrapping.
     clock_offset: AtomicU64,
+    call_options: Arc<CallOptions>,
+    refreshes: Arc<Flights<(), ()>>,
+    /// For the application's use of the low-resolution timestamp.
+    refresher: Arc<Refresher>,
 }
 
 impl TimestampSource {
-    pub(crate) fn new(pd: Arc<PdClient>) -> Self {
+    pub(crate) fn new(pd: Arc<PdClient>, call_options: Arc<CallOptions>) -> Self {
         TimestampSource {
             pd,
+            call_options,
+            refreshes: Arc::default(),
+            refresher: Arc::default(),
             newest: AtomicU64::new(0),
             clock_offset: AtomicU64::new(0),
             granted: Mutex::new((Timestamp::ZERO, Instant::ZERO)),
@@ -84,6 +97,38 @@ impl TimestampSource {
         self.timestamp(call).await
     }
 
+    /// The newest timestamp, however old it is. If it is too old for
+    /// [`low_resolution`](Self::low_resolution), another one is requested in the background.
+    ///
+    /// # Errors
+    ///
+    /// The client has had no timestamp yet, and PD did not grant one in time.
+    pub(crate) async fn cached(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
+        if self.newest().is_zero() {
+            return self.timestamp(call).await;
+        }
+        self.refresh_at_lag(call.io(), call.config().oracle.low_resolution_interval);
+        Ok(self.newest())
+    }
+
+    /// Requests a timestamp in the background if the newest one has this [`lag`](Self::lag).
+    /// Returns the time at which the next request may be due.
+    pub(crate) fn refresh_at_lag(self: &Arc<Self>, io: &Io<'_>, lag: Duration) -> Instant {
+        let (now, due) = (io.now(), self.granted.lock().1 + lag);
+        if now < due {
+            return due;
+        }
+        let this = self.clone();
+        let refresh = async move |io: Io<'static>| {
+            // After a failure, a later use starts another request.
+            let once = this.call_options.for_one_attempt();
+            let mut call = Call::new(&io, &once, budget::UNLIMITED);
+            let _ = this.timestamp(&mut call).await;
+        };
+        drop(self.refreshes.join(io, "refresh_timestamp", (), refresh));
+        now + lag
+    }
+
     /// Whether PD is known to have granted a timestamp at or above `version`.
     pub(crate) fn has_reached(&self, version: Timestamp) -> bool {
         version <= self.newest()
@@ -135,6 +180,21 @@ impl TimestampSource {
         match self.age_of(start_ts, now) {
             Duration::MAX => here,
             age => age.max(here),
+        }
+    }
+}
+
+impl Cluster {
+    /// Records that the application uses the low-resolution timestamp. While it does, that is
+    /// refreshed after half of its lifetime; if that is short, only when it expires.
+    pub(crate) fn keep_timestamp_current(self: &Arc<Self>, io: &Io<'_>) {
+        let refresher = &self.oracle.refresher;
+        if refresher.on_use(io.now()) {
+            refresher.start(io, "refresh_timestamp", self, |io, cluster| {
+                let lifetime = cluster.call_options.config.oracle.low_resolution_interval;
+                let lag = (lifetime / 2).max(EARLY_REFRESH_MIN).min(lifetime);
+                cluster.oracle.refresh_at_lag(io, lag)
+            });
         }
     }
 }

@@ -99,7 +99,9 @@ impl Cluster {
                     }));
                 };
                 let listing = schedule.next(io.now(), cluster.activity.take());
-                cluster.run_round(&io, listing, io.now() + interval).await;
+                // A short interval must not keep a slow PD from ever responding.
+                let limit = interval.max(cluster.call_options.config.pd.timeout);
+                cluster.run_round(&io, listing, io.now() + limit).await;
                 cluster.stores.measure(&io, &cluster.background);
             }
         });
@@ -150,7 +152,7 @@ impl Cluster {
     }
 }
 
-fn if_open(cluster: &Weak<Cluster>) -> Option<Arc<Cluster>> {
+pub(super) fn if_open(cluster: &Weak<Cluster>) -> Option<Arc<Cluster>> {
     cluster.upgrade().filter(|it| !it.background.is_closed())
 }
 

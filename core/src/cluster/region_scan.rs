@@ -1,9 +1,11 @@
 //! Scans PD's regions until a response has no gap. (client-go: `batchScanRegions`)
 
+use std::sync::Arc;
+
 use super::region_loader::{RegionLoader, trace};
 use crate::base::{BackoffKind, Error, KeyRange, Result};
 use crate::call::Call;
-use crate::routing::{RegionData, covers};
+use crate::routing::{CachedRegion, RegionData, covers};
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::telemetry::trace::TraceEvent;
 
@@ -40,4 +42,11 @@ impl RegionLoader {
             call.back_off(BackoffKind::PdRpc, cause).await?;
         }
     }
+}
+
+/// The sorted ranges of regions. One that overlaps an earlier one is left out.
+pub(super) fn disjoint_ranges(mut regions: Vec<Arc<CachedRegion>>) -> Vec<KeyRange> {
+    regions.sort_by(|one, other| one.start().cmp(other.start()));
+    regions.dedup_by(|next, kept| kept.contains(next.start()));
+    regions.iter().map(|it| it.range().clone()).collect()
 }

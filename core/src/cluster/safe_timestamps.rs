@@ -11,20 +11,21 @@ use std::time::Duration;
 use futures_util::future::{Either, ready};
 use tikv_proto::{kvrpcpb, metapb};
 
-use super::StoreMonitor;
+use super::{Cluster, Refresher, StoreMonitor};
 use crate::backoff::budget;
 use crate::base::{Advertiser, BackoffKind, Error, Instant, Mutex, OnDrop, Result, Timestamp, Why};
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Io};
 use crate::pd::{MinResolved, PdClient};
 use crate::routing::{Engine, StoreEntry};
-use crate::task::{Loads, join_all};
+use crate::task::{Dropped, Flights, Loads, join_all, until};
 use crate::telemetry::metrics::{AdminMeasure, PD_STORE_ID};
 use crate::wire::{Command, Response};
 
 /// The time for which the stores' responses are cached (client-go: `safeTSUpdateInterval`).
 const TTL: Duration = Duration::from_secs(2);
-/// The timeout of the request to a store.
+/// The time for which a refresh waits for a store, or for PD's list of them. A later response serves
+/// the next refresh.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a request to PD's HTTP API. It is short, because the stores can be queried
 /// instead.
@@ -40,6 +41,11 @@ pub(crate) struct SafeTimestamps {
     known: Mutex<KnownSafeTimestamps>,
     refreshes: Arc<Loads<(), Result<()>>>,
     cluster_refreshes: Arc<Loads<(), ()>>,
+    refresher: Arc<Refresher>,
+    cluster_refresher: Arc<Refresher>,
+    lists: Arc<Flights<(), ()>>,
+    /// The requests with a long timeout, by the id of their store.
+    long_queries: Arc<Flights<u64, ()>>,
 }
 
 #[derive(Default)]
@@ -55,6 +61,8 @@ struct KnownSafeTimestamps {
     cluster_at: Option<(Instant, bool)>,
     /// The highest minimum of the cluster that PD has returned, or that a caller has got.
     cluster: Option<Timestamp>,
+    /// The highest result that a caller has got while no stale reads were in use.
+    returned: Timestamp,
 }
 
 /// The safe timestamp of one store.
@@ -75,6 +83,10 @@ impl SafeTimestamps {
             known: Mutex::default(),
             refreshes: Loads::new(&call_options.config, 1),
             cluster_refreshes: Loads::new(&call_options.config, 1),
+            refresher: Arc::default(),
+            cluster_refresher: Arc::default(),
+            lists: Arc::default(),
+            long_queries: Arc::default(),
             pd,
             stores,
             call_options,
@@ -86,11 +98,7 @@ impl SafeTimestamps {
     /// # Errors
     ///
     /// One of them has never responded, or there is none.
-    pub(crate) async fn least(
-        self: &Arc<Self>,
-        call: &Call<'_>,
-        zone: Option<&str>,
-    ) -> Result<Timestamp> {
+    async fn least(self: &Arc<Self>, call: &Call<'_>, zone: Option<&str>) -> Result<Timestamp> {
         let mut call = call.step(budget::READ_MS);
         loop {
             match self.least_once(&call, zone).await {
@@ -127,26 +135,37 @@ impl SafeTimestamps {
     /// one.
     async fn refresh_cluster(self: &Arc<Self>, call: &Call<'_>) -> bool {
         let queried = self.known.lock().cluster_at;
-        if queried.is_none_or(|(at, _)| call.now().since(at) >= TTL) {
-            let this = self.clone();
-            let work = move |io: Arc<Io<'static>>| async move {
-                let found = this.query_pd(&io, &[]).await.timestamp;
-                let mut known = this.known.lock();
-                io.note(AdminMeasure::SafeTimestamp {
-                    store: PD_STORE_ID,
-                    known: known.cluster,
-                    reported: found,
-                });
-                known.cluster = known.cluster.max(found);
-                known.cluster_at = Some((io.now(), found.is_some()));
-            };
-            let refresh = self
-                .cluster_refreshes
-                .join(call.io(), "safe_timestamps", (), work);
+        let is_old = |at| call.now().since(at) >= TTL && !self.cluster_refresher.is_running();
+        if queried.is_none_or(|(at, _)| is_old(at)) {
             // At the caller's deadline, the cached timestamps are used; the refresh goes on.
-            let _ = call.wait(Why::Response, refresh).await;
+            let _ = call
+                .wait(Why::Response, self.start_cluster_refresh(call.io()))
+                .await;
         }
+        self.has_minimum_from_pd()
+    }
+
+    fn has_minimum_from_pd(&self) -> bool {
         matches!(self.known.lock().cluster_at, Some((_, true)))
+    }
+
+    fn start_cluster_refresh(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+    ) -> impl Future<Output = Result<(), Dropped>> + use<> {
+        let this = self.clone();
+        let work = move |io: Arc<Io<'static>>| async move {
+            let found = this.query_pd(&io, &[]).await.timestamp;
+            let mut known = this.known.lock();
+            io.note(AdminMeasure::SafeTimestamp {
+                store: PD_STORE_ID,
+                known: known.cluster,
+                reported: found,
+            });
+            known.cluster = known.cluster.max(found);
+            known.cluster_at = Some((io.now(), found.is_some()));
+        };
+        self.cluster_refreshes.join(io, "safe_timestamps", (), work)
     }
 
     /// PD's timestamps of these stores or of the cluster; none after any failure.
@@ -163,15 +182,13 @@ impl SafeTimestamps {
         zone: Option<&str>,
     ) -> Result<Timestamp> {
         let queried_at = self.known.lock().at;
-        if queried_at.is_none_or(|at| call.now().since(at) >= TTL) {
+        if queried_at.is_none_or(|at| call.now().since(at) >= TTL && !self.refresher.is_running()) {
             let cause = || {
                 let store = self.known.lock().queried.first().cloned();
                 store.map_or_else(|| self.pd.loss(), |store| store.timeout_error())
             };
             let join = || {
-                let this = self.clone();
-                let work = move |io: Arc<Io<'static>>| async move { this.refresh(&io).await };
-                let refresh = self.refreshes.join(call.io(), "safe_timestamps", (), work);
+                let refresh = self.start_refresh(call.io());
                 (async { refresh.await? }, cause)
             };
             let refreshed = call.wait_for_lookup(Why::Response, join).await;
@@ -183,17 +200,40 @@ impl SafeTimestamps {
         least(self.known.lock().stores.values(), zone)
     }
 
-    /// Queries all stores.
-    async fn refresh(&self, io: &Io<'_>) -> Result<()> {
-        let is_first = self.known.lock().at.is_none();
-        let mut call = Call::new(io, &self.call_options, budget::LOCATE_MS);
-        if !is_first {
-            call = call.with_deadline(Some(io.now() + TIMEOUT));
+    fn start_refresh(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+    ) -> impl Future<Output = Result<Result<()>, Dropped>> + use<> {
+        let this = self.clone();
+        let work = move |io: Arc<Io<'static>>| async move { this.refresh(&io).await };
+        self.refreshes.join(io, "safe_timestamps", (), work)
+    }
+
+    /// PD's list of the stores, or the last one if PD does not respond soon.
+    async fn list_stores(self: &Arc<Self>, io: &Io<'_>) -> Result<Vec<metapb::Store>> {
+        if self.known.lock().at.is_none() {
+            self.load_list(io, None).await?;
+        } else {
+            let this = self.clone();
+            let list = self.lists.join(io, "list_stores", (), async move |io| {
+                let limit = this.call_options.config.pd.timeout.max(TIMEOUT);
+                let _ = this.load_list(&io, Some(io.now() + limit)).await;
+            });
+            let _ = until(io, Some(io.now() + TIMEOUT), Why::Response, list).await;
         }
-        let mut listed = match self.stores.list(&mut call).await {
-            Err(_) if !is_first => self.known.lock().listed.clone(),
-            listed => listed?,
-        };
+        Ok(self.known.lock().listed.clone())
+    }
+
+    async fn load_list(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<()> {
+        let call = Call::new(io, &self.call_options, budget::LOCATE_MS);
+        let listed = self.stores.list(&mut call.with_deadline(deadline)).await?;
+        self.known.lock().listed = listed;
+        Ok(())
+    }
+
+    /// Queries all stores.
+    async fn refresh(self: &Arc<Self>, io: &Io<'_>) -> Result<()> {
+        let mut listed = self.list_stores(io).await?;
         // These have no data.
         listed.retain(|store| self.store(store).engine() != Engine::TiflashCompute);
         let mut from_pd = BTreeMap::new();
@@ -203,7 +243,7 @@ impl SafeTimestamps {
         }
         let queries = listed.iter().map(|store| match from_pd.get(&store.id) {
             Some(safe_ts) => Either::Left(ready(Ok(*safe_ts))),
-            None => Either::Right(self.query_store(io, store)),
+            None => Either::Right(self.query_briefly(io, store)),
         });
         let responses = join_all(queries).await;
 
@@ -223,7 +263,7 @@ impl SafeTimestamps {
             };
             known.stores.insert(store.id, progress);
         }
-        (known.at, known.listed) = (Some(io.now()), listed);
+        known.at = Some(io.now());
         Ok(())
     }
 
@@ -231,7 +271,36 @@ impl SafeTimestamps {
         self.stores.table.get_or_add(listed.id)
     }
 
-    async fn query_store(&self, io: &Io<'_>, store: &metapb::Store) -> Result<Timestamp> {
+    /// Queries a store. If it is too slow, another request gives it more time in the background.
+    async fn query_briefly(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        store: &metapb::Store,
+    ) -> Result<Timestamp> {
+        let entry = self.store(store);
+        self.known.lock().queried.push(entry);
+        let _ended = OnDrop(|| self.known.lock().queried.retain(|it| it.id() != store.id));
+        let response = self.query_store(io, store, TIMEOUT).await;
+        if response.as_ref().is_err_and(Error::is_response_timeout) {
+            let (this, id, store) = (self.clone(), store.id, store.clone());
+            let query = async move |io: Io<'static>| {
+                let timeout = this.call_options.config.requests.timeout;
+                let response = this.query_store(&io, &store, timeout).await;
+                if let Some(known) = this.known.lock().stores.get_mut(&id) {
+                    known.safe_ts = newest(Some(known.safe_ts.clone()), response);
+                }
+            };
+            drop(self.long_queries.join(io, "safe_timestamps", id, query));
+        }
+        response
+    }
+
+    async fn query_store(
+        &self,
+        io: &Io<'_>,
+        store: &metapb::Store,
+        timeout: Duration,
+    ) -> Result<Timestamp> {
         let known = self.store(store);
         let endpoint = match known.endpoint() {
             Some(endpoint) if known.engine() == Engine::Tikv => endpoint,
@@ -243,9 +312,7 @@ impl SafeTimestamps {
             key_range: Some(kvrpcpb::KeyRange::default()),
         });
         let mut call = Call::new(io, &self.call_options, budget::UNLIMITED);
-        let deadline = io.now() + TIMEOUT;
-        self.known.lock().queried.push(known.clone());
-        let _ended = OnDrop(|| self.known.lock().queried.retain(|it| it.id() != store.id));
+        let deadline = io.now() + timeout;
         let response = self.stores.send(&mut call, &endpoint, command, deadline);
         match response.await {
             Ok(Response::GetStoreSafeTs(reply)) if reply.safe_ts == u64::MAX => Ok(Timestamp::ZERO),
@@ -260,6 +327,62 @@ impl SafeTimestamps {
                 let error = error.at(Some(store.id));
                 Err(error.advertised_by(|| Some(Advertiser::TiflashProxy)))
             }
+        }
+    }
+}
+
+impl Cluster {
+    /// The safe timestamp of a zone, or of all stores.
+    ///
+    /// While stale reads are in use, it is refreshed in the background, and calls do not wait for
+    /// that. A program that only watches it gets a newer value by waiting.
+    pub(crate) async fn safe_timestamp(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        zone: Option<&str>,
+    ) -> Result<Timestamp> {
+        let least = self.safe_timestamps.least(call, zone).await?;
+        let is_for_reads = self.stale_reads.is_running();
+        if is_for_reads {
+            self.keep_safe_timestamps_current(call.io(), zone);
+        }
+        let mut known = self.safe_timestamps.known.lock();
+        if !is_for_reads {
+            known.returned = known.returned.max(least);
+        }
+        // A read above the newest timestamp from PD would wait for another one.
+        Ok(least.min(self.oracle.newest().max(known.returned)))
+    }
+
+    fn keep_safe_timestamps_current(self: &Arc<Self>, io: &Io<'_>, zone: Option<&str>) {
+        let safe = &self.safe_timestamps;
+        let asks_pd = zone.is_none() && self.call_options.config.oracle.safe_timestamps_from_pd;
+        if asks_pd && safe.cluster_refresher.on_repeated_use(io.now()) {
+            safe.cluster_refresher
+                .start(io, "safe_timestamps", self, |io, cluster| {
+                    let safe = &cluster.safe_timestamps;
+                    let at = safe.known.lock().cluster_at.map(|(at, _)| at);
+                    refresh_if_old(at, io.now(), || drop(safe.start_cluster_refresh(io)))
+                });
+        }
+        if !(asks_pd && safe.has_minimum_from_pd()) && safe.refresher.on_repeated_use(io.now()) {
+            safe.refresher
+                .start(io, "safe_timestamps", self, |io, cluster| {
+                    let safe = &cluster.safe_timestamps;
+                    let at = safe.known.lock().at;
+                    refresh_if_old(at, io.now(), || drop(safe.start_refresh(io)))
+                });
+        }
+    }
+}
+
+/// Calls `refresh` if the last one, which ended `at`, is old. Returns when the next may be due.
+fn refresh_if_old(at: Option<Instant>, now: Instant, refresh: impl FnOnce()) -> Instant {
+    match at {
+        Some(at) if now < at + TTL => at + TTL,
+        _ => {
+            refresh();
+            now + TTL
         }
     }
 }

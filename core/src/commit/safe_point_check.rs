@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join};
 
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Result, Timestamp, boxed, earliest};
@@ -26,10 +26,30 @@ pub(super) struct SafePointCheck {
 }
 
 impl SafePointCheck {
+    /// Whether [`verify`](Self::verify) may have to wait for PD.
+    pub(super) fn may_wait(&self, now: Instant) -> bool {
+        SafePoint::applies_at(self.cluster.oracle.age_of(self.start_ts, now))
+    }
+
+    /// As [`verify`](Self::verify), and gets a new timestamp in the same round trip to PD.
+    pub(super) fn verify_beside_timestamp<'a>(
+        &'a self,
+        call: &'a mut Call<'_>,
+    ) -> BoxFuture<'a, Result<Timestamp>> {
+        boxed(async move {
+            let beside = call.split();
+            let both = try_join(self.verify(&beside), self.cluster.oracle.timestamp(call));
+            Ok(both.await?.1)
+        })
+    }
+
     /// Checks that the transaction may commit. The safe point must be below its start, not at it:
     /// rollback records have the start timestamp, and once the primary's is collected, a late
     /// prewrite succeeds although other keys are rolled back.
     pub(super) async fn verify(&self, call: &Call<'_>) -> Result<()> {
+        if self.may_wait(call.ended_at()) {
+            self.safe_point.refresh_if_due(call.io(), &self.cluster);
+        }
         let (start_ts, below) = (self.start_ts, self.start_ts.previous());
         let checked = self
             .safe_point

@@ -163,7 +163,7 @@ impl Driver for TestDriver {
                     return Ticket::default();
                 }
                 Action::Sleep {
-                    why: Why::Heartbeat | Why::StoreList,
+                    why: Why::Heartbeat | Why::StoreList | Why::RegionRefresh,
                     ..
                 } => {
                     state.kept.push(reply);

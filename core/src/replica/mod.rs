@@ -5,6 +5,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `read_options` | the options of reads, and their valid combinations |
+//! | `preference` | whether a region has the replicas that a read prefers |
 //! | `score` | the score of a replica for a request |
 //! | `selector` | the attempts of one request: leader, replica and stale reads; fallbacks |
 //! | `forward` | reaching an unreachable leader through another store |
@@ -14,6 +15,7 @@
 //! `SelectorOptions`; if TiKV must see it, into `wire/context.rs`.
 
 mod forward;
+mod preference;
 mod read_options;
 mod score;
 mod selector;

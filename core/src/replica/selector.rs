@@ -539,27 +539,11 @@ impl<'a> Selector<'a> {
                 best.push(index);
             }
         }
-        // A read that avoids the leader has no other replica. A follower may have been added since
-        // the region was loaded, and no error says so: stores check only the version for reads.
-        if !criteria.try_leader && !criteria.prefer_leader && self.has_only_leader() {
-            self.region.set_flag(Flag::DelayedPending);
-        }
         match best.len() {
             0 => None,
             1 => Some(best[0]),
             equals => Some(best[self.ties.draw(equals)]),
         }
-    }
-
-    /// Whether the region has no other replica than its leader, except on removed stores.
-    fn has_only_leader(&self) -> bool {
-        let (leader, mut peers) = (
-            self.region.leader_index(),
-            self.region.peers().iter().enumerate(),
-        );
-        peers.all(|(index, peer)| {
-            index == leader || peer.store.resolve_state() == ResolveState::Tombstone
-        })
     }
 
     fn candidate(&self, index: usize, now: Instant) -> Candidate {
@@ -572,9 +556,7 @@ impl<'a> Selector<'a> {
             is_lost: peer.store.liveness() == Liveness::Unreachable,
             is_out_of_service: peer.store.health().is_out_of_service(),
             is_slow: peer.store.health().is_slow(now),
-            matches: peer.store.has_labels(self.options.labels)
-                && (self.options.stores.is_empty()
-                    || self.options.stores.contains(&peer.store.id())),
+            matches: self.options.matches(&peer.store),
             attempts: replica.attempts,
             data_not_ready: replica.has(ReplicaFlag::DataNotReady),
             server_busy: replica.has(ReplicaFlag::ServerBusy),

@@ -21,6 +21,9 @@ use crate::telemetry::metrics::AdminMeasure;
 const OLD: Duration = Duration::from_secs(1);
 /// The maximum age of the cached safe point for reads of an old snapshot.
 const FRESH: Duration = Duration::from_secs(1);
+/// The age at which it is requested again while it is in use. Checks wait for a request only
+/// briefly, and that time has passed when the cached safe point expires.
+const REFRESH_AGE: Duration = FRESH.saturating_sub(BRIEF_PD_TIMEOUT);
 /// The maximum age while PD is slow or does not respond. GC waits longer than that
 /// (client-go: `gcSafePointCacheInterval`, less a margin for clocks).
 const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
@@ -52,6 +55,8 @@ pub(crate) struct SafePoint {
     /// without the lock.
     last: AtomicU64,
     fresh_until: AtomicU64,
+    /// The time at which the next request is due if the safe point is in use, in nanoseconds.
+    refresh_at: AtomicU64,
     loads: Arc<Flights<(), Result<()>>>,
 }
 
@@ -62,6 +67,9 @@ struct CachedSafePoint {
     at: Option<Instant>,
     /// The end of the last request to PD, if it has failed or was slow.
     failed_or_slow_at: Option<Instant>,
+    /// Whether a check has waited for PD since the recent failures began. Otherwise only requests in
+    /// the background have failed, which are not retried, and whose errors no caller gets.
+    has_waited: bool,
     /// Whether the last request has lasted for `pd.timeout` or longer.
     was_overdue: bool,
     /// The start of the request that is in flight.
@@ -75,14 +83,40 @@ impl CachedSafePoint {
 
     /// Whether a check does not wait for PD, because the last request has failed or was slow.
     fn skips_pd(self, now: Instant, is_young: bool) -> bool {
-        self.failed_or_slow_at.is_some_and(|at| match is_young {
-            true => now.since(at) <= FAILURE_MAX_AGE,
-            false => self.is_fresh(now, FRESH_WITHOUT_PD),
-        })
+        let is_safe = self.is_fresh(now, FRESH_WITHOUT_PD);
+        match is_young {
+            true => self.has_recent_failure(now) && (is_safe || self.has_waited),
+            false => self.failed_or_slow_at.is_some() && is_safe,
+        }
+    }
+
+    fn has_recent_failure(self, now: Instant) -> bool {
+        self.failed_or_slow_at
+            .is_some_and(|at| now.since(at) <= FAILURE_MAX_AGE)
+    }
+
+    fn on_request(&mut self, now: Instant) {
+        self.requested_at = Some(now);
+        self.has_waited &= self.has_recent_failure(now);
     }
 }
 
 impl SafePoint {
+    /// Whether a check of a version of this age needs the safe point.
+    pub(crate) fn applies_at(age: Duration) -> bool {
+        age > OLD
+    }
+
+    /// Requests the safe point in the background if it has expired or is about to, so that a later
+    /// check need not wait. Returns the time at which the next request may be due.
+    pub(crate) fn refresh_if_due(self: &Arc<Self>, io: &Io<'_>, cluster: &Arc<Cluster>) -> Instant {
+        let due = Instant::from_nanos(self.refresh_at.load(Ordering::Relaxed));
+        if io.now() >= due {
+            drop(self.load(io, cluster));
+        }
+        due
+    }
+
     /// Checks, after a read, that everything visible to `version` was still there. Returns the time
     /// until which the result is valid for further reads.
     ///
@@ -98,7 +132,7 @@ impl SafePoint {
     ) -> Result<Instant> {
         let now = call.now();
         let age = cluster.oracle.age_of(version, now);
-        if age <= OLD {
+        if !Self::applies_at(age) {
             return Ok(now + (OLD - age));
         }
         let fresh_until = Instant::from_nanos(self.fresh_until.load(Ordering::Acquire));
@@ -150,6 +184,7 @@ impl SafePoint {
             }
         };
         let loaded = until(call.io(), end(is_optional), WAITING_FOR_PD, load).await;
+        self.known.lock().has_waited = true;
         if !matches!(loaded, Ok(Ok(()))) && !is_safe() {
             // Another caller may have sent the request long ago.
             let call = call.split().with_deadline(end(is_young));
@@ -192,7 +227,9 @@ impl SafePoint {
             .loads
             .join(io, "load_safe_point", (), move |io| async move {
                 let at = io.now();
-                this.known.lock().requested_at = Some(at);
+                this.known.lock().on_request(at);
+                this.refresh_at
+                    .store((at + REFRESH_AGE).as_nanos(), Ordering::Relaxed);
                 let mut options = CallOptions::clone(&cluster.call_options);
                 let timeout = options.config.pd.timeout;
                 if this.known.lock().was_overdue && !cluster.pd.is_lost() {

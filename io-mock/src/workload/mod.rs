@@ -26,7 +26,7 @@
 //!   once, in its order; all rules for transactions.
 //! - `raw_register`: raw reads, writes and deletions. Checks: all rules for raw calls.
 //! - `replica_reads`: reads of all replicas, now and in the past, beside writers. Checks: all rules
-//!   for transactions; reads end in time.
+//!   for transactions; reads end in time; stale reads do not need PD.
 //! - `scans`: scans of all kinds beside writers. Checks: all rules for transactions.
 //! - `serializable`: serializable transactions beside writers of all other modes; range deletions;
 //!   `settle` during commits. Checks: a serial replay, in the order of real time.

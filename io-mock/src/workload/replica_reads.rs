@@ -97,7 +97,28 @@ pub async fn run(sim: Sim) -> CheckResult {
     let check = sim.check();
     check.protocol_checks()?;
     check.transactions()?;
-    check.constant_total(&everything(), KEYS / 2 * AMOUNT)
+    check.constant_total(&everything(), KEYS / 2 * AMOUNT)?;
+    // Real servers can't be stopped from here, and late effects of faults may invalidate regions.
+    if sim.is_fault_free() && !sim.has_real_drivers() {
+        let client = auditor.connected().await.1.with_timeout(PROGRESS);
+        let read = read_without_pd(&sim, &client, rng).await;
+        read.map_err(|error| Violation::new("stale read needs PD", error.to_string()))?;
+    }
+    Ok(())
+}
+
+/// Makes stale reads while PD has no leader, at timestamps that it had granted.
+async fn read_without_pd(sim: &Sim, client: &TransactionClient, rng: &mut SimRng) -> Result<()> {
+    let began = sim.now();
+    client.snapshot().await?.scan(everything()).count().await?;
+    let _outage = sim.cluster().stop_pd();
+    for _ in 0..3 {
+        sim.sleep(Duration::from_millis(rng.range(AGE_MS))).await;
+        let age = sim.now().since(began) + Duration::from_millis(rng.range(AGE_MS));
+        let snapshot = client.stale_snapshot(age).await?;
+        snapshot.get(key(rng.below(KEYS))).await?;
+    }
+    Ok(())
 }
 
 /// Removes the reads from the history that a leader may have got wrong while the client took it for

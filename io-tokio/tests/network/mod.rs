@@ -16,6 +16,7 @@ mod pd_http;
 mod round_trips;
 mod sick_stores;
 mod silent_addresses;
+mod slow_services;
 mod unbatched;
 mod watches;
 mod wrong_servers;

@@ -30,8 +30,9 @@ impl Oracle {
     /// Returns the newest timestamp that this client has received from PD, if that was less than
     /// two seconds ago
     /// ([`OracleConfig::low_resolution_interval`](crate::config::OracleConfig::low_resolution_interval)),
-    /// else a new one. Use it where a slightly stale timestamp is acceptable; it usually needs no
-    /// request (client-go: `GetLowResolutionTimestamp`). Do not use it as the
+    /// else a new one. Use it where a slightly stale timestamp is acceptable. While it is in use,
+    /// it is refreshed in the background, so the call usually does not wait for PD
+    /// (client-go: `GetLowResolutionTimestamp`). Do not use it as the
     /// [`start_ts`](crate::TransactionOptions::start_ts) of a transaction that writes: another
     /// transaction may have the same start timestamp.
     ///
@@ -44,6 +45,7 @@ impl Oracle {
     /// Harmless.
     pub async fn low_resolution(&self) -> Result<Timestamp> {
         let run = counted!(self.handle, "timestamp", TSO_MS, |call| {
+            self.handle.cluster.keep_timestamp_current(call.io());
             self.handle.cluster.oracle.low_resolution(call).await
         });
         boxed(run).await
@@ -53,8 +55,10 @@ impl Oracle {
     /// or an older one, succeeds on any of them. With a `zone`, only replicas on stores with this
     /// label `zone` count (client-go: `GetMinSafeTS`).
     ///
-    /// It lags a few seconds behind PD's time. Stores are queried at most every two seconds. A
-    /// store that has stopped holds the result back until it is removed from the cluster.
+    /// It lags behind PD's time by up to TiKV's `resolved-ts.advance-ts-interval`, 20 s by default.
+    /// Stores are queried at most every two seconds, and in the background while the client makes
+    /// stale reads. A store that has stopped holds the result back until it is removed from the
+    /// cluster.
     /// [`Timestamp::ZERO`] means that no replica is known to be complete yet.
     ///
     /// ```
@@ -78,8 +82,7 @@ impl Oracle {
     /// Harmless.
     pub async fn safe_timestamp(&self, zone: Option<&str>) -> Result<Timestamp> {
         let run = counted!(self.handle, "safe_timestamp", LOCATE_MS, |call| {
-            let safe = &self.handle.cluster.safe_timestamps;
-            safe.least(call, zone).await
+            self.handle.cluster.safe_timestamp(call, zone).await
         });
         boxed(run).await
     }

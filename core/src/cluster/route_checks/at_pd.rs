@@ -8,10 +8,10 @@ use std::sync::Arc;
 use super::schedule::ALLOWANCE_MAX;
 use super::{StoreChecks, has_other_leader};
 use crate::backoff::budget;
-use crate::base::KeyRange;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::cluster::region_loader::PAGE;
+use crate::cluster::region_scan::disjoint_ranges;
 use crate::cluster::test_reads::FoundLeader;
 use crate::driver::Io;
 use crate::routing::{CachedRegion, InsertMode, Inserted, RegionVerId};
@@ -110,11 +110,4 @@ impl StoreChecks {
         }
         is_right
     }
-}
-
-/// The sorted ranges of regions. One that overlaps an earlier one is left out.
-fn disjoint_ranges(mut regions: Vec<Arc<CachedRegion>>) -> Vec<KeyRange> {
-    regions.sort_by(|one, other| one.start().cmp(other.start()));
-    regions.dedup_by(|next, kept| kept.contains(next.start()));
-    regions.iter().map(|it| it.range().clone()).collect()
 }

@@ -199,6 +199,9 @@ impl<'a> Attempts<'a> {
                 let reads = &call_options.reads;
                 replicas = reads.of_request(options.keys, options.met_lock);
                 replicas.is_batched = options.is_batched;
+                if replicas.chooses_replica() && replicas.lacks_preferred_replica(region) {
+                    cluster.search_replicas(call.io(), region);
+                }
             }
             replicas.has_attempt_timeout = call.attempt_timeout().is_some();
         }

@@ -338,7 +338,7 @@ impl CachedRegion {
         self.flags.fetch_or(flag as u8, AcqRel);
     }
 
-    fn clear_flag(&self, flag: Flag) {
+    pub(crate) fn clear_flag(&self, flag: Flag) {
         if self.has_flag(flag) {
             self.flags.fetch_and(!(flag as u8), AcqRel);
         }
@@ -411,6 +411,8 @@ pub(crate) enum Flag {
     DelayedReady = 4,
     /// PD knew no leader.
     Leaderless = 8,
+    /// It lacks a replica that reads prefer, and is in the next round of the search for one.
+    LacksReplica = 16,
 }
 
 /// The first bytes of a region's end key, inline: enough to compare most keys without another

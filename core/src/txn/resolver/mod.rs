@@ -449,7 +449,7 @@ impl LockResolver {
         cleanups: &mut Cleanups,
         checked: &CheckedStatus,
     ) -> Result<LockAction> {
-        let now = self.cluster.oracle.low_resolution(call).await?;
+        let now = self.time_for(call, caller).await?;
         let (mut is_known, mut status) = (checked.is_known, checked.status.clone());
         let low = LowResolution(now.physical_ms());
         let configured = call.config().txn.resolve_lock_lite_threshold;
@@ -464,6 +464,10 @@ impl LockResolver {
         if let LockAction::Wait(ms) = &mut lock_action {
             // The lock's age was judged by a timestamp that lags behind PD's clock.
             *ms = ms.saturating_sub(millis(self.cluster.oracle.lag(call.now())));
+            if *ms == 0 {
+                // It has probably expired, which only a recent timestamp can show.
+                self.cluster.oracle.low_resolution(call).await?;
+            }
         }
         if lock.is_txn_file {
             cleanups.txn_files.insert(lock.txn);

@@ -108,6 +108,19 @@ impl LockResolver {
         }
     }
 
+    /// The timestamp by which the age of locks is judged. Most locks that a read meets have ended
+    /// or can be bypassed, so it does not wait for a recent one unless it is blocked.
+    pub(super) async fn time_for(
+        &self,
+        call: &mut Call<'_>,
+        caller: LockCaller,
+    ) -> Result<Timestamp> {
+        match caller.is_reader() && call.may_back_off() {
+            true => self.cluster.oracle.cached(call).await,
+            false => self.cluster.oracle.low_resolution(call).await,
+        }
+    }
+
     /// Checks the status of a lock's transaction on its primary.
     pub(super) async fn status_of(
         &self,
@@ -127,7 +140,7 @@ impl LockResolver {
             if let Some(status) = self.ended.lock().get(lock.txn) {
                 return Ok(status.clone());
             }
-            let now = self.cluster.oracle.low_resolution(call).await?;
+            let now = self.time_for(call, caller).await?;
             let current_ts = match lock.ttl_ms {
                 0 => Timestamp::MAX,
                 _ => now,

@@ -423,7 +423,11 @@ impl Sender {
 
     async fn check_reached(&self, call: &mut Call<'_>) -> Result<()> {
         let newest = newest_of(&self.command);
-        self.services.check_reached(call, newest).await
+        self.services.check_reached(call, newest).await?;
+        if let Some(version) = version_of(&self.command) {
+            self.services.prepare_safe_point(call, version);
+        }
+        Ok(())
     }
 
     async fn check_safe_point(&self, call: &Call<'_>) -> Result<()> {

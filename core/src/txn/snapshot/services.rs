@@ -8,16 +8,21 @@ use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::Io;
+use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::resolver::{LockResolver, Resolved};
 use crate::txn::safe_point::{CheckFor, SafePoint};
+use crate::txn::timestamps::before;
 
 /// The time that a locking scan waits for an async commit, counted from its prewrite. Such a commit
 /// may have returned to its caller already, and a healthy one removes its locks within this time.
 const FRESH_COMMIT: Duration = Duration::from_millis(250);
 /// The longest backoff during that wait.
 pub(crate) const FRESH_COMMIT_BACKOFF: Duration = Duration::from_millis(50);
+/// The lag at which the newest timestamp is refreshed for stale reads. So one whose age is a second
+/// finds that PD has reached its timestamp, even if PD is far away.
+const STALE_READ_LAG: Duration = Duration::from_millis(500);
 
 /// The services that the reads of a client share.
 pub(crate) struct ReadServices {
@@ -59,6 +64,59 @@ impl ReadServices {
         match oracle.has_reached(ts) {
             true => Ok(()),
             false => boxed(oracle.check_reached(call, ts)).await,
+        }
+    }
+
+    /// The timestamp of `age` ago by PD's clock. It is an estimate if PD has certainly reached that.
+    pub(crate) async fn stale_timestamp(
+        &self,
+        call: &mut Call<'_>,
+        age: Duration,
+    ) -> Result<Timestamp> {
+        let oracle = &self.cluster.oracle;
+        self.on_stale_read(call);
+        if !oracle.newest().is_zero() {
+            let now = Timestamp::new(millis(oracle.age_of(Timestamp::ZERO, call.now())), 0);
+            let estimate = before(now, age)?;
+            // After a leader change, PD's clock may stand still for seconds.
+            if oracle.has_reached(estimate) {
+                // The two clocks drift apart.
+                oracle.refresh_at_lag(call.io(), call.config().oracle.low_resolution_interval);
+                return Ok(estimate);
+            }
+        }
+        if SafePoint::applies_at(age) {
+            self.safe_point.refresh_if_due(call.io(), &self.cluster);
+        }
+        before(oracle.timestamp(call).await?, age)
+    }
+
+    /// Keeps the timestamp and the safe point current while stale reads are in use. Their replica
+    /// is usually nearer than PD, so a request beside the read would be too late.
+    fn on_stale_read(&self, call: &Call<'_>) {
+        if self.cluster.stale_reads.on_use(call.ended_at()) {
+            let safe_point = self.safe_point.clone();
+            let refresh_if_due = move |io: &Io<'_>, cluster: &Arc<Cluster>| {
+                let timestamp_at = cluster.oracle.refresh_at_lag(io, STALE_READ_LAG);
+                timestamp_at.min(safe_point.refresh_if_due(io, cluster))
+            };
+            self.cluster
+                .stale_reads
+                .start(call.io(), "stale_reads", &self.cluster, refresh_if_due);
+        }
+    }
+
+    /// Requests the safe point beside a read of `version`, if the check after that read needs it.
+    pub(crate) fn prepare_safe_point(&self, call: &Call<'_>, version: Timestamp) {
+        let age = self.cluster.oracle.age_of(version, call.ended_at());
+        let is_checked = SafePoint::applies_at(age) && version != Timestamp::MAX;
+        // Labels ask for a nearby replica too.
+        let reads = &call.options().reads;
+        if reads.stale_read || is_checked && !reads.labels.is_empty() {
+            self.on_stale_read(call);
+        }
+        if is_checked {
+            self.safe_point.refresh_if_due(call.io(), &self.cluster);
         }
     }
 

@@ -1,0 +1,116 @@
+//! Services that always need longer than one of the client's short limits are still used.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tikv::TransactionClient;
+use tikv::pd::ResourceGroup;
+use tikv::stats::Stats;
+use tikv_mock::cluster::pd::tso::service::TsoService;
+use tikv_mock::network::Link;
+use tikv_mock::server::GrpcCluster;
+use tokio::time::{sleep, timeout};
+
+use super::{Setup, secs};
+
+fn round_trip(ms: u64) -> Link {
+    Link::default().latency(Duration::from_millis(ms) / 2)
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_members_of_pd_are_found_although_the_last_one_is_down() {
+    let setup = Setup::with(GrpcCluster::builder().pd_members(3)).await;
+    setup.network.set_default_link(round_trip(1200));
+    setup.cluster.stop_pd_member(2).await;
+    let mut config = setup.config();
+    config.connect_timeout = secs(30);
+    let client = config.connect(setup.cluster.pd_endpoints()).await.unwrap();
+    client
+        .with_timeout(secs(30))
+        .current_timestamp()
+        .await
+        .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_timestamp_microservice_is_found() {
+    let setup = Setup::new().await;
+    let service = Some(TsoService { primary: Some(0) });
+    setup
+        .cluster
+        .with(|it, now| it.pd_mut().set_tso_service(now, service));
+    setup.network.set_default_link(round_trip(1200));
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    client
+        .with_timeout(secs(30))
+        .current_timestamp()
+        .await
+        .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_store_reports_its_safe_timestamp() {
+    let setup = Setup::with(GrpcCluster::builder().resolved_ts_interval(secs(1))).await;
+    setup.cluster.set_store_latency(1, secs(3));
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    let oracle = client.with_timeout(secs(30)).oracle();
+    assert!(!oracle.safe_timestamp(None).await.unwrap().is_zero());
+}
+
+/// A client in a group of so many units a second. A read costs about 0.5.
+async fn member(setup: &Setup, rate: u64) -> TransactionClient {
+    let client = setup.config().connect(&setup.pd).await.unwrap();
+    let group = ResourceGroup::new("shop", rate);
+    client.pd().put_resource_group(group).await.unwrap();
+    let client = client.with_resource_group("shop");
+    client.get("k").await.unwrap();
+    client
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_below_its_rate_is_served_while_pd_is_late() {
+    for (pd_ms, interval_ms, phase) in
+        (0..12).map(|n| ([400, 1500, 60_000][n % 3], [25, 70][n % 2], n as u64))
+    {
+        let setup = Setup::new().await;
+        let client = member(&setup, 33)
+            .await
+            .with_timeout(Duration::from_millis(100));
+        let late_from = (10_000 + 430 * phase) / interval_ms;
+        for number in 0..late_from + 10_000 / interval_ms {
+            if number == late_from {
+                setup.network.set_link(&setup.pd, round_trip(pd_ms));
+            }
+            let error = client.get("k").await.err();
+            assert!(
+                error.is_none(),
+                "case {phase}, call {number}, late from {late_from}: {error:?}"
+            );
+            sleep(Duration::from_millis(interval_ms)).await;
+        }
+        setup.cluster.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_clients_of_a_slow_pd_share_the_rate_of_their_group() {
+    for (pd_ms, most) in [(100, 11.5), (800, 11.5), (1200, 15.0)] {
+        let (setup, stats) = (Setup::new().await, Stats::new());
+        let mut clients = Vec::new();
+        for _ in 0..5 {
+            clients.push(member(&setup, 10).await.with_stats(&stats));
+        }
+        setup.network.set_link(&setup.pd, round_trip(pd_ms));
+        // PD grants a new group more at first.
+        for _ in 0..2 {
+            stats.take();
+            let reads = clients
+                .iter()
+                .map(async |it| while it.get("k").await.is_ok() {});
+            timeout(secs(40), join_all(reads)).await.unwrap_err();
+        }
+        let rate = stats.take().request_units.read / 40.0;
+        assert!((8.5..most).contains(&rate), "{pd_ms} ms: {rate}");
+        setup.cluster.stop().await;
+    }
+}

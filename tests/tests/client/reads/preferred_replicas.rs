@@ -1,0 +1,62 @@
+//! Reads find the replicas that they prefer, also those that are added later.
+
+use std::time::Duration;
+
+use tikv_core::{ReplicaRead, Result, Snapshot};
+use tikv_mock::Cluster;
+use tikv_proto::metapb::PeerRole;
+use tokio::time::sleep;
+
+use crate::Requests;
+
+type Preference = fn(Snapshot) -> Snapshot;
+
+const REGIONS: usize = 200;
+
+#[tokio::test(start_paused = true)]
+async fn a_new_replica_is_found_within_a_minute_with_few_requests() -> Result<()> {
+    let preferences: [Preference; 4] = [
+        |it| {
+            it.with_replica_read(ReplicaRead::Mixed)
+                .with_labels([("zone", "near")])
+        },
+        |it| it.with_replica_read(ReplicaRead::Mixed).with_stores([2]),
+        |it| it.with_replica_read(ReplicaRead::Learner),
+        |it| it.with_replica_read(ReplicaRead::Follower),
+    ];
+    for (index, prefer) in preferences.into_iter().enumerate() {
+        let keys = Vec::from_iter((0..REGIONS).map(|n| format!("{n:03}")));
+        let cluster = Cluster::builder().stores(2).split_at(&keys[1..]).start();
+        let regions = cluster.with(|it, now| {
+            let regions = Vec::from_iter(it.regions().ids());
+            for region in &regions {
+                it.transfer_leader(now, *region, 1);
+                assert!(it.remove_peer(now, *region, 2));
+            }
+            assert!(it.label_store(2, "zone", "near"));
+            regions
+        });
+        let (client, seen) = (cluster.client().await?, Requests::record(&cluster));
+        // Returns the number of region lookups.
+        let read_for = async |seconds: u64| -> Result<usize> {
+            seen.take();
+            for _ in 0..seconds / 15 {
+                prefer(client.snapshot().await?).batch_get(&keys).await?;
+                sleep(Duration::from_secs(15)).await;
+            }
+            Ok(seen.count("BatchScanRegions"))
+        };
+        read_for(15).await?;
+        let lookups = read_for(60).await?;
+        assert!((1..=6).contains(&lookups), "{index}: {lookups}");
+
+        for region in regions {
+            assert!(cluster.with(|it, now| it.add_peer(now, region, 2, PeerRole::Learner)) > 0);
+        }
+        read_for(45).await?;
+        assert_eq!(read_for(45).await?, 0, "{index}");
+        let near = seen.count_if(|it| it.is("BatchGet") && it.store == Some(2));
+        assert_eq!(near, 3 * REGIONS, "{index}");
+    }
+    Ok(())
+}
