@@ -100,6 +100,12 @@ peers-go *args:
     cargo build --locked -p tikv-mock --features serve --bin tikv-mock
     TIKV_MOCK="$(realpath "${CARGO_TARGET_DIR:-target}/debug/tikv-mock")" go -C tests/peers/go test -count=1 ./... {{ args }}
 
+# Prints client-go's columns of the table in docs/src/zones.md; needs a Go toolchain
+[group('other clients and projects')]
+zones-go:
+    cargo build --locked -p tikv-mock --features serve --bin tikv-mock
+    go -C tests/peers/go run ./zones "$(realpath "${CARGO_TARGET_DIR:-target}/debug/tikv-mock")"
+
 # tikv-client 0.4 and the compatibility layer on the same calls and faults; one seed prints its steps
 [group('other clients and projects')]
 differential seeds="0..48":

@@ -379,6 +379,20 @@ async fn a_snapshot_is_read_from_leaders_and_other_replicas() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_returns_the_value_of_the_past() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    client.put("price/7", "old").await?;
+    tokio::time::sleep(Duration::from_secs(40)).await;
+    client.put("price/7", "new").await?;
+    // ANCHOR: zones
+    let past = client.stale_snapshot(Duration::from_secs(30)).await?;
+    let price = past.with_labels([("zone", "eu-1")]).get("price/7").await?;
+    // ANCHOR_END: zones
+    assert_eq!(price, Some("old".into()));
+    Ok(())
+}
+
 // ANCHOR: feed
 type Cache = std::sync::Mutex<std::collections::BTreeMap<tikv::Key, tikv::Value>>;
 

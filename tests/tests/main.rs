@@ -25,3 +25,4 @@ mod playground;
 mod released;
 mod runtimes;
 mod store_liveness_probe;
+mod zones;
