@@ -65,7 +65,7 @@ pub use self::request::{Cancelled, Done, Entry, PRIORITY_HIGH, Rejected, Ticket}
 pub use self::stats::{MuxStats, Pending, Silence};
 
 use self::connection::{ConnectionState, MuxConnection, WriterState};
-use self::load::{LARGE_BYTES, TrafficMeter};
+use self::load::LARGE_BYTES;
 use self::queue::{SendQueue, level};
 use self::request::QueuedRequest;
 use self::slab::Slab;
@@ -86,7 +86,6 @@ pub struct Mux<T> {
     used: usize,
     /// Whether a request or a response was large, since all connections were last closed.
     has_large_messages: bool,
-    traffic: TrafficMeter,
     /// All requests in flight, including cancelled ones.
     by_id: HashMap<u64, u32, FixedState>,
     /// Starts at 1, since 0 is the id of probes.
@@ -131,7 +130,6 @@ impl<T> Mux<T> {
             connections,
             used: 1,
             has_large_messages: false,
-            traffic: TrafficMeter::default(),
             by_id: HashMap::with_hasher(FixedState::default()),
             next_id: 1,
             last_woken: 0,
@@ -158,7 +156,6 @@ impl<T> Mux<T> {
         }
         self.last_used = now;
         self.has_large_messages |= entry.part.len() >= LARGE_BYTES;
-        self.traffic.on_request(now, entry.part.len());
         let level = level(entry.priority);
         let handle = self.requests.insert(QueuedRequest::Queued {
             completion: entry.completion,
@@ -310,8 +307,7 @@ impl<T> Mux<T> {
 
     /// Returns a writer to wake, because it has requests to send. Successive calls return
     /// successive connections, but no more than the queued requests need. A connection that is
-    /// silent, or busy with large messages, comes last. The requests to a slow store prefer the
-    /// first connection, which keeps their order.
+    /// silent, or busy with large messages, comes last.
     pub fn poll_wake(&mut self) -> Option<Link> {
         let highest = self.queue.highest()?;
         let is_woken =
@@ -321,8 +317,7 @@ impl<T> Mux<T> {
             return None;
         }
         let (count, in_flight_max) = (self.used, self.config.in_flight_max);
-        let first = self.next_in_turn();
-        let in_turn = (0..count).map(|step| (first + step) % count);
+        let in_turn = (1..=count).map(|step| (self.last_woken + step) % count);
         let ready = in_turn.filter(|index| {
             let connection = &self.connections[*index];
             matches!(connection.state, ConnectionState::Up(WriterState::Parked))
@@ -391,7 +386,6 @@ impl<T> Mux<T> {
         }
         for item in frame.items.drain(..) {
             self.has_large_messages |= item.body.len() >= LARGE_BYTES;
-            self.traffic.on_response(item.body.len());
             let Some(retired) = self.retire(link.connection, item.id) else {
                 self.stats.outdated += 1;
                 continue;
