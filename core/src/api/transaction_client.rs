@@ -266,7 +266,9 @@ impl TransactionClient {
     ///
     /// This call waits for PD only if the client has had no timestamp within the last `age`. While
     /// stale reads are less than 20 s apart, the client refreshes that timestamp and the GC safe
-    /// point in the background (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`).
+    /// point in the background (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`). The time since
+    /// that timestamp is measured locally, so the first snapshots after this machine was suspended
+    /// can be older than `age`.
     ///
     /// Choose an `age` a few seconds above TiKV's `resolved-ts.advance-ts-interval`, which is 20 s
     /// by default. A replica may lack the data of a younger snapshot, and the leader then serves the

@@ -153,7 +153,9 @@ pub struct CircuitBreaker {
 #[cfg_attr(feature = "serde", derive(serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct OracleConfig {
-    /// The maximum age of the cached timestamp that is used to check lock expiry. Default 2 s.
+    /// The maximum age of the cached timestamp for
+    /// [`Oracle::low_resolution`](crate::Oracle::low_resolution) and for the expiry of locks. A read
+    /// uses an older one unless a lock blocks it. Default 2 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub low_resolution_interval: Duration,
     /// Whether [`Oracle::safe_timestamp`](crate::Oracle::safe_timestamp) first requests PD's

@@ -33,6 +33,8 @@ pub(crate) struct TimestampSource {
     clock_offset: AtomicU64,
     call_options: Arc<CallOptions>,
     refreshes: Arc<Flights<(), ()>>,
+    /// The start of the last one, in nanoseconds. It limits their rate while they fail.
+    refreshed_at: AtomicU64,
     /// For the application's use of the low-resolution timestamp.
     refresher: Arc<Refresher>,
 }
@@ -43,6 +45,7 @@ impl TimestampSource {
             pd,
             call_options,
             refreshes: Arc::default(),
+            refreshed_at: AtomicU64::new(0),
             refresher: Arc::default(),
             newest: AtomicU64::new(0),
             clock_offset: AtomicU64::new(0),
@@ -114,10 +117,12 @@ impl TimestampSource {
     /// Requests a timestamp in the background if the newest one has this [`lag`](Self::lag).
     /// Returns the time at which the next request may be due.
     pub(crate) fn refresh_at_lag(self: &Arc<Self>, io: &Io<'_>, lag: Duration) -> Instant {
-        let (now, due) = (io.now(), self.granted.lock().1 + lag);
+        let refreshed_at = Instant::from_nanos(self.refreshed_at.load(Ordering::Relaxed));
+        let (now, due) = (io.now(), refreshed_at.max(self.granted.lock().1) + lag);
         if now < due {
             return due;
         }
+        self.refreshed_at.store(now.as_nanos(), Ordering::Relaxed);
         let this = self.clone();
         let refresh = async move |io: Io<'static>| {
             // After a failure, a later use starts another request.

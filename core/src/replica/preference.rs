@@ -12,14 +12,16 @@ impl SelectorOptions<'_> {
     }
 
     /// Whether the request prefers a kind of replica that the cached region does not have on any
-    /// reachable store.
+    /// store that is in service.
     pub(crate) fn lacks_preferred_replica(&self, region: &CachedRegion) -> bool {
         let leader = region.leader_index();
         let mut live = region.peers().iter().enumerate().filter(|(_, peer)| {
             peer.store.resolve_state() != ResolveState::Tombstone
                 && peer.store.liveness() != Liveness::Unreachable
+                && !peer.store.health().is_out_of_service()
         });
-        let needs_follower = self.read_type == ReplicaRead::Follower || self.busy_threshold_ms > 0;
+        let needs_follower = matches!(self.read_type, ReplicaRead::Follower | ReplicaRead::Mixed)
+            || self.busy_threshold_ms > 0;
         if needs_follower && live.clone().all(|(index, _)| index == leader) {
             return true;
         }

@@ -166,7 +166,6 @@ impl SafePoint {
     ) -> Result<CachedSafePoint> {
         let (now, known) = (call.now(), *self.known.lock());
         let is_safe = || self.known.lock().is_fresh(call.now(), FRESH_WITHOUT_PD);
-        let load = self.load(call.io(), cluster);
         // Callers share one brief wait for a request, and keep half of their time for other steps.
         let brief = known.requested_at.unwrap_or(now) + BRIEF_PD_TIMEOUT;
         let brief = call
@@ -174,8 +173,10 @@ impl SafePoint {
             .map_or(brief, |end| brief.min(now + end.since(now) / 2));
         let is_optional = is_young || is_safe();
         if known.skips_pd(now, is_young) || is_optional && brief <= now {
+            self.refresh_if_due(call.io(), cluster);
             return Ok(known);
         }
+        let load = self.load(call.io(), cluster);
         let end = |is_brief| {
             if is_brief {
                 Some(brief)

@@ -255,7 +255,8 @@ impl Dialer {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(target_os = "linux")]
+#[cfg(test)]
 mod tests {
     use tikv_mock::server::GrpcCluster;
     use tokio::net::TcpListener;

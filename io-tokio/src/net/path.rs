@@ -45,7 +45,7 @@ impl NetworkPath {
         let (name, time) = (&lookup.name, lookup.began.elapsed());
         let text = || {
             format!(
-                "the DNS lookup of {name} has had no result for {time:.1?}; check the name servers"
+                "the DNS lookup of {name} has had no result for {time:.1?}; check the name servers, or raise the timeout"
             )
         };
         (time >= least).then(text)

@@ -94,7 +94,7 @@ async fn a_group_below_its_rate_is_served_while_pd_is_late() {
 
 #[tokio::test(start_paused = true)]
 async fn the_clients_of_a_slow_pd_share_the_rate_of_their_group() {
-    for (pd_ms, most) in [(100, 11.5), (800, 11.5), (1200, 15.0)] {
+    for (pd_ms, most) in [(100, 11.5), (800, 11.5), (1200, 11.5), (2500, 11.5)] {
         let (setup, stats) = (Setup::new().await, Stats::new());
         let mut clients = Vec::new();
         for _ in 0..5 {
@@ -111,6 +111,31 @@ async fn the_clients_of_a_slow_pd_share_the_rate_of_their_group() {
         }
         let rate = stats.take().request_units.read / 40.0;
         assert!((8.5..most).contains(&rate), "{pd_ms} ms: {rate}");
+        setup.cluster.stop().await;
+    }
+}
+
+/// The number of reads that succeed, of so many that start at a fixed interval.
+async fn served(client: &TransactionClient, reads: u64, interval_ms: u64) -> u64 {
+    let client = client.with_timeout(Duration::from_millis(200));
+    let reads = (1..=reads).map(async |number| {
+        sleep(Duration::from_millis(number * interval_ms)).await;
+        u64::from(client.get("k").await.is_ok())
+    });
+    join_all(reads).await.into_iter().sum()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rising_load_is_served_up_to_the_rate_of_its_group() {
+    for pd_ms in [2, 300, 600, 900] {
+        let setup = Setup::new().await;
+        let client = member(&setup, 10).await;
+        assert_eq!(served(&client, 60, 1000).await, 60);
+        setup.network.set_link(&setup.pd, round_trip(pd_ms));
+        assert_eq!(served(&client, 200, 75).await, 200, "{pd_ms} ms");
+        // The rate pays for 630 reads in these 30 s, and PD lends those of five more.
+        let above = served(&client, 1000, 30).await;
+        assert!((550..780).contains(&above), "{pd_ms} ms: {above}");
         setup.cluster.stop().await;
     }
 }

@@ -55,10 +55,10 @@ impl Oracle {
     /// or an older one, succeeds on any of them. With a `zone`, only replicas on stores with this
     /// label `zone` count (client-go: `GetMinSafeTS`).
     ///
-    /// It lags behind PD's time by up to TiKV's `resolved-ts.advance-ts-interval`, 20 s by default.
-    /// Stores are queried at most every two seconds, and in the background while the client makes
-    /// stale reads. A store that has stopped holds the result back until it is removed from the
-    /// cluster.
+    /// It advances once in TiKV's `resolved-ts.advance-ts-interval`, 20 s by default. Stores are
+    /// queried at most every two seconds. While the client makes stale reads, that happens in the
+    /// background, and the result does not pass the client's newest timestamp from PD. A store that
+    /// has stopped holds the result back until it is removed from the cluster.
     /// [`Timestamp::ZERO`] means that no replica is known to be complete yet.
     ///
     /// ```

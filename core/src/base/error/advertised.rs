@@ -54,10 +54,10 @@ impl Error {
     }
 }
 
-/// Whether this process has run out of file descriptors, which says nothing about the address. The
-/// text is that of the operating system, or of the driver's advice.
+/// Whether this process has run out of file descriptors or waits for its name servers, which says
+/// nothing about the address. The text is that of the operating system, or of the driver's advice.
 fn is_local(error: &TransportError) -> bool {
-    matches!(error, TransportError::Connect { message, .. } if message.contains("open files"))
+    matches!(error, TransportError::Connect { message, .. } if message.contains("open files") || message.contains("DNS lookup"))
 }
 
 #[cfg(test)]

@@ -63,8 +63,8 @@ pub(super) struct Bucket {
     next_request_at: Instant,
 }
 
-/// Permits a negative balance while PD's response is late. The grant repays it, so that many clients
-/// of a slow PD do not exceed the rate of their group.
+/// Permits a negative balance while PD's response is late. Unlike a higher rate, it can be neither
+/// saved nor reserved in advance, so it has no effect once PD has responded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Credit {
     /// The time from which it grows.
@@ -146,7 +146,7 @@ impl Bucket {
         Some(from + wait.min(PERIOD))
     }
 
-    /// Cancels the debt that a credit has permitted, because no grant will repay it.
+    /// Cancels the debt that a credit has permitted, which would stall the group if it were repaid.
     pub(super) fn write_off(&mut self, now: Instant, credit: Credit) {
         self.count(now);
         self.tokens += self.limit_of(credit, now).min(-self.tokens).max(0.0);
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_credit_raises_the_rate_to_that_of_the_group_and_is_repaid() {
+    fn a_credit_raises_the_rate_to_that_of_the_group() {
         let (since, fill_rate) = (at(1), 100.0);
         let credit = Credit { since, fill_rate };
         let mut bucket = bucket(0.0, 20.0, Capacity::Any);
@@ -360,11 +360,8 @@ mod tests {
             );
         }
         bucket.charge(at(2), 130.0);
-        let mut without_grant = bucket.clone();
-        without_grant.write_off(at(2), credit);
-        assert_eq!(without_grant.available(at(2)), -10.0);
-        bucket.refill(at(2), grant(100.0, 0, 0), 0.0);
-        assert_eq!(bucket.available(at(2)), 10.0);
+        bucket.write_off(at(2), credit);
+        assert_eq!(bucket.available(at(2)), -10.0);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tikv_proto::resource_manager::{TokenBucketRequest, TokenBucketResponse, Toke
 use super::cost::predicted_bytes;
 use super::{Costs, GroupLimiter, PERIOD, RequestWork, Settings, Units};
 use crate::backoff::budget;
-use crate::base::{Error, Mutex, Result, RwLock, Why};
+use crate::base::{Error, Instant, Mutex, Result, RwLock, Why};
 use crate::call::{Call, CallOptions, is_exempt};
 use crate::driver::Io;
 use crate::pd::{DEFAULT_GROUP, PdClient};
@@ -23,9 +23,6 @@ use crate::wire::Command;
 
 /// The longest wait for units in a call without a timeout (PD: `ltb-max-wait-duration`).
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// After this time without PD's response, units accrue at the group's own rate (PD:
-/// `ltb-token-rpc-max-delay`).
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest interval at which a waiting request checks the credit of its group.
 const CREDIT_CHECK_MIN: Duration = Duration::from_millis(10);
 /// The metadata key of the cost settings in PD.
@@ -292,7 +289,7 @@ impl ResourceGroups {
     }
 
     /// Sends a request for tokens, and applies the result to its groups. Returns whether PD has
-    /// responded within [`RESPONSE_TIMEOUT`].
+    /// responded in time.
     async fn exchange(
         self: Arc<Self>,
         io: &Io<'_>,
@@ -306,14 +303,18 @@ impl ResourceGroups {
             let mut call = call.with_deadline(Some(deadline));
             groups.pd.token_buckets(&mut call, request).await
         });
-        let end = Some(io.now() + RESPONSE_TIMEOUT);
+        let began = io.now();
+        let end = parts
+            .iter()
+            .map(|(group, _)| began + group.lock().response_timeout())
+            .max();
         let Ok(Ok(responses)) = until(io, end, Why::RequestUnits, sent.wait()).await else {
             for (group, _) in &parts {
-                group.lock().on_grant(io.now(), None);
+                group.lock().continue_without_pd(io.now());
             }
             io.spawn("acquire_token_buckets", async move |io| {
                 if let Ok(responses) = sent.wait().await {
-                    self.on_late_result(&io, &parts, responses);
+                    self.on_late_result(&io, began, &parts, responses);
                 }
             });
             return false;
@@ -331,6 +332,7 @@ impl ResourceGroups {
     fn on_late_result(
         self: &Arc<Self>,
         io: &Io<'_>,
+        requested_at: Instant,
         parts: &[GroupRequest],
         responses: Result<Vec<TokenBucketResponse>>,
     ) {
@@ -345,7 +347,7 @@ impl ResourceGroups {
         for (group, request) in parts {
             let response = response_to(request, &responses);
             if let Some(granted) = response.and_then(|it| it.granted_r_u_tokens.first()) {
-                group.lock().add_grant(io.now(), granted);
+                group.lock().add_grant(io.now(), requested_at, granted);
             }
         }
         // The periodic report reloads the settings only after a response in time.

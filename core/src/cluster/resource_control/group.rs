@@ -15,6 +15,9 @@ use crate::base::Instant;
 
 /// A group requests somewhat more than it uses, so that it notices when PD has more.
 const AMPLIFICATION: f64 = 1.1;
+/// The time for which a response is awaited, unless PD is always slow (PD:
+/// `ltb-token-rpc-max-delay`).
+const RESPONSE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The least time after which a response of PD is late.
 const LATE_MIN: Duration = Duration::from_millis(10);
 
@@ -66,7 +69,9 @@ pub(crate) struct GroupLimiter {
     requested_at: Instant,
     /// `requested_at` of the last request to PD that has ended.
     completed_request_began: Instant,
-    /// The duration of the last request to PD that was granted in time.
+    /// Whether PD has lent all of its last grant, so that the group may be at its limit.
+    is_limited: bool,
+    /// The duration of the request for that grant.
     latency: Duration,
     /// Set while a request to PD is awaited.
     credit: Option<Credit>,
@@ -102,6 +107,7 @@ impl GroupLimiter {
             completed_request_began: now,
             latency: Duration::ZERO,
             credit: None,
+            is_limited: false,
             has_reserve: false,
             completed: Consumption::default(),
             known_to: BTreeMap::new(),
@@ -195,11 +201,10 @@ impl GroupLimiter {
         self.per_second = (self.per_second + self.wanted / elapsed) / 2.0;
         let needed = (self.needed() * AMPLIFICATION).max(self.wanted);
         (self.wanted, self.requested_at) = (0.0, now);
-        // If the group is at its limit, this client's share may be small. It would take long to
-        // repay a credit, so PD's usual latency gives none.
-        let is_limited = !self.has_reserve;
+        // The clients of a group that is at its limit would exceed that if PD's usual latency gave
+        // each of them credit.
         self.credit = Some(Credit {
-            since: now + LATE_MIN.max(2 * self.latency * u32::from(is_limited)),
+            since: now + LATE_MIN.max(2 * self.latency * u32::from(self.is_limited)),
             fill_rate: self.settings.fill_rate,
         });
         let item = RequestUnitItem {
@@ -218,21 +223,39 @@ impl GroupLimiter {
 
     /// Applies PD's response, which omits groups that PD does not have.
     pub(crate) fn on_grant(&mut self, now: Instant, response: Option<&TokenBucketResponse>) {
-        self.completed_request_began = self.requested_at;
-        let credit = self.credit.take();
-        if let Some(granted) = response.and_then(|it| it.granted_r_u_tokens.first()) {
-            self.latency = now.since(self.requested_at);
-            return self.add_grant(now, granted);
-        }
-        self.has_reserve = false;
-        if let Some(credit) = credit {
-            self.bucket.write_off(now, credit);
-        }
+        let Some(granted) = response.and_then(|it| it.granted_r_u_tokens.first()) else {
+            return self.continue_without_pd(now);
+        };
+        self.end_request(now);
+        self.add_grant(now, self.requested_at, granted);
+    }
+
+    /// Stops waiting for PD. Tokens accrue at the group's own rate until the next grant.
+    pub(crate) fn continue_without_pd(&mut self, now: Instant) {
+        self.end_request(now);
+        (self.has_reserve, self.latency) = (false, Duration::ZERO);
         self.bucket.refill_without_pd(now, self.settings.fill_rate);
     }
 
+    fn end_request(&mut self, now: Instant) {
+        self.completed_request_began = self.requested_at;
+        if let Some(credit) = self.credit.take() {
+            self.bucket.write_off(now, credit);
+        }
+    }
+
+    /// The time for which PD's response is awaited.
+    pub(crate) fn response_timeout(&self) -> Duration {
+        RESPONSE_TIMEOUT_MIN.max(2 * self.latency)
+    }
+
     /// Adds tokens from PD, also from a response that was no longer awaited.
-    pub(crate) fn add_grant(&mut self, now: Instant, granted: &GrantedRuTokenBucket) {
+    pub(crate) fn add_grant(
+        &mut self,
+        now: Instant,
+        requested_at: Instant,
+        granted: &GrantedRuTokenBucket,
+    ) {
         let tokens = granted.granted_tokens.unwrap_or_default();
         let is_number = tokens.tokens.is_finite() && tokens.tokens > 0.0;
         let grant = Grant {
@@ -241,13 +264,14 @@ impl GroupLimiter {
             capacity: tokens.settings.unwrap_or_default().burst_limit.into(),
         };
         self.has_reserve = is_number && grant.over.is_zero();
+        (self.is_limited, self.latency) = (grant.over >= PERIOD, now.since(requested_at));
         self.bucket.refill(now, grant, self.needed());
     }
 
     /// Handles a failed request to PD: the next one reports the same consumption again.
     pub(crate) fn on_request_failed(&mut self, now: Instant, request: &TokenBucketRequest) {
         self.report(&request.consumption_since_last_request.unwrap_or_default());
-        self.on_grant(now, None);
+        self.continue_without_pd(now);
     }
 
     /// The expected consumption until the next request to PD.

@@ -375,7 +375,7 @@ impl Sender {
         options.is_batched =
             matches!(&self.command, Command::Coprocessor(request) if !request.tasks.is_empty());
         call.keep_details();
-        self.check_reached(call).await?;
+        self.prepare_timestamps(call).await?;
         loop {
             let result = match to {
                 To::RegionOf(at) => send_to(cluster, call, at, &options, &request).await,
@@ -421,7 +421,8 @@ impl Sender {
         boxed(require(&self.handle.cluster, &mut call, need, probe)).await
     }
 
-    async fn check_reached(&self, call: &mut Call<'_>) -> Result<()> {
+    /// Checks that PD has reached the timestamps of the request, and requests the safe point for them.
+    async fn prepare_timestamps(&self, call: &mut Call<'_>) -> Result<()> {
         let newest = newest_of(&self.command);
         self.services.check_reached(call, newest).await?;
         if let Some(version) = version_of(&self.command) {
@@ -506,7 +507,7 @@ impl Sender {
 
     /// Sends the request to a store, once.
     async fn send_to_store(&self, call: &mut Call<'_>, id: u64) -> Result<Reply<Response>> {
-        self.check_reached(call).await?;
+        self.prepare_timestamps(call).await?;
         call.keep_details();
         let stores = &self.handle.cluster.stores;
         let to = stores.endpoint(call, id).await?;

@@ -48,7 +48,7 @@ impl Sender {
             &self.handle.cluster.stores,
             call.config().requests.range_timeout,
         );
-        self.check_reached(&mut call).await?;
+        self.prepare_timestamps(&mut call).await?;
         let to = stores.endpoint(&call, id).await?;
         self.preflight(&call, id, &to).await?;
         let deadline = call.request_deadline(call.now(), timeout)?;

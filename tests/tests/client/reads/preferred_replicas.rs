@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tikv_core::{ReplicaRead, Result, Snapshot};
-use tikv_mock::Cluster;
+use tikv_mock::{Cluster, Failure};
 use tikv_proto::metapb::PeerRole;
 use tokio::time::sleep;
 
-use crate::Requests;
+use crate::{Requests, add_rule};
 
 type Preference = fn(Snapshot) -> Snapshot;
 
@@ -58,5 +58,31 @@ async fn a_new_replica_is_found_within_a_minute_with_few_requests() -> Result<()
         let near = seen.count_if(|it| it.is("BatchGet") && it.store == Some(2));
         assert_eq!(near, 3 * REGIONS, "{index}");
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_replacement_of_a_replica_that_hangs_is_found() -> Result<()> {
+    let cluster = Cluster::builder().stores(4).start();
+    let region = cluster.with(|it, _| it.regions().ids().next().unwrap());
+    assert!(cluster.with(|it, now| it.remove_peer(now, region, 4)));
+    let client = cluster.client().await?.with_timeout(Duration::from_secs(5));
+    let seen = Requests::record(&cluster);
+    let hang = Failure::Delay(Duration::from_secs(7200));
+    add_rule(&cluster, move |it| {
+        (it.store == Some(3) && it.is("Get")).then(|| hang.clone())
+    });
+    for second in 0..50 {
+        if second == 10 {
+            assert!(cluster.with(|it, now| it.add_peer(now, region, 4, PeerRole::Voter)) > 0);
+        }
+        let snapshot = client
+            .snapshot()
+            .await?
+            .with_replica_read(ReplicaRead::Mixed);
+        snapshot.with_stores([3, 4]).get("k").await?;
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert!(seen.count_if(|it| it.is("Get") && it.store == Some(4)) >= 10);
     Ok(())
 }

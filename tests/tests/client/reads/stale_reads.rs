@@ -112,3 +112,19 @@ fn a_read_with_an_old_timestamp_finds_that_an_async_commit_has_expired() {
         Ok(())
     });
 }
+
+#[test]
+fn frequent_reads_send_few_requests_to_a_pd_without_a_leader() {
+    calm(&[]).run(async |sim| {
+        let (record, client) = ClientRecord::connect(&sim).await?;
+        read_each_second(&sim, &client, 3).await?;
+        let (_outage, seen) = (sim.cluster().stop_pd(), Requests::record(&sim));
+        let (end, before) = (sim.now() + 10 * SECOND, record.timestamp_count());
+        while sim.now() < end {
+            client.stale_snapshot(30 * SECOND).await?.get("k").await?;
+        }
+        let sent = (record.timestamp_count() - before, seen.count("GetGcState"));
+        assert!(sent.0 <= 21 && sent.1 <= 14, "{sent:?}");
+        Ok(())
+    });
+}
