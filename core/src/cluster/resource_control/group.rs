@@ -233,7 +233,7 @@ impl GroupLimiter {
     /// Stops waiting for PD. Tokens accrue at the group's own rate until the next grant.
     pub(crate) fn continue_without_pd(&mut self, now: Instant) {
         self.end_request(now);
-        (self.has_reserve, self.latency) = (false, Duration::ZERO);
+        self.has_reserve = false;
         self.bucket.refill_without_pd(now, self.settings.fill_rate);
     }
 
@@ -271,6 +271,7 @@ impl GroupLimiter {
     /// Handles a failed request to PD: the next one reports the same consumption again.
     pub(crate) fn on_request_failed(&mut self, now: Instant, request: &TokenBucketRequest) {
         self.report(&request.consumption_since_last_request.unwrap_or_default());
+        self.latency = Duration::ZERO;
         self.continue_without_pd(now);
     }
 
