@@ -127,11 +127,16 @@ impl GroupLimiter {
             return Ok(Duration::ZERO);
         }
         let taken = self.bucket.take(now, tokens, limit);
+        // A request that is in flight is worth waiting for, whatever an earlier grant has planned.
+        let planned = self
+            .bucket
+            .next_request_at(now)
+            .filter(|_| self.credit.is_none());
         taken.map_err(|wait| OutOfTokens {
             wait,
             tokens,
             requested_at: self.completed_request_began,
-            next_request_at: self.bucket.next_request_at(now).unwrap_or(now),
+            next_request_at: planned.unwrap_or(now),
         })
     }
 
@@ -403,6 +408,21 @@ mod tests {
         group.on_request_failed(at(40), &request);
         let refused = group.take(at(40), 5000.0, PERIOD).unwrap_err();
         assert_eq!(refused.requested_at, at(30));
+    }
+
+    #[test]
+    fn a_late_grant_does_not_hide_the_request_in_flight() {
+        let mut group = group(100);
+        group.charge(at(0), 200.0);
+        group.token_request(at(0)).unwrap();
+        group.continue_without_pd(at(1000));
+        group.charge(at(2000), 200.0);
+        group.token_request(at(2000)).unwrap();
+        group.add_grant(at(2500), at(0), &granted(10.0, 5000).granted_r_u_tokens[0]);
+        let refused = group.take(at(2500), 100.0, PERIOD).unwrap_err();
+        assert_eq!(refused.next_request_at, at(2500));
+        group.continue_without_pd(at(3000));
+        assert_eq!(group.response_timeout(), Duration::from_secs(5));
     }
 
     #[test]
