@@ -282,7 +282,9 @@ impl SafeTimestamps {
         let _ended = OnDrop(|| self.known.lock().queried.retain(|it| it.id() != store.id));
         let response = self.query_store(io, store, TIMEOUT).await;
         if response.as_ref().is_err_and(Error::is_response_timeout) {
-            let (this, id, store) = (self.clone(), store.id, store.clone());
+            let this = self.clone();
+            let id = store.id;
+            let store = store.clone();
             let query = async move |io: Io<'static>| {
                 let timeout = this.call_options.config.requests.timeout;
                 let response = this.query_store(&io, &store, timeout).await;

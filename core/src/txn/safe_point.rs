@@ -84,10 +84,10 @@ impl CachedSafePoint {
     /// Whether a check does not wait for PD, because the last request has failed or was slow.
     fn skips_pd(self, now: Instant, is_young: bool) -> bool {
         let is_safe = self.is_fresh(now, FRESH_WITHOUT_PD);
-        match is_young {
-            true => self.has_recent_failure(now) && (is_safe || self.has_waited),
-            false => self.failed_or_slow_at.is_some() && is_safe,
+        if is_young {
+            return self.has_recent_failure(now) && (is_safe || self.has_waited);
         }
+        self.failed_or_slow_at.is_some() && is_safe
     }
 
     fn has_recent_failure(self, now: Instant) -> bool {

@@ -93,7 +93,9 @@ impl NameLookups {
             return Ok(running.clone());
         }
         let (sender, result) = oneshot::channel();
-        let (this, began, owned) = (self.clone(), Instant::now(), name.to_owned());
+        let this = self.clone();
+        let began = Instant::now();
+        let owned = name.to_owned();
         // A lookup can't be cancelled. A runtime would wait for its blocking threads at its end.
         thread::Builder::new()
             .name("tikv-lookup".into())

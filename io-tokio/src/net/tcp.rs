@@ -43,7 +43,8 @@ impl Tcp {
     /// A clone for an attempt to connect, which begins at the path's current address.
     pub(crate) fn begin_attempt(&self, path: &Arc<NetworkPath>) -> Self {
         let mut tcp = self.clone();
-        (tcp.resolver.first, tcp.resolver.path) = (path.begin_attempt(), path.clone());
+        tcp.resolver.first = path.begin_attempt();
+        tcp.resolver.path = path.clone();
         tcp
     }
 

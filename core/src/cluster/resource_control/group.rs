@@ -269,7 +269,8 @@ impl GroupLimiter {
             capacity: tokens.settings.unwrap_or_default().burst_limit.into(),
         };
         self.has_reserve = is_number && grant.over.is_zero();
-        (self.is_limited, self.latency) = (grant.over >= PERIOD, now.since(requested_at));
+        self.is_limited = grant.over >= PERIOD;
+        self.latency = now.since(requested_at);
         self.bucket.refill(now, grant, self.needed());
     }
 

@@ -115,10 +115,10 @@ impl LockResolver {
         call: &mut Call<'_>,
         caller: LockCaller,
     ) -> Result<Timestamp> {
-        match caller.is_reader() && call.may_back_off() {
-            true => self.cluster.oracle.cached(call).await,
-            false => self.cluster.oracle.low_resolution(call).await,
+        if caller.is_reader() && call.may_back_off() {
+            return self.cluster.oracle.cached(call).await;
         }
+        self.cluster.oracle.low_resolution(call).await
     }
 
     /// Checks the status of a lock's transaction on its primary.
