@@ -3,12 +3,13 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use super::action::{Action, Endpoint};
+use super::action::{Action, Endpoint, Rpc};
 use super::responder::Responder;
-use crate::base::Instant;
+use crate::base::{Error, Instant};
 use crate::telemetry::event::Event;
-use crate::telemetry::metrics::Measure;
+use crate::telemetry::metrics::{CallResult, Measure};
 use crate::telemetry::trace::TraceCategories;
+use crate::wire::Response;
 
 /// Background work of the core.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -22,6 +23,20 @@ pub struct Ticket(pub u64, pub u64);
 pub trait Span: Send + Sync {
     /// Calls `report`, so that the events that it [reports](Driver::report) belong to this span.
     fn in_scope(&self, report: &dyn Fn());
+
+    // The other methods are for the reports of `tikv-mock`, and are not part of the API.
+
+    /// The call is about to send a request.
+    #[doc(hidden)]
+    fn on_call_request(&self, _rpc: &Rpc<'_>) {}
+
+    /// The call has received a response.
+    #[doc(hidden)]
+    fn on_call_response(&self, _rpc: &Rpc<'_>, _response: &Response) {}
+
+    /// The call returns. A failure without an error is that of the application's closure.
+    #[doc(hidden)]
+    fn on_call_result(&self, _result: CallResult, _error: Option<&Error>) {}
 }
 
 /// Performs the actions of the protocol. See [the contract](crate::driver#the-contract).

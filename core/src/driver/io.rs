@@ -130,6 +130,14 @@ impl<'d> Io<'d> {
         }
     }
 
+    /// As [`span`](Self::span), but `None` in a task that only assists the call, such as a check of
+    /// its route: the application has not asked for those requests.
+    pub(crate) fn span_of_own_requests(&self) -> Option<Arc<dyn Span>> {
+        let is_own =
+            || self.task().is_none() || matches!(self.label, "commit" | "lock_keys" | "flush");
+        self.span().filter(|_| is_own())
+    }
+
     pub(super) fn with_driver<T>(&self, act: impl FnOnce(&Arc<dyn Driver>) -> T) -> Option<T> {
         match &self.driver {
             DriverRef::Borrowed(driver) => Some(act(driver)),
@@ -345,10 +353,14 @@ impl<'d> Io<'d> {
     /// Records the result of the call for metrics, unless it has one. A call without a result
     /// counts as dropped.
     pub(crate) fn end<T>(&self, result: &Result<T, Error>) {
-        let Err(error) = result else {
-            return self.end_as(CallResult::Ok);
+        let error = result.as_ref().err();
+        self.end_as(error.map_or(CallResult::Ok, CallResult::of));
+        if let Some(SpanRef::Owned(span)) = &self.span {
+            span.on_call_result(self.result.get(), error);
+        }
+        let Some(error) = error else {
+            return;
         };
-        self.end_as(CallResult::of(error));
         if let Some(limit) = limit::name(error).filter(|_| self.is_call.load(Ordering::Relaxed)) {
             let call = self.label;
             self.note(Measure::Overload { call, limit });

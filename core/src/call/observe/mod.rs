@@ -192,6 +192,9 @@ impl<'a> Call<'a> {
         }
         traces::on_ended(self.io, rpc, time, ended.failure(), message);
         if self.io.span().is_some() {
+            if let Some((span, response)) = self.io.span_of_own_requests().zip(message) {
+                span.on_call_response(rpc, response);
+            }
             self.io.report(&Event::Attempt {
                 command: request.command,
                 region: request.region,
@@ -217,6 +220,9 @@ impl<'a> Call<'a> {
         let rpc = with_changes(rpc, changed.as_ref());
         let info = intercepted.as_ref().map_or(&info, |it| &it.info);
         traces::on_sent(self.io, &rpc, began);
+        if let Some(span) = self.io.span_of_own_requests() {
+            span.on_call_request(&rpc);
+        }
         let reply = self.perform(rpc, reroute).await;
         let queued = queued(reply.as_ref());
         let sent = self.on_reply(&rpc, reply);
