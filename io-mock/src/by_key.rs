@@ -62,20 +62,26 @@ fn prewrite_lock<'a>(cluster: &'a ClusterState, key: &[u8]) -> Option<&'a Lock> 
 
 /// The commit timestamp of the transaction of a lock; `None` if it is not committed.
 fn commit_ts(cluster: &ClusterState, lock: &Lock) -> Option<u64> {
+    commit_ts_of(cluster, &lock.primary, lock.start_ts)
+}
+
+/// The commit timestamp of a transaction; `None` if it is not committed.
+pub(crate) fn commit_ts_of(cluster: &ClusterState, primary: &[u8], start_ts: u64) -> Option<u64> {
     let committed = |key: &[u8]| {
         let mut records = cluster
             .engine()
             .history(&key::Key::encode(key))?
-            .from(u64::MAX);
-        let (at, record) = records.find(|(_, record)| record.start_ts == lock.start_ts)?;
+            .from(u64::MAX)
+            .take_while(|(at, _)| *at >= start_ts);
+        let (at, record) = records.find(|(_, record)| record.start_ts == start_ts)?;
         (record.kind != WriteKind::Rollback).then_some(at)
     };
     let async_lock = |key: &[u8]| {
-        prewrite_lock(cluster, key).filter(|it| it.start_ts == lock.start_ts && it.async_commit)
+        prewrite_lock(cluster, key).filter(|it| it.start_ts == start_ts && it.async_commit)
     };
-    committed(&lock.primary).or_else(|| {
+    committed(primary).or_else(|| {
         // With async commit, a transaction is committed once all of its keys are prewritten.
-        let primary = async_lock(&lock.primary)?;
+        let primary = async_lock(primary)?;
         primary
             .secondaries
             .iter()

@@ -1,5 +1,6 @@
 //! Support for the tests that need more than one crate.
 
+mod applications;
 pub mod conformance;
 #[cfg(doctest)]
 mod depth;

@@ -6,6 +6,7 @@ use tikv_core::driver::Instant;
 use tikv_core::{Key, Timestamp, Value};
 
 use super::ground_truth::{GroundTruth, Version, VersionKind};
+use super::txn_outcome::is_snapshot;
 use super::{CheckResult, Violation, show};
 use crate::history::{History, Outcome, Query, Read, Transaction};
 
@@ -141,6 +142,22 @@ pub fn latest(history: &History, truth: &GroundTruth) -> CheckResult {
 ///
 /// The first violation.
 pub fn first_committer_wins(history: &History, truth: &GroundTruth) -> CheckResult {
+    no_overlap(history, truth, |_| true)
+}
+
+/// As [`first_committer_wins`], for a history that lacks some clients. Their transactions may have
+/// locked a key after they started, so they are only checked as the earlier of two.
+pub(crate) fn first_recorded_committer_wins(history: &History, truth: &GroundTruth) -> CheckResult {
+    let writers = history.transactions.iter().filter(|it| !is_snapshot(it));
+    let recorded: BTreeSet<Timestamp> = writers.map(|it| it.start_ts).collect();
+    no_overlap(history, truth, |start_ts| recorded.contains(&start_ts))
+}
+
+fn no_overlap(
+    history: &History,
+    truth: &GroundTruth,
+    is_checked: impl Fn(Timestamp) -> bool,
+) -> CheckResult {
     let locking = history.transactions.iter();
     let locked: BTreeMap<(Timestamp, &Key), Timestamp> = locking
         .flat_map(|transaction| {
@@ -175,7 +192,8 @@ pub fn first_committer_wins(history: &History, truth: &GroundTruth) -> CheckResu
             let locked =
                 locked.filter(|ts| *ts != Timestamp::MAX || later.what == VersionKind::Lock);
             let since = locked.unwrap_or(later.start_ts);
-            if since < earlier.commit_ts || later.commit_ts == earlier.commit_ts {
+            let overlaps = since < earlier.commit_ts && is_checked(later.start_ts);
+            if overlaps || later.commit_ts == earlier.commit_ts {
                 return Err(Violation::new(
                     "lost update",
                     format!(

@@ -185,7 +185,7 @@ pub(crate) fn clients(history: &History, truth: &GroundTruth) -> CheckResult {
     txn_outcome::no_lost_commit(history, truth)?;
     txn_outcome::failed_txns_left_nothing(history, truth)?;
     isolation::snapshot(history, truth)?;
-    isolation::first_committer_wins(history, truth)?;
+    isolation::first_recorded_committer_wins(history, truth)?;
     raw::no_lost_write(history, truth)?;
     raw::reads_are_current(history, truth)?;
     raw::linearizable(history, truth)

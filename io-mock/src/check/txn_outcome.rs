@@ -75,7 +75,7 @@ pub fn atomicity(history: &History, truth: &GroundTruth) -> CheckResult {
 
 /// Whether it has only read. Its timestamp may be the start of a writer that is not recorded: the
 /// checkpoint of a change feed often is that of a lock.
-fn is_snapshot(transaction: &Transaction) -> bool {
+pub(super) fn is_snapshot(transaction: &Transaction) -> bool {
     transaction.writes.is_empty()
         && transaction.locked.is_empty()
         && transaction.commit_invoked.is_none()

@@ -31,12 +31,13 @@ use crate::sim::trace::coverage::CoveragePoint;
 /// |---|---|
 /// | [`cluster`](Self::cluster) | returns the [`Cluster`] of unit tests |
 /// | [`client`](Self::client) | returns a client whose calls are recorded for the checks |
+/// | [`process`](Self::process) | runs code with a client, and may pause or crash both |
 /// | [`race`](Self::race) | starts the faults, and runs a task several times at once |
 /// | [`start_faults`](Self::start_faults) | only starts them |
 /// | [`stop_faults`](Self::stop_faults) | ends them, and repairs the cluster |
 /// | [`rng`](Self::rng) | returns random numbers that the seed decides |
 /// | [`maybe_cancel`](Self::maybe_cancel) | may drop a call at one of its awaits |
-/// | [`should_inject`](Self::should_inject) | says when to crash a client |
+/// | [`log`](Self::log) | adds a line to the report of a failure |
 /// | [`check`](Self::check) | offers more checkers |
 #[derive(Clone)]
 pub struct Sim {
@@ -152,6 +153,7 @@ impl Sim {
     }
 
     /// Connects a transactional client. Its operations are recorded for [`check`](Sim::check).
+    /// It never crashes, unless a [`process`](Self::process) connects it.
     ///
     /// # Errors
     ///
@@ -398,7 +400,8 @@ impl Sim {
 
     /// Decides randomly whether a fault of the application happens now. For applications that crash
     /// their clients: if it is true for [`Fault::ClientCrash`], call [`SimDriver::crash`] on the
-    /// driver of a client from [`client_on`](Self::client_on).
+    /// driver of a client from [`client_on`](Self::client_on). [`process`](Self::process) does that
+    /// for you, at any await.
     pub fn should_inject(&self, fault: Fault) -> bool {
         let mut state = self.shared.lock();
         let now = state.now;
@@ -460,11 +463,15 @@ impl Sim {
         self.shared.lock().recorder.hit(point);
     }
 
-    /// Writes a line to the event log.
+    /// Writes a line to the event log. In [`simulate`](crate::simulate), the report of a failure
+    /// shows it between the calls.
     pub fn log(&self, text: impl FnOnce() -> String) {
-        let mut state = self.shared.lock();
-        let now = state.now;
-        state.recorder.log(now, text);
+        if self.shared.lock().call_log.is_none() {
+            return self.shared.lock().log(text);
+        }
+        // Without the lock, since it may use the simulation.
+        let text = text();
+        self.shared.lock().note(text);
     }
 
     /// Gives access to the cluster and its clock in milliseconds, which most changes need. This
@@ -550,7 +557,7 @@ impl Checker<'_> {
         let history = self.sim.recorder.lock();
         check::transactions_are_recorded(&history)?;
         check::isolation::snapshot(&history, &self.truth)?;
-        check::isolation::first_committer_wins(&history, &self.truth)
+        check::isolation::first_recorded_committer_wins(&history, &self.truth)
     }
 
     /// Checks every client: it reads consistent snapshots, no commit is lost, none is
@@ -571,7 +578,7 @@ impl Checker<'_> {
 
     /// As [`clients`](Self::clients), for one of many runs: PD may have been away in all of it.
     pub(crate) fn clients_of_one_run(&self) -> CheckResult {
-        if !self.sim.shared.lock().client_history.has_clients() {
+        if !self.sim.shared.lock().has_application_clients() {
             return Err(check::not_recorded(
                 "the run has no client of `Sim::client` or `Sim::raw_client`",
             ));

@@ -29,7 +29,8 @@
 //! | `fault_plan`, `config` | the faults, the cluster and the network that a seed draws |
 //! | `rng`, `choices` | the random streams, and the draws that an input of the fuzzer dictates |
 //! | `timing` | the timing and the limits of real servers, for the built-in workloads |
-//! | `digest`, `trace` | digest, coverage, event log, HTML timeline |
+//! | `digest`, `trace` | digest, coverage, event log, the application's calls, HTML timeline |
+//! | `process` | the parts of an application that are paused, crash and start again |
 //! | `protocol_checks` | checks of the requests that clients send |
 //! | `repeats` | the check that no call retries without a wait |
 //! | `lock_expiry` | the check that no lock expires in a run without faults |
@@ -44,6 +45,7 @@
 //! thread or the order of a hash map. A digest of all events shows it: two runs of one seed have
 //! equal digests.
 
+mod application_report;
 pub(crate) mod choices;
 mod client_id;
 mod config;
@@ -52,6 +54,7 @@ mod digest;
 mod fault_plan;
 mod lock_expiry;
 mod operations;
+mod process;
 mod protocol_checks;
 #[cfg_attr(
     not(all(feature = "serve", feature = "workloads")),

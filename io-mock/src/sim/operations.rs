@@ -94,6 +94,8 @@ pub(crate) enum WaitReason {
         until: Instant,
         why: Why,
     },
+    /// Its process has crashed, so it never ends.
+    Frozen,
 }
 
 impl WaitReason {
@@ -105,7 +107,7 @@ impl WaitReason {
             WaitReason::Timestamp => Reply::Timestamp(Err(closed)),
             WaitReason::Http => Reply::Http(Err(closed)),
             WaitReason::FeedCall => Reply::Stream(Err(closed)),
-            WaitReason::Time { .. } => Reply::Woke,
+            WaitReason::Time { .. } | WaitReason::Frozen => Reply::Woke,
         }
     }
 }
@@ -191,7 +193,7 @@ impl RunningOperations {
     pub(crate) fn sweep(&mut self, is_paused: impl Fn(ClientId) -> bool) -> bool {
         self.has_sweep = false;
         for pending in self.pending.values() {
-            if !matches!(pending.reason, WaitReason::Time { .. })
+            if !matches!(pending.reason, WaitReason::Time { .. } | WaitReason::Frozen)
                 && let Some(watch) = pending.reply.watch()
             {
                 self.has_sweep = true;
@@ -231,6 +233,24 @@ impl RunningOperations {
             .collect()
     }
 
+    /// Makes the pending actions of a client wait for ever, without failing the run.
+    pub(crate) fn freeze(&mut self, client: ClientId) {
+        for pending in self.pending.values_mut().filter(|it| it.client == client) {
+            pending.kind = Kind::Background;
+            pending.reason = WaitReason::Frozen;
+        }
+    }
+
+    /// Adds an action that is [frozen](Self::freeze) from the start.
+    pub(crate) fn add_frozen(&mut self, client: ClientId, reply: Responder) -> Waiter {
+        self.wait((0, Kind::Background), client, WaitReason::Frozen, reply)
+    }
+
+    pub(crate) fn is_frozen(&self, waiter: Waiter) -> bool {
+        let pending = self.pending.get(&waiter.action);
+        pending.is_some_and(|pending| matches!(pending.reason, WaitReason::Frozen))
+    }
+
     /// When the oldest running call started.
     pub(crate) fn oldest_call(&self) -> Option<Instant> {
         let pending = self.pending.values();
@@ -255,6 +275,7 @@ impl fmt::Display for Pending {
             WaitReason::Timestamp => write!(f, "waits for a timestamp"),
             WaitReason::Http => write!(f, "waits for an HTTP response"),
             WaitReason::FeedCall => write!(f, "waits for the call of a change feed to open"),
+            WaitReason::Frozen => write!(f, "never ends, since its process has crashed"),
             WaitReason::Time { until, why } => {
                 write!(f, "sleeps until {} ms ({why})", until.as_millis())
             }

@@ -55,9 +55,15 @@ impl Sim {
 
     /// Connects one client for each keyspace of the run, or one for a run without keyspaces.
     pub(crate) async fn clients_of(&self, keyspaces: &[String]) -> Result<Vec<TransactionClient>> {
-        let mut clients = vec![self.client_on(&self.driver()).await?];
-        for name in keyspaces.iter().skip(1) {
-            clients.push(self.cluster().in_keyspace(name).client().await?);
+        let others = keyspaces.iter().skip(1);
+        let others = others.map(|name| self.cluster().in_keyspace(name).client_config());
+        let configs = Vec::from_iter([self.cluster().client_config()].into_iter().chain(others));
+        let mut clients = Vec::new();
+        for config in configs {
+            let driver = self.driver();
+            self.shared.lock().mark_internal(driver.client_id());
+            let driver = self.share(&driver);
+            clients.push(TransactionClient::connect_on(driver, self.pd_endpoints(), config).await?);
         }
         Ok(clients)
     }

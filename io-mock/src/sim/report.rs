@@ -7,6 +7,7 @@ use std::fmt;
 use tikv_core::driver::Instant;
 
 use crate::check::Violation;
+use crate::sim::application_report::ApplicationReport;
 use crate::sim::config::SimConfig;
 use crate::sim::digest::Digest;
 use crate::sim::fault_plan::events::FaultEvent;
@@ -14,6 +15,7 @@ use crate::sim::runtime::executor::HaltReason;
 use crate::sim::runtime::panics;
 use crate::sim::state::SimState;
 use crate::sim::timing::Timing;
+use crate::sim::trace::call_log::lines::LogLine;
 use crate::sim::trace::coverage::Coverage;
 use crate::sim::trace::recorder::Stats;
 
@@ -87,6 +89,10 @@ pub struct Failure {
     versions: Option<String>,
     timing: Timing,
     replay: Option<String>,
+    /// The file, line and column of a panic.
+    pub(crate) location: Option<String>,
+    /// `None` unless the run is one of `simulate`.
+    application: Option<ApplicationReport>,
 }
 
 /// The kind of a failure.
@@ -177,10 +183,17 @@ impl Failure {
         kind: FailureKind,
         versions: Option<String>,
         replay: Option<String>,
+        calls: Option<&[LogLine]>,
     ) -> Self {
         let mut pending = state.operations.lines();
         pending.truncate(PENDING_SHOWN);
+        let location = match &kind {
+            FailureKind::Panic(message) => panics::location_of(message),
+            _ => None,
+        };
         Failure {
+            location,
+            application: calls.map(|calls| ApplicationReport::of(state, calls, &kind.to_string())),
             kind,
             report: Report::of(state),
             at: state.now,
@@ -197,9 +210,17 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let config = &self.report.config;
         writeln!(f, "seed {}: {}", config.seed, self.kind)?;
-        writeln!(f, "  at {} ms", self.at.as_millis())?;
-        for line in config.to_string().lines().chain(self.versions.as_deref()) {
-            writeln!(f, "  {line}")?;
+        write!(f, "  at {} ms", self.at.as_millis())?;
+        match &self.location {
+            Some(location) => writeln!(f, ", in {location}")?,
+            None => writeln!(f)?,
+        }
+        if let Some(application) = &self.application {
+            application.fmt(f)?;
+        } else {
+            for line in config.to_string().lines().chain(self.versions.as_deref()) {
+                writeln!(f, "  {line}")?;
+            }
         }
         if self.timing != Timing::default() {
             writeln!(f, "  {}", self.timing)?;
@@ -218,7 +239,7 @@ impl fmt::Display for Failure {
         for (at, event) in self
             .fault_events
             .iter()
-            .filter(|_| config.fault_events.is_some())
+            .filter(|_| config.fault_events.is_some() && self.application.is_none())
         {
             writeln!(f, "  {event} at {} ms", at.as_millis())?;
         }

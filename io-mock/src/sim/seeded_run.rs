@@ -2,14 +2,17 @@
 
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tikv_proto::kvrpcpb::ApiVersion;
 
+use super::application_report::{describe_cluster, finish_log};
 use super::config::SimConfig;
 use super::context::Sim;
 use super::fault_plan::list::{Fault, Faults};
+use super::fault_plan::profile::ApplicationPlan;
 use super::report::{Failure, FailureKind, Report};
 use super::rng::SimRng;
 use super::runtime::executor::HaltReason;
@@ -39,6 +42,9 @@ pub struct SeededRun {
     timing: Timing,
     calm: bool,
     allows_tokio: bool,
+    is_gc_abrupt: bool,
+    /// `None` unless the run is one of `simulate`.
+    plan: Option<ApplicationPlan>,
     event_log: Option<Box<dyn Write + Send>>,
     timeline: Option<(Form, Box<dyn Write + Send>)>,
     replay: Option<String>,
@@ -59,6 +65,8 @@ impl SeededRun {
             timing: Timing::default(),
             calm: false,
             allows_tokio: true,
+            is_gc_abrupt: false,
+            plan: None,
             event_log: None,
             timeline: None,
             replay: None,
@@ -166,6 +174,25 @@ impl SeededRun {
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn without_tokio(mut self) -> Self {
         self.allows_tokio = false;
+        self
+    }
+
+    /// Lets [`Fault::Gc`] expire barriers and remove versions at once, which tests the client.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn with_abrupt_gc(mut self) -> Self {
+        self.is_gc_abrupt = true;
+        self
+    }
+
+    /// Draws faults for an application, which end within `fault_duration`, and logs its calls. The
+    /// allowed faults must be set before.
+    pub(crate) fn for_application(mut self, fault_duration: Duration) -> Self {
+        let allowed = self.allowed.unwrap_or(Faults::none());
+        self.plan = Some(ApplicationPlan::draw(
+            &mut self.config,
+            allowed,
+            fault_duration,
+        ));
         self
     }
 
@@ -286,7 +313,12 @@ impl SeededRun {
         }
         let mut recorder = TraceRecorder::new(self.event_log);
         recorder.timeline = self.timeline.is_some().then(HtmlTimeline::default);
-        let shared = Shared::new(SimState::new(config, cluster, recorder));
+        let mut state = SimState::new(config, cluster, recorder);
+        state.faults.is_gc_abrupt = self.is_gc_abrupt;
+        if let Some(plan) = &self.plan {
+            state.follow_application(plan);
+        }
+        let shared = Shared::new(state);
         shared.lock().faults.upgrade = upgrade;
         shared.lock().set_timing(self.timing);
         let mut runner = Runner::new(&shared, self.allows_tokio);
@@ -312,13 +344,14 @@ impl SeededRun {
             },
             Err(panic) => Err(FailureKind::panicked(panic.as_ref())),
         };
-        let replay = self.replay;
-        let result =
-            result.map_err(|kind| Box::new(Failure::of(&shared.lock(), kind, described, replay)));
-        if let (Some((form, mut out)), Some(timeline)) =
-            (self.timeline, &shared.lock().recorder.timeline)
-        {
+        let mut state = shared.lock();
+        let is_log_needed = result.is_err() || self.timeline.is_some();
+        let calls = is_log_needed.then(|| finish_log(&mut state)).flatten();
+        let failure = |kind| Failure::of(&state, kind, described, self.replay, calls.as_deref());
+        let result = result.map_err(failure).map_err(Box::new);
+        if let (Some((form, mut out)), Some(timeline)) = (self.timeline, &state.recorder.timeline) {
             let title = match &result {
+                Ok(report) if calls.is_some() => format!("{report}\n{}", describe_cluster(&state)),
                 Ok(report) => format!("{report}\n{}", report.config),
                 Err(failure) => failure.to_string(),
             };
@@ -327,6 +360,7 @@ impl SeededRun {
                 .write(form, &mut out, &title)
                 .and_then(|()| out.flush());
         }
+        drop(state);
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| runner.clear())) {
             // The run has failed already; a second panic adds nothing.
             if result.is_ok() {

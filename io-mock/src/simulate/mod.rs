@@ -15,7 +15,7 @@ use tikv_core::{KeyRange, Result};
 
 use self::progress::Progress;
 use crate::check::{CheckResult, Violation};
-use crate::sim::runtime::panics::quietly;
+use crate::sim::runtime::panics::{install_hook, quietly};
 use crate::sim::{
     Failure, FailureKind, FaultEvent, RunLimits, SeededRun, Sim, Simulation, shrink_fault_events,
 };
@@ -38,13 +38,13 @@ use crate::sim::{
 /// searches longer. More options: [`Simulation`]. For a body with another error type, use
 /// [`simulate_with_error`].
 ///
-/// A seed alone, as in `TIKV_SIM_SEED=31`, repeats the run with all its faults. A replay also
-/// prints where it panics. A long search prints its running or failed seeds every 30 s.
+/// A seed alone, as in `TIKV_SIM_SEED=31`, repeats the run with all its faults. A long search
+/// prints its running or failed seeds every 30 s.
 ///
 /// # Checks
 ///
 /// Besides your assertions, each run is checked for these violations. Write skew is not one:
-/// snapshot isolation allows it.
+/// snapshot isolation allows it. The calls of clients on a [`Sim::driver`] are not checked.
 ///
 /// | violation | what must hold |
 /// |---|---|
@@ -94,8 +94,8 @@ use crate::sim::{
 ///
 /// # Panics
 ///
-/// If a run fails. The message holds the smallest run that fails in the same way. All panics count
-/// as the same failure.
+/// If a run fails. The message holds the smallest run that fails in the same way: the line of the
+/// failed assertion, the faults, the application's calls with their results, and the regions.
 pub fn simulate<F>(name: &str, body: F)
 where
     F: AsyncFn(Sim) -> Result<()> + Sync,
@@ -169,6 +169,7 @@ impl Simulation {
     ///
     /// If a run fails, or an environment variable can't be read.
     pub fn run_with_error<E: fmt::Display>(self, body: impl AsyncFn(Sim) -> Result<(), E> + Sync) {
+        install_hook();
         let body = &body;
         let body: Body<'_> = &|sim| {
             // The alternate form includes the causes of an `anyhow::Error`.
@@ -240,6 +241,7 @@ impl Simulation {
         let run = run
             .versions(self.versions.clone())
             .limits(limits)
+            .for_application(self.fault_duration)
             .start_without_faults()
             .replay_command(format!("TIKV_SIM_SEED={repeat} cargo test {}", self.name));
         let result = run.try_execute(|runner, sim| {
@@ -275,7 +277,9 @@ fn report(
         let advice = if TOKIO_IS_UNSEEDED { SEED_TOKIO } else { "" };
         return format!("{failure}{NOT_REPEATABLE}{advice}");
     }
-    let smallest = shrink_fault_events(limits, failure.clone(), &run);
+    let at_same_line =
+        |limits: &RunLimits| run(limits).filter(|it| it.location == failure.location);
+    let smallest = shrink_fault_events(limits, failure.clone(), at_same_line);
     match repeats(&smallest.limits, &smallest.failure) {
         true => smallest.failure.to_string(),
         false => failure.to_string(),

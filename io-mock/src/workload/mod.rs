@@ -321,6 +321,7 @@ impl Workload {
             .timing(timing)
             .limits(&limits)
             .without_tokio()
+            .with_abrupt_gc()
             .start_without_faults()
             .split_keys(self.split_keys())
             .configure(|config| self.configure(config, timing))

@@ -3,6 +3,7 @@
 //! `sim --search all` runs each in full. The tests at the end of each file run a short sample of
 //! the same code. A search fails by panicking.
 
+mod applications;
 mod budgets;
 mod faults;
 mod mistakes;
@@ -32,6 +33,8 @@ macro_rules! searches {
 
 /// All searches.
 pub const ALL: &[Search] = searches![
+    applications::application_bugs_are_found,
+    applications::correct_applications_pass,
     budgets::raw_calls_end_when_nothing_ever_answers,
     budgets::transactional_calls_end_when_nothing_ever_answers,
     faults::every_fault_alone_is_survived_and_covered,

@@ -22,7 +22,7 @@ async fn put(client: &TransactionClient, key: &str) -> Result<()> {
 }
 
 /// The message of a test that has to fail.
-fn failure(body: impl AsyncFn(Sim) -> Result<()> + Sync) -> String {
+pub(crate) fn failure(body: impl AsyncFn(Sim) -> Result<()> + Sync) -> String {
     let test = || Simulation::new("name").runs(30).run(body);
     let panic = catch_unwind(AssertUnwindSafe(test)).unwrap_err();
     *panic.downcast().unwrap()

@@ -3,6 +3,8 @@
 
 mod applications;
 mod election;
+mod processes;
+mod reports;
 mod tokio_driver;
 
 use std::process::{Command, Output};

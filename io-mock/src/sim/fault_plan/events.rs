@@ -75,6 +75,8 @@ pub(crate) struct FaultEvents {
     only: Option<BTreeSet<FaultEvent>>,
     counts: BTreeMap<Fault, u64>,
     happened: Vec<(Instant, FaultEvent)>,
+    /// The effects of the events, for the reports of `simulate`.
+    pub(crate) descriptions: BTreeMap<FaultEvent, String>,
 }
 
 impl FaultEvents {
@@ -93,6 +95,7 @@ impl FaultEvents {
             only,
             counts: BTreeMap::new(),
             happened: Vec::new(),
+            descriptions: BTreeMap::new(),
         }
     }
 

@@ -70,6 +70,8 @@ faults! {
     /// A connection is reset with requests in flight.
     ConnectionReset = "connection reset",
     /// A client and a node cannot reach each other for a while, and neither notices.
+    ///
+    /// In `simulate`, it can also affect all nodes, and last until a call fails or the faults end.
     LinkPartition = "link partition",
     /// A store stops and starts again without its in-memory state.
     StoreRestart = "store restart",
@@ -93,7 +95,8 @@ faults! {
     SlowTso = "slow TSO",
     /// The application drops a call while it runs.
     DropFuture = "drop future",
-    /// A client crashes.
+    /// A [process](crate::Sim::process) crashes, and starts again. Other clients crash only if the
+    /// test [does that itself](crate::Sim::should_inject).
     ClientCrash = "client crash",
     /// A store is slow.
     SlowStore = "slow store",
@@ -142,7 +145,8 @@ faults! {
     CloseStream = "close stream",
     /// Requests arrive, but replies are lost.
     HalfOpen = "half-open",
-    /// A client's process is paused.
+    /// A client is paused. If it belongs to a [process](crate::Sim::process), the application's
+    /// code and timers are paused too.
     ClientPause = "client pause",
     /// PD rejects requests because of its rate limit.
     PdRateLimit = "PD rate limit",
@@ -167,16 +171,11 @@ faults! {
     ///
     /// It affects all async and one-phase commits.
     AsyncApply = "async apply",
-    /// GC removes old versions while older transactions are running.
+    /// The GC safe point passes running transactions and snapshots.
     ///
-    /// It moves the safe point, and the cluster then refuses older reads. Once a change feed has
-    /// been opened, it removes no more versions: a feed's scan can't be refused as a read is.
-    ///
-    /// Open transactions can then fail with a `…TooOld` error, or with `Aborted` where a real TiKV
-    /// would return incomplete data. These errors are neither retryable nor temporary.
-    ///
-    /// It moves the cluster's clock about ten minutes ahead, so barriers can expire. Test barriers
-    /// without this fault, with your own `gc().worker(keep)` and without a keyspace.
+    /// The cluster's clock moves about ten minutes ahead. Open transactions, snapshots and feeds
+    /// can then fail with a `…TooOld` error, which is neither retryable nor temporary. A barrier
+    /// protects its reader: those minutes do not count towards its time to live.
     Gc = "GC",
     /// The timestamp microservice is switched on or off, or its primary fails.
     TsoServiceChange = "TSO service change",
@@ -349,6 +348,12 @@ impl EnabledFaults {
         }
     }
 
+    /// Enables a fault, or changes its intensity.
+    pub(super) fn set(&mut self, fault: Fault, intensity: Intensity) {
+        self.intensities.retain(|(other, _)| *other != fault);
+        self.intensities.push((fault, intensity));
+    }
+
     /// The intensity of a fault; `None` if it is disabled.
     pub fn intensity(&self, fault: Fault) -> Option<Intensity> {
         self.intensities
@@ -413,7 +418,7 @@ impl fmt::Display for EnabledFaults {
     }
 }
 
-fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
+pub(super) fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
     let mut share = |first, last| Intensity::Probability(rng.log_uniform(first..=last) as u32);
     match fault {
         Fault::DropRequest | Fault::DropResponse => share(500, 60_000),

@@ -2,5 +2,7 @@
 //!
 //! [`state::faults`](super::state::faults) injects them.
 
+pub(crate) mod aims;
 pub(crate) mod events;
 pub(crate) mod list;
+pub(crate) mod profile;

@@ -6,16 +6,17 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tikv_core::driver::{
-    Action, CallResult, Driver, Endpoint, Event, FeedMeasure, Instant, Measure, Responder, Task,
-    Ticket,
+    Action, CallResult, Driver, Endpoint, Event, FeedMeasure, Instant, Measure, Responder, Span,
+    Task, Ticket,
 };
 use tikv_core::wire::Command;
 
 use crate::request::{coprocessor_stream, spill_file, watch};
 use crate::sim::client_id::ClientId;
 use crate::sim::real_driver::RealDriver;
-use crate::sim::runtime::feed_call;
+use crate::sim::runtime::{call_span, feed_call};
 use crate::sim::state::Shared;
+use crate::sim::state::processes::ProcessStage;
 use crate::sim::trace::request_tally::RequestTally;
 
 /// The labels under which the mock itself waits on a client's driver. They are no calls of the
@@ -176,6 +177,15 @@ impl SimDriver {
 
 impl Driver for SimDriver {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
+        {
+            let mut state = self.client.shared.lock();
+            #[cfg(feature = "tokio")]
+            state.processes.adopt_tokio_task(self.client.id);
+            if state.processes.is_in(self.client.id, ProcessStage::Crashed) {
+                let waiter = state.operations.add_frozen(self.client.id, reply);
+                return Ticket(waiter.action, 0);
+            }
+        }
         if let Some(tally) = &mut *self.tally() {
             tally.count(&action);
         }
@@ -296,7 +306,18 @@ impl Driver for SimDriver {
         }
     }
 
+    fn span(&self, call: &'static str) -> Option<Arc<dyn Span>> {
+        if OWN_WAITS.contains(&call) {
+            return None;
+        }
+        call_span::begin(&self.client.shared, self.client.id, call)
+    }
+
     fn report(&self, event: &Event) {
+        // The log has each request already.
+        if let Event::Attempt { .. } = event {
+            return;
+        }
         let mut state = self.client.shared.lock();
         let (now, client) = (state.now, self.client.id);
         state

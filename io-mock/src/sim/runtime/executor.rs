@@ -12,8 +12,10 @@ use tikv_core::driver::Instant;
 use crate::sim::client_id::ClientId;
 use crate::sim::operations::Kind;
 use crate::sim::rng::SimRng;
+use crate::sim::runtime::panics::drop_ignoring_panics;
 use crate::sim::state::Shared;
-use crate::sim::state::Spawned;
+use crate::sim::state::clients::Spawned;
+use crate::sim::state::processes::ProcessId;
 
 /// The reason for which a run was stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +49,7 @@ struct Task {
     id: u64,
     /// The client whose background work it is; `None` for a task of the application.
     client: Option<ClientId>,
+    process: Option<ProcessId>,
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
     waker: Arc<TaskWaker>,
 }
@@ -158,7 +161,11 @@ impl Executor {
             if tasks.iter().all(Option::is_none) {
                 return;
             }
-            drop(tasks);
+            for task in tasks.into_iter().flatten() {
+                if task.process.is_some() {
+                    drop_ignoring_panics(task);
+                }
+            }
         }
     }
 
@@ -205,12 +212,17 @@ impl Executor {
         }
         task.waker.queued.store(false, Ordering::Relaxed);
         let waker = Waker::from(task.waker.clone());
-        if task
-            .future
-            .as_mut()
-            .poll(&mut Context::from_waker(&waker))
-            .is_ready()
-        {
+        let mut poll = || task.future.as_mut().poll(&mut Context::from_waker(&waker));
+        let polled = match task.process {
+            None => poll(),
+            Some(process) => {
+                if !self.shared.lock().may_poll(process, &waker) {
+                    return;
+                }
+                self.shared.in_process(process, poll)
+            }
+        };
+        if polled.is_ready() {
             self.remove(index);
         }
     }
@@ -247,7 +259,11 @@ impl Executor {
     }
 
     fn start(&mut self, spawned: Spawned) {
-        let Spawned { client, future } = spawned;
+        let Spawned {
+            client,
+            process,
+            future,
+        } = spawned;
         let index = self.free.pop().unwrap_or_else(|| {
             self.tasks.push(None);
             self.tasks.len() - 1
@@ -258,6 +274,7 @@ impl Executor {
         self.tasks[index] = Some(Task {
             id,
             client,
+            process,
             future,
             waker,
         });

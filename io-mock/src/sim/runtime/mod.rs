@@ -1,6 +1,7 @@
 //! Runs a simulation: the executor of its tasks, tokio's tasks beside them, and the driver of its
 //! clients.
 
+mod call_span;
 pub(crate) mod driver;
 pub(crate) mod executor;
 mod feed_call;

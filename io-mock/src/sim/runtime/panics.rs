@@ -1,21 +1,50 @@
-//! The panic hook of the simulator: it keeps searches quiet, and notices panics that tokio catches.
+//! The panic hook of the simulator: it keeps searches quiet, records the locations of panics, and
+//! notices those that tokio catches.
 
 use std::cell::Cell;
 use std::panic::{self, PanicHookInfo};
 use std::sync::Once;
 #[cfg(feature = "tokio")]
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, PoisonError};
 
 thread_local! {
     static IS_QUIET: Cell<bool> = const { Cell::new(false) };
+    static IS_IGNORED: Cell<bool> = const { Cell::new(false) };
+    /// The last panic of this thread. Its payload does not have the location.
+    static LAST: Cell<Option<LocatedPanic>> = const { Cell::new(None) };
+}
+
+#[derive(Clone)]
+struct LocatedPanic {
+    message: String,
+    location: Option<String>,
+}
+
+impl LocatedPanic {
+    fn of(info: &PanicHookInfo<'_>) -> Self {
+        LocatedPanic {
+            message: message(info.payload()),
+            location: info.location().map(ToString::to_string),
+        }
+    }
+}
+
+/// The location of the panic that has just been caught with this message, if the hook has seen it.
+pub(crate) fn location_of(message: &str) -> Option<String> {
+    LAST.take().filter(|last| last.message == message)?.location
 }
 
 /// Adds the hook before the one that the process has.
-fn install_hook() {
+pub(crate) fn install_hook() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let print = panic::take_hook();
         panic::set_hook(Box::new(move |info: &PanicHookInfo<'_>| {
+            if IS_IGNORED.get() {
+                return;
+            }
+            // The variable is gone if the thread is ending.
+            let _ = LAST.try_with(|last| last.set(Some(LocatedPanic::of(info))));
             #[cfg(feature = "tokio")]
             TaskPanics::record(info);
             if !IS_QUIET.get() {
@@ -34,17 +63,26 @@ pub(crate) fn quietly<T>(act: impl FnOnce() -> T) -> T {
     result
 }
 
+/// Drops a future of a crashed process. A real crash runs no destructors, so their panics do not
+/// count, such as that of an open transaction of `tikv-client-compat`.
+pub(crate) fn drop_ignoring_panics(future: impl Sized) {
+    install_hook();
+    let before = IS_IGNORED.replace(true);
+    let _ = panic::catch_unwind(panic::AssertUnwindSafe(|| drop(future)));
+    IS_IGNORED.set(before);
+}
+
 #[cfg(feature = "tokio")]
 thread_local! {
     /// The record of the runtime that this thread belongs to.
     static TASK_PANICS: Cell<Option<TaskPanics>> = const { Cell::new(None) };
 }
 
-/// The message of the first panic in the tasks of a runtime. tokio hands panics to the task's
+/// The panics in the tasks of a runtime. tokio hands panics to the task's
 /// handle, so a failed assertion in a detached task would go unnoticed.
 #[cfg(feature = "tokio")]
 #[derive(Clone, Default)]
-pub(super) struct TaskPanics(Arc<OnceLock<String>>);
+pub(super) struct TaskPanics(Arc<Mutex<Vec<(tokio::task::Id, LocatedPanic)>>>);
 
 #[cfg(feature = "tokio")]
 impl TaskPanics {
@@ -56,17 +94,21 @@ impl TaskPanics {
 
     fn record(info: &PanicHookInfo<'_>) {
         // The variable is gone if the thread is ending.
-        if tokio::task::try_id().is_some()
-            && let Ok(Some(first)) = TASK_PANICS.try_with(Cell::take)
+        if let Some(task) = tokio::task::try_id()
+            && let Ok(Some(panics)) = TASK_PANICS.try_with(Cell::take)
         {
-            first.0.get_or_init(|| message(info.payload()));
+            TASK_PANICS.set(Some(panics.clone()));
+            let mut panics = panics.0.lock().unwrap_or_else(PoisonError::into_inner);
+            panics.push((task, LocatedPanic::of(info)));
         }
     }
 
-    /// Continues the first panic, if there was one, in the caller.
-    pub(super) fn resume(&self) {
-        if let Some(message) = self.0.get() {
-            panic::resume_unwind(Box::new(message.clone()));
+    /// Continues the first panic in the caller, except those of tasks whose process `has_crashed`.
+    pub(super) fn resume(&self, has_crashed: impl Fn(tokio::task::Id) -> bool) {
+        let panics = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        if let Some((_, first)) = panics.iter().find(|(task, _)| !has_crashed(*task)) {
+            LAST.set(Some(first.clone()));
+            panic::resume_unwind(Box::new(first.message.clone()));
         }
     }
 }

@@ -88,7 +88,7 @@ impl PausedTokio {
                 let _running = self.watchdog.suspend(cx.waker())?;
                 self.shared.on_next_access(None);
                 loop {
-                    self.panics.resume();
+                    self.resume_panic();
                     let now = Instant::ZERO + self.started.elapsed();
                     if idle_since.is_some_and(|since| now >= since + LONGEST_TIMER) {
                         return Poll::Ready(Err(HaltReason::Deadlock));
@@ -120,8 +120,13 @@ impl PausedTokio {
             })
             .await
         }));
-        self.panics.resume();
+        self.resume_panic();
         result
+    }
+
+    fn resume_panic(&self) {
+        self.panics
+            .resume(|task| self.shared.lock().processes.has_crashed_with(task));
     }
 
     /// Whether a call or the run has exceeded its time limit.

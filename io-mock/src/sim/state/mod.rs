@@ -9,9 +9,13 @@
 //! own](crate::sim::state::transport::tso_stream). The scheduler in [`faults`] injects
 //! faults.
 
+mod calls;
+pub(crate) mod clients;
 mod event_queue;
 pub(crate) mod faults;
+pub(crate) mod key_splits;
 mod planted;
+pub(crate) mod processes;
 mod recovery;
 mod service_times;
 mod stale_reads;
@@ -24,9 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tikv_core::batch_commands::frame::encode_part;
-use tikv_core::driver::{
-    Action, Instant, Reply, Responder, Rpc, Task, TransportError, TsoRequest, Why,
-};
+use tikv_core::driver::{Action, Instant, Reply, Responder, Rpc, TransportError, TsoRequest, Why};
 use tikv_core::wire::{Command, Response};
 use tikv_core::{Key, KeyRange, Timestamp};
 
@@ -39,6 +41,7 @@ use crate::cluster::store::CrashPoint;
 use crate::request;
 use crate::sim::client_id::ClientId;
 use crate::sim::config::SimConfig;
+use crate::sim::fault_plan::aims::Aims;
 use crate::sim::fault_plan::events::FaultEvents;
 use crate::sim::fault_plan::list::Fault;
 use crate::sim::lock_expiry::LockExpiry;
@@ -47,9 +50,12 @@ use crate::sim::operations::{Kind, RunningOperations, StreamSlot, WaitReason, Wa
 use crate::sim::protocol_checks::ProtocolChecks;
 use crate::sim::repeats::Repeats;
 use crate::sim::rng::SimRng;
+use crate::sim::state::clients::Clients;
 use crate::sim::state::event_queue::EventQueue;
 use crate::sim::state::faults::effect::FaultEffect;
 use crate::sim::state::faults::state::FaultState;
+use crate::sim::state::key_splits::KeySplits;
+use crate::sim::state::processes::Processes;
 use crate::sim::state::service_times::ServiceTimes;
 use crate::sim::state::transport::batch_stream::{StreamEvent, Streams};
 use crate::sim::state::transport::feed_calls::{FeedCalls, FeedEvent};
@@ -59,6 +65,7 @@ use crate::sim::state::transport::network::{Network, Outage};
 use crate::sim::state::transport::reply_route::CallId;
 use crate::sim::state::transport::tso_stream::{TsoEvent, TsoStreams};
 use crate::sim::state::transport::unary_calls::UnaryCalls;
+use crate::sim::trace::call_log::CallLog;
 use crate::sim::trace::client_history::ClientHistory;
 use crate::sim::trace::describe::{self, RequestRef};
 use crate::sim::trace::recorder::TraceRecorder;
@@ -112,7 +119,11 @@ pub(crate) struct SimState {
     /// When to check deadlines again.
     next_look: Instant,
     clients: Clients,
-    spawned: Vec<Spawned>,
+    pub(crate) processes: Processes,
+    pub(crate) aims: Aims,
+    pub(crate) key_splits: KeySplits,
+    /// `None` unless the run is one of `simulate`.
+    pub(crate) call_log: Option<CallLog>,
     /// Raw writes in the order in which they were applied.
     pub(crate) raw_writes: Vec<(Key, RawWrite)>,
     /// See [`Shared::on_next_access`].
@@ -121,13 +132,6 @@ pub(crate) struct SimState {
 
 /// Sees the state before the caller of [`Shared::lock`] does.
 type AccessHook = Box<dyn FnOnce(&mut SimState) + Send>;
-
-/// A task to start.
-pub(crate) struct Spawned {
-    /// The client whose background work it is; `None` for a task of the application.
-    pub(crate) client: Option<ClientId>,
-    pub(crate) future: Task,
-}
 
 /// A scheduled event.
 #[derive(Clone, Copy, Debug)]
@@ -160,13 +164,6 @@ pub(crate) enum Event {
     FaultEffect(FaultEffect),
     /// Faults end.
     EndFaults,
-}
-
-struct Clients {
-    rng: SimRng,
-    open: Vec<bool>,
-    /// Closed clients whose tasks the executor has to stop.
-    closed: Vec<ClientId>,
 }
 
 /// The result of a request that arrived at its node.
@@ -219,12 +216,11 @@ impl SimState {
             service: ServiceTimes::new(config.seed),
             nodes,
             next_look: Instant::ZERO,
-            clients: Clients {
-                rng: SimRng::stream(config.seed, "clients"),
-                open: Vec::new(),
-                closed: Vec::new(),
-            },
-            spawned: Vec::new(),
+            clients: Clients::new(config.seed),
+            processes: Processes::default(),
+            aims: Aims::new(config.seed, config.faults.faults(), &[]),
+            key_splits: KeySplits::new(config.seed, 0),
+            call_log: None,
             raw_writes: Vec::new(),
             on_access: None,
             cluster,
@@ -249,63 +245,6 @@ impl SimState {
             truth.insert_raw(key.clone(), write.clone());
         }
         truth
-    }
-
-    /// Opens a client. Returns its id and its seed.
-    pub(crate) fn open_client(&mut self) -> (ClientId, u64) {
-        let id = ClientId(self.clients.open.len() as u32);
-        self.clients.open.push(true);
-        (id, self.clients.rng.next_u64())
-    }
-
-    pub(crate) fn close_client(&mut self, id: ClientId) {
-        if let Some(open) = self.clients.open.get_mut(id.0 as usize)
-            && std::mem::take(open)
-        {
-            self.clients.closed.push(id);
-            self.break_feed_calls(id, None);
-            self.network.forget(id);
-            self.streams.forget(id);
-            self.tso_streams.forget(id);
-        }
-    }
-
-    /// Closes a client. Its running calls fail.
-    pub(crate) fn close_client_under_calls(&mut self, id: ClientId) {
-        self.close_client(id);
-        let closed = self.operations.close(id);
-        self.replies.extend(closed);
-    }
-
-    pub(crate) fn is_open(&self, id: ClientId) -> bool {
-        self.clients
-            .open
-            .get(id.0 as usize)
-            .copied()
-            .unwrap_or(false)
-    }
-
-    /// Starts background work of a client. Returns it if the client is closed.
-    pub(crate) fn spawn(&mut self, id: ClientId, future: Task) -> Option<Task> {
-        if !self.is_open(id) {
-            return Some(future);
-        }
-        let client = Some(id);
-        self.spawned.push(Spawned { client, future });
-        None
-    }
-
-    pub(crate) fn spawn_task(&mut self, future: Task) {
-        let client = None;
-        self.spawned.push(Spawned { client, future });
-    }
-
-    /// Takes the tasks to start and the clients whose tasks have to stop.
-    pub(crate) fn take_changes(&mut self) -> (Vec<Spawned>, Vec<ClientId>) {
-        (
-            std::mem::take(&mut self.spawned),
-            std::mem::take(&mut self.clients.closed),
-        )
     }
 
     pub(crate) fn schedule(&mut self, after: Duration, event: Event) {
@@ -418,7 +357,7 @@ impl SimState {
             }
             Action::Sleep { until, why } => {
                 let waiter = wait(self, WaitReason::Time { until, why });
-                if self.clients.open.get(client.0 as usize) == Some(&false) {
+                if self.is_closed(client) {
                     // A closed driver wakes at once, so that the call fails soon.
                     self.queue.push(self.now, Event::Wake(waiter));
                 } else if until != Instant::FAR_FUTURE {
@@ -553,6 +492,9 @@ impl SimState {
 
     /// Hands a reply to its client, unless the action was cancelled.
     pub(crate) fn deliver(&mut self, waiter: Waiter, reply: Reply) {
+        if self.operations.is_frozen(waiter) {
+            return;
+        }
         let Some((waiter, reply)) = self.buffer_if_paused(waiter, reply) else {
             return;
         };
@@ -644,6 +586,9 @@ impl SimState {
             Err(error) => Err(error),
         };
         self.recorder.served(self.now, client, node, asked, &result);
+        if let Ok(response) = &result {
+            self.on_executed(client, node, asked.command, response);
+        }
         if matches!(
             asked.command,
             Command::SplitRegion(_) | Command::SplitRegions(_) | Command::ScatterRegion(_)

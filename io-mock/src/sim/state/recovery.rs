@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use tikv_core::Timestamp;
 use tikv_core::driver::Instant;
 
+use super::faults::effect::FaultEffect;
 use super::transport::batch_stream::StreamEvent;
 use super::transport::tso_stream::TsoEvent;
 use super::{Event, SimState};
@@ -32,6 +33,8 @@ impl SimState {
             | Event::Feed(_)
             | Event::Wake(_)
             | Event::Fault(_)
+            // The end of the faults has done these.
+            | Event::FaultEffect(FaultEffect::EndPartition(_) | FaultEffect::ResumeClient(_))
             | Event::EndFaults => false,
             Event::Arrive(_)
             | Event::Answer(_)

@@ -38,11 +38,6 @@ impl ClientHistory {
         self.clients.insert(client);
     }
 
-    /// Whether there is a client to record. It need not have sent anything: PD may have been away.
-    pub(crate) fn has_clients(&self) -> bool {
-        !self.clients.is_empty()
-    }
-
     /// A client sends a request.
     pub(crate) fn on_request(
         &mut self,

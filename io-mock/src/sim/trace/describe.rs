@@ -417,6 +417,9 @@ fn describe(f: &mut fmt::Formatter<'_>, response: &Response) -> fmt::Result {
             }
             Ok(())
         }
+        Response::Prewrite(prewrite) if prewrite.one_pc_commit_ts != 0 => {
+            f.write_str("committed in one phase")
+        }
         Response::Prewrite(kvrpcpb::PrewriteResponse { errors, .. })
         | Response::Flush(kvrpcpb::FlushResponse { errors, .. })
         | Response::PessimisticLock(kvrpcpb::PessimisticLockResponse { errors, .. }) => {

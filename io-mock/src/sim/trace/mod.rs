@@ -1,5 +1,7 @@
-//! The records of a run: coverage, the clients' history, a log of events, and an HTML page.
+//! The records of a run: coverage, the clients' history, logs of calls and of events, and an HTML
+//! page.
 
+pub(crate) mod call_log;
 pub(crate) mod client_history;
 pub(crate) mod coverage;
 pub(crate) mod describe;

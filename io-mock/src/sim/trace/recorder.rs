@@ -34,6 +34,8 @@ pub(crate) struct TraceRecorder {
     /// The types and methods that a workload has called.
     pub(crate) calls: BTreeSet<(&'static str, &'static str)>,
     pub(crate) timeline: Option<HtmlTimeline>,
+    /// The lines of the event log, while they are collected to describe a fault.
+    pub(crate) captured: Option<Vec<String>>,
     trace: Option<Box<dyn Write + Send>>,
 }
 
@@ -137,7 +139,7 @@ impl TraceRecorder {
     /// Writes a line to the event log.
     pub(crate) fn log(&mut self, now: Instant, text: impl FnOnce() -> String) {
         self.event(Kind::Note, now, 0);
-        if self.timeline.is_some() || self.trace.is_some() {
+        if self.timeline.is_some() || self.trace.is_some() || self.captured.is_some() {
             self.write_note(now, text());
         }
     }
@@ -152,6 +154,9 @@ impl TraceRecorder {
 
     fn write_note(&mut self, now: Instant, text: String) {
         self.write_line(now, &text);
+        if let Some(captured) = &mut self.captured {
+            captured.push(text.clone());
+        }
         if let Some(timeline) = &mut self.timeline {
             timeline.log(now, text);
         }

@@ -253,6 +253,16 @@ impl Pd {
         Ok(reached)
     }
 
+    /// Postpones the expiry of all barriers, for a clock that skips this time.
+    #[cfg(feature = "sim")]
+    pub(crate) fn extend_barriers(&mut self, by_ms: u64) {
+        let states = self.gc.own.values_mut().chain([&mut self.gc.shared]);
+        let barriers = states.flat_map(|state| state.barriers.values_mut());
+        for barrier in barriers.chain(self.gc.global.values_mut()) {
+            barrier.expires_at_ms = barrier.expires_at_ms.map(|at| at.saturating_add(by_ms));
+        }
+    }
+
     /// The GC safe points of all keyspaces with their own GC.
     pub fn keyspace_level_safe_points(&self) -> BTreeMap<u32, u64> {
         let own = self

@@ -63,7 +63,6 @@ enum StepResult<T> {
 impl SimState {
     /// Starts a competing transaction.
     pub(crate) fn start_competing_txn(&mut self) {
-        let now_ms = self.now_ms();
         let everything = Bytes::new();
         let histories = self.cluster.engine().histories(&everything, &everything);
         let mut known: Vec<Bytes> = histories.map(|(key, _)| key.decode()).collect();
@@ -88,9 +87,32 @@ impl SimState {
                 region.is_some_and(|region| region.contains(encoded.encoded()))
             });
         }
-        if keys.is_empty() || self.cluster.pd().leader().is_none() {
-            return;
+        if let Some(number) = self.begin_competing_txn(protocol, keys, ttl_ms) {
+            self.schedule_step(number);
         }
+    }
+
+    /// Commits a key at once if it has a value, so that a write on its way gets a conflict.
+    pub(super) fn commit_competing_write(&mut self, key: Bytes) {
+        if self.cluster.engine().history(&Key::encode(&key)).is_some()
+            && let Some(number) =
+                self.begin_competing_txn(CommitProtocol::OnePhase, vec![key], *TTL_MS.start())
+        {
+            self.step_competing_txn(number);
+        }
+    }
+
+    /// Returns the number of a new transaction; `None` if it can't begin.
+    fn begin_competing_txn(
+        &mut self,
+        protocol: CommitProtocol,
+        keys: Vec<Bytes>,
+        ttl_ms: u64,
+    ) -> Option<usize> {
+        if keys.is_empty() || self.cluster.pd().leader().is_none() {
+            return None;
+        }
+        let now_ms = self.now_ms();
         let mut rest: Vec<usize> = (0..keys.len()).collect();
         let mut order = Vec::new();
         let rng = self.fault_events.rng(Fault::CompetingTxns);
@@ -122,7 +144,7 @@ impl SimState {
             tries: 0,
             is_over: false,
         });
-        self.schedule_step(number);
+        Some(number)
     }
 
     fn schedule_step(&mut self, number: usize) {

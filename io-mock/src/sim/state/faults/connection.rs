@@ -54,10 +54,7 @@ impl SimState {
             }
             Fault::ClientPause if !self.faults.paused_clients.contains_key(&client) => {
                 let after = rng.duration(PAUSED);
-                self.log(|| format!("{client} is paused"));
-                self.recorder.hit(CoveragePoint::ClientPaused);
-                self.faults.paused_clients.insert(client, Vec::new());
-                self.schedule(after, Event::FaultEffect(FaultEffect::ResumeClient(client)));
+                self.pause_client(client, after);
             }
             _ => {}
         }
@@ -74,6 +71,16 @@ impl SimState {
             self.recorder
                 .log(self.now, || format!("{node} ends a stream to {client}"));
             self.recorder.hit(CoveragePoint::StreamClosed);
+        }
+    }
+
+    /// Pauses a client, with its process if it has one.
+    pub(super) fn pause_client(&mut self, client: ClientId, time: Duration) {
+        self.note(format!("{} is paused", self.processes.name_of(client)));
+        self.recorder.hit(CoveragePoint::ClientPaused);
+        for client in self.processes.clients_with(client) {
+            self.faults.paused_clients.entry(client).or_default();
+            self.schedule(time, Event::FaultEffect(FaultEffect::ResumeClient(client)));
         }
     }
 
@@ -102,9 +109,11 @@ impl SimState {
         if let Some(replies) = self.faults.paused_clients.remove(&client) {
             self.faults.resumed.insert(client, self.now);
             self.wake_feed_readers(client);
-            self.recorder.log(self.now, || {
-                format!("{client} resumes with {} replies", replies.len())
-            });
+            if let Some(process) = self.processes.owner_of(client) {
+                self.wake_process(process);
+            }
+            let name = self.processes.name_of(client);
+            self.note(format!("{name} resumes with {} replies", replies.len()));
             for (waiter, reply) in replies {
                 self.deliver(waiter, reply);
             }

@@ -46,6 +46,8 @@ pub(crate) enum FaultEffect {
     RemoveStore(StoreId),
     /// PD removes its tombstones.
     RemoveTombstones,
+    /// The aimed partition of a client ends, unless it has a later one by now.
+    EndPartition(ClientId),
     /// A paused client resumes.
     ResumeClient(ClientId),
     /// PD has a leader again.

@@ -1,9 +1,15 @@
 //! Garbage collection, and regions in flashback.
 //!
 //! The GC safe point stays below every transaction that may still commit: clients give up
-//! transactions of a certain age, and no lock is older than the safe point. An older reader is
-//! refused. Flashback restores what the region holds already: it blocks the region for a while and
-//! changes no data.
+//! transactions of a certain age, and no lock is older than the safe point.
+//!
+//! GC skips ten minutes, in which real clients would have renewed their barriers and learned of
+//! the safe point. So barriers are extended, and old versions stay: a reader gets correct data until
+//! its client refuses it. Only the built-in workloads get an abrupt GC, which does neither, and
+//! whose stores refuse older readers.
+//!
+//! Flashback restores what the region holds already: it blocks the region for a while and changes
+//! no data.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -28,7 +34,11 @@ impl SimState {
     /// garbage.
     pub(crate) fn run_gc(&mut self) {
         let leap = self.fault_events.rng(Fault::Gc).duration(LEAP);
-        self.epoch_ms += leap.as_millis() as u64;
+        let leap_ms = leap.as_millis() as u64;
+        if !self.faults.is_gc_abrupt {
+            self.cluster.pd_mut().extend_barriers(leap_ms);
+        }
+        self.epoch_ms += leap_ms;
         let now_ms = self.now_ms();
         let regions: Vec<RegionId> = self.cluster.regions().ids().collect();
         for region in regions {
@@ -50,11 +60,15 @@ impl SimState {
         let reached = pd.advance_safe_points(now_ms, safe_point).unwrap_or(0);
         // A scan of a change feed can't be refused as a read is. Feeds rely on the 100 s that GC
         // waits before it removes versions, and the leap skips those.
-        if !self.feed_calls.are_expected && self.cluster.change_data().stats(None).calls == 0 {
+        if self.faults.is_gc_abrupt
+            && !self.feed_calls.are_expected
+            && self.cluster.change_data().stats(None).calls == 0
+        {
             self.cluster.run_gc();
         }
-        self.recorder
-            .log(self.now, || format!("GC up to {reached}"));
+        self.recorder.log(self.now, || {
+            format!("GC up to {reached}; PD's clock skips {} s", leap.as_secs())
+        });
         if reached > EPOCH_MS << 18 {
             self.recorder.hit(CoveragePoint::GcRan);
         }

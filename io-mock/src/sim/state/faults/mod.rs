@@ -2,6 +2,7 @@
 //!
 //! | module | faults |
 //! |---|---|
+//! | [`aimed`] | partitions, delays, pauses and crashes at the steps of an application |
 //! | [`connection`] | connections that break, stall or lose responses; paused clients |
 //! | [`store`] | stores that stop, are slow, overloaded or full, or crash during a write |
 //! | [`sickness`] | servers at which some or all requests hang or are refused, for minutes |
@@ -22,6 +23,7 @@
 //! be repaired is in [`state`]. Faults that hit single messages are applied by the
 //! [network](super::transport::network).
 
+mod aimed;
 pub(crate) mod competing_txns;
 mod connection;
 pub(crate) mod effect;

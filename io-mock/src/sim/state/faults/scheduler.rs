@@ -19,6 +19,8 @@ impl SimState {
         self.phase = Phase::Faults;
         self.had_faults = true;
         self.recorder.log(self.now, || "faults begin".into());
+        self.faults.phase_end = self.now + self.config.fault_duration;
+        self.split_at_stored_keys();
         self.fault_events.set_active(true);
         let recurring: Vec<_> = self.config.faults.recurring().collect();
         for (fault, mean) in recurring {
@@ -58,9 +60,24 @@ impl SimState {
         if let Some(mean) = mean {
             self.schedule_fault(fault, mean);
         }
-        if !self.fault_events.record(self.now, fault) {
-            return;
+        if self.fault_events.record(self.now, fault) {
+            self.describing_fault("", |state| state.inject_recurring(fault));
         }
+    }
+
+    /// Injects the fault event that was just recorded. In reports, the first line that it logs
+    /// describes it, followed by `suffix`.
+    pub(super) fn describing_fault(&mut self, suffix: &str, inject: impl FnOnce(&mut Self)) {
+        let event = self.fault_events.happened().last().map(|(_, event)| *event);
+        self.recorder.captured = self.call_log.is_some().then(Vec::new);
+        inject(self);
+        let lines = self.recorder.captured.take().unwrap_or_default();
+        if let Some((event, line)) = event.zip(lines.into_iter().next()) {
+            self.fault_events.descriptions.insert(event, line + suffix);
+        }
+    }
+
+    fn inject_recurring(&mut self, fault: Fault) {
         match fault {
             Fault::ConnectionReset
             | Fault::LinkPartition
@@ -155,6 +172,7 @@ impl SimState {
             FaultEffect::FinishFlashback(region) => self.finish_flashback(region),
             FaultEffect::RemoveStore(store) => self.remove_store(store),
             FaultEffect::RemoveTombstones => self.remove_tombstones(),
+            FaultEffect::EndPartition(client) => self.end_partition_if_due(client),
             FaultEffect::ResumeClient(client) => self.resume_client(client),
             FaultEffect::ElectPdLeader(member) => self.elect_pd_leader(member),
             FaultEffect::ElectTsoPrimary(server) => self.elect_tso_primary(server),
@@ -172,6 +190,7 @@ impl SimState {
     fn repair_all(&mut self) {
         self.clear_store_faults();
         self.repair_stores();
+        self.end_all_partitions();
         self.resume_all_clients();
         self.repair_pd();
         self.set_keyspace_enabled(true);

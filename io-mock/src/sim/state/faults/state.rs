@@ -22,6 +22,11 @@ use crate::sim::state::stale_reads::ReadOnUnknownLeader;
 /// The unrepaired effects of faults.
 #[derive(Default)]
 pub(crate) struct FaultState {
+    /// The latest end of the fault phase, once that has begun.
+    pub(crate) phase_end: Instant,
+    pub(crate) partitions: BTreeMap<ClientId, AimedPartition>,
+    /// Whether GC lets barriers expire in the time that it skips, and removes versions at once.
+    pub(crate) is_gc_abrupt: bool,
     /// Until when each store is overloaded.
     pub(crate) busy_until: BTreeMap<StoreId, Instant>,
     /// Until when each disk is full.
@@ -58,6 +63,14 @@ pub(crate) struct FaultState {
     pub(crate) reads_on_unknown_leaders: Vec<ReadOnUnknownLeader>,
     /// `None` unless the seed has drawn versions.
     pub(crate) upgrade: Option<RollingUpgrade>,
+}
+
+/// A partition between a client and some nodes, which has begun at a step of the application.
+pub(crate) struct AimedPartition {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) until: Instant,
+    /// Whether it ends early when a call of the client fails or is dropped.
+    pub(crate) ends_at_failure: bool,
 }
 
 /// The requests that a server does not serve. None of them reaches the check of leadership.

@@ -97,6 +97,8 @@ struct Link {
     has_lost: bool,
     /// When the last delayed message arrives.
     delayed_until: Instant,
+    /// The additional time of the next request.
+    next_delay: Option<Duration>,
     /// The number of resets of its connection.
     resets: u32,
 }
@@ -149,6 +151,7 @@ impl Network {
         for link in self.links.values_mut() {
             link.cut_until = Instant::ZERO;
             link.deaf_until = Instant::ZERO;
+            link.next_delay = None;
         }
     }
 
@@ -161,6 +164,11 @@ impl Network {
     /// Delays all replies of a node by `more`.
     pub(crate) fn delay_replies(&mut self, node: Node, more: Duration) {
         self.late.insert(node, more);
+    }
+
+    /// Delays the next request on a link by `more`.
+    pub(crate) fn delay_next_request(&mut self, client: ClientId, node: Node, more: Duration) {
+        self.links.entry((client, node)).or_default().next_delay = Some(more);
     }
 
     /// The additional delay of a node's reply.
@@ -225,7 +233,8 @@ impl Network {
             || self.down.contains_key(&node);
         link.has_lost |= lost;
         let mut arrives = departs + latency.draw(&mut self.rng) + slowness;
-        if let Some(later) = fault_events.draw(now, Fault::Delay, delay) {
+        let aimed = link.next_delay.take();
+        if let Some(later) = aimed.or_else(|| fault_events.draw(now, Fault::Delay, delay)) {
             arrives = arrives + later;
             link.delayed_until = link.delayed_until.max(arrives);
         } else if self.ordered {
@@ -317,7 +326,8 @@ impl Network {
             *last = arrives.max(*last);
             return StreamDelivery::Breaks(arrives);
         }
-        if let Some(later) = fault_events.draw(now, Fault::Delay, delay) {
+        let aimed = link.next_delay.take_if(|_| way == Direction::ToServer);
+        if let Some(later) = aimed.or_else(|| fault_events.draw(now, Fault::Delay, delay)) {
             // The frames behind it are late as well.
             arrives = arrives + later;
             link.delayed_until = link.delayed_until.max(arrives);
@@ -338,6 +348,13 @@ impl Network {
     pub(crate) fn partition_until(&mut self, client: ClientId, node: Node, until: Instant) {
         self.revision += 1;
         self.links.entry((client, node)).or_default().cut_until = until;
+    }
+
+    /// Ends the partition of a link early.
+    pub(crate) fn end_partition(&mut self, client: ClientId, node: Node) {
+        self.partition_until(client, node, Instant::ZERO);
+        // New requests must not queue behind those that were to leave at the planned end.
+        self.links.entry((client, node)).or_default().last_request = Instant::ZERO;
     }
 
     /// Partitions all clients from a node.

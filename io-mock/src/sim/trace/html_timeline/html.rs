@@ -52,7 +52,7 @@ impl fmt::Display for Lane {
 /// The positions of everything.
 struct Layout {
     lanes: BTreeMap<Lane, usize>,
-    /// The colour of each transaction, by the order of start timestamps.
+    /// The number of each transaction, which gives its name and its colour.
     transactions: BTreeMap<u64, usize>,
     width: usize,
     height: usize,
@@ -67,10 +67,15 @@ impl Layout {
             .collect();
         let starts: BTreeSet<u64> = exchanges.iter().filter_map(|it| it.txn).collect();
         let lanes: BTreeMap<Lane, usize> = lanes.into_iter().zip((FIRST..).step_by(LANE)).collect();
+        let mut transactions = timeline.transaction_numbers.clone();
+        for start_ts in starts {
+            let next = transactions.len() + 1;
+            transactions.entry(start_ts).or_insert(next);
+        }
         Layout {
             width: FIRST + lanes.len().max(3) * LANE + LANE,
             height: (timeline.rows.len() + 2) * ROW,
-            transactions: starts.into_iter().zip(1..).collect(),
+            transactions,
             lanes,
         }
     }

@@ -25,6 +25,8 @@ pub(crate) struct HtmlTimeline {
     rows: Vec<Instant>,
     exchanges: Vec<RpcSpan>,
     notes: Vec<Note>,
+    /// The numbers that transactions have in the report, by their start timestamps.
+    pub(crate) transaction_numbers: BTreeMap<u64, usize>,
     /// Requests that have not arrived, by their text.
     unserved: BTreeMap<(ClientId, Node, String), VecDeque<usize>>,
     /// Requests without a reply.
@@ -58,7 +60,8 @@ struct Note {
 const TIMESTAMP: &str = "Tso";
 
 impl HtmlTimeline {
-    fn row(&mut self, now: Instant) -> usize {
+    /// Adds a row, and returns its index.
+    pub(crate) fn row(&mut self, now: Instant) -> usize {
         self.rows.push(now);
         self.rows.len() - 1
     }
@@ -183,6 +186,11 @@ impl HtmlTimeline {
     /// Adds a note.
     pub(crate) fn log(&mut self, now: Instant, text: String) {
         let row = self.row(now);
+        self.add_note(row, text);
+    }
+
+    /// Adds the note of an empty [row](Self::row).
+    pub(crate) fn add_note(&mut self, row: usize, text: String) {
         self.notes.push(Note { row, text });
     }
 

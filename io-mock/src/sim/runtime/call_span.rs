@@ -1,0 +1,68 @@
+//! The span through which the simulator follows one call of the application.
+
+use std::sync::Arc;
+use std::thread;
+
+use tikv_core::Error;
+use tikv_core::driver::{CallResult, Rpc, Span};
+use tikv_core::wire::Response;
+
+use crate::sim::client_id::ClientId;
+use crate::sim::state::Shared;
+use crate::sim::trace::call_log::{CallEnding, CallNumber};
+
+struct LoggedSpan {
+    shared: Arc<Shared>,
+    client: ClientId,
+    call: CallNumber,
+}
+
+/// Returns the span of a call that begins, if the run logs its calls.
+pub(super) fn begin(
+    shared: &Arc<Shared>,
+    client: ClientId,
+    label: &'static str,
+) -> Option<Arc<dyn Span>> {
+    let call = shared.lock().begin_call(client, label)?;
+    Some(Arc::new(LoggedSpan {
+        shared: shared.clone(),
+        client,
+        call,
+    }))
+}
+
+impl Span for LoggedSpan {
+    fn in_scope(&self, report: &dyn Fn()) {
+        report();
+    }
+
+    fn on_call_request(&self, rpc: &Rpc<'_>) {
+        self.shared
+            .lock()
+            .on_call_request(self.client, self.call, rpc);
+    }
+
+    fn on_call_response(&self, rpc: &Rpc<'_>, response: &Response) {
+        if let Some(log) = &mut self.shared.lock().call_log {
+            log.on_response(self.call, rpc.command, response);
+        }
+    }
+
+    fn on_call_result(&self, result: CallResult, error: Option<&Error>) {
+        let ending = match (result, error) {
+            (_, Some(error)) => CallEnding::Failed(error.clone()),
+            (CallResult::Ok, None) => CallEnding::Succeeded,
+            (_, None) => CallEnding::ClosureFailed,
+        };
+        self.shared.lock().end_call(self.call, ending);
+    }
+}
+
+impl Drop for LoggedSpan {
+    fn drop(&mut self) {
+        // A failed assertion drops the other calls, which the report lists as still running.
+        if !thread::panicking() {
+            self.shared.lock().end_call(self.call, CallEnding::Dropped);
+        }
+    }
+}
