@@ -224,3 +224,30 @@ fn a_failed_booking_can_be_repeated() {
     });
 }
 // ANCHOR_END: options
+
+// ANCHOR: process
+#[test]
+fn a_move_to_another_seat_survives_a_crash() {
+    let simulation = tikv_mock::Simulation::new("a_move_to_another_seat_survives_a_crash");
+    simulation.runs(20).run(async |sim| {
+        sim.cluster().put("seat/7", "ann");
+        sim.start_faults();
+        // With two commits, a crash between them would leave Ann without a seat.
+        let change_seats = async |txn: tikv::Transaction| {
+            if let Some(guest) = txn.get("seat/7").await? {
+                txn.delete("seat/7").await?;
+                txn.put("seat/8", guest).await?;
+            }
+            Ok::<_, tikv::Error>(())
+        };
+        let desk = sim.process("desk", async |client| {
+            let client = client.with_timeout(std::time::Duration::from_secs(5));
+            client.transact(change_seats).await
+        });
+        if desk.await.is_ok() {
+            assert_eq!(sim.cluster().get("seat/8"), Some("ann".into()));
+        }
+        Ok(())
+    });
+}
+// ANCHOR_END: process

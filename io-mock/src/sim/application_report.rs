@@ -74,13 +74,13 @@ pub(super) fn describe_cluster(state: &SimState) -> String {
     let regions = state.cluster.regions();
     let config = &state.config;
     let mut text = format!(
-        "{} stores · {} PD · latency {:?}–{:?} · locks for {:?} · {} regions",
-        config.stores,
+        "{} · {} PD · latency {:?}–{:?} · locks for {:?} · {}",
+        counted(config.stores as usize, "store"),
         config.pd_members,
         config.latency.min,
         config.latency.typical,
         config.managed_lock_ttl,
-        regions.len(),
+        counted(regions.len(), "region"),
     );
     let format = state.key_format();
     let mut starts: Vec<_> = regions.iter().map(|it| &it.meta.start_key).collect();
@@ -95,6 +95,10 @@ pub(super) fn describe_cluster(state: &SimState) -> String {
         text += &format.show(&start);
     }
     text
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 impl fmt::Display for ApplicationReport {

@@ -70,22 +70,23 @@ impl Sim {
     /// |---|---|---|
     /// | `join!`, `select!` | paused | dropped |
     /// | [`spawn`](Self::spawn), `client.runtime().spawn` | paused | never polled again |
-    /// | tokio's `JoinSet` | runs, but its calls wait | aborted with the set |
-    /// | `tokio::spawn` | runs, but its calls wait | runs, but its calls never return |
+    /// | tokio's `JoinSet` | runs, but gets no responses | aborted with the set |
+    /// | `tokio::spawn` | runs, but gets no responses | runs, but its calls never return |
     ///
     /// tokio offers no way to stop the tasks of a process. They can't reach the cluster through
     /// its clients after a crash, but they can notice closed channels and their own timeouts.
     /// Clients that they connect themselves do not belong to the process. A task that is not
     /// dropped keeps its values, such as the guard of a mutex, until the run ends.
     ///
-    /// After a crash, panics are ignored in destructors, and in tokio tasks that have used a client
-    /// of the process.
+    /// After a crash, panics are ignored in the destructors of `main`, and in tokio tasks that have
+    /// sent a request with a client of the process. In other tokio tasks they fail the run.
     ///
     /// Tasks that are left when `main` returns keep running.
     ///
     /// # Panics
     ///
-    /// The test itself keeps the client from connecting for minutes, as by stopping PD.
+    /// - The test itself keeps the client from connecting for minutes, as by stopping PD.
+    /// - `main` uses a client that it has connected before a crash, as from a `static`.
     ///
     /// # Dropping the future
     ///

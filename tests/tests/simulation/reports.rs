@@ -51,7 +51,7 @@ fn a_report_has_the_line_the_faults_and_the_real_outcome_of_a_commit() {
         );
         assert_in_order(
             &report,
-            &[result, outcome, "unknown at", "regions", "replay: "],
+            &[result, outcome, "unknown at", "region", "replay: "],
         );
     }
 }
@@ -77,4 +77,55 @@ fn a_report_has_the_values_that_were_read_and_the_regions() {
             r#"3 regions, split at "a", "b""#,
         ],
     );
+}
+
+#[test]
+fn a_report_has_a_commit_that_was_dropped_before_its_first_request() {
+    let report = failure(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin().await?;
+        txn.put("k", "v").await?;
+        sim.cancel_after(0, txn.commit()).await;
+        sim.sleep(TIMEOUT).await;
+        client.snapshot().await?.scan(..).into_vec().await?;
+        panic!("planted");
+    });
+    let write = r#""k" = "v" → continued in the background; in fact it was committed"#;
+    assert_in_order(
+        &report,
+        &["commit → dropped", write, "scan: ", r#""k" is "v""#],
+    );
+}
+
+#[test]
+fn a_report_has_a_raw_write_that_is_applied_after_its_call() {
+    let report = failure(async |sim| {
+        let raw = sim.raw_client().await?;
+        raw.get("k").await?;
+        let before_arrival = sim.config().latency.min / 2;
+        sim.within(before_arrival, raw.put("k", "v")).await;
+        sim.sleep(TIMEOUT).await;
+        panic!("planted");
+    });
+    assert_in_order(
+        &report,
+        &[
+            "not written by then",
+            r#"after the end of its call: "k" = "v""#,
+        ],
+    );
+}
+
+#[test]
+fn a_report_explains_a_client_that_was_kept_across_a_crash() {
+    let report = failure(async |sim| {
+        let mut kept = None;
+        sim.start_faults();
+        sim.process("writer", async |client| {
+            let _ = kept.get_or_insert(client).put("k", "v").await;
+        })
+        .await;
+        Ok(())
+    });
+    assert_in_order(&report, &["the client of a process that has crashed"]);
 }

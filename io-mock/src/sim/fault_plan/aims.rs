@@ -65,7 +65,7 @@ impl Aim {
 
     fn applies_at(self, moment: Moment, is_process: bool) -> bool {
         match self {
-            Aim::PartitionAtCall => moment == Moment::Call,
+            Aim::PartitionAtCall => matches!(moment, Moment::Call | Moment::Read),
             Aim::PartitionAtWrite | Aim::LateWrite | Aim::Conflict => moment == Moment::Write,
             Aim::PartitionAtCommit => moment == Moment::Committed,
             Aim::LongPause => moment == Moment::Confirmed,
@@ -79,11 +79,10 @@ impl Aim {
     /// the faults that apply at more moments.
     fn probabilities(self) -> std::ops::RangeInclusive<u64> {
         match self {
-            Aim::PartitionAtWrite
-            | Aim::PartitionAtCommit
-            | Aim::LateWrite
-            | Aim::Conflict
-            | Aim::LongPause => 150_000..=600_000,
+            Aim::LongPause => 300_000..=600_000,
+            Aim::PartitionAtWrite | Aim::PartitionAtCommit | Aim::LateWrite | Aim::Conflict => {
+                150_000..=600_000
+            }
             Aim::PartitionAtCall => 75_000..=300_000,
             Aim::LongOutage | Aim::Pause | Aim::Crash => 40_000..=160_000,
         }

@@ -23,6 +23,9 @@ use crate::sim::trace::request_tally::RequestTally;
 /// client, but a slow one ends like a call that has timed out.
 const OWN_WAITS: [&str; 3] = ["served stream", "served watch", "spill_file"];
 
+const CLIENT_OUTLIVES_CRASH: &str = "a process uses the client of a process that has crashed; \
+    do not keep clients in a `static` or in a captured variable";
+
 /// Drives one client of a [`Simulation`](crate::sim::Simulation).
 ///
 /// Clones belong to the same client. Its background work stops when the last one is dropped.
@@ -182,6 +185,11 @@ impl Driver for SimDriver {
             #[cfg(feature = "tokio")]
             state.processes.adopt_tokio_task(self.client.id);
             if state.processes.is_in(self.client.id, ProcessStage::Crashed) {
+                let current = state.processes.current.map(|id| state.processes.stage(id));
+                if current == Some(ProcessStage::Alive) {
+                    drop(state);
+                    panic!("{CLIENT_OUTLIVES_CRASH}");
+                }
                 let waiter = state.operations.add_frozen(self.client.id, reply);
                 return Ticket(waiter.action, 0);
             }

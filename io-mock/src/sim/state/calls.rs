@@ -36,7 +36,10 @@ impl SimState {
         if self.is_internal(client) || self.processes.is_in(client, ProcessStage::Crashed) {
             return None;
         }
-        let call = self.call_log.as_mut()?.begin(self.now, client, label);
+        let call = self
+            .call_log
+            .as_mut()?
+            .begin(self.now, client, self.running.0, label);
         // A fault would only postpone the start of the application.
         if label != "connect" {
             self.on_moment(client, Moment::Call, None, label.as_bytes());
@@ -70,9 +73,24 @@ impl SimState {
         command: &Command,
         response: &Response,
     ) {
+        let format = self.key_format();
+        let now_ms = self.now_ms();
         let Some(log) = &mut self.call_log else {
             return;
         };
+        // A commit continues if it is dropped, also before its first request.
+        if let Command::Prewrite(prewrite) = command
+            && !log.has_write_of(prewrite.start_version)
+        {
+            let call = log.begin(self.now, client, 0, "commit");
+            log.on_request(call, command, now_ms);
+            log.end(
+                self.now,
+                call,
+                CallEnding::InBackground,
+                self.recorder.timeline.as_mut(),
+            );
+        }
         let request = RequestRef {
             context: None,
             command,
@@ -81,7 +99,11 @@ impl SimState {
             Some(start_ts) => log.check_commit(self.now, start_ts, |primary| {
                 by_key::commit_ts_of(&self.cluster, primary, start_ts).is_some()
             }),
-            None => !describe::raw_writes(command, response).is_empty(),
+            None if describe::raw_writes(command, response).is_empty() => false,
+            None => {
+                log.on_raw_write(self.now, client, command, format);
+                true
+            }
         };
         if has_committed && access::moment_of(command) == Some(Moment::Write) {
             let first = request_hook::keys(command).into_iter().next();

@@ -14,7 +14,6 @@ use super::state::AimedPartition;
 use crate::address_book::Node;
 use crate::sim::client_id::ClientId;
 use crate::sim::fault_plan::aims::{Aim, Moment};
-use crate::sim::fault_plan::list::Fault;
 use crate::sim::rng::SimRng;
 use crate::sim::state::processes::ProcessStage;
 use crate::sim::state::{Event, Phase, SimState};
@@ -29,10 +28,11 @@ impl SimState {
         store: Option<Node>,
         subject: &[u8],
     ) {
-        // The retries during a fault are no new steps.
+        // The retries during a partition are no new steps. During a pause, the other clients are
+        // to advance.
         if self.phase != Phase::Faults
             || self.faults.partitions.contains_key(&client)
-            || self.faults.paused_clients.contains_key(&client)
+            || !self.faults.paused_clients.is_empty()
             || self.processes.is_in(client, ProcessStage::Crashed)
         {
             return;
@@ -41,10 +41,8 @@ impl SimState {
         let Some((aim, mut rng)) = self.aims.draw(moment, subject, is_process) else {
             return;
         };
-        // A pause matters if another client advances meanwhile.
-        if aim.fault() == Fault::ClientPause && !self.faults.paused_clients.is_empty()
-            || aim == Aim::LongPause && self.linked_clients().len() < 2
-        {
+        // It would use up the fault phase, and no other client would advance meanwhile.
+        if aim == Aim::LongPause && self.linked_clients().len() < 2 {
             return;
         }
         if !self.fault_events.record(self.now, aim.fault()) {

@@ -113,7 +113,7 @@ impl SimState {
                 self.wake_process(process);
             }
             let name = self.processes.name_of(client);
-            self.note(format!("{name} resumes with {} replies", replies.len()));
+            self.note(format!("{name} resumes"));
             for (waiter, reply) in replies {
                 self.deliver(waiter, reply);
             }

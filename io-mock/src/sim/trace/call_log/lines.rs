@@ -1,8 +1,8 @@
 //! The text of the entries of the log. It is written when the run has ended, since only then is the
 //! real outcome of each write known.
 
+use tikv_core::Error;
 use tikv_core::driver::Instant;
-use tikv_core::{Error, Key};
 
 use super::access::{KeyFormat, KeyUse};
 use super::{CallEnding, CallLog, LogEntry, LoggedCall};
@@ -111,6 +111,9 @@ impl CallLog {
             CallEnding::Succeeded | CallEnding::ClosureFailed => None,
             _ if call.label.starts_with("raw_") => raw_outcome(call, state),
             CallEnding::Failed(error) if !error.is_undetermined() => None,
+            CallEnding::Failed(_) => call
+                .start_ts
+                .map(|_| self.commit_outcome(ended, call, state)),
             _ if call.label == "commit" => Some(self.commit_outcome(ended, call, state)),
             _ => None,
         }
@@ -118,7 +121,7 @@ impl CallLog {
 
     fn commit_outcome(&self, ended: Instant, call: &LoggedCall, state: &FinalState<'_>) -> String {
         let Some(start_ts) = call.start_ts else {
-            return "it had sent no write yet".into();
+            return "it had sent no write yet; any later one has a line of its own".into();
         };
         let txn = &self.transactions[&start_ts];
         let commit_ts = |primary| by_key::commit_ts_of(state.cluster, primary, start_ts);
@@ -133,27 +136,23 @@ impl CallLog {
             None if locks.any(|lock| lock.start_ts.as_u64() == start_ts) => {
                 "it is not committed so far, and still has locks".into()
             }
-            None => "it was not committed".into(),
+            None => "it was not committed by the end of the run".into(),
         }
     }
 }
 
-/// The time at which each key of a raw write has got its value; `None` for a read.
+/// The keys that a raw write has changed before its end, and the others; `None` for a read.
 fn raw_outcome(call: &LoggedCall, state: &FinalState<'_>) -> Option<String> {
     let mut outcomes = Vec::new();
     for (key, used) in &call.keys {
-        let KeyUse::Written(value) = used else {
-            continue;
-        };
-        let writes = state.truth.raw_writes(&Key::from(key.clone()));
-        let mut later = writes[writes.partition_point(|it| it.at < call.began)..].iter();
-        let key = state.keys.show(key);
-        outcomes.push(
-            match later.find(|it| it.value.as_deref() == value.as_deref()) {
-                Some(write) => format!("{key} was written at {} ms", write.at.as_millis()),
-                None => format!("{key} was not written"),
-            },
-        );
+        if let KeyUse::Written(_) = used {
+            let outcome = if call.applied.contains(key) {
+                "was written"
+            } else {
+                "was not written by then"
+            };
+            outcomes.push(format!("{} {outcome}", state.keys.show(key)));
+        }
     }
     (!outcomes.is_empty()).then(|| outcomes.join(", and "))
 }
@@ -185,6 +184,7 @@ fn name_of(ending: &CallEnding) -> String {
         CallEnding::ClosureFailed => "the error of its closure".into(),
         CallEnding::Dropped => "dropped".into(),
         CallEnding::Interrupted => "ended with its process".into(),
+        CallEnding::InBackground => "continued in the background".into(),
         CallEnding::StillRunning => "still running".into(),
     }
 }

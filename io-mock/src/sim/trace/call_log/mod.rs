@@ -17,7 +17,7 @@ use tikv_core::driver::Instant;
 use tikv_core::wire::{Command, Response};
 use tikv_core::{Error, Timestamp};
 
-use self::access::KeyUse;
+use self::access::{KeyFormat, KeyUse};
 use super::describe::RequestRef;
 use super::html_timeline::HtmlTimeline;
 use crate::sim::client_id::ClientId;
@@ -57,6 +57,8 @@ pub(crate) enum CallEnding {
     Dropped,
     /// Its process has crashed.
     Interrupted,
+    /// A commit has sent its first write after its call had ended.
+    InBackground,
     /// The run has ended first.
     StillRunning,
 }
@@ -67,7 +69,7 @@ impl CallEnding {
         match self {
             CallEnding::Failed(Error::KeyExists { .. }) => false,
             CallEnding::Failed(error) => !error.is_conflict(),
-            CallEnding::Dropped | CallEnding::Interrupted => true,
+            CallEnding::Dropped | CallEnding::Interrupted | CallEnding::InBackground => true,
             CallEnding::Succeeded | CallEnding::ClosureFailed | CallEnding::StillRunning => false,
         }
     }
@@ -91,6 +93,8 @@ enum LogEntry {
 
 struct LoggedCall {
     client: ClientId,
+    /// The task that has begun it. A group commit has its own.
+    task: u64,
     label: &'static str,
     /// The [transacting](TRANSACTING) call that has ended with this one.
     outer: Option<&'static str>,
@@ -100,6 +104,8 @@ struct LoggedCall {
     snapshot_age_ms: u64,
     keys: Vec<(Bytes, KeyUse)>,
     has_more_keys: bool,
+    /// Those of its keys that a raw write has changed while it ran.
+    applied: Vec<Bytes>,
     /// Its row in the timeline.
     row: Option<usize>,
 }
@@ -117,11 +123,13 @@ impl CallLog {
         &mut self,
         now: Instant,
         client: ClientId,
+        task: u64,
         label: &'static str,
     ) -> CallNumber {
         self.begun += 1;
         let call = LoggedCall {
             client,
+            task,
             label,
             outer: None,
             began: now,
@@ -129,6 +137,7 @@ impl CallLog {
             snapshot_age_ms: 0,
             keys: Vec::new(),
             has_more_keys: false,
+            applied: Vec::new(),
             row: None,
         };
         self.running.insert(CallNumber(self.begun), call);
@@ -176,6 +185,39 @@ impl CallLog {
         }
     }
 
+    /// Whether a call has sent a write of this transaction.
+    pub(crate) fn has_write_of(&self, start_ts: u64) -> bool {
+        self.transactions
+            .get(&start_ts)
+            .is_some_and(|txn| txn.primary.is_some())
+    }
+
+    /// Adds a raw write that a store has applied to its call, or notes it if that has ended.
+    pub(crate) fn on_raw_write(
+        &mut self,
+        now: Instant,
+        client: ClientId,
+        command: &Command,
+        format: KeyFormat,
+    ) {
+        let writes = access::of_request(command);
+        let mut has_call = false;
+        for call in self.running.values_mut().filter(|it| it.client == client) {
+            has_call |= call.has_more_keys;
+            for (key, _) in writes.iter().filter(|write| call.keys.contains(write)) {
+                call.applied.push(key.clone());
+                has_call = true;
+            }
+        }
+        if !has_call && let Some((key, used)) = writes.first() {
+            let write = format.show_use(key, used);
+            self.note(
+                now,
+                format!("a raw write of {client} is applied after the end of its call: {write}"),
+            );
+        }
+    }
+
     /// Returns whether a transaction is committed now, and was not before. `is_committed` gets its
     /// primary key.
     pub(crate) fn check_commit(
@@ -210,6 +252,12 @@ impl CallLog {
     ) -> Option<ClientId> {
         let mut call = self.running.remove(&call)?;
         let client = call.client;
+        // A member of a group commit sends no requests itself.
+        if let CallEnding::Failed(Error::Undetermined(commit)) = &ending
+            && self.transactions.contains_key(&commit.start_ts.as_u64())
+        {
+            call.start_ts = Some(commit.start_ts.as_u64());
+        }
         let is_routine = ending == CallEnding::Succeeded
             && call.keys.is_empty()
             && ROUTINE.contains(&call.label);
@@ -230,8 +278,9 @@ impl CallLog {
     ) -> bool {
         if let Some((at, LogEntry::Call(step, step_ending))) = self.entries.back_mut()
             && TRANSACTING.contains(&call.label)
-            && matches!(step.label, "begin" | "commit")
+            && matches!(step.label, "begin" | "timestamp" | "commit")
             && step.outer.is_none()
+            && step.task == call.task
             && (*at, step.client, &*step_ending) == (now, call.client, ending)
         {
             step.outer = Some(call.label);
@@ -268,8 +317,11 @@ impl CallLog {
 
 impl LoggedCall {
     /// Whether a request is one that the application has asked for. A commit also reads, to
-    /// validate a serializable transaction.
+    /// validate a serializable transaction, and a raw call does so to test a route.
     fn shows(&self, command: &Command) -> bool {
+        if let Command::RawGet(get) = command {
+            return self.label == "raw_get" && self.keys.iter().all(|(key, _)| *key == get.key);
+        }
         self.label != "commit" || crate::request::is_write(command)
     }
 
