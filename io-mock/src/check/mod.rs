@@ -41,6 +41,9 @@
 //! - A leader can serve a stale read above its safe timestamp to a client that took it for a
 //!   follower. The read can miss an async commit, so stale reads at that timestamp are excused
 //!   (`sim::state::stale_reads`).
+//! - In the history of an application, reads that ignore locks and the values of erased ranges are
+//!   left out (`sim::trace::client_history`). A transaction that is not recorded may overlap an
+//!   earlier one (`isolation`).
 //! - A paused client gets no timers. Its calls may outlive their timeout until it resumes.
 //! - A transaction that has deleted its own insert may leave no `Delete` record (`txn_outcome`).
 //! - The `for_update_ts` of a dropped lock call is not known. A commit that only locks the key may

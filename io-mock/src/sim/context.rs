@@ -15,7 +15,7 @@ use crate::cluster::ClusterState;
 use crate::cluster::pd::keyspaces::id_of;
 use crate::cluster::types::StoreId;
 use crate::handle::Cluster;
-use crate::history::Recorder;
+use crate::history::{History, Recorder};
 use crate::sim::config::SimConfig;
 use crate::sim::fault_plan::list::{Fault, Faults};
 use crate::sim::real_driver::OnRealCluster;
@@ -567,7 +567,7 @@ impl Checker<'_> {
     ///
     /// The first violation, or no client was recorded.
     pub fn clients(&self) -> CheckResult {
-        let history = self.sim.recorder.lock();
+        let history = self.checked_history();
         if history.transactions.is_empty() && history.raw.is_empty() {
             return Err(check::not_recorded(
                 "no client of `Sim::client` or `Sim::raw_client` sent a request",
@@ -583,7 +583,15 @@ impl Checker<'_> {
                 "the run has no client of `Sim::client` or `Sim::raw_client`",
             ));
         }
-        check::clients(&self.sim.recorder.lock(), &self.truth)
+        check::clients(&self.checked_history(), &self.truth)
+    }
+
+    fn checked_history(&self) -> History {
+        self.sim
+            .shared
+            .lock()
+            .client_history
+            .without_erased_values()
     }
 
     /// Checks that raw reads are current, no raw write is lost, and raw calls are linearizable.

@@ -275,7 +275,7 @@ impl fmt::Display for Pending {
             WaitReason::Timestamp => write!(f, "waits for a timestamp"),
             WaitReason::Http => write!(f, "waits for an HTTP response"),
             WaitReason::FeedCall => write!(f, "waits for the call of a change feed to open"),
-            WaitReason::Frozen => write!(f, "never ends, since its process has crashed"),
+            WaitReason::Frozen => write!(f, "never ends, since its process has ended"),
             WaitReason::Time { until, why } => {
                 write!(f, "sleeps until {} ms ({why})", until.as_millis())
             }

@@ -3,6 +3,7 @@
 
 mod applications;
 mod election;
+mod false_alarms;
 mod processes;
 mod reports;
 mod tokio_driver;

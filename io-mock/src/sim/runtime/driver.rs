@@ -109,6 +109,24 @@ impl SimDriver {
         }
     }
 
+    /// Notes that the running code uses this client. Returns the stage of the client's process.
+    ///
+    /// # Panics
+    ///
+    /// That process has crashed, and the code belongs to a live one, which would wait for ever.
+    fn check_process(&self) -> Option<ProcessStage> {
+        let mut state = self.client.shared.lock();
+        let processes = &mut state.processes;
+        let owner = processes.stage(processes.owner_of(self.client.id)?);
+        #[cfg(feature = "tokio")]
+        processes.adopt_tokio_task(self.client.id);
+        let user = processes.current.map(|id| processes.stage(id));
+        drop(state);
+        let is_kept = owner == ProcessStage::Crashed && user == Some(ProcessStage::Alive);
+        assert!(!is_kept, "{CLIENT_OUTLIVES_CRASH}");
+        Some(owner)
+    }
+
     fn real(&self) -> Option<&dyn Driver> {
         self.client.real.as_ref().map(|real| &*real.driver)
     }
@@ -180,19 +198,9 @@ impl SimDriver {
 
 impl Driver for SimDriver {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        {
-            let mut state = self.client.shared.lock();
-            #[cfg(feature = "tokio")]
-            state.processes.adopt_tokio_task(self.client.id);
-            if state.processes.is_in(self.client.id, ProcessStage::Crashed) {
-                let current = state.processes.current.map(|id| state.processes.stage(id));
-                if current == Some(ProcessStage::Alive) {
-                    drop(state);
-                    panic!("{CLIENT_OUTLIVES_CRASH}");
-                }
-                let waiter = state.operations.add_frozen(self.client.id, reply);
-                return Ticket(waiter.action, 0);
-            }
+        if self.check_process() == Some(ProcessStage::Crashed) {
+            let operations = &mut self.client.shared.lock().operations;
+            return Ticket(operations.add_frozen(self.client.id, reply).action, 0);
         }
         if let Some(tally) = &mut *self.tally() {
             tally.count(&action);
@@ -315,7 +323,7 @@ impl Driver for SimDriver {
     }
 
     fn span(&self, call: &'static str) -> Option<Arc<dyn Span>> {
-        if OWN_WAITS.contains(&call) {
+        if OWN_WAITS.contains(&call) || self.check_process() == Some(ProcessStage::Crashed) {
             return None;
         }
         call_span::begin(&self.client.shared, self.client.id, call)

@@ -7,7 +7,6 @@ use tikv_proto::kvrpcpb::ApiVersion;
 
 use super::SimState;
 use super::key_splits::KeySplits;
-use super::processes::ProcessStage;
 use crate::address_book::Node;
 use crate::by_key;
 use crate::cluster::request_hook;
@@ -33,7 +32,7 @@ impl SimState {
         client: ClientId,
         label: &'static str,
     ) -> Option<CallNumber> {
-        if self.is_internal(client) || self.processes.is_in(client, ProcessStage::Crashed) {
+        if self.is_internal(client) {
             return None;
         }
         let call = self

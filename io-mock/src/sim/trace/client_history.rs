@@ -15,7 +15,7 @@ use tikv_proto::kvrpcpb::{self, KvPair, Op};
 
 use crate::cluster::request_hook;
 use crate::history::{History, Outcome, Query, RawId, Recorder, TxnId};
-use crate::request::region_error;
+use crate::request::{context, region_error};
 use crate::sim::client_id::ClientId;
 
 type Row = (Key, Value);
@@ -30,12 +30,35 @@ pub(crate) struct ClientHistory {
     raw_writes: BTreeMap<u64, Vec<RawId>>,
     /// Keys that were written with a TTL. They may be absent without a deletion.
     expiring: BTreeSet<Bytes>,
+    /// The ranges whose versions any client has erased, outside of a transaction.
+    erased: Vec<KeyRange>,
 }
 
 impl ClientHistory {
     /// Records a client from now on.
     pub(crate) fn add(&mut self, client: ClientId) {
         self.clients.insert(client);
+    }
+
+    /// The history without the values of erased keys, which no commit explains.
+    pub(crate) fn without_erased_values(&self) -> History {
+        let mut history = self.recorder.lock().clone();
+        for erased in &self.erased {
+            for txn in &mut history.transactions {
+                txn.reads.retain(|read| match &read.query {
+                    Query::Keys(keys) => !keys.iter().any(|key| erased.contains(key)),
+                    Query::Range { range, .. } => {
+                        !range.contains(erased.start()) && !erased.contains(range.start())
+                    }
+                });
+                // The reads of a `RecordedClient` refer to the indexes of its writes.
+                if txn.reads.iter().all(|read| read.own_writes == 0) {
+                    let gone = txn.writes.extract_if(.., |(key, _)| erased.contains(key));
+                    txn.locked.extend(gone.map(|(key, _)| key));
+                }
+            }
+        }
+        history
     }
 
     /// A client sends a request.
@@ -46,6 +69,7 @@ impl ClientHistory {
         request: u64,
         command: &Command,
     ) {
+        self.erased.extend(erased_range(command));
         if !self.clients.contains(&client) {
             return;
         }
@@ -167,8 +191,19 @@ fn record_write(history: &mut History, id: TxnId, mutation: &kvrpcpb::Mutation) 
         Op::Insert => history.insert(id, key, value),
         Op::Del => history.write(id, key, None),
         Op::Lock => history.lock(id, key),
+        Op::SharedLock => history.lock_shared(id, key),
         _ => {}
     }
+}
+
+fn erased_range(command: &Command) -> Option<KeyRange> {
+    let (start, end) = match command {
+        Command::DeleteRange(delete) => (&delete.start_key, &delete.end_key),
+        Command::UnsafeDestroyRange(destroy) => (&destroy.start_key, &destroy.end_key),
+        _ => return None,
+    };
+    let end = (!end.is_empty()).then(|| Key::from(end.clone()));
+    Some(KeyRange::new(start.clone(), end))
 }
 
 fn has_ttl(command: &Command) -> bool {
@@ -211,6 +246,10 @@ fn raw_writes(command: &Command) -> Vec<(Key, Option<Value>)> {
 /// The query and the result of a successful read, with its version. Reads of the latest version
 /// have none.
 fn read(command: &Command, response: &Response) -> Option<(u64, Query, Vec<Row>)> {
+    // Such a read ignores locks, so it may miss a commit below its version.
+    if context(command).is_some_and(|it| it.isolation_level() == kvrpcpb::IsolationLevel::Rc) {
+        return None;
+    }
     let (version, query, rows) = match (command, response) {
         (Command::Get(get), Response::Get(reply)) if reply.error.is_none() => {
             let key = Key::from(get.key.clone());

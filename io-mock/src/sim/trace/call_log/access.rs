@@ -155,7 +155,7 @@ impl KeyFormat {
         let show = |value: &Option<Bytes>| value.as_deref().map_or("missing".into(), quoted);
         match used {
             KeyUse::Requested => key,
-            KeyUse::ScanStart => format!("from {key}"),
+            KeyUse::ScanStart => format!("(from {key})"),
             KeyUse::Found(value) => format!("{key} is {}", show(value)),
             KeyUse::Written(Some(value)) => format!("{key} = {}", quoted(value)),
             KeyUse::Written(None) => format!("{key} = nothing"),
