@@ -26,7 +26,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `fault_plan`, `config` | the faults, the cluster and the network that a seed draws |
+//! | `fault_plan`, `config`, `profile` | the faults, the cluster and the network that a seed draws |
 //! | `rng`, `choices` | the random streams, and the draws that an input of the fuzzer dictates |
 //! | `timing` | the timing and the limits of real servers, for the built-in workloads |
 //! | `digest`, `trace` | digest, coverage, event log, the application's calls, HTML timeline |
@@ -55,6 +55,7 @@ mod fault_plan;
 mod lock_expiry;
 mod operations;
 mod process;
+mod profile;
 mod protocol_checks;
 #[cfg_attr(
     not(all(feature = "serve", feature = "workloads")),

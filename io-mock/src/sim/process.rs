@@ -12,7 +12,7 @@ use super::client_id::ClientId;
 use super::context::Sim;
 use super::fault_plan::aims::Moment;
 use super::runtime::driver::SimDriver;
-use super::runtime::panics::drop_ignoring_panics;
+use super::runtime::panics::{drop_ignoring_panics, is_unwinding};
 use super::state::Shared;
 use super::state::processes::{ProcessId, ProcessStage};
 
@@ -188,7 +188,7 @@ impl<F: Future> Future for RunningProcess<'_, F> {
 impl<F> Drop for RunningProcess<'_, F> {
     fn drop(&mut self) {
         // After a failed assertion, the report shows the process as it was.
-        if !std::thread::panicking() {
+        if !is_unwinding() {
             self.shared.lock().kill_process(self.id, "is dropped");
             self.shared
                 .in_process(self.id, || drop_ignoring_panics(self.main.take()));

@@ -12,7 +12,7 @@ use super::application_report::{describe_cluster, finish_log};
 use super::config::SimConfig;
 use super::context::Sim;
 use super::fault_plan::list::{Fault, Faults};
-use super::fault_plan::profile::ApplicationPlan;
+use super::profile::ApplicationPlan;
 use super::report::{Failure, FailureKind, Report};
 use super::rng::SimRng;
 use super::runtime::executor::HaltReason;

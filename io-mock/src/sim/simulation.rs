@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::fault_plan::list::Faults;
-use super::fault_plan::profile::FAULT_DURATION;
+use super::profile::FAULT_DURATION;
 use super::seeded_run::SeededRun;
 use crate::start_versions::{StartVersions, version_setters};
 

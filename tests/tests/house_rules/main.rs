@@ -80,7 +80,12 @@ fn the_simulator_is_deterministic() {
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     let mut broken = impurities(&rust(&parts));
     // tokio's paused clock is virtual, and the watchdog only ends a run that would never end.
-    let allowed = [("paused_tokio.rs", "a clock"), ("watchdog.rs", "")];
+    // `panics.rs` only asks whether its own thread is unwinding.
+    let allowed = [
+        ("paused_tokio.rs", "a clock"),
+        ("runtime/panics.rs", "std::thread reaches"),
+        ("watchdog.rs", ""),
+    ];
     broken.retain(|it| {
         !allowed
             .iter()

@@ -349,7 +349,7 @@ impl EnabledFaults {
     }
 
     /// Enables a fault, or changes its intensity.
-    pub(super) fn set(&mut self, fault: Fault, intensity: Intensity) {
+    pub(crate) fn set(&mut self, fault: Fault, intensity: Intensity) {
         self.intensities.retain(|(other, _)| *other != fault);
         self.intensities.push((fault, intensity));
     }
@@ -418,7 +418,7 @@ impl fmt::Display for EnabledFaults {
     }
 }
 
-pub(super) fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
+pub(crate) fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
     let mut share = |first, last| Intensity::Probability(rng.log_uniform(first..=last) as u32);
     match fault {
         Fault::DropRequest | Fault::DropResponse => share(500, 60_000),

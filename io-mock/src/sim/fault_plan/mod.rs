@@ -5,4 +5,3 @@
 pub(crate) mod aims;
 pub(crate) mod events;
 pub(crate) mod list;
-pub(crate) mod profile;

@@ -1,12 +1,12 @@
 //! The span through which the simulator follows one call of the application.
 
 use std::sync::Arc;
-use std::thread;
 
 use tikv_core::Error;
 use tikv_core::driver::{CallResult, Rpc, Span};
 use tikv_core::wire::Response;
 
+use super::panics::is_unwinding;
 use crate::sim::client_id::ClientId;
 use crate::sim::state::Shared;
 use crate::sim::trace::call_log::{CallEnding, CallNumber};
@@ -61,7 +61,7 @@ impl Span for LoggedSpan {
 impl Drop for LoggedSpan {
     fn drop(&mut self) {
         // A failed assertion drops the other calls, which the report lists as still running.
-        if !thread::panicking() {
+        if !is_unwinding() {
             self.shared.lock().end_call(self.call, CallEnding::Dropped);
         }
     }

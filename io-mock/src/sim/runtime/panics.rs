@@ -63,6 +63,11 @@ pub(crate) fn quietly<T>(act: impl FnOnce() -> T) -> T {
     result
 }
 
+/// Whether a destructor runs because of a panic.
+pub(crate) fn is_unwinding() -> bool {
+    std::thread::panicking()
+}
+
 /// Drops a future of a crashed process. A real crash runs no destructors, so their panics do not
 /// count, such as that of an open transaction of `tikv-client-compat`.
 pub(crate) fn drop_ignoring_panics(future: impl Sized) {

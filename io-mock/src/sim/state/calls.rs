@@ -12,7 +12,7 @@ use crate::by_key;
 use crate::cluster::request_hook;
 use crate::sim::client_id::ClientId;
 use crate::sim::fault_plan::aims::{Aims, Moment};
-use crate::sim::fault_plan::profile::ApplicationPlan;
+use crate::sim::profile::ApplicationPlan;
 use crate::sim::trace::call_log::access::{self, KeyFormat};
 use crate::sim::trace::call_log::{CallEnding, CallLog, CallNumber};
 use crate::sim::trace::describe::{self, RequestRef};

@@ -99,7 +99,7 @@ impl CallLog {
         }
     }
 
-    /// The effect of a write whose result does not tell it.
+    /// The effect of a write whose result leaves that unknown.
     fn real_outcome(
         &self,
         ended: Instant,

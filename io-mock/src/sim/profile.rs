@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use super::aims::Aim;
-use super::list::{EnabledFaults, Fault, Faults, Intensity};
+use super::fault_plan::aims::Aim;
+use super::fault_plan::list::{EnabledFaults, Fault, Faults, Intensity, draw_intensity};
 use crate::sim::config::SimConfig;
 use crate::sim::rng::{ALWAYS, Ppm, SimRng};
 
@@ -118,7 +118,7 @@ fn draw_sparse(allowed: Faults, rng: &mut SimRng) -> EnabledFaults {
     let mut enabled = EnabledFaults::default();
     for _ in 0..rng.range(2..=8) {
         if let Some(&fault) = rng.choose(&allowed) {
-            enabled.set(fault, super::list::draw_intensity(fault, rng));
+            enabled.set(fault, draw_intensity(fault, rng));
         }
     }
     enabled.slow_down(rng.log_uniform(1..=4) as u32);
