@@ -1,4 +1,4 @@
-//! The recent messages of a call, for all its feeds. They tell a slow link from a silent store.
+//! The recent messages of a stream, for all its feeds. They tell a slow link from a silent store.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use crate::base::{Instant, Timestamp};
 
 /// After this time without rows, no more are on their way. Drivers report a large message sooner.
 const ROWS_GAP: Duration = Duration::from_secs(4);
-/// A call that has had only errors for this long may lead to another store. Unlike other requests,
+/// A stream that has had only errors for this long may lead to another store. Unlike other requests,
 /// a registration gets no `StoreNotMatch` there. The driver decides about a new connection.
 const REFUSING_MAX: Duration = Duration::from_secs(5);
 
-/// The times of the last messages. Each begins at the start of the call.
+/// The times of the last messages. Each begins at the start of the stream.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CallActivity {
+pub(super) struct StreamActivity {
     /// The arrival of the last resolved timestamp.
     pub(super) resolved_at: Instant,
     /// The arrival of any other message, such as an error, or of a part of one.
@@ -24,13 +24,13 @@ pub(super) struct CallActivity {
     pub(super) scanned_at: Instant,
     /// The highest timestamp in a message.
     newest: Timestamp,
-    /// The start of the call, as long as all its messages are errors.
+    /// The start of the stream, as long as all its messages are errors.
     refusing_since: Option<Instant>,
 }
 
-impl CallActivity {
+impl StreamActivity {
     pub(super) fn new(now: Instant) -> Self {
-        CallActivity {
+        StreamActivity {
             resolved_at: now,
             rows_at: now,
             scanned_at: now,

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::machine::STALL_MAX;
-use super::shared_call::SharedCalls;
+use super::shared_stream::SharedStreams;
 use crate::base::{Gauge, Instant, Mutex, Timestamp};
 use crate::task::ByteLimit;
 
@@ -16,8 +16,8 @@ const SPLIT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The feeds of one client and its clones.
 pub(crate) struct ClientFeeds {
-    pub(super) calls: SharedCalls,
-    /// The feeds that have had dedicated calls from their start.
+    pub(super) streams: SharedStreams,
+    /// The feeds that have had dedicated streams from their start.
     pub(super) dedicated: Gauge,
     /// The start timestamps of the transactions that a feed has found open.
     pub(super) open_transactions: RecentItems<Timestamp>,
@@ -31,7 +31,7 @@ pub(crate) struct ClientFeeds {
 impl Default for ClientFeeds {
     fn default() -> Self {
         ClientFeeds {
-            calls: SharedCalls::default(),
+            streams: SharedStreams::default(),
             dedicated: Gauge::default(),
             open_transactions: RecentItems::new(STALL_MAX),
             recheck_turn: ByteLimit::new(1),

@@ -18,17 +18,17 @@
 //! | `changes` | the changes that wait for the application, the horizon and the batches |
 //! | `rows` | the matching of one registration's prewrites and commits |
 //! | `pieces` | the division of the range |
-//! | `store_call` | the registrations of one store |
+//! | `store_stream` | the registrations of one store |
 //! | `verdict` | the meaning of each error |
-//! | `activity` | the times of a call's last messages |
-//! | `crowding` | the rule for leaving a call on which other feeds are busy |
+//! | `activity` | the times of a stream's last messages |
+//! | `crowding` | the rule for leaving a stream on which other feeds are busy |
 //! | `missing_lock` | the remedies for a lock that a store tracks although it is gone |
 //! | `machine` | the state of a feed, which turns inputs into steps |
-//! | `shared_call` | one call to a store for many feeds |
+//! | `shared_stream` | one stream to a store for many feeds |
 //! | `client_feeds` | the state that the feeds of a client share |
 //! | `lookups` | the requests that find leaders and raw data |
 //! | `lock_round` | the requests that find and remove locks |
-//! | `task` | the background task that performs the steps and reads the calls |
+//! | `task` | the background task that performs the steps and reads the streams |
 //!
 //! Only `spill::job` and the files after `machine` have I/O.
 
@@ -45,9 +45,9 @@ mod pieces;
 mod planted;
 mod rows;
 mod scope;
-mod shared_call;
+mod shared_stream;
 mod spill;
-mod store_call;
+mod store_stream;
 mod task;
 mod verdict;
 

@@ -1,8 +1,8 @@
 //! The background task of a feed: performs the machine's steps, and passes it their results.
 //!
-//! It never waits for the application or for a request before it reads the calls again. Unread rows
-//! would delay the other feeds of a call, and fill a quota that all subscribers of a store share.
-//! It waits only for its disk, and has dedicated calls for that.
+//! It never waits for the application or for a request before it reads the streams again. Unread rows
+//! would delay the other feeds of a stream, and fill a quota that all subscribers of a store share.
+//! It waits only for its disk, and has dedicated streams for that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -19,7 +19,7 @@ use super::change::ChangeBatch;
 use super::client_feeds::KEYSPACE_INTERVAL;
 use super::lookups::FeedLookups;
 use super::machine::{DiskUse, FeedMachine, FeedStep, LocateJob, LockRound, SafePointJob, TICK};
-use super::shared_call::Subscription;
+use super::shared_stream::Subscription;
 use super::spill::DiskJob;
 use crate::backoff::budget;
 use crate::base::{Counted, Error, Instant, Mutex, OnDrop, Result, Timestamp, Why, boxed};
@@ -28,10 +28,10 @@ use crate::driver::{Endpoint, Io, SpillFile};
 use crate::task::sleep;
 use crate::telemetry::metrics::{FeedMeasure, Measure};
 
-/// The most feeds of a client that have dedicated calls because they may use a disk. Further ones
-/// leave the shared calls once they do, and repeat the scans that are running then.
+/// The most feeds of a client that have dedicated streams because they may use a disk. Further ones
+/// leave the shared streams once they do, and repeat the scans that are running then.
 const DEDICATED_FEEDS_MAX: usize = 16;
-/// The least time between two moves to a new call of a store. They do not help if the link is too
+/// The least time between two moves to a new stream of a store. They do not help if the link is too
 /// slow even for the quiet feeds.
 const MOVE_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -91,7 +91,7 @@ impl SharedFeed {
             shared: self,
             io,
             lookups,
-            calls: BTreeMap::new(),
+            streams: BTreeMap::new(),
             left_crowded_at: Vec::new(),
             dedicated: spill_folder
                 .and_then(|_| lookups.feeds.dedicated.try_increment(DEDICATED_FEEDS_MAX)),
@@ -128,10 +128,10 @@ struct FeedTask<'a> {
     io: &'a Io<'a>,
     lookups: &'a FeedLookups,
     /// By store id.
-    calls: BTreeMap<u64, Subscription<'a>>,
-    /// The stores whose calls it has left lately because of other feeds, and the times.
+    streams: BTreeMap<u64, Subscription<'a>>,
+    /// The stores whose streams it has left lately because of other feeds, and the times.
     left_crowded_at: Vec<(u64, Instant)>,
-    /// Set if all its calls are dedicated.
+    /// Set if all its streams are dedicated.
     dedicated: Option<Counted>,
     /// Each passes its result to the machine.
     jobs: FuturesUnordered<BoxFuture<'a, ()>>,
@@ -142,14 +142,14 @@ struct FeedTask<'a> {
 }
 
 impl<'a> FeedTask<'a> {
-    /// Reads one message of each call, and takes one result of a job.
+    /// Reads one message of each stream, and takes one result of a job.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // First, so that a batch that the application takes meanwhile wakes the task again.
         let _replaced = self.shared.0.lock().task.replace(cx.waker().clone());
         let mut has_worked = false;
         let has_backpressure = self.disk_use() == DiskUse::Backpressure;
-        for store in Vec::from_iter(self.calls.keys().copied()) {
-            // Before each read: a step can close a call, whose messages must not reach the machine.
+        for store in Vec::from_iter(self.streams.keys().copied()) {
+            // Before each read: a step can close a stream, whose messages must not reach the machine.
             has_worked |= self.perform_steps();
             has_worked |= self.leave_if_shared(store);
             if !has_backpressure {
@@ -176,25 +176,25 @@ impl<'a> FeedTask<'a> {
         self.shared.0.lock().machine.disk_use()
     }
 
-    /// Leaves a call with other feeds if this one uses its disk. Returns whether it has.
+    /// Leaves a stream with other feeds if this one uses its disk. Returns whether it has.
     fn leave_if_shared(&mut self, store: u64) -> bool {
-        let call = self.calls.get(&store);
+        let stream = self.streams.get(&store);
         let must_leave =
-            self.disk_use() != DiskUse::Idle && call.is_some_and(|it| !it.make_dedicated());
+            self.disk_use() != DiskUse::Idle && stream.is_some_and(|it| !it.make_dedicated());
         if must_leave {
             self.leave(store);
         }
         must_leave
     }
 
-    fn leave_crowded_calls(&mut self, present: Timestamp, now: Instant) {
+    fn leave_crowded_streams(&mut self, present: Timestamp, now: Instant) {
         self.left_crowded_at
             .retain(|(_, at)| now.since(*at) < MOVE_INTERVAL);
         let may_move = |store: &u64| self.left_crowded_at.iter().all(|it| it.0 != *store);
         let crowded = self
-            .calls
+            .streams
             .iter()
-            .filter(|(store, call)| may_move(store) && call.on_tick(present, now));
+            .filter(|(store, stream)| may_move(store) && stream.on_tick(present, now));
         for store in Vec::from_iter(crowded.map(|(store, _)| *store)) {
             self.left_crowded_at.push((store, now));
             self.leave(store);
@@ -202,23 +202,26 @@ impl<'a> FeedTask<'a> {
     }
 
     fn leave(&mut self, store: u64) {
-        self.calls.remove(&store);
-        self.shared.update(|machine| machine.on_call_left(store));
+        self.streams.remove(&store);
+        self.shared.update(|machine| machine.on_stream_left(store));
     }
 
-    /// Returns whether the call had a message, or has ended.
+    /// Returns whether the stream had a message, or has ended.
     fn read(&mut self, store: u64, cx: &Context<'_>) -> bool {
-        let polled = self.calls.get_mut(&store).map(|call| call.poll_message(cx));
+        let polled = self
+            .streams
+            .get_mut(&store)
+            .map(|stream| stream.poll_message(cx));
         let Some(Poll::Ready(message)) = polled else {
             return false;
         };
         if message.is_err() {
-            self.calls.remove(&store);
+            self.streams.remove(&store);
         }
         let now = self.io.now();
         self.shared.update(|machine| match message {
             Ok(message) => machine.on_message(store, message, now),
-            Err(error) => machine.on_call_ended(store, error, now),
+            Err(error) => machine.on_stream_ended(store, error, now),
         });
         true
     }
@@ -236,14 +239,14 @@ impl<'a> FeedTask<'a> {
         let (oracle, now) = (&self.lookups.handle.cluster.oracle, self.io.now());
         let present = Timestamp::new(oracle.age_of(Timestamp::ZERO, now).as_millis() as u64, 0);
         let (checkpoint, held_bytes, on_disk) = self.shared.update(|machine| {
-            for (store, call) in &self.calls {
-                machine.on_activity(*store, call.activity());
+            for (store, stream) in &self.streams {
+                machine.on_activity(*store, stream.activity());
             }
             machine.on_tick(present, now);
             machine.progress()
         });
         self.perform_steps();
-        self.leave_crowded_calls(present, now);
+        self.leave_crowded_streams(present, now);
         let (feed, lag) = (self.shared.id(), oracle.age_of(checkpoint, now));
         self.io.measure(&Measure::Feed(FeedMeasure::Reading {
             feed,
@@ -300,9 +303,9 @@ impl<'a> FeedTask<'a> {
                 FeedStep::CheckSafePoint(job) => self.jobs.push(boxed(self.check(job))),
                 FeedStep::ResolveLocks(round) => self.jobs.push(boxed(self.resolve(round))),
                 FeedStep::Send(store, to, request) => self.send(store, to, request),
-                FeedStep::Close(store) => drop(self.calls.remove(&store)),
+                FeedStep::Close(store) => drop(self.streams.remove(&store)),
                 FeedStep::CancelAll => {
-                    self.calls.clear();
+                    self.streams.clear();
                     self.jobs.clear();
                 }
                 FeedStep::Report(event) => self.io.report(&event),
@@ -326,8 +329,8 @@ impl<'a> FeedTask<'a> {
     }
 
     fn send(&mut self, store: u64, to: Arc<Endpoint>, request: ChangeDataRequest) {
-        if let Some(call) = self.calls.get_mut(&store) {
-            return call.send(request);
+        if let Some(stream) = self.streams.get_mut(&store) {
+            return stream.send(request);
         }
         let FeedLookups {
             handle,
@@ -337,10 +340,10 @@ impl<'a> FeedTask<'a> {
         } = self.lookups;
         let is_dedicated = self.dedicated.is_some() || self.disk_use() != DiskUse::Idle;
         let timeout = handle.call_options.config.requests.timeout;
-        let call = feeds
-            .calls
+        let stream = feeds
+            .streams
             .subscribe(self.io, scope, (to, request), is_dedicated, timeout);
-        self.calls.insert(store, call);
+        self.streams.insert(store, stream);
     }
 
     fn call(&self) -> Call<'a> {

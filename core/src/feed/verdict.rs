@@ -1,4 +1,4 @@
-//! Judges the end of a registration or of a call. No I/O, no clock.
+//! Judges the end of a registration or of a stream. No I/O, no clock.
 
 use std::time::Duration;
 
@@ -20,15 +20,15 @@ pub(super) enum FeedCause {
     RegionNotFound,
     ServerIsBusy,
     Congested,
-    CallEnded,
+    StreamEnded,
     Silence,
     /// The resolved timestamp does not rise, and no lock was found.
     Stall,
     /// The lookup of another piece has found a newer region.
     Replaced,
     LookupFailed,
-    /// The feed has left a shared call, because of its own backlog or that of another feed.
-    LeftSharedCall,
+    /// The feed has left a shared stream, because of its own backlog or that of another feed.
+    LeftSharedStream,
 }
 
 impl FeedCause {
@@ -43,12 +43,12 @@ impl FeedCause {
             FeedCause::RegionNotFound => ("region_not_found", RegionMiss),
             FeedCause::ServerIsBusy => ("server_is_busy", TikvServerBusy),
             FeedCause::Congested => ("congested", TikvServerBusy),
-            FeedCause::CallEnded => ("call_ended", TikvRpc),
+            FeedCause::StreamEnded => ("call_ended", TikvRpc),
             FeedCause::Silence => ("silence", RegionScheduling),
             FeedCause::Stall => ("stall", RegionMiss),
             FeedCause::Replaced => ("replaced", RegionMiss),
             FeedCause::LookupFailed => ("lookup_failed", RegionMiss),
-            FeedCause::LeftSharedCall => ("left_shared_call", RegionMiss),
+            FeedCause::LeftSharedStream => ("left_shared_call", RegionMiss),
         }
     }
 }
@@ -155,8 +155,8 @@ pub(super) fn on_error_event(
     Ok(Interruption::at(leader, cause, message))
 }
 
-/// Judges the end of a call. `Err` ends the feed.
-pub(super) fn on_call_ended(
+/// Judges the end of a stream. `Err` ends the feed.
+pub(super) fn on_stream_ended(
     error: TransportError,
     store: &Endpoint,
 ) -> Result<Interruption, Error> {
@@ -167,7 +167,7 @@ pub(super) fn on_call_ended(
     match error.is_temporary() {
         false => Err(error),
         true => Ok(Interruption {
-            cause: FeedCause::CallEnded,
+            cause: FeedCause::StreamEnded,
             error,
         }),
     }

@@ -19,9 +19,9 @@ const DISK_RETRY_DELAY: Duration = Duration::from_secs(60);
 pub(in crate::feed) enum DiskUse {
     /// It needs no file.
     Idle,
-    /// It needs dedicated calls, since it may have to stop reading them.
+    /// It needs dedicated streams, since it may have to stop reading them.
     Active,
-    /// It must not read its calls.
+    /// It must not read its streams.
     Backpressure,
 }
 

@@ -17,7 +17,7 @@ use crate::feed::changes::{FeedLimits, HeldChanges};
 use crate::feed::pieces::Pieces;
 use crate::feed::rows::RowMatcher;
 use crate::feed::scope::{FeedScope, RegionLeader};
-use crate::feed::store_call::StoreCall;
+use crate::feed::store_stream::StoreStream;
 use crate::feed::verdict::{FeedCause, Interruption};
 use crate::plant;
 use crate::telemetry::metrics::FeedMeasure;
@@ -32,7 +32,7 @@ pub(crate) struct FeedMachine {
     pub(super) held: HeldChanges,
     pub(super) pieces: Pieces<PieceState>,
     /// By store id.
-    pub(super) calls: BTreeMap<u64, StoreCall>,
+    pub(super) streams: BTreeMap<u64, StoreStream>,
     pub(super) steps: VecDeque<FeedStep>,
     phase: FeedPhase,
     /// A failure since the last progress that the application has not got yet.
@@ -84,7 +84,7 @@ impl FeedMachine {
             scope,
             held: HeldChanges::new(start, limits),
             pieces: Pieces::none(),
-            calls: BTreeMap::new(),
+            streams: BTreeMap::new(),
             steps: VecDeque::new(),
             phase: FeedPhase::Reading(start),
             temporary: None,
@@ -198,7 +198,7 @@ impl FeedMachine {
     fn stop_reading(&mut self, next: FeedPhase) {
         self.phase = next;
         self.pieces = Pieces::none();
-        self.calls.clear();
+        self.streams.clear();
         self.held.prewrite_bytes = 0;
         self.held.exclude_from(self.held.complete().next());
         self.steps.push_back(FeedStep::CancelAll);
@@ -230,7 +230,7 @@ impl FeedMachine {
             (self.advanced_at, self.temporary, self.slow_scans) = (self.now, None, 0);
         }
         if self.held.complete() < self.held.horizon() {
-            for store in Vec::from_iter(self.calls.keys().copied()) {
+            for store in Vec::from_iter(self.streams.keys().copied()) {
                 self.register_queued(store);
             }
             return;
@@ -292,11 +292,11 @@ impl FeedMachine {
         let Some(range) = self.scope.piece_in(&leader) else {
             return;
         };
-        // The call may have reached another store, which now has the old address and keeps it open.
-        let call = self.calls.get(&leader.store);
-        if call.is_some_and(|call| call.endpoint.address() != leader.endpoint.address()) {
-            let moved = Interruption::at(&leader, FeedCause::CallEnded, "it has a new address");
-            self.drop_call(leader.store, &moved);
+        // The stream may have reached another store, which now has the old address and keeps it open.
+        let stream = self.streams.get(&leader.store);
+        if stream.is_some_and(|stream| stream.endpoint.address() != leader.endpoint.address()) {
+            let moved = Interruption::at(&leader, FeedCause::StreamEnded, "it has a new address");
+            self.drop_stream(leader.store, &moved);
         }
         let mut replaced = Vec::new();
         for piece in self.pieces.overlapping(&range) {
@@ -317,28 +317,29 @@ impl FeedMachine {
         }
         self.pieces.cut_out(&range, PieceState::for_part);
         if let Some(piece) = self.pieces.get_mut(range.start()) {
-            let open = || StoreCall::new(leader.endpoint.clone(), self.now);
-            let call = self.calls.entry(leader.store).or_insert_with(open);
-            call.enqueue(range.start().clone());
+            let open = || StoreStream::new(leader.endpoint.clone(), self.now);
+            let stream = self.streams.entry(leader.store).or_insert_with(open);
+            stream.enqueue(range.start().clone());
             piece.state.stage = PieceStage::Queued(leader);
         }
     }
 
     fn register_queued(&mut self, store: u64) {
-        while let Some(call) = self.calls.get_mut(&store)
-            && let Some(start) = call.dequeue(self.held.disk.is_some())
+        while let Some(stream) = self.streams.get_mut(&store)
+            && let Some(start) = stream.dequeue(self.held.disk.is_some())
             && let Some(piece) = self.pieces.get_mut(&start)
             && let Some(leader) = piece.state.leader().cloned()
         {
             let (from, cause) = (piece.resolved(), piece.state.cause.spec().0);
             let remedies = piece.state.remedies;
-            let request_id = call.register(leader.region.id, start, remedies.has_begun(), self.now);
+            let request_id =
+                stream.register(leader.region.id, start, remedies.has_begun(), self.now);
             let scan_from = remedies
                 .searched()
                 .map_or(from, |ts| from.min(ts.previous()));
             let request = self.scope.register(leader.region, request_id, scan_from);
             self.steps.extend([
-                FeedStep::Send(store, call.endpoint.clone(), request),
+                FeedStep::Send(store, stream.endpoint.clone(), request),
                 FeedStep::Measure(FeedMeasure::Registration { cause }),
             ]);
             self.last_serial += 1;
@@ -359,10 +360,10 @@ impl FeedMachine {
     pub(super) fn deregister(&mut self, start: &Key) {
         let piece = self.pieces.get_mut(start);
         if let Some(old) = piece.and_then(|piece| piece.state.registration())
-            && let Some(call) = self.calls.get(&old.leader.store)
+            && let Some(stream) = self.streams.get(&old.leader.store)
         {
             let request = self.scope.deregister(old.leader.region.id, old.request_id);
-            let step = FeedStep::Send(old.leader.store, call.endpoint.clone(), request);
+            let step = FeedStep::Send(old.leader.store, stream.endpoint.clone(), request);
             self.steps.push_back(step);
         }
     }
@@ -380,8 +381,8 @@ impl FeedMachine {
             return;
         };
         let store = piece.state.leader().map(|leader| leader.store);
-        if let Some(call) = store.and_then(|store| self.calls.get_mut(&store)) {
-            call.remove(start, piece.state.registration().map(Registration::id));
+        if let Some(stream) = store.and_then(|store| self.streams.get_mut(&store)) {
+            stream.remove(start, piece.state.registration().map(Registration::id));
         }
         let old = std::mem::replace(&mut piece.state.stage, PieceStage::Locating(serial));
         let mut least_delay = Duration::ZERO;

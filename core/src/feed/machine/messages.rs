@@ -9,11 +9,11 @@ use super::feed::{FeedMachine, RETRY_DELAY};
 use super::state::{FeedStep, Preparation, SafePointJob};
 use crate::base::{Instant, Key, Result, Timestamp, TransportError};
 use crate::feed::rows::{ScanPhase, drop_prewrites};
-use crate::feed::store_call::RegistrationId;
-use crate::feed::verdict::{FeedCause, Interruption, on_call_ended, on_error_event};
+use crate::feed::store_stream::RegistrationId;
+use crate::feed::verdict::{FeedCause, Interruption, on_error_event, on_stream_ended};
 
 impl FeedMachine {
-    /// Takes a message of the open call to a store.
+    /// Takes a message of the open stream to a store.
     pub(in crate::feed) fn on_message(
         &mut self,
         store: u64,
@@ -39,37 +39,37 @@ impl FeedMachine {
         self.settle();
     }
 
-    /// Takes the end of the open call to a store, or the failure to open it.
-    pub(in crate::feed) fn on_call_ended(
+    /// Takes the end of the open stream to a store, or the failure to open it.
+    pub(in crate::feed) fn on_stream_ended(
         &mut self,
         store: u64,
         error: TransportError,
         now: Instant,
     ) {
         self.now = now;
-        let verdict = self.calls.get(&store);
-        match verdict.map(|call| on_call_ended(error, &call.endpoint)) {
-            Some(Ok(interruption)) => self.drop_call(store, &interruption),
+        let verdict = self.streams.get(&store);
+        match verdict.map(|stream| on_stream_ended(error, &stream.endpoint)) {
+            Some(Ok(interruption)) => self.drop_stream(store, &interruption),
             Some(Err(error)) => self.end(error),
             None => {}
         }
         self.settle();
     }
 
-    /// Registers again at a store, after the feed has left a call that it shared with others.
-    pub(in crate::feed) fn on_call_left(&mut self, store: u64) {
-        self.leave_call(store, FeedCause::LeftSharedCall, "");
+    /// Registers again at a store, after the feed has left a stream that it shared with others.
+    pub(in crate::feed) fn on_stream_left(&mut self, store: u64) {
+        self.leave_stream(store, FeedCause::LeftSharedStream, "");
     }
 
-    /// Like [`Self::drop_call`], with an error that names one of the call's regions.
-    pub(super) fn leave_call(&mut self, store: u64, cause: FeedCause, message: &str) {
+    /// Like [`Self::drop_stream`], with an error that names one of the stream's regions.
+    pub(super) fn leave_stream(&mut self, store: u64, cause: FeedCause, message: &str) {
         let leader = self
             .pieces
             .iter()
             .find_map(|piece| piece.state.leader().filter(|it| it.store == store));
         match leader.cloned() {
-            Some(leader) => self.drop_call(store, &Interruption::at(&leader, cause, message)),
-            None => drop(self.calls.remove(&store)),
+            Some(leader) => self.drop_stream(store, &Interruption::at(&leader, cause, message)),
+            None => drop(self.streams.remove(&store)),
         }
     }
 
@@ -102,20 +102,20 @@ impl FeedMachine {
         self.settle();
     }
 
-    /// Cancels a call, and locates its pieces again.
-    pub(super) fn drop_call(&mut self, store: u64, interruption: &Interruption) {
-        let Some(call) = self.calls.remove(&store) else {
+    /// Cancels a stream, and locates its pieces again.
+    pub(super) fn drop_stream(&mut self, store: u64, interruption: &Interruption) {
+        let Some(stream) = self.streams.remove(&store) else {
             return;
         };
         self.steps.push_back(FeedStep::Close(store));
-        for start in call.pieces() {
+        for start in stream.pieces() {
             let preparation = Some(Preparation::ProbeStore(store));
             self.retry(start, interruption.clone(), preparation);
         }
     }
 
     fn piece_of(&self, store: u64, id: RegistrationId) -> Option<Key> {
-        self.calls.get(&store)?.piece(id).cloned()
+        self.streams.get(&store)?.piece(id).cloned()
     }
 
     fn on_rows(&mut self, start: &Key, rows: &[Row]) -> Result<()> {
@@ -131,10 +131,10 @@ impl FeedMachine {
             {
                 registration.rows.on_row(row, &self.scope, &mut self.held)?;
             }
-            if was_scanning && let Some(call) = self.calls.get_mut(&registration.leader.store) {
-                call.last_scan_row_at = self.now;
+            if was_scanning && let Some(stream) = self.streams.get_mut(&registration.leader.store) {
+                stream.last_scan_row_at = self.now;
                 if registration.rows.phase != ScanPhase::Scanning {
-                    call.on_scanned(registration.id());
+                    stream.on_scanned(registration.id());
                     (registration.last_message_at, registration.left_out) =
                         (self.now, Duration::ZERO);
                     // A store scans what GC has left, without an error.

@@ -103,12 +103,15 @@ impl FeedMachine {
         let Some(leader) = piece.state.leader() else {
             return Some(fault_before_registration(piece));
         };
-        let (registration, call) = (piece.state.registration()?, self.calls.get(&leader.store)?);
+        let (registration, stream) = (
+            piece.state.registration()?,
+            self.streams.get(&leader.store)?,
+        );
         let (store, region) = (&leader.endpoint, leader.region.id);
         let is_silent = piece.state.failures.scans > 0
             || self.now.since(registration.last_message_at) >= STALL_MAX;
         Some(match registration.rows.phase {
-            ScanPhase::Scanning if call.scan_silence(self.now) < 2 * STALL_MAX => {
+            ScanPhase::Scanning if stream.scan_silence(self.now) < 2 * STALL_MAX => {
                 // It is probably about to be refused once more.
                 let is_refused =
                     !registration.has_rows && piece.state.failures.backoff.failures() > 0;
@@ -162,12 +165,14 @@ impl FeedMachine {
 }
 
 fn fault_before_registration(piece: &Piece<PieceState>) -> Diagnosis {
-    use FeedCause::{CallEnded, Congested, ServerIsBusy, Silence, Stall};
+    use FeedCause::{Congested, ServerIsBusy, Silence, Stall, StreamEnded};
     let error = piece.state.failures.backoff.last_cause();
     let is_of_store = error.is_some_and(is_store_unreachable);
     let error = error.map_or("its leader is not found".to_owned(), Error::to_string);
     let (cause, remedy) = match piece.state.cause {
-        CallEnded | Congested | ServerIsBusy | Silence => ("store", "check the store and its load"),
+        StreamEnded | Congested | ServerIsBusy | Silence => {
+            ("store", "check the store and its load")
+        }
         _ if is_of_store => ("store", "check the store and the network"),
         Stall => ("lock", "if this lasts, transfer the region's leader"),
         _ => ("region", "check PD, and that the region has a leader"),

@@ -128,7 +128,7 @@ impl FeedMachine {
             .filter(|it| (it.serial, it.rows.resolved) == (stalled.serial, resolved))?;
         let (leader, (rounds, last_at)) = (registration.leader.clone(), registration.unexplained);
         // On a slow link, the commit or the rollback may still be on its way.
-        let activity = self.calls.get(&leader.store)?.activity;
+        let activity = self.streams.get(&leader.store)?.activity;
         if !activity.has_passed(last_at, self.now) {
             return None;
         }

@@ -12,7 +12,7 @@ use crate::driver::Endpoint;
 use crate::feed::missing_lock::RemedyHistory;
 use crate::feed::rows::RowMatcher;
 use crate::feed::scope::RegionLeader;
-use crate::feed::store_call::RegistrationId;
+use crate::feed::store_stream::RegistrationId;
 use crate::feed::verdict::{FeedCause, NotFoundCount};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::FeedMeasure;
@@ -27,15 +27,15 @@ const RESCAN_DELAY_MAX: Duration = Duration::from_secs(60);
 pub(in crate::feed) enum FeedStep {
     /// Finds the leaders of a range, for `on_located`.
     Locate(LocateJob),
-    /// Sends a request on the call to a store, which is opened if there is none.
+    /// Sends a request on the stream to a store, which is opened if there is none.
     Send(u64, Arc<Endpoint>, ChangeDataRequest),
-    /// Cancels the call to a store.
+    /// Cancels the stream to a store.
     Close(u64),
     /// Checks that GC has not passed the start of a scan, for `on_checked`.
     CheckSafePoint(SafePointJob),
     /// Resolves the locks of pieces that do not advance, for `on_locks_resolved`.
     ResolveLocks(LockRound),
-    /// Cancels all calls and jobs, except those of the disk.
+    /// Cancels all streams and jobs, except those of the disk.
     CancelAll,
     Report(Event),
     Measure(FeedMeasure),
@@ -185,7 +185,7 @@ pub(super) struct Registration {
     pub(super) rows: RowMatcher,
     /// The time of the last resolved timestamp, or of the end of the scan.
     pub(super) last_message_at: Instant,
-    /// The time since then in which its call has had other resolved timestamps.
+    /// The time since then in which its stream has had other resolved timestamps.
     pub(super) left_out: Duration,
     pub(super) has_rows: bool,
     /// The rounds that have found no lock to explain its resolved timestamp, and the time of the

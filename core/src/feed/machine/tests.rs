@@ -13,7 +13,7 @@ use super::{FeedMachine, FeedStep, LocateJob, SafePointJob};
 use crate::base::{Error, Instant, KeyCodec, KeyMode, KeyRange, Random};
 use crate::driver::Endpoint;
 use crate::feed::FeedLimits;
-use crate::feed::activity::CallActivity;
+use crate::feed::activity::StreamActivity;
 use crate::feed::scope::{FeedScope, RegionLeader};
 use crate::routing::RegionVerId;
 
@@ -24,7 +24,7 @@ const STORE: u64 = 1;
 struct Script {
     feed: FeedMachine,
     now: Instant,
-    activity: CallActivity,
+    activity: StreamActivity,
     /// The regions that lookups find.
     regions: Vec<RegionLeader>,
     registrations: Vec<ChangeDataRequest>,
@@ -61,7 +61,7 @@ impl Script {
         let mut script = Script {
             feed: FeedMachine::new(scope, START.into(), leaders, limits, backoff, now),
             now,
-            activity: CallActivity::new(now),
+            activity: StreamActivity::new(now),
             regions,
             registrations: Vec::new(),
             lookups: Vec::new(),
@@ -292,11 +292,11 @@ fn memory_is_freed_by_these_rules() {
 }
 
 #[test]
-fn silence_ends_a_registration_or_its_call() {
+fn silence_ends_a_registration_or_its_stream() {
     #[rustfmt::skip]
     check(1 << 20, &[
         ("not before 10 s", "live; wait 9; resolved 20; wait 9", "|20"),
-        ("a silent call is closed", "live; wait 10", "close"),
+        ("a silent stream is closed", "live; wait 10", "close"),
         ("resolved timestamps may be queued behind rows", "live; wait 9; prewrite c=1 11; wait 9", ""),
         ("one of zero does not count", &format!("live{}", "; wait 1; resolved 0".repeat(11)), "deregister"),
         ("the third scan in vain waits twice as long",
@@ -307,7 +307,7 @@ fn silence_ends_a_registration_or_its_call() {
 }
 
 #[test]
-fn a_call_is_left_if_it_only_refuses() {
+fn a_stream_is_left_if_it_only_refuses() {
     #[rustfmt::skip]
     check(1 << 20, &[
         ("after 5 s", "wait 5; error; located; wait 0", "close"),

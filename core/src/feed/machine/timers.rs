@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::feed::FeedMachine;
 use super::state::{FeedStep, PieceState};
 use crate::base::{Instant, Key, Timestamp};
-use crate::feed::activity::CallActivity;
+use crate::feed::activity::StreamActivity;
 use crate::feed::pieces::Piece;
 use crate::feed::rows::ScanPhase;
 use crate::feed::verdict::{FeedCause, Interruption};
@@ -21,30 +21,30 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const SCAN_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 impl FeedMachine {
-    /// Takes the activity of the call to a store, before each tick.
-    pub(in crate::feed) fn on_activity(&mut self, store: u64, activity: CallActivity) {
-        if let Some(call) = self.calls.get_mut(&store) {
-            call.is_resolving = activity.resolved_at > call.activity.resolved_at;
-            call.activity = activity;
+    /// Takes the activity of the stream to a store, before each tick.
+    pub(in crate::feed) fn on_activity(&mut self, store: u64, activity: StreamActivity) {
+        if let Some(stream) = self.streams.get_mut(&store) {
+            stream.is_resolving = activity.resolved_at > stream.activity.resolved_at;
+            stream.activity = activity;
         }
     }
 
     /// Checks all timeouts. `present` is an estimate of PD's clock.
     pub(in crate::feed) fn on_tick(&mut self, present: Timestamp, now: Instant) {
         (self.now, self.present) = (now, present);
-        // Only now: on the same call, a store sees a deregistration before the next registration.
+        // Only now: on the same stream, a store sees a deregistration before the next registration.
         let unused = self
-            .calls
+            .streams
             .iter()
             .filter(|it| it.1.pieces().next().is_none());
         for store in Vec::from_iter(unused.map(|(store, _)| *store)) {
-            self.calls.remove(&store);
+            self.streams.remove(&store);
             self.steps.push_back(FeedStep::Close(store));
         }
-        self.leave_refusing_calls();
+        self.leave_refusing_streams();
         self.check_lag();
         match self.held.has_backpressure() {
-            // The calls are not read, so they seem silent.
+            // The streams are not read, so they seem silent.
             true => self.on_backpressure_tick(),
             false => self.check_silence(),
         }
@@ -52,14 +52,18 @@ impl FeedMachine {
         self.settle();
     }
 
-    /// Leaves the calls that get only errors, unless a registration has lasted for a tick. That one
-    /// is probably queued at the right store, and would lose its turn on a new call.
-    fn leave_refusing_calls(&mut self) {
-        let refusing = self.calls.iter().filter(|(_, call)| {
-            call.activity.keeps_refusing() && call.longest_scan(self.now) < TICK
+    /// Leaves the streams that get only errors, unless a registration has lasted for a tick. That one
+    /// is probably queued at the right store, and would lose its turn on a new stream.
+    fn leave_refusing_streams(&mut self) {
+        let refusing = self.streams.iter().filter(|(_, stream)| {
+            stream.activity.keeps_refusing() && stream.longest_scan(self.now) < TICK
         });
         for store in Vec::from_iter(refusing.map(|(store, _)| *store)) {
-            self.leave_call(store, FeedCause::CallEnded, "it refuses all registrations");
+            self.leave_stream(
+                store,
+                FeedCause::StreamEnded,
+                "it refuses all registrations",
+            );
         }
     }
 
@@ -69,8 +73,8 @@ impl FeedMachine {
             .iter_mut()
             .filter_map(|it| it.state.registration_mut())
         {
-            let call = self.calls.get(&registration.leader.store);
-            if call.is_some_and(|call| call.is_resolving) {
+            let stream = self.streams.get(&registration.leader.store);
+            if stream.is_some_and(|stream| stream.is_resolving) {
                 registration.left_out += TICK;
             }
         }
@@ -86,16 +90,16 @@ impl FeedMachine {
     /// count.
     fn silence_of(&self, piece: &Piece<PieceState>) -> Option<(Key, Duration, bool)> {
         let registration = piece.state.registration()?;
-        let call = self.calls.get(&registration.leader.store)?;
+        let stream = self.streams.get(&registration.leader.store)?;
         let is_scan = registration.rows.phase == ScanPhase::Scanning;
         let (silence, limit) = match is_scan {
-            true if call.activity.is_saturated(self.now) => return None,
+            true if stream.activity.is_saturated(self.now) => return None,
             true => (
-                call.scan_silence(self.now),
+                stream.scan_silence(self.now),
                 SCAN_SILENCE_MAX * (1 << self.slow_scans.min(5)),
             ),
             false => {
-                let silence = call.activity.silence(self.now).max(registration.left_out);
+                let silence = stream.activity.silence(self.now).max(registration.left_out);
                 let doublings = piece.state.failures.scans.saturating_sub(1).min(3);
                 (silence, SILENCE_MAX * (1 << doublings))
             }
@@ -107,7 +111,7 @@ impl FeedMachine {
         let Some(state) = self.pieces.get_mut(start).map(|piece| &mut piece.state) else {
             return;
         };
-        // Also if its call has just been dropped for another piece.
+        // Also if its stream has just been dropped for another piece.
         let (_, kind) = FeedCause::Silence.spec();
         state.failures.backoff.slept(kind, silence);
         let Some(leader) = state.leader() else {
@@ -121,9 +125,9 @@ impl FeedMachine {
             leader.store,
             Interruption::at(leader, FeedCause::Silence, &message),
         );
-        let call = self.calls.get(&store);
-        if call.is_some_and(|call| call.activity.silence(self.now) >= SILENCE_MAX) {
-            return self.drop_call(store, &silent);
+        let stream = self.streams.get(&store);
+        if stream.is_some_and(|stream| stream.activity.silence(self.now) >= SILENCE_MAX) {
+            return self.drop_stream(store, &silent);
         }
         self.deregister(start);
         self.retry(start, silent, None);

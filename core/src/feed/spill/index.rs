@@ -72,7 +72,7 @@ impl SpillIndex {
         self.space.limit() > 0 || self.first().is_some()
     }
 
-    /// Whether so much waits for the disk that the feed must not read its calls.
+    /// Whether so much waits for the disk that the feed must not read its streams.
     pub(in crate::feed) fn has_backpressure(&self) -> bool {
         self.unwritten_bytes > self.portion
     }

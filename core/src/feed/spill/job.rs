@@ -10,7 +10,7 @@ use crate::base::{Timestamp, Why};
 use crate::driver::{Action, Io, Reply, SpillFile};
 use crate::task::{join_all, until};
 
-/// The time after which a disk is taken to hang. The feed may not be reading its calls meanwhile.
+/// The time after which a disk is taken to hang. The feed may not be reading its streams meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The first commit timestamp of a chunk, and a serial number.

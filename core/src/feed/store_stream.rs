@@ -1,10 +1,10 @@
-//! The bookkeeping of a feed's call to one store: its registrations, their queue, and silence.
+//! The bookkeeping of a feed's stream to one store: its registrations, their queue, and silence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::activity::CallActivity;
+use super::activity::StreamActivity;
 use crate::base::{Instant, Key};
 use crate::driver::Endpoint;
 
@@ -21,7 +21,7 @@ pub(super) type RegistrationId = (u64, u64);
 
 /// The pieces whose leader is one store, by their start keys.
 #[derive(Debug)]
-pub(super) struct StoreCall {
+pub(super) struct StoreStream {
     pub(super) endpoint: Arc<Endpoint>,
     queued: BTreeSet<Key>,
     registered: BTreeMap<RegistrationId, Key>,
@@ -32,23 +32,23 @@ pub(super) struct StoreCall {
     counts: BTreeMap<u64, u64>,
     unique_count: u64,
     /// As of the last tick.
-    pub(super) activity: CallActivity,
+    pub(super) activity: StreamActivity,
     /// Whether any resolved timestamp has arrived between the last two ticks.
     pub(super) is_resolving: bool,
     /// The time of the last row of any scan, or of the start of the only one.
     pub(super) last_scan_row_at: Instant,
 }
 
-impl StoreCall {
+impl StoreStream {
     pub(super) fn new(endpoint: Arc<Endpoint>, now: Instant) -> Self {
-        StoreCall {
+        StoreStream {
             endpoint,
             queued: BTreeSet::new(),
             registered: BTreeMap::new(),
             scanning: BTreeMap::new(),
             counts: BTreeMap::new(),
             unique_count: 0,
-            activity: CallActivity::new(now),
+            activity: StreamActivity::new(now),
             is_resolving: false,
             last_scan_row_at: now,
         }

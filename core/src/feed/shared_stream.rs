@@ -1,8 +1,8 @@
-//! One call to a store for all feeds of a client.
+//! One stream to a store for all feeds of a client.
 //!
-//! Each feed has a [`Subscription`], which it uses like a call of its own. Its number is the upper
-//! half of its request ids. A task reads the call, and passes each message to its feed. It stops
-//! while too much is unread, so a feed that may stop reading must have a dedicated call.
+//! Each feed has a [`Subscription`], which it uses like a stream of its own. Its number is the upper
+//! half of its request ids. A task reads the stream, and passes each message to its feed. It stops
+//! while too much is unread, so a feed that may stop reading must have a dedicated stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -17,37 +17,37 @@ use tikv_proto::cdcpb::change_data_request::Request;
 use tikv_proto::cdcpb::event::Event;
 use tikv_proto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 
-use super::activity::{CallActivity, rows_of};
+use super::activity::{StreamActivity, rows_of};
 use super::crowding::{CarriedBytes, Crowding};
 use super::scope::FeedScope;
-use super::store_call::RegistrationId;
+use super::store_stream::RegistrationId;
 use crate::base::{Error, Feature, Instant, Mutex, OnDrop, Timestamp, TransportError, Unsupported};
 use crate::driver::{Action, Endpoint, Io, Reply, RequestSender, RequestStream, Rpc};
 use crate::wire::{Command, Response};
 
-/// The size of unread messages at which the call is not read any further.
+/// The size of unread messages at which the stream is not read any further.
 const UNREAD_BYTES_MAX: usize = 1 << 20;
 /// The memory of a message or a row, beyond its keys and values.
 const OVERHEAD_BYTES: usize = 256;
-/// A call that has been silent for this time may be dead, and gets no more feeds.
+/// A stream that has been silent for this time may be dead, and gets no more feeds.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The age of its messages from which a call is behind. With API v2, they are up to 4 s old anyway.
+/// The age of its messages from which a stream is behind. With API v2, they are up to 4 s old anyway.
 const BEHIND_MS: u64 = 5_000;
 /// The messages after which the reading task lets other tasks run.
 const MESSAGES_PER_POLL: usize = 64;
 
-/// The latest shared call to each store.
+/// The latest shared stream to each store.
 #[derive(Default)]
-pub(super) struct SharedCalls(Mutex<BTreeMap<Option<u64>, Weak<SharedCall>>>);
+pub(super) struct SharedStreams(Mutex<BTreeMap<Option<u64>, Weak<SharedStream>>>);
 
-struct SharedCall {
+struct SharedStream {
     to: Arc<Endpoint>,
     requests: RequestSender,
     state: Mutex<Subscribers>,
 }
 
 struct Subscribers {
-    /// By the number of the subscription. The call ends with the last one.
+    /// By the number of the subscription. The stream ends with the last one.
     inboxes: BTreeMap<u32, Inbox>,
     /// `None` if no feed may join.
     next_number: Option<u32>,
@@ -55,7 +55,7 @@ struct Subscribers {
     /// The keys and values of all messages so far.
     carried_bytes: u64,
     reader: Option<Waker>,
-    activity: CallActivity,
+    activity: StreamActivity,
     end: Option<TransportError>,
 }
 
@@ -68,16 +68,16 @@ struct Inbox {
     crowding: Crowding,
 }
 
-/// One feed's part of a call. Dropping it ends its registrations.
+/// One feed's part of a stream. Dropping it ends its registrations.
 pub(super) struct Subscription<'a> {
-    call: Arc<SharedCall>,
+    stream: Arc<SharedStream>,
     number: u32,
     scope: &'a FeedScope,
     registrations: BTreeSet<RegistrationId>,
 }
 
-impl SharedCalls {
-    /// Sends a feed's first request to a store, on a call that is open if that is possible.
+impl SharedStreams {
+    /// Sends a feed's first request to a store, on a stream that is open if that is possible.
     pub(super) fn subscribe<'a>(
         &self,
         io: &Io<'_>,
@@ -86,15 +86,15 @@ impl SharedCalls {
         is_dedicated: bool,
         timeout: Duration,
     ) -> Subscription<'a> {
-        let (now, mut calls) = (io.now(), self.0.lock());
+        let (now, mut streams) = (io.now(), self.0.lock());
         let registrations = BTreeSet::from([(first.region_id, first.request_id)]);
-        let open = calls.get(&to.store_id()).and_then(Weak::upgrade);
-        if let Some(call) = open.filter(|it| !is_dedicated && it.to.address() == to.address())
-            && let Some(number) = call.join(now)
+        let open = streams.get(&to.store_id()).and_then(Weak::upgrade);
+        if let Some(stream) = open.filter(|it| !is_dedicated && it.to.address() == to.address())
+            && let Some(number) = stream.join(now)
         {
-            drop(calls);
+            drop(streams);
             let mut joined = Subscription {
-                call,
+                stream,
                 number,
                 scope,
                 registrations,
@@ -109,21 +109,21 @@ impl SharedCalls {
             unread_bytes: 0,
             carried_bytes: 0,
             reader: None,
-            activity: CallActivity::new(now),
+            activity: StreamActivity::new(now),
             end: None,
         });
-        let call = Arc::new(SharedCall {
+        let stream = Arc::new(SharedStream {
             to,
             requests,
             state,
         });
         if !is_dedicated {
-            calls.insert(call.to.store_id(), Arc::downgrade(&call));
+            streams.insert(stream.to.store_id(), Arc::downgrade(&stream));
         }
-        drop(calls);
-        call.start(io, first, more, now + timeout);
+        drop(streams);
+        stream.start(io, first, more, now + timeout);
         Subscription {
-            call,
+            stream,
             number: 0,
             scope,
             registrations,
@@ -131,8 +131,8 @@ impl SharedCalls {
     }
 }
 
-impl SharedCall {
-    /// The number of a new subscription, if the call takes one.
+impl SharedStream {
+    /// The number of a new subscription, if the stream takes one.
     fn join(&self, now: Instant) -> Option<u32> {
         let mut state = self.state.lock();
         let is_usable = state.end.is_none()
@@ -146,7 +146,7 @@ impl SharedCall {
         Some(number)
     }
 
-    /// Starts the task that opens and reads the call.
+    /// Starts the task that opens and reads the stream.
     fn start(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -154,25 +154,25 @@ impl SharedCall {
         more: RequestStream,
         deadline: Instant,
     ) {
-        let (call, stopped) = (self.clone(), self.clone());
+        let (stream, stopped) = (self.clone(), self.clone());
         let stopped = OnDrop(move || stopped.end(stopped.broken("its task has stopped")));
         io.spawn("change_feed_call", async move |io| {
             let (_stopped, command) = (stopped, Command::ChangeData(first));
             let opened = async {
-                let rpc = Rpc::new(&call.to, &command, deadline);
+                let rpc = Rpc::new(&stream.to, &command, deadline);
                 match io.perform(Action::Duplex { rpc, more: &more }).await {
                     Some(Reply::Stream(responses)) => responses,
                     _ => Err(TransportError::Refused(Box::new(unsupported_by_driver()))),
                 }
             };
             let mut responses = pin!(opened.try_flatten_stream());
-            if let Err(error) = poll_fn(|cx| call.poll_read(cx, &io, responses.as_mut())).await {
-                call.end(error);
+            if let Err(error) = poll_fn(|cx| stream.poll_read(cx, &io, responses.as_mut())).await {
+                stream.end(error);
             }
         });
     }
 
-    /// Distributes messages until the call fails, or has no feed left.
+    /// Distributes messages until the stream fails, or has no feed left.
     fn poll_read(
         &self,
         cx: &mut Context<'_>,
@@ -240,7 +240,7 @@ impl SharedCall {
 }
 
 impl Subscribers {
-    /// Counts messages as read. Returns the waker of the call's task if that has to go on.
+    /// Counts messages as read. Returns the waker of the stream's task if that has to go on.
     fn release(&mut self, bytes: usize) -> Option<Waker> {
         let was_full = self.unread_bytes >= UNREAD_BYTES_MAX;
         self.unread_bytes -= bytes;
@@ -257,15 +257,15 @@ impl Subscription<'_> {
             Some(Request::Register(_)) | None => self.registrations.insert(id),
         };
         request.request_id |= u64::from(self.number) << u32::BITS;
-        self.call.requests.send(Command::ChangeData(request));
+        self.stream.requests.send(Command::ChangeData(request));
     }
 
-    /// The next message, or the error that has ended the call.
+    /// The next message, or the error that has ended the stream.
     pub(super) fn poll_message(
         &mut self,
         cx: &Context<'_>,
     ) -> Poll<Result<ChangeDataEvent, TransportError>> {
-        let mut state = self.call.state.lock();
+        let mut state = self.stream.state.lock();
         let inbox = state.inboxes.entry(self.number).or_default();
         let Some((message, bytes)) = inbox.messages.pop_front() else {
             inbox.waker = Some(cx.waker().clone());
@@ -286,13 +286,13 @@ impl Subscription<'_> {
         Poll::Ready(Ok(message))
     }
 
-    pub(super) fn activity(&self) -> CallActivity {
-        self.call.state.lock().activity
+    pub(super) fn activity(&self) -> StreamActivity {
+        self.stream.state.lock().activity
     }
 
-    /// Returns whether the rows of other feeds delay this one. The call then takes no more feeds.
+    /// Returns whether the rows of other feeds delay this one. The stream then takes no more feeds.
     pub(super) fn on_tick(&self, present: Timestamp, now: Instant) -> bool {
-        let state = &mut *self.call.state.lock();
+        let state = &mut *self.stream.state.lock();
         let recent = Timestamp::new(present.physical_ms().saturating_sub(BEHIND_MS), 0);
         let (is_behind, feeds) = (!state.activity.has_passed(recent, now), state.inboxes.len());
         let inbox = state.inboxes.entry(self.number).or_default();
@@ -305,9 +305,9 @@ impl Subscription<'_> {
         is_delayed
     }
 
-    /// Keeps other feeds from joining the call. Returns `false` if it has some already.
+    /// Keeps other feeds from joining the stream. Returns `false` if it has some already.
     pub(super) fn make_dedicated(&self) -> bool {
-        let mut state = self.call.state.lock();
+        let mut state = self.stream.state.lock();
         let is_alone = state.inboxes.len() == 1;
         state.next_number.take_if(|_| is_alone);
         is_alone
@@ -316,7 +316,7 @@ impl Subscription<'_> {
 
 impl Drop for Subscription<'_> {
     fn drop(&mut self) {
-        let mut state = self.call.state.lock();
+        let mut state = self.stream.state.lock();
         let inbox = state.inboxes.remove(&self.number).unwrap_or_default();
         let reader = state.release(inbox.messages.iter().map(|(_, bytes)| bytes).sum());
         let stays_open = state.end.is_none() && !state.inboxes.is_empty();
