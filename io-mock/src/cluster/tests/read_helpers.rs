@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::{Context, GetRequest, IsolationLevel, KvPair, ScanRequest};
 
-use super::test_helpers::word;
+use super::test_helpers::error_name;
 use super::{NOW, TestCluster};
 use crate::cluster::types::StoreId;
 
@@ -71,7 +71,7 @@ impl Look {
 pub(super) type Bounds<'a> = (&'a str, &'a str);
 
 impl TestCluster {
-    /// The value and commit version, or the error as one word.
+    /// The value and commit version, or the name of the error.
     pub(super) fn entry(
         &mut self,
         k: &[u8],
@@ -87,13 +87,13 @@ impl TestCluster {
         let response = self.cluster.kv_get(NOW, store, request);
         assert_eq!(response.region_error, None);
         match response.error {
-            Some(error) => Err(word(Some(&error))),
+            Some(error) => Err(error_name(Some(&error))),
             None if response.not_found => Ok(None),
             None => Ok(Some((response.value, response.commit_ts))),
         }
     }
 
-    /// The value as text: empty if there is none, the error's word after `!`.
+    /// The value as text: empty if there is none, the error's name after `!`.
     pub(super) fn see(&mut self, k: &[u8], look: &Look) -> String {
         match self.entry(k, look) {
             Ok(Some((value, _))) => text(&value),
@@ -137,7 +137,7 @@ pub(super) fn row(pair: &KvPair) -> String {
     match &pair.error {
         Some(error) => {
             let key = error.locked.as_ref().map(|lock| text(&lock.key));
-            format!("{}!{}", key.unwrap_or_default(), word(Some(error)))
+            format!("{}!{}", key.unwrap_or_default(), error_name(Some(error)))
         }
         None => format!("{}={}", text(&pair.key), text(&pair.value)),
     }

@@ -1,4 +1,4 @@
-//! Helpers for requests with several keys, and errors as single words.
+//! Helpers for requests with several keys, and short names for key errors.
 
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
@@ -15,14 +15,14 @@ use crate::cluster::mvcc::write_record::{WriteKind, WriteRecord};
 
 /// Builds a prewrite.
 #[derive(Clone)]
-pub(super) struct Pre {
+pub(super) struct PrewriteBuilder {
     pub(super) request: PrewriteRequest,
     pub(super) retry: bool,
 }
 
 /// A prewrite of a transaction.
-pub(super) fn pre(primary: &[u8], start_ts: u64) -> Pre {
-    Pre {
+pub(super) fn prewrite_of(primary: &[u8], start_ts: u64) -> PrewriteBuilder {
+    PrewriteBuilder {
         request: PrewriteRequest {
             primary_lock: Bytes::copy_from_slice(primary),
             start_version: start_ts,
@@ -33,7 +33,7 @@ pub(super) fn pre(primary: &[u8], start_ts: u64) -> Pre {
     }
 }
 
-impl Pre {
+impl PrewriteBuilder {
     /// Adds a mutation.
     pub(super) fn with(mut self, m: Mutation) -> Self {
         self.request.mutations.push(m);
@@ -106,8 +106,8 @@ impl Pre {
 /// Prepares the state for a case.
 pub(super) type Prepare = fn(&mut TestCluster);
 
-/// A key error as one word; empty if there is none.
-pub(super) fn word(error: Option<&KeyError>) -> &'static str {
+/// The short name of a key error; empty if there is none.
+pub(super) fn error_name(error: Option<&KeyError>) -> &'static str {
     let Some(error) = error else { return "" };
     if error.locked.is_some() {
         return "locked";
@@ -115,7 +115,7 @@ pub(super) fn word(error: Option<&KeyError>) -> &'static str {
     if let Some(conflict) = &error.conflict {
         return conflict.reason().as_str_name();
     }
-    let words = [
+    let names = [
         (error.already_exist.is_some(), "exists"),
         (error.assertion_failed.is_some(), "assertion"),
         (error.txn_not_found.is_some(), "no transaction"),
@@ -127,16 +127,16 @@ pub(super) fn word(error: Option<&KeyError>) -> &'static str {
             "lock missing",
         ),
     ];
-    let found = words.iter().find(|(holds, _)| *holds);
-    found.map_or("abort", |(_, word)| word)
+    let found = names.iter().find(|(holds, _)| *holds);
+    found.map_or("abort", |(_, name)| name)
 }
 
-/// The words for conflicts.
+/// The write conflict of an optimistic transaction.
 pub(super) const OPTIMISTIC: &str = "Optimistic";
 /// A version newer than `for_update_ts`.
 pub(super) const RETRY: &str = "PessimisticRetry";
 /// The transaction has been rolled back.
-pub(super) const SELF: &str = "SelfRolledBack";
+pub(super) const SELF_ROLLED_BACK: &str = "SelfRolledBack";
 
 impl TestCluster {
     /// Raises the `max_ts` of all stores.
@@ -154,32 +154,32 @@ impl TestCluster {
     }
 
     /// Sends a prewrite.
-    pub(super) fn run(&mut self, pre: Pre) -> PrewriteResponse {
-        let first = pre.request.mutations.first().map(|m| m.key.clone());
+    pub(super) fn run(&mut self, prewrite: PrewriteBuilder) -> PrewriteResponse {
+        let first = prewrite.request.mutations.first().map(|m| m.key.clone());
         let (context, store) = self.to(&first.unwrap_or_default());
         let context = context.map(|context| {
             Box::new(Context {
-                is_retry_request: pre.retry,
+                is_retry_request: prewrite.retry,
                 ..*context
             })
         });
         let request = PrewriteRequest {
             context,
-            ..pre.request
+            ..prewrite.request
         };
         let response = self.cluster.kv_prewrite(NOW, store, request);
         assert_eq!(response.region_error, None);
         response
     }
 
-    /// Sends a prewrite and returns its first error as one word.
-    pub(super) fn try_run(&mut self, pre: Pre) -> &'static str {
-        word(self.run(pre).errors.first())
+    /// Sends a prewrite and returns the name of its first error.
+    pub(super) fn try_run(&mut self, prewrite: PrewriteBuilder) -> &'static str {
+        error_name(self.run(prewrite).errors.first())
     }
 
     /// Sends a prewrite that must succeed.
-    pub(super) fn must_run(&mut self, pre: Pre) -> PrewriteResponse {
-        let response = self.run(pre);
+    pub(super) fn must_run(&mut self, prewrite: PrewriteBuilder) -> PrewriteResponse {
+        let response = self.run(prewrite);
         assert_eq!(response.errors, []);
         response
     }
@@ -257,7 +257,7 @@ impl TestCluster {
         assert_eq!((response.region_error, response.error), (None, None));
     }
 
-    /// Flushes one key of a pipelined transaction. Returns the error as one word.
+    /// Flushes one key of a pipelined transaction. Returns the name of the error.
     pub(super) fn flush(&mut self, start_ts: u64, generation: u64, m: Mutation) -> &'static str {
         let (context, store) = self.to(&m.key);
         let request = kvrpcpb::FlushRequest {
@@ -272,7 +272,7 @@ impl TestCluster {
         };
         let response = self.cluster.kv_flush(NOW, store, request);
         assert_eq!(response.region_error, None);
-        word(response.errors.first())
+        error_name(response.errors.first())
     }
 
     /// Marks a record with an overlapped rollback and a GC fence.

@@ -1,12 +1,12 @@
-//! Workers that collect garbage, beside writers that leave much of it, readers of old snapshots,
-//! and transactions that stay open for minutes.
+//! GC workers that run concurrently with writers, readers of old snapshots, and transactions that
+//! stay open for minutes.
 //!
-//! TiKV does not refuse reads below the safe point here: what they miss is missing without an
-//! error, as in a real cluster. So a client that reads there, or commits after the traces of a
-//! conflict are gone, breaks the rules for transactions.
+//! As in a real cluster, TiKV does not refuse a read below the safe point: the result silently
+//! lacks the removed versions. So the transaction checks fail if a client reads below the safe
+//! point, or commits after GC has removed a conflicting version.
 //!
-//! Unless the run is pinned to `master`, the seed also draws late barriers, a TiDB that collects
-//! garbage too, and keyspaces. Recorded seeds are pinned, and keep their course that way.
+//! Unless the run is pinned to `master`, the seed also draws late barriers, a TiDB that runs its
+//! own GC, and keyspaces. Recorded seeds are pinned, so these draws do not change their runs.
 
 mod keyspaces;
 mod late_barriers;
@@ -28,22 +28,22 @@ use crate::check::{CheckResult, Violation};
 use crate::sim::{CoveragePoint, Fault, Sim, SimConfig, SpawnedTask};
 
 const KEYS: u64 = 20;
-/// How much longer faults last than in other workloads, and how much rarer they are: a round takes
-/// minutes.
-const SLOWER: u32 = 100;
-/// For how long workers keep old versions.
+/// The factor by which faults are longer and rarer than in other workloads, because a GC round
+/// takes minutes.
+const FAULT_SLOWDOWN: u32 = 100;
+/// The time for which workers keep old versions.
 const KEEP_SECS: RangeInclusive<u64> = 1..=200;
-/// How long a worker works before it is replaced.
-const SHIFT: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(900);
+/// The time for which a worker runs before it is replaced.
+const WORKER_LIFETIME: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(900);
 /// The pause between two steps of a transaction that stays open.
-const LONG: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(90);
+const STEP_PAUSE: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(90);
 /// The pause between two transactions.
-const SHORT: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(20);
-/// How long a barrier outlives a client that has crashed.
+const TRANSACTION_PAUSE: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(20);
+/// The time for which a barrier remains after its client has crashed.
 const BARRIER_TTL: Duration = Duration::from_secs(120);
 /// The shortest time to live of locks that heartbeats keep alive.
 const LOCK_TTL_MIN: Duration = Duration::from_secs(5);
-/// How often TiKV asks PD for the safe point.
+/// The interval at which TiKV loads the safe point from PD.
 const TIKV_INTERVAL: Duration = Duration::from_secs(10);
 
 fn key(number: u64) -> Key {
@@ -62,9 +62,9 @@ pub(super) fn split_keys() -> Vec<Bytes> {
         .collect()
 }
 
-/// Makes time for several rounds.
+/// Slows the faults down, so that they span several GC rounds.
 pub(super) fn configure(config: &mut SimConfig) {
-    config.slow_faults_down(SLOWER);
+    config.slow_faults_down(FAULT_SLOWDOWN);
     // Transactions last minutes: with the shortest locks, heartbeats alone would be most requests.
     config.managed_lock_ttl = config.managed_lock_ttl.max(LOCK_TTL_MIN);
 }
@@ -80,20 +80,23 @@ pub async fn run(sim: Sim) -> CheckResult {
     let clients = sim.limit_clients(workers + rng.range(2..=5) as u32);
     let calls = sim.limit_operations(rng.log_uniform(10..=100));
     let keep = Duration::from_secs(rng.log_uniform(KEEP_SECS));
+
     let every_other = (0..KEYS).step_by(2);
     write_first(&sim, every_other.map(|number| (key(number), "0".into()))).await?;
     sim.spawn(remove_old_versions(sim.clone()));
 
-    let neighbours = match sim.is_pinned_to_master() {
-        true => Vec::new(),
-        false => start_neighbours(&sim, clients + 2, keep)?,
+    let neighbours = if sim.is_pinned_to_master() {
+        Vec::new()
+    } else {
+        start_neighbours(&sim, clients + 2, keep)?
     };
     under_faults(&sim, clients, |number| {
         let client = RecordedClient::new(&sim, number);
         async move {
-            match number <= workers {
-                true => worker(client, keep).await,
-                false => user(client, keep, calls).await,
+            if number <= workers {
+                worker(client, keep).await
+            } else {
+                user(client, keep, calls).await
             }
         }
     })
@@ -104,7 +107,7 @@ pub async fn run(sim: Sim) -> CheckResult {
 
     let mut auditor = RecordedClient::without_timeout(&sim, clients + 1);
     resolve_all_locks(&sim, &mut auditor, &KeyRange::all()).await?;
-    whole_round(&mut auditor).await?;
+    check_final_round(&mut auditor).await?;
     let check = sim.check();
     check.protocol_checks()?;
     check.transactions()
@@ -118,7 +121,8 @@ fn start_neighbours(
     keep: Duration,
 ) -> Result<Vec<SpawnedTask<CheckResult>>, Violation> {
     let rng = &mut sim.rng("neighbours of gc");
-    let (has_late_barriers, has_tidb) = (rng.below(4) > 0, rng.below(3) == 0);
+    let has_late_barriers = rng.below(4) > 0;
+    let has_tidb = rng.below(3) == 0;
     let mut tasks = Vec::new();
     if rng.below(6) == 0 {
         keyspaces::create_many(sim, rng.range(128..=300))?;
@@ -128,6 +132,7 @@ fn start_neighbours(
         let time = rng.duration(Duration::ZERO..=sim.config().fault_duration);
         tasks.push(sim.spawn(keyspaces::archive_after(sim.clone(), id, time, has_tidb)));
     }
+
     sim.start_faults();
     if has_late_barriers {
         tasks.push(sim.spawn(late_barriers::run(
@@ -142,7 +147,7 @@ fn start_neighbours(
     Ok(tasks)
 }
 
-/// Does as TiKV does: removes what PD allows it to, until the end of the run.
+/// Simulates the GC of TiKV: periodically removes old versions up to the safe point in PD.
 async fn remove_old_versions(sim: Sim) {
     let mut last = 0;
     loop {
@@ -156,21 +161,21 @@ async fn remove_old_versions(sim: Sim) {
     }
 }
 
-/// Collects garbage, again and again as a new process, while faults happen.
+/// Runs single GC rounds and GC workers while faults are active. The client may crash and restart.
 async fn worker(mut client: RecordedClient, keep: Duration) -> CheckResult {
     let sim = client.sim().clone();
     while sim.faults_active() {
         let work = async |client: &mut RecordedClient| {
             let gc = client.client().await.gc();
             match client.rng.below(4) {
-                // It may fail. The next round does what this one has left.
+                // A round may fail. The next round completes its work.
                 0 => {
                     let caller = caller_of_rounds(&sim);
                     let _ = sim.maybe_cancel(call!(caller, gc.run(keep))).await;
                 }
                 _ => {
                     let _worker = start!(sim, gc.worker(keep));
-                    sim.sleep(client.rng.duration(SHIFT)).await;
+                    sim.sleep(client.rng.duration(WORKER_LIFETIME)).await;
                 }
             }
         };
@@ -181,22 +186,26 @@ async fn worker(mut client: RecordedClient, keep: Duration) -> CheckResult {
 }
 
 fn caller_of_rounds(sim: &Sim) -> Caller {
-    Caller::without_timeout(sim).given(match keyspaces::has_own_gc(sim) {
-        true => Given::KeyspaceGc,
-        false => Given::Nothing,
+    Caller::without_timeout(sim).given(if keyspaces::has_own_gc(sim) {
+        Given::KeyspaceGc
+    } else {
+        Given::Nothing
     })
 }
 
-/// Without barriers and faults, nothing is in the way of a round, and the newest versions stay.
-async fn whole_round(client: &mut RecordedClient) -> CheckResult {
+/// Checks that a GC round completes once barriers and faults are gone, and keeps the newest
+/// versions.
+async fn check_final_round(client: &mut RecordedClient) -> CheckResult {
     let sim = client.sim().clone();
     // PD keeps a barrier for up to a third longer.
     sim.sleep(BARRIER_TTL * 4 / 3).await;
-    let (gc, caller) = (client.client().await.gc(), Caller::without_timeout(&sim));
+    let gc = client.client().await.gc();
+    let caller = Caller::without_timeout(&sim);
     let report = call!(caller, gc.run(Duration::ZERO)).await?;
     if let Some(blocker) = report.blocker {
         return Err(Violation::new("garbage is kept for ever", blocker));
     }
+
     let collected = call!(caller, gc.collected_safe_point()).await?;
     if collected < report.safe_point {
         let detail = format!(
@@ -205,24 +214,32 @@ async fn whole_round(client: &mut RecordedClient) -> CheckResult {
         );
         return Err(Violation::new("garbage is kept for ever", detail));
     }
+
     let status = call!(caller, gc.status()).await?;
     if status.collected < collected || status.safe_point < status.collected {
         let detail = format!("{status:?} after a round up to {collected}");
         return Err(Violation::new("a safe point went back", detail));
     }
+
     sim.sleep(TIKV_INTERVAL).await;
     let txn = client.begin().await?;
     txn.scan(&KeyRange::all(), usize::MAX, false, 256).await?;
     txn.commit().await?;
+
     // A round up to the present safe point changes nothing.
     let at = call!(caller, gc.safe_point()).await?;
     let is_done = Arc::new(AtomicBool::new(false));
     let reported = is_done.clone();
-    let report = move |it: &Progress| reported.store(it.remaining.is_none(), Ordering::Relaxed);
-    let (round, parts) = (start!(sim, gc.run_to(at)), client.rng.range(1..=8) as usize);
+    let on_progress =
+        move |progress: &Progress| reported.store(progress.remaining.is_none(), Ordering::Relaxed);
+    let round = start!(sim, gc.run_to(at));
+    let concurrency = client.rng.range(1..=8) as usize;
     let round = set!(
         sim,
-        round.all_keyspaces().concurrency(parts).on_progress(report)
+        round
+            .all_keyspaces()
+            .concurrency(concurrency)
+            .on_progress(on_progress)
     );
     let again = call!(caller, round.into_future()).await?;
     if again.safe_point != at || !is_done.load(Ordering::Relaxed) {
@@ -235,16 +252,15 @@ async fn whole_round(client: &mut RecordedClient) -> CheckResult {
 /// Writes, reads old snapshots, and keeps transactions open.
 async fn user(mut client: RecordedClient, keep: Duration, calls: u64) -> CheckResult {
     let sim = client.sim().clone();
-    let mut verdict = Ok(());
     for _ in 0..calls {
         if !sim.faults_active() {
             break;
         }
-        let verdict = &mut verdict;
+        let mut verdict = Ok(());
         client
             .run_or_crash(async |client: &mut RecordedClient| {
-                *verdict = match client.rng.below(4) {
-                    0 => stay_open(client).await,
+                verdict = match client.rng.below(4) {
+                    0 => run_long_transaction(client).await,
                     _ => {
                         // A call may fail; the next one tries something else.
                         let _ = write(client).await;
@@ -253,24 +269,24 @@ async fn user(mut client: RecordedClient, keep: Duration, calls: u64) -> CheckRe
                 };
             })
             .await;
-        std::mem::replace(verdict, Ok(()))?;
-        sim.sleep(client.rng.duration(SHORT)).await;
+        verdict?;
+        sim.sleep(client.rng.duration(TRANSACTION_PAUSE)).await;
     }
     client
-        .must_succeed_after_faults(|client| Box::pin(outlive_a_round(client, keep)))
+        .must_succeed_after_faults(|client| Box::pin(commit_after_round(client, keep)))
         .await
 }
 
 async fn write(client: &mut RecordedClient) -> Result<()> {
     let txn = client.begin_any().await?;
     for _ in 0..client.rng.range(1..=4) {
-        change(client, &txn).await?;
+        write_shared_key(client, &txn).await?;
     }
     txn.commit().await
 }
 
 /// Writes or deletes a key that others write, too.
-async fn change(client: &mut RecordedClient, txn: &RecordedTransaction) -> Result<()> {
+async fn write_shared_key(client: &mut RecordedClient, txn: &RecordedTransaction) -> Result<()> {
     let key = key(client.rng.below(KEYS));
     match client.rng.below(3) {
         0 => txn.delete(&key).await,
@@ -281,35 +297,39 @@ async fn change(client: &mut RecordedClient, txn: &RecordedTransaction) -> Resul
     }
 }
 
-/// The name of all barriers of a client, unless a late request for an earlier barrier could change
-/// a later one.
-fn reused_name(client: &RecordedClient) -> Option<String> {
+/// Returns the name that a client reuses for all its barriers. Returns `None` if requests can
+/// arrive late, because a request for an earlier barrier could then change a later one.
+fn reused_barrier_name(client: &RecordedClient) -> Option<String> {
     let faults = client.sim().config().faults.faults();
     let may_be_late = faults.contains(Fault::Delay) || faults.contains(Fault::Duplicate);
     (!may_be_late).then(|| format!("client {}", client.number()))
 }
 
-/// Sometimes tries to move the client's barrier to the present, and may give up. Unless that
-/// succeeds, the barrier must hold as before.
-async fn is_moved(client: &mut RecordedClient) -> bool {
+/// Sometimes tries to move the client's barrier to the current timestamp, and may cancel the call.
+/// Returns whether the call succeeded. Otherwise the barrier must still protect its old timestamp.
+async fn maybe_move_barrier(client: &mut RecordedClient) -> bool {
     let sim = client.sim().clone();
-    let name = reused_name(client).filter(|_| !sim.is_pinned_to_master());
-    let Some(name) = name.filter(|_| client.rng.bool()) else {
+    let Some(name) = reused_barrier_name(client) else {
         return false;
     };
+    if sim.is_pinned_to_master() || !client.rng.bool() {
+        return false;
+    }
+
     let polls = client.rng.range(1..=12);
     let client = client.client().await;
-    let (gc, caller) = (client.gc(), Caller::without_timeout(&sim));
-    let moves = async {
+    let gc = client.gc();
+    let caller = Caller::without_timeout(&sim);
+    let move_barrier = async {
         let now = call!(caller, client.current_timestamp()).await?;
         call!(caller, gc.barrier(&name, now, BARRIER_TTL)).await
     };
-    matches!(sim.cancel_after(polls, moves).await, Some(Ok(_)))
+    matches!(sim.cancel_after(polls, move_barrier).await, Some(Ok(_)))
 }
 
-async fn barrier(client: &mut RecordedClient, txn: &RecordedTransaction) -> Result<Barrier> {
+async fn set_barrier(client: &mut RecordedClient, txn: &RecordedTransaction) -> Result<Barrier> {
     let at = txn.inner().start_timestamp();
-    let name = reused_name(client).unwrap_or(format!("client {} at {at}", client.number()));
+    let name = reused_barrier_name(client).unwrap_or(format!("client {} at {at}", client.number()));
     let gc = client.client().await.gc();
     let caller = Caller::without_timeout(client.sim());
     call!(caller, gc.barrier(&name, at, BARRIER_TTL)).await
@@ -320,18 +340,19 @@ async fn barrier(client: &mut RecordedClient, txn: &RecordedTransaction) -> Resu
 /// # Errors
 ///
 /// The barrier did not hold.
-async fn stay_open(client: &mut RecordedClient) -> CheckResult {
+async fn run_long_transaction(client: &mut RecordedClient) -> CheckResult {
     let Ok(txn) = client.begin_any().await else {
         return Ok(());
     };
     let mut barrier = match client.rng.below(3) {
         0 => None,
-        _ => barrier(client, &txn).await.ok(),
+        _ => set_barrier(client, &txn).await.ok(),
     };
-    if barrier.is_some() && is_moved(client).await {
+    if barrier.is_some() && maybe_move_barrier(client).await {
         barrier = None;
     }
-    match use_for_long(client, txn).await {
+
+    match run_slow_steps(client, txn).await {
         Err(error @ Error::SnapshotTooOld { .. }) if barrier.is_some() => {
             let detail = format!("client {}: {error}", client.number());
             Err(Violation::new("a barrier did not hold", detail))
@@ -341,11 +362,11 @@ async fn stay_open(client: &mut RecordedClient) -> CheckResult {
     }
 }
 
-async fn use_for_long(client: &mut RecordedClient, txn: RecordedTransaction) -> Result<()> {
+async fn run_slow_steps(client: &mut RecordedClient, txn: RecordedTransaction) -> Result<()> {
     let sim = client.sim().clone();
     for _ in 0..client.rng.range(1..=8) {
         match client.rng.below(4) {
-            0 => change(client, &txn).await?,
+            0 => write_shared_key(client, &txn).await?,
             1 => {
                 txn.scan(&KeyRange::all(), usize::MAX, client.rng.bool(), 7)
                     .await?;
@@ -354,21 +375,23 @@ async fn use_for_long(client: &mut RecordedClient, txn: RecordedTransaction) -> 
                 txn.get(&key(client.rng.below(KEYS))).await?;
             }
         }
-        sim.sleep(client.rng.duration(LONG)).await;
+        sim.sleep(client.rng.duration(STEP_PAUSE)).await;
     }
     txn.commit().await
 }
 
-/// A round of garbage collection does not touch a transaction with a barrier.
-async fn outlive_a_round(client: &mut RecordedClient, keep: Duration) -> Result<()> {
-    let txn = match client.number().is_multiple_of(2) {
-        true => client.begin_pessimistic().await?,
-        false => client.begin_pipelined().await?,
+/// Commits a transaction with a barrier after a GC round, which must leave its locks in place.
+async fn commit_after_round(client: &mut RecordedClient, keep: Duration) -> Result<()> {
+    let txn = if client.number().is_multiple_of(2) {
+        client.begin_pessimistic().await?
+    } else {
+        client.begin_pipelined().await?
     };
-    let barrier = barrier(client, &txn).await?;
+    let barrier = set_barrier(client, &txn).await?;
     for key in own_keys(client.number()) {
         txn.put(&key, "locked".into()).await?;
     }
+
     client.sim().sleep(keep).await;
     client.client().await.gc().run(keep / 2).await?;
     txn.commit().await?;

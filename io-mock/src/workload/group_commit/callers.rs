@@ -18,7 +18,8 @@ use crate::workload::txn_register::check_order;
 
 /// `txn.max_entry_bytes` of the clients.
 pub(super) const ENTRY_BYTES_MAX: usize = 140 << 10;
-/// Sizes of values of which a group can have one, that run alone, and that are refused.
+/// The sizes of large values. A group has room for one value of 70 KiB, a value of 130 KiB is
+/// committed without a group, and the largest is refused.
 const LARGE_SIZES: [usize; 4] = [70 << 10, 70 << 10, 130 << 10, ENTRY_BYTES_MAX];
 
 /// The callers that share a client.
@@ -39,27 +40,42 @@ impl<'a> Callers<'a> {
 
     /// Makes the calls of one caller in a round. Many are on the `busy` key.
     pub(super) async fn make_calls(&self, busy: u64, seed: u64) {
-        let (sim, rng) = (&self.run.sim, &mut SimRng::stream(seed, "caller"));
+        let sim = &self.run.sim;
+        let rng = &mut SimRng::stream(seed, "caller");
         for _ in 0..rng.range(1..=2) {
             if rng.bool() {
                 sim.sleep(self.run.draw_time(rng, 4)).await;
             }
+
             // On a real cluster, the faults give most keys a region of their own.
-            let is_busy = rng.below(sim.on_real_cluster().map_or(2, |_| 4)) > 0;
-            let mut call = self.on_key(if is_busy {
-                busy
+            let any_key_one_in = if sim.on_real_cluster().is_some() {
+                4
             } else {
+                2
+            };
+            let number = if rng.below(any_key_one_in) == 0 {
                 rng.below(self.run.keys)
-            });
-            let timeout = (rng.below(3) == 0).then(|| self.run.draw_time(rng, 32) * 4);
+            } else {
+                busy
+            };
+            let mut call = self.begin_call(number);
+
+            let timeout = if rng.below(3) == 0 {
+                Some(self.run.draw_time(rng, 32) * 4)
+            } else {
+                None
+            };
             let is_paused = rng.below(10) == 0;
             if let Some(timeout) = timeout {
                 call.client = call.client.with_timeout(timeout);
             }
             // A call can't return in time while it is not polled.
-            call.caller = Caller::new(sim, &self.driver, timeout.filter(|_| !is_paused));
+            let checked_timeout = if is_paused { None } else { timeout };
+            call.caller = Caller::new(sim, &self.driver, checked_timeout);
+
             if let Some(Err(Error::Undetermined(commit))) = self.drive(call, is_paused, rng).await
-                && let Some(token) = commit.token().filter(|_| rng.bool())
+                && let Some(token) = commit.token()
+                && rng.bool()
             {
                 // The other calls of its group may still be waiting for this commit.
                 let settler = (Caller::new(sim, &self.driver, None), self.client.clone());
@@ -75,10 +91,13 @@ impl<'a> Callers<'a> {
         is_paused: bool,
         rng: &mut SimRng,
     ) -> Option<Result<()>> {
-        let (sim, time) = (&self.run.sim, self.run.draw_time(rng, 32));
-        let mut call = Box::pin(call.make_any(is_paused));
+        let sim = &self.run.sim;
+        let time = self.run.draw_time(rng, 32);
+        let mut call = Box::pin(call.run_random_operation(is_paused));
         if is_paused {
-            let polls = [0, rng.below(4)][rng.index(2)];
+            // Both numbers are always drawn, so that recorded seeds keep their runs.
+            let drawn_polls = rng.below(4);
+            let polls = if rng.below(2) == 0 { 0 } else { drawn_polls };
             if let Some(ended) = sim.cancel_after(polls, &mut call).await {
                 return Some(ended);
             }
@@ -92,20 +111,21 @@ impl<'a> Callers<'a> {
 
     /// Makes concurrent puts without timeouts.
     pub(super) async fn write_together(&self) -> Result<()> {
-        let puts = (0..3).map(|_| self.on_key(0).put());
+        let puts = (0..3).map(|_| self.begin_call(0).put());
         join_all(puts).await.into_iter().collect()
     }
 
     pub(super) async fn read_all(&self) -> Result<()> {
         for number in 0..self.run.keys {
-            self.on_key(number).get().await?;
+            self.begin_call(number).get().await?;
         }
         Ok(())
     }
 
     /// Records the start of a call.
-    fn on_key(&self, number: u64) -> KeyCall<'a> {
-        let (run, sim) = (self.run, &self.run.sim);
+    fn begin_call(&self, number: u64) -> KeyCall<'a> {
+        let run = self.run;
+        let sim = &self.run.sim;
         KeyCall {
             run,
             caller: Caller::new(sim, &self.driver, None),
@@ -118,7 +138,7 @@ impl<'a> Callers<'a> {
 }
 
 impl Run {
-    /// A time between an eighth of a write and so many writes.
+    /// Draws a duration between 1/8 and `writes` times the duration of a write.
     fn draw_time(&self, rng: &mut SimRng, writes: u64) -> Duration {
         self.write_time * rng.log_uniform(8..=writes * 64) as u32 / 64
     }
@@ -138,21 +158,28 @@ struct KeyCall<'a> {
 }
 
 impl KeyCall<'_> {
-    async fn make_any(mut self, is_paused: bool) -> Result<()> {
-        let (kind, is_register) = (self.below(16), !is_counter(self.number));
+    async fn run_random_operation(mut self, is_paused: bool) -> Result<()> {
+        let kind = self.below(16);
+        let is_register = !is_counter(self.number);
         match kind {
             0 | 1 => return self.get().await,
             2 if !is_paused => return self.write_under_lock().await,
             3 if is_register => return self.delete().await,
             _ => {}
         }
-        let one_in = self.run.sim.on_real_cluster().map_or(6, |_| 60);
-        if self.run.has_large_values && self.below(one_in) == 0 {
+
+        let large_one_in = if self.run.sim.on_real_cluster().is_some() {
+            60
+        } else {
+            6
+        };
+        if self.run.has_large_values && self.below(large_one_in) == 0 {
             self.size = LARGE_SIZES[self.below(LARGE_SIZES.len() as u64) as usize];
         }
         if self.size == ENTRY_BYTES_MAX {
             self.caller = self.caller.given(Given::OversizedValue);
         }
+
         match kind {
             4..8 if is_register => self.put().await,
             _ => self.update().await,
@@ -162,14 +189,15 @@ impl KeyCall<'_> {
     async fn get(self) -> Result<()> {
         let client = &self.client;
         let found = call!(self.caller, client.get(key(self.number))).await?;
-        self.decide(RegisterOp::Read(found.as_deref().map(unpadded)));
+        self.record_operation(RegisterOp::Read(found.as_deref().map(unpadded)));
         self.end(CallEnd::Read);
         Ok(())
     }
 
     async fn put(self) -> Result<()> {
-        let (client, value) = (&self.client, self.new_value(None));
-        self.decide(RegisterOp::Write(Some(unpadded(&value))));
+        let client = &self.client;
+        let value = self.new_value(None);
+        self.record_operation(RegisterOp::Write(Some(unpadded(&value))));
         let result = call!(self.caller, client.put(key(self.number), value)).await;
         if result.is_ok() && self.size == ENTRY_BYTES_MAX {
             self.report("oversized value accepted", format!("{result:?}"));
@@ -179,14 +207,18 @@ impl KeyCall<'_> {
 
     async fn delete(self) -> Result<()> {
         let client = &self.client;
-        self.decide(RegisterOp::Write(None));
+        self.record_operation(RegisterOp::Write(None));
         self.end_write(call!(self.caller, client.delete(key(self.number))).await)
     }
 
-    /// Each run of the closure draws its decision.
+    /// Calls `update` or `try_update` with a closure that draws a new decision in each run. Checks
+    /// that the result matches the last run.
     async fn update(self) -> Result<()> {
-        let (client, key, may_fail) = (&self.client, key(self.number), self.below(2) == 0);
-        let (refusal, mut last) = (Error::KeyExists { key: key.clone() }, None);
+        let client = &self.client;
+        let key = key(self.number);
+        let may_fail = self.below(2) == 0;
+        let refusal = Error::KeyExists { key: key.clone() };
+        let mut last_run = None;
         let mut change = |old: Option<Bytes>| {
             let (decision, new) = match self.below(10) {
                 0 if may_fail => (Err(refusal.clone()), old.clone()),
@@ -197,34 +229,37 @@ impl KeyCall<'_> {
                     (Ok(Update::put(value.clone())), Some(value))
                 }
             };
-            self.decide(match decision {
+            self.record_operation(match decision {
                 Ok(Update::Keep) | Err(_) => RegisterOp::Read(old.as_deref().map(unpadded)),
                 Ok(_) => swap(old.as_deref(), new.as_deref()),
             });
-            last = Some((old, new, decision.clone()));
+            last_run = Some((old, new, decision.clone()));
             decision
         };
+
         let result = if may_fail {
             call!(self.caller, client.try_update(&key, change)).await
         } else {
             let change = |old| change(old).unwrap_or(Update::Keep);
             call!(self.caller, client.update(&key, change)).await
         };
-        let is_right = match (&result, &last) {
+
+        let matches_last_run = match (&result, &last_run) {
             (Ok(updated), Some((old, new, Ok(decision)))) => {
                 (&updated.previous, &updated.value) == (old, new)
                     && updated.committed.commit_ts.is_none() == (*decision == Update::Keep)
                     && !matches!(decision, Update::Put(value) if value.len() >= ENTRY_BYTES_MAX)
             }
             (Ok(_), _) => false,
-            (Err(error), _) => *error != refusal || matches!(last, Some((.., Err(_)))),
+            (Err(error), _) => *error != refusal || matches!(last_run, Some((.., Err(_)))),
         };
-        if !is_right {
+        if !matches_last_run {
             self.report(
                 "wrong result of an update",
-                format!("{result:?} after {last:?}"),
+                format!("{result:?} after {last_run:?}"),
             );
         }
+
         match result.map(|updated| updated.committed) {
             Ok(Committed {
                 commit_ts: None, ..
@@ -237,7 +272,9 @@ impl KeyCall<'_> {
 
     /// Keeps the key locked for a while, in a transaction of any commit mode.
     async fn write_under_lock(self) -> Result<()> {
-        let (sim, client, key) = (&self.run.sim, &self.client, key(self.number));
+        let sim = &self.run.sim;
+        let client = &self.client;
+        let key = key(self.number);
         let options = TransactionOptions::pessimistic().lock_timeout(Duration::from_secs(1));
         let options = sim.draw(|rng| options.async_commit(rng.bool()).one_pc(rng.bool()));
         let txn = call!(self.caller, client.begin_with(options)).await?;
@@ -245,7 +282,7 @@ impl KeyCall<'_> {
         sim.sleep(sim.draw(|rng| self.run.draw_time(rng, 8))).await;
         let value = self.new_value(old.as_deref());
         call!(self.caller, txn.put(&key, value.clone())).await?;
-        self.decide(swap(old.as_deref(), Some(&value)));
+        self.record_operation(swap(old.as_deref(), Some(&value)));
         self.end_write(call!(self.caller, txn.commit()).await)
     }
 
@@ -269,11 +306,11 @@ impl KeyCall<'_> {
         result.map(drop)
     }
 
-    fn decide(&self, what: RegisterOp) {
+    fn record_operation(&self, operation: RegisterOp) {
         self.run
             .sim
-            .log(|| format!("call {} on key {}: {what:?}", self.index, self.number));
-        self.run.log().decide(self.index, what);
+            .log(|| format!("call {} on key {}: {operation:?}", self.index, self.number));
+        self.run.log().decide(self.index, operation);
     }
 
     fn end(&self, end: CallEnd) {

@@ -33,6 +33,7 @@ impl Pd {
                 });
             }
         };
+
         let global_gc_barriers = request
             .include_global_gc_barriers
             .then(|| GlobalGcBarriersInfo {
@@ -40,13 +41,13 @@ impl Pd {
             });
         Ok(GetGcStateResponse {
             header: self.header(),
-            gc_state: Some(self.told(now_ms, keyspace, !request.exclude_gc_barriers)),
+            gc_state: Some(self.gc_state_info(now_ms, keyspace, !request.exclude_gc_barriers)),
             global_gc_barriers,
         })
     }
 
-    /// Returns the GC states of all enabled keyspaces. Keyspaces without their own GC only have a
-    /// flag.
+    /// Returns the GC states of all enabled keyspaces. The state of a keyspace without
+    /// keyspace-level GC is empty except for its scope.
     pub fn get_all_keyspaces_gc_states(
         &self,
         now_ms: u64,
@@ -54,11 +55,11 @@ impl Pd {
         request: GetAllKeyspacesGcStatesRequest,
     ) -> Result<GetAllKeyspacesGcStatesResponse, GrpcError> {
         self.check(member, request.header.as_ref())?;
-        let barriers = !request.exclude_gc_barriers;
-        let mut gc_states = vec![self.told(now_ms, NULL_KEYSPACE, barriers)];
+        let with_barriers = !request.exclude_gc_barriers;
+        let mut gc_states = vec![self.gc_state_info(now_ms, NULL_KEYSPACE, with_barriers)];
         for (id, meta) in self.keyspaces().filter(|(_, meta)| is_enabled(meta)) {
             gc_states.push(if is_keyspace_level_gc(meta) {
-                self.told(now_ms, id, barriers)
+                self.gc_state_info(now_ms, id, with_barriers)
             } else {
                 tikv_proto::pdpb::GcState {
                     keyspace_scope: scope(id),
@@ -66,6 +67,7 @@ impl Pd {
                 }
             });
         }
+
         let global_gc_barriers = if request.exclude_global_gc_barriers {
             Vec::new()
         } else {
@@ -78,15 +80,24 @@ impl Pd {
         })
     }
 
-    fn told(&self, now_ms: u64, keyspace: u32, barriers: bool) -> tikv_proto::pdpb::GcState {
-        let untouched = GcState::default();
-        let state = self.gc.of(keyspace).unwrap_or(&untouched);
-        let gc_barriers = state
-            .barriers
-            .iter()
-            .filter(|_| barriers)
-            .map(|(id, barrier)| barrier_info(now_ms, id, *barrier))
-            .collect();
+    /// Returns the GC state of a keyspace as a protobuf message.
+    fn gc_state_info(
+        &self,
+        now_ms: u64,
+        keyspace: u32,
+        with_barriers: bool,
+    ) -> tikv_proto::pdpb::GcState {
+        let initial = GcState::default();
+        let state = self.gc.of(keyspace).unwrap_or(&initial);
+        let gc_barriers = if with_barriers {
+            state
+                .barriers
+                .iter()
+                .map(|(id, barrier)| barrier_info(now_ms, id, *barrier))
+                .collect()
+        } else {
+            Vec::new()
+        };
         tikv_proto::pdpb::GcState {
             keyspace_scope: scope(keyspace),
             is_keyspace_level_gc: keyspace != NULL_KEYSPACE,
@@ -97,9 +108,10 @@ impl Pd {
     }
 
     fn global_barriers(&self, now_ms: u64) -> Vec<GlobalGcBarrierInfo> {
-        let barriers = self.gc.global.iter();
-        barriers
-            .map(|(id, barrier)| global_info(now_ms, id, *barrier))
+        self.gc
+            .global
+            .iter()
+            .map(|(id, barrier)| global_barrier_info(now_ms, id, *barrier))
             .collect()
     }
 
@@ -160,7 +172,7 @@ impl Pd {
     ) -> Result<SetGcBarrierResponse, GrpcError> {
         self.check(member, request.header.as_ref())?;
         let barrier = Barrier::new(now_ms, request.barrier_ts, request.ttl_seconds);
-        let set = positive(request.ttl_seconds)
+        let set = check_ttl(request.ttl_seconds)
             .and_then(|()| self.gc_scope(request.keyspace_scope.as_ref(), false))
             .and_then(|keyspace| self.put_barrier(keyspace, &request.barrier_id, barrier));
         Ok(match set {
@@ -181,9 +193,9 @@ impl Pd {
         id: &str,
         barrier: Barrier,
     ) -> Result<(), String> {
-        barrier_id(id)?;
+        check_barrier_id(id)?;
         let state = self.gc.of_mut(keyspace);
-        behind(barrier, state.txn_safe_point, "GCBarrier", "GC barrier")?;
+        check_barrier_ts(barrier, state.txn_safe_point, "GCBarrier", "GC barrier")?;
         state.barriers.insert(id.to_owned(), barrier);
         Ok(())
     }
@@ -200,7 +212,7 @@ impl Pd {
         let deleted = self
             .gc_scope(request.keyspace_scope.as_ref(), false)
             .and_then(|keyspace| {
-                barrier_id(id)?;
+                check_barrier_id(id)?;
                 Ok(self.gc.of_mut(keyspace).barriers.remove(id))
             });
         Ok(match deleted {
@@ -224,13 +236,13 @@ impl Pd {
     ) -> Result<SetGlobalGcBarrierResponse, GrpcError> {
         self.check(member, request.header.as_ref())?;
         let barrier = Barrier::new(now_ms, request.barrier_ts, request.ttl_seconds);
-        let set = positive(request.ttl_seconds)
-            .and_then(|()| named(&request.barrier_id))
+        let set = check_ttl(request.ttl_seconds)
+            .and_then(|()| check_id_not_empty(&request.barrier_id))
             .and_then(|()| self.put_global_barrier(&request.barrier_id, barrier));
         Ok(match set {
             Ok(()) => SetGlobalGcBarrierResponse {
                 header: self.header(),
-                new_barrier_info: Some(global_info(now_ms, &request.barrier_id, barrier)),
+                new_barrier_info: Some(global_barrier_info(now_ms, &request.barrier_id, barrier)),
             },
             Err(message) => SetGlobalGcBarrierResponse {
                 header: self.error_header(ErrorType::Unknown, message),
@@ -245,7 +257,7 @@ impl Pd {
         barrier: Barrier,
     ) -> Result<(), String> {
         let bound = self.gc.txn_safe_point_max();
-        behind(barrier, bound, "GlobalGCBarrier", "global GC barrier")?;
+        check_barrier_ts(barrier, bound, "GlobalGCBarrier", "global GC barrier")?;
         self.gc.global.insert(id.to_owned(), barrier);
         Ok(())
     }
@@ -259,13 +271,13 @@ impl Pd {
     ) -> Result<DeleteGlobalGcBarrierResponse, GrpcError> {
         self.check(member, request.header.as_ref())?;
         let id = &request.barrier_id;
-        Ok(match named(id) {
+        Ok(match check_id_not_empty(id) {
             Ok(()) => DeleteGlobalGcBarrierResponse {
                 deleted_barrier_info: self
                     .gc
                     .global
                     .remove(id)
-                    .map(|barrier| global_info(now_ms, id, barrier)),
+                    .map(|barrier| global_barrier_info(now_ms, id, barrier)),
                 header: self.header(),
             },
             Err(message) => DeleteGlobalGcBarrierResponse {
@@ -282,37 +294,44 @@ fn scope(keyspace: u32) -> Option<KeyspaceScope> {
     })
 }
 
-fn positive(ttl_seconds: i64) -> Result<(), String> {
-    match ttl_seconds > 0 {
-        true => Ok(()),
-        false => Err(format!(
+fn check_ttl(ttl_seconds: i64) -> Result<(), String> {
+    if ttl_seconds <= 0 {
+        return Err(format!(
             "[PD:common:ErrInvalidArgument]invalid argument, ttl: {ttl_seconds}s"
-        )),
+        ));
     }
+    Ok(())
 }
 
-fn named(id: &str) -> Result<(), String> {
-    match id.is_empty() {
-        true => Err("[PD:common:ErrInvalidArgument]invalid argument, barrierID: ".to_owned()),
-        false => Ok(()),
+fn check_id_not_empty(id: &str) -> Result<(), String> {
+    if id.is_empty() {
+        return Err("[PD:common:ErrInvalidArgument]invalid argument, barrierID: ".to_owned());
     }
+    Ok(())
 }
 
-fn barrier_id(id: &str) -> Result<(), String> {
+fn check_barrier_id(id: &str) -> Result<(), String> {
     if id == GC_WORKER {
         return Err(format!(
             "[PD:gc:ErrReservedGCBarrierID]trying to set a GC barrier with reserved barrier ID {id}"
         ));
     }
-    named(id)
+    check_id_not_empty(id)
 }
 
-fn behind(barrier: Barrier, txn_safe_point: u64, code: &str, what: &str) -> Result<(), String> {
+/// Refuses a barrier below the transaction safe point. `code` and `kind` name the type of barrier
+/// in the error code and in the message.
+fn check_barrier_ts(
+    barrier: Barrier,
+    txn_safe_point: u64,
+    code: &str,
+    kind: &str,
+) -> Result<(), String> {
     if barrier.ts >= txn_safe_point {
         return Ok(());
     }
     Err(format!(
-        "[PD:gc:Err{code}TSBehindTxnSafePoint]trying to set a {what} on ts {} which is already behind \
+        "[PD:gc:Err{code}TSBehindTxnSafePoint]trying to set a {kind} on ts {} which is already behind \
          the txn safe point {txn_safe_point}",
         barrier.ts
     ))
@@ -326,7 +345,7 @@ fn barrier_info(now_ms: u64, id: &str, barrier: Barrier) -> GcBarrierInfo {
     }
 }
 
-fn global_info(now_ms: u64, id: &str, barrier: Barrier) -> GlobalGcBarrierInfo {
+fn global_barrier_info(now_ms: u64, id: &str, barrier: Barrier) -> GlobalGcBarrierInfo {
     GlobalGcBarrierInfo {
         barrier_id: id.to_owned(),
         barrier_ts: barrier.ts,
@@ -339,10 +358,6 @@ mod tests {
     use super::*;
     use crate::cluster::pd::test_util::{header, message, pd};
 
-    fn of(keyspace: u32) -> Option<KeyspaceScope> {
-        scope(keyspace)
-    }
-
     #[test]
     fn keyspaces_share_the_points_unless_they_collect_for_themselves() {
         let mut pd = pd();
@@ -352,7 +367,7 @@ mod tests {
         let mut advance = |keyspace, target| {
             let request = AdvanceTxnSafePointRequest {
                 header: header(),
-                keyspace_scope: of(keyspace),
+                keyspace_scope: scope(keyspace),
                 target,
             };
             pd.advance_txn_safe_point(1, 0, request).unwrap()
@@ -361,10 +376,11 @@ mod tests {
         assert_eq!(advance(NULL_KEYSPACE, 10).new_txn_safe_point, 10);
         assert!(message(&advance(shares, 30).header).contains("not enabled"));
         assert!(message(&advance(99, 30).header).contains("does not exist"));
+
         let state = |keyspace| {
             let request = GetGcStateRequest {
                 header: header(),
-                keyspace_scope: of(keyspace),
+                keyspace_scope: scope(keyspace),
                 ..Default::default()
             };
             let state = pd.get_gc_state(1, 0, request).unwrap().gc_state.unwrap();
@@ -372,6 +388,7 @@ mod tests {
         };
         assert_eq!(state(own), (true, 20));
         assert_eq!(state(shares), (false, 10));
+
         let all = GetAllKeyspacesGcStatesRequest {
             header: header(),
             ..Default::default()
@@ -403,6 +420,7 @@ mod tests {
         assert_eq!(advanced.new_txn_safe_point, 15);
         assert!(advanced.blocker_description.contains("GlobalGCBarrier"));
         assert!(message(&set(&mut pd, 14).header).contains("behind"));
+
         let request = DeleteGlobalGcBarrierRequest {
             header: header(),
             barrier_id: "br".to_owned(),
@@ -424,7 +442,7 @@ mod tests {
             ("b", 20, 0, "ttl"),
             ("b", 9, 1, "behind"),
         ];
-        for (barrier_id, barrier_ts, ttl_seconds, why) in cases {
+        for (barrier_id, barrier_ts, ttl_seconds, expected) in cases {
             let request = SetGcBarrierRequest {
                 header: header(),
                 barrier_id: barrier_id.to_owned(),
@@ -434,7 +452,7 @@ mod tests {
             };
             let refused = pd.set_gc_barrier(1, 0, request).unwrap();
             assert!(
-                message(&refused.header).contains(why),
+                message(&refused.header).contains(expected),
                 "{barrier_id:?} {refused:?}"
             );
         }

@@ -6,7 +6,7 @@ use tikv_proto::kvrpcpb::prewrite_request::PessimisticAction::{
 use tikv_proto::kvrpcpb::{BatchGetRequest, Context, GetRequest};
 
 use crate::cluster::store::StoreLoad;
-use crate::cluster::tests::test_helpers::{Pre, pre};
+use crate::cluster::tests::test_helpers::{PrewriteBuilder, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster};
 use crate::cluster::types::RegionId;
 
@@ -30,7 +30,7 @@ impl TestCluster {
 
 /// Prewrites the key, in an optimistic or pessimistic transaction, with or without a pessimistic
 /// lock.
-fn one(b: &mut TestCluster, start_ts: u64, pessimistic: bool, locked: bool) -> Pre {
+fn one(b: &mut TestCluster, start_ts: u64, pessimistic: bool, locked: bool) -> PrewriteBuilder {
     if locked {
         b.must_lock(K, K, start_ts, start_ts);
     }
@@ -39,7 +39,7 @@ fn one(b: &mut TestCluster, start_ts: u64, pessimistic: bool, locked: bool) -> P
     } else {
         SkipPessimisticCheck
     };
-    let one = pre(K, start_ts).put(&[K]);
+    let one = prewrite_of(K, start_ts).put(&[K]);
     match pessimistic {
         true => one.pessimistic(start_ts, &[action]),
         false => one,

@@ -2,7 +2,7 @@
 
 use tikv_proto::kvrpcpb::{Assertion, Op};
 
-use crate::cluster::tests::test_helpers::{Prepare, pre, word};
+use crate::cluster::tests::test_helpers::{Prepare, error_name, prewrite_of};
 use crate::cluster::tests::{TestCluster, mutation, put};
 
 #[test]
@@ -21,8 +21,8 @@ fn test_write_conflict() {
     let k = b"key";
     assert_eq!(b.flush(1, 1, put(k, b"v")), "");
     assert_eq!(b.flush(2, 2, put(k, b"v")), "locked");
-    assert_eq!(word(Some(&b.must_lock_err(k, k, 2, 2))), "locked");
-    assert_eq!(b.try_run(pre(k, 2).put(&[k])), "locked");
+    assert_eq!(error_name(Some(&b.must_lock_err(k, k, 2, 2))), "locked");
+    assert_eq!(b.try_run(prewrite_of(k, 2).put(&[k])), "locked");
     b.must_lock(b"key2", b"key2", 1, 1);
     assert_eq!(b.flush(2, 3, put(b"key2", b"v")), "locked");
     b.must_prewrite_put(b"key3", b"v", b"key3", 1);
@@ -102,9 +102,9 @@ fn test_check_data_constraint() {
     for (prepare, expected) in cases {
         let mut b = TestCluster::new();
         prepare(&mut b);
-        let insert = pre(b"a", 20).with(mutation(Op::Insert, b"a", b"v"));
+        let insert = prewrite_of(b"a", 20).with(mutation(Op::Insert, b"a", b"v"));
         assert_eq!(b.try_run(insert), expected);
-        let plain = b.try_run(pre(b"a", 21).put(&[b"other"]));
+        let plain = b.try_run(prewrite_of(b"a", 21).put(&[b"other"]));
         assert_eq!(plain, "", "no other operation minds");
     }
 }

@@ -15,7 +15,7 @@ use crate::cluster::Config;
 use crate::cluster::error::GrpcCode;
 use crate::cluster::key::Key;
 use crate::cluster::tests::read_helpers::{at, row, text};
-use crate::cluster::tests::test_helpers::{pre, word};
+use crate::cluster::tests::test_helpers::{error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, mutation, put};
 use crate::request;
 
@@ -23,7 +23,7 @@ use crate::request;
 fn test_check_txn_status_with_max_ts() {
     let mut b = TestCluster::new();
     let k = b"key";
-    let mut one = pre(k, 10).put(&[k]);
+    let mut one = prewrite_of(k, 10).put(&[k]);
     one.request.lock_ttl = 3000;
     b.must_run(one);
     let query = CheckTxnStatusRequest {
@@ -109,19 +109,21 @@ fn test_txn_api_version() {
         });
         b.asked_under = Some(asked);
         let k = k.as_bytes();
-        let optimistic = b.run(pre(k, 1).put(&[k])).errors;
+        let optimistic = b.run(prewrite_of(k, 1).put(&[k])).errors;
         let lock = b.lock_one(Default::default(), k, k, 3, 3).errors;
         if refusal.is_empty() {
             assert_eq!(optimistic, []);
-            assert_eq!(word(lock.first()), "locked");
+            assert_eq!(error_name(lock.first()), "locked");
             b.must_commit(k, 1, 4);
             b.must_get(k, 5, b"v");
             b.must_lock(k, k, 6, 6);
-            let one = pre(k, 6).put(&[k]);
+            let one = prewrite_of(k, 6).put(&[k]);
             b.must_run(one.pessimistic(6, &[DoPessimisticCheck]));
             continue;
         }
-        let late = pre(k, 2).put(&[k]).pessimistic(2, &[SkipPessimisticCheck]);
+        let late = prewrite_of(k, 2)
+            .put(&[k])
+            .pessimistic(2, &[SkipPessimisticCheck]);
         let pessimistic = b.run(late).errors;
         for errors in [optimistic, pessimistic, lock] {
             let error = errors.first().map(|error| error.abort.as_str());
@@ -169,8 +171,8 @@ fn test_pipelined_dml_write_conflict() {
     let k = b"key";
     assert_eq!(b.flush(1, 1, put(k, b"v")), "");
     assert_eq!(b.flush(2, 2, put(k, b"v")), "locked");
-    assert_eq!(b.try_run(pre(k, 2).put(&[k])), "locked");
-    assert_eq!(word(Some(&b.must_lock_err(k, k, 2, 2))), "locked");
+    assert_eq!(b.try_run(prewrite_of(k, 2).put(&[k])), "locked");
+    assert_eq!(error_name(Some(&b.must_lock_err(k, k, 2, 2))), "locked");
     b.must_prewrite_put(b"key2", b"v", b"key2", 1);
     b.must_lock(b"key3", b"key3", 1, 1);
     for k in [b"key2", b"key3"] {

@@ -5,7 +5,7 @@ use tikv_proto::kvrpcpb::{
     Assertion, Op, PessimisticLockKeyResultType, PessimisticLockRequest, PessimisticLockWakeUpMode,
 };
 
-use crate::cluster::tests::test_helpers::{RETRY, pre, word};
+use crate::cluster::tests::test_helpers::{RETRY, error_name, prewrite_of};
 use crate::cluster::tests::{TestCluster, mutation};
 
 /// The result of an acquired lock.
@@ -54,7 +54,7 @@ fn lock(
     request.set_wake_up_mode(PessimisticLockWakeUpMode::WakeUpModeForceLock);
     let response = b.lock_one(request, k, k, start, at);
     if let Some(error) = response.errors.first() {
-        return Err(word(Some(error)));
+        return Err(error_name(Some(error)));
     }
     let result = &response.results[0];
     Ok(match result.r#type() {
@@ -128,7 +128,7 @@ fn test_lock_with_conflict_should_not_exist() {
         assert_eq!(lock(&mut b, k1, 10, 10, ask), Err(RETRY));
         b.must_pessimistic_locked(k1, 10, held);
     }
-    let delete = pre(k1, 10).with(mutation(Op::Del, k1, b""));
+    let delete = prewrite_of(k1, 10).with(mutation(Op::Del, k1, b""));
     b.must_run(delete.pessimistic(40, &[DoPessimisticCheck]));
     b.must_commit(k1, 10, 60);
     for _ in 0..2 {
@@ -148,7 +148,7 @@ fn test_lock_with_conflict_should_not_exist() {
     assert_eq!(lock(&mut b, k2, 10, 25, ask), Ok(Nothing));
     b.must_pessimistic_locked(k2, 10, 25);
     b.must_run(
-        pre(k2, 10)
+        prewrite_of(k2, 10)
             .put(&[k2])
             .pessimistic(20, &[DoPessimisticCheck]),
     );
@@ -181,7 +181,7 @@ fn test_lock_with_conflict_lock_only_if_exists() {
         b.must_pessimistic_locked(k1, 10, held);
         assert!(b.lock_of(k1).expect("locked").locked_with_conflict);
     }
-    let delete = pre(k1, 10).with(mutation(Op::Del, k1, b""));
+    let delete = prewrite_of(k1, 10).with(mutation(Op::Del, k1, b""));
     b.must_run(delete.pessimistic(40, &[DoPessimisticCheck]));
     b.must_commit(k1, 10, 60);
     assert_eq!(lock(&mut b, k1, 50, 50, ask), Err(RETRY));

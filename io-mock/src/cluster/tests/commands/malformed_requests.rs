@@ -9,7 +9,7 @@ use tikv_proto::kvrpcpb::{self, ApiVersion, IsolationLevel, Op};
 
 use crate::cluster::Config;
 use crate::cluster::mvcc::write_record::WriteKind;
-use crate::cluster::tests::test_helpers::{pre, word};
+use crate::cluster::tests::test_helpers::{error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, mutation, put};
 
 impl TestCluster {
@@ -25,20 +25,20 @@ impl TestCluster {
         };
         let response = self.cluster.kv_resolve_lock(NOW, store, request);
         assert_eq!(response.region_error, None);
-        word(response.error.as_deref())
+        error_name(response.error.as_deref())
     }
 }
 
 #[test]
 fn mutations_without_a_pessimistic_action_are_dropped() {
     let mut b = TestCluster::new();
-    let request = pre(b"a", 5).put(&[b"a", b"b", b"c"]);
+    let request = prewrite_of(b"a", 5).put(&[b"a", b"b", b"c"]);
     b.must_run(request.pessimistic(5, &[SkipPessimisticCheck; 2]));
     b.must_locked(b"a", 5);
     b.must_locked(b"b", 5);
     b.must_unlocked(b"c");
     // An additional action is ignored.
-    let request = pre(b"d", 6).put(&[b"d"]);
+    let request = prewrite_of(b"d", 6).put(&[b"d"]);
     b.must_run(request.pessimistic(6, &[SkipPessimisticCheck; 2]));
     b.must_locked(b"d", 6);
 }
@@ -46,7 +46,7 @@ fn mutations_without_a_pessimistic_action_are_dropped() {
 #[test]
 fn the_region_is_looked_at_before_the_constraints_of_a_prewrite() {
     let mut b = TestCluster::new();
-    let request = pre(b"a", 5).put(&[b"a"]);
+    let request = prewrite_of(b"a", 5).put(&[b"a"]);
     let request = request.pessimistic(5, &[DoPessimisticCheck]);
     let request = request.granted_at(&[(1, 5)]);
     assert_eq!(b.try_run(request.clone()), "abort");
@@ -103,7 +103,7 @@ fn commit_record_below_start_ts_is_found() {
         b.must_get(b"k", 4 + commit, b"v");
         // The transaction is committed, whatever the request says.
         assert_eq!(b.commit(b"k", 5, 8), None);
-        assert_eq!(word(b.rollback(b"k", 5).as_ref()), "abort");
+        assert_eq!(error_name(b.rollback(b"k", 5).as_ref()), "abort");
         assert_eq!(b.cleanup(b"k", 5, 0).commit_version, commit);
         assert_eq!(b.check_secondary(b"k", 5), (commit, false));
         b.must_written(b"k", 5, commit, WriteKind::Put);
@@ -127,7 +127,7 @@ fn status_check_of_unknown_txn_fails() {
 #[test]
 fn huge_ttl_overflows_and_expires() {
     let mut b = TestCluster::new();
-    let mut request = pre(b"k", crate::cluster::tests::ts(10, 0)).put(&[b"k"]);
+    let mut request = prewrite_of(b"k", crate::cluster::tests::ts(10, 0)).put(&[b"k"]);
     request.request.lock_ttl = u64::MAX;
     b.must_run(request);
     b.must_cleanup(
@@ -267,7 +267,7 @@ fn scan_starting_outside_region_fails() {
         };
         let response = b.cluster.kv_scan_lock(NOW, store, request);
         assert_eq!(response.region_error, None);
-        word(response.error.as_deref())
+        error_name(response.error.as_deref())
     };
     assert_eq!(scan_lock(&mut b, "l"), "abort");
     assert_eq!(scan_lock(&mut b, "m"), "");
@@ -283,7 +283,7 @@ fn scan_starting_outside_region_fails() {
             ..Default::default()
         };
         let response = b.cluster.kv_scan(NOW, store, request);
-        word(response.error.as_deref())
+        error_name(response.error.as_deref())
     };
     // The upper bound of the region is allowed.
     assert_eq!(scan(&mut b, "m", false), "");
@@ -311,7 +311,11 @@ fn a_range_is_destroyed_by_the_user_s_keys() {
 #[test]
 fn duplicate_keys_see_the_state_before_the_request() {
     let mut b = TestCluster::new();
-    b.must_run(pre(b"k", 5).with(put(b"k", b"1")).with(put(b"k", b"2")));
+    b.must_run(
+        prewrite_of(b"k", 5)
+            .with(put(b"k", b"1"))
+            .with(put(b"k", b"2")),
+    );
     let (context, store) = b.to(b"k");
     let request = kvrpcpb::CommitRequest {
         context: context.clone(),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tikv_proto::kvrpcpb::{self, Action, Context, IsolationLevel, KvPair, Op, ScanRequest};
 
 use crate::cluster::region::Region;
-use crate::cluster::tests::test_helpers::{OPTIMISTIC, Pre, pre, word};
+use crate::cluster::tests::test_helpers::{OPTIMISTIC, PrewriteBuilder, error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, put, ts};
 
 fn bytes(text: &str) -> Bytes {
@@ -18,13 +18,16 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 /// A prewrite of one value to all these keys.
-fn puts(primary: &str, start_ts: u64, keys: &[&str], value: &str) -> Pre {
-    let add = |pre: Pre, key: &&str| pre.with(put(key.as_bytes(), value.as_bytes()));
-    keys.iter().fold(pre(primary.as_bytes(), start_ts), add)
+fn puts(primary: &str, start_ts: u64, keys: &[&str], value: &str) -> PrewriteBuilder {
+    let add = |prewrite: PrewriteBuilder, key: &&str| {
+        prewrite.with(put(key.as_bytes(), value.as_bytes()))
+    };
+    keys.iter()
+        .fold(prewrite_of(primary.as_bytes(), start_ts), add)
 }
 
 /// A prewrite of one key with a TTL of 666 ms, whose commit version readers can push.
-fn pushable(key: &str, start_ts: u64) -> Pre {
+fn pushable(key: &str, start_ts: u64) -> PrewriteBuilder {
     let mut prewrite = puts(key, start_ts, &[key], "val").min(start_ts + 1);
     prewrite.request.lock_ttl = 666;
     prewrite
@@ -388,7 +391,7 @@ fn rollback_and_write_conflict() {
     let mut b = TestCluster::new();
     b.write(b"test", b"test", 1, 3);
     let errors = b.run(puts("test", 2, &["lock", "test"], "test1")).errors;
-    assert_eq!(word(errors.first()), OPTIMISTIC);
+    assert_eq!(error_name(errors.first()), OPTIMISTIC);
     assert_eq!(errors[0].conflict.as_ref().unwrap().key, "test");
 
     // The rollback record of the older transaction does not hide the newer commit.

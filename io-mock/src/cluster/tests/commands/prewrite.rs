@@ -6,7 +6,7 @@ use tikv_proto::kvrpcpb::prewrite_request::PessimisticAction::{
 use tikv_proto::kvrpcpb::{self, Action, Assertion, AssertionLevel, CheckTxnStatusRequest, Op};
 
 use crate::cluster::mvcc::write_record::WriteKind;
-use crate::cluster::tests::test_helpers::{OPTIMISTIC, pre, word};
+use crate::cluster::tests::test_helpers::{OPTIMISTIC, error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, mutation, ts};
 
 #[test]
@@ -14,22 +14,22 @@ fn test_prewrite_1pc() {
     let mut b = TestCluster::new();
     let k = b"k";
     b.max_ts(1);
-    b.must_run(pre(k, 10).put(&[k]).one_pc(15));
+    b.must_run(prewrite_of(k, 10).put(&[k]).one_pc(15));
     b.must_unlocked(k);
     b.must_get(k, 12, b"v");
     assert_eq!(b.commit_of(k, 10), Some(11));
     b.max_ts(50);
     for _ in 0..2 {
-        let response = b.must_run(pre(k, 20).put(&[k]).one_pc(30));
+        let response = b.must_run(prewrite_of(k, 20).put(&[k]).one_pc(30));
         assert_eq!((response.min_commit_ts, response.one_pc_commit_ts), (0, 0));
         b.must_locked(k, 20);
     }
     b.must_rollback(k, 20);
     let absent = mutation(Op::CheckNotExists, b"absent", b"");
-    b.must_run(pre(k, 40).put(&[k]).with(absent).one_pc(60));
+    b.must_run(prewrite_of(k, 40).put(&[k]).with(absent).one_pc(60));
     // Nothing is written if one key is locked.
-    b.must_run(pre(b"k2", 50).put(&[b"k2"]));
-    let both = pre(b"k1", 60).put(&[b"k1", b"k2"]).one_pc(70);
+    b.must_run(prewrite_of(b"k2", 50).put(&[b"k2"]));
+    let both = prewrite_of(b"k1", 60).put(&[b"k1", b"k2"]).one_pc(70);
     assert_eq!(b.try_run(both), "locked");
     b.must_unlocked(b"k1");
     b.must_locked(b"k2", 50);
@@ -46,12 +46,17 @@ fn test_prewrite_pessimsitic_1pc() {
     let check = [DoPessimisticCheck, SkipPessimisticCheck];
     b.max_ts(1);
     b.must_lock(k1, k1, 10, 10);
-    b.must_run(pre(k1, 10).put(&[k1]).one_pc(15).pessimistic(10, &check));
+    b.must_run(
+        prewrite_of(k1, 10)
+            .put(&[k1])
+            .one_pc(15)
+            .pessimistic(10, &check),
+    );
     b.must_unlocked(k1);
     b.must_get(k1, 12, b"v");
     assert_eq!(b.commit_of(k1, 10), Some(11));
     b.must_lock(k1, k1, 8, 12);
-    let both = pre(k1, 8).put(&[k1, k2]).one_pc(15);
+    let both = prewrite_of(k1, 8).put(&[k1, k2]).one_pc(15);
     b.must_run(both.pessimistic(12, &check));
     for k in [&k1[..], k2] {
         b.must_unlocked(k);
@@ -60,14 +65,17 @@ fn test_prewrite_pessimsitic_1pc() {
     }
     b.max_ts(50);
     b.must_lock(k1, k1, 20, 20);
-    let late = pre(k1, 20).put(&[k1]).one_pc(30).pessimistic(20, &check);
+    let late = prewrite_of(k1, 20)
+        .put(&[k1])
+        .one_pc(30)
+        .pessimistic(20, &check);
     let response = b.must_run(late);
     assert_eq!((response.min_commit_ts, response.one_pc_commit_ts), (0, 0));
     b.must_locked(k1, 20);
     b.must_cleanup(k1, 20, 0);
-    b.must_run(pre(k2, 50).put(&[k2]));
+    b.must_run(prewrite_of(k2, 50).put(&[k2]));
     b.must_lock(k1, k1, 60, 60);
-    let both = pre(k1, 60).put(&[k1, k2]).one_pc(70);
+    let both = prewrite_of(k1, 60).put(&[k1, k2]).one_pc(70);
     assert_eq!(b.try_run(both.pessimistic(60, &check)), "locked");
     b.must_pessimistic_locked(k1, 60, 60);
     b.must_locked(k2, 50);
@@ -78,12 +86,12 @@ fn test_prewrite_pessimsitic_1pc() {
 fn test_prewrite_async_commit() {
     let mut b = TestCluster::new();
     b.max_ts(1);
-    let response = b.must_run(pre(b"k", 10).put(&[b"k"]).by_locks(&[], 0));
+    let response = b.must_run(prewrite_of(b"k", 10).put(&[b"k"]).by_locks(&[], 0));
     assert_eq!((response.min_commit_ts, response.one_pc_commit_ts), (11, 0));
     b.must_locked(b"k", 10);
     b.max_ts(50);
     for _ in 0..2 {
-        let both = pre(b"k1", 20).put(&[b"k1", b"k2"]).min(21);
+        let both = prewrite_of(b"k1", 20).put(&[b"k1", b"k2"]).min(21);
         let response = b.must_run(both.by_locks(&[b"k2"], 40));
         assert_eq!((response.min_commit_ts, response.one_pc_commit_ts), (0, 0));
         for k in [b"k1", b"k2"] {
@@ -98,14 +106,16 @@ fn test_prewrite_pessimsitic_async_commit() {
     let check = [DoPessimisticCheck; 2];
     b.max_ts(1);
     b.must_lock(b"k", b"k", 10, 10);
-    let one = pre(b"k", 10).put(&[b"k"]).by_locks(&[], 0);
+    let one = prewrite_of(b"k", 10).put(&[b"k"]).by_locks(&[], 0);
     let response = b.must_run(one.pessimistic(10, &check));
     assert_eq!((response.min_commit_ts, response.one_pc_commit_ts), (11, 0));
     b.max_ts(50);
     for k in [b"k1", b"k2"] {
         b.must_lock(k, b"k1", 20, 20);
     }
-    let both = pre(b"k1", 20).put(&[b"k1", b"k2"]).by_locks(&[b"k2"], 40);
+    let both = prewrite_of(b"k1", 20)
+        .put(&[b"k1", b"k2"])
+        .by_locks(&[b"k2"], 40);
     let response = b.must_run(both.pessimistic(20, &check));
     assert_eq!((response.min_commit_ts, response.one_pc_commit_ts), (0, 0));
     for k in [b"k1", b"k2"] {
@@ -117,7 +127,7 @@ fn test_prewrite_pessimsitic_async_commit() {
 fn test_prewrite_should_not_exist() {
     let mut b = TestCluster::new();
     let k = b"k";
-    let absent = |start: u64| pre(k, start).with(mutation(Op::CheckNotExists, k, b""));
+    let absent = |start: u64| prewrite_of(k, start).with(mutation(Op::CheckNotExists, k, b""));
     b.max_ts(5);
     b.write(k, b"val", 3, 5);
     assert_eq!(b.try_run(absent(15)), "exists");
@@ -132,7 +142,7 @@ fn committed_twice(pessimistic: bool) {
     let k = b"k";
     b.max_ts(1);
     let one = |b: &mut TestCluster, start: u64| {
-        let one = pre(k, start).put(&[k]);
+        let one = prewrite_of(k, start).put(&[k]);
         if !pessimistic {
             return one;
         }
@@ -172,7 +182,7 @@ fn test_repeated_pessimistic_prewrite_1pc() {
     let mut b = TestCluster::new();
     b.max_ts(1);
     b.must_lock(b"k2", b"k2", 5, 5);
-    let both = pre(b"k2", 5).put(&[b"k1", b"k2"]).one_pc(100);
+    let both = prewrite_of(b"k2", 5).put(&[b"k1", b"k2"]).one_pc(100);
     let both = both.pessimistic(5, &[SkipPessimisticCheck, DoPessimisticCheck]);
     let commit_ts = b.must_run(both.clone()).one_pc_commit_ts;
     b.max_ts(commit_ts + 1);
@@ -186,7 +196,7 @@ fn test_repeated_pessimistic_prewrite_1pc() {
 fn test_prewrite_committed_encounter_newer_lock() {
     let mut b = TestCluster::new();
     let k = b"k1";
-    let first = pre(k, 5).put(&[k]).by_locks(&[], 0).min(10);
+    let first = prewrite_of(k, 5).put(&[k]).by_locks(&[], 0).min(10);
     b.must_run(first.clone());
     b.must_commit(k, 5, 15);
     b.must_prewrite_put(k, b"v2", k, 20);
@@ -200,9 +210,15 @@ fn test_repeated_prewrite_commit_ts_too_large() {
     let mut b = TestCluster::new();
     b.max_ts(1);
     b.must_lock(b"k1", b"k1", 5, 10);
-    let one = pre(b"k1", 5).put(&[b"k1"]).by_locks(&[b"k2"], 0).min(15);
+    let one = prewrite_of(b"k1", 5)
+        .put(&[b"k1"])
+        .by_locks(&[b"k2"], 0)
+        .min(15);
     b.must_run(one.pessimistic(10, &[DoPessimisticCheck]));
-    let two = pre(b"k1", 5).put(&[b"k2"]).by_locks(&[], 20).min(15);
+    let two = prewrite_of(b"k1", 5)
+        .put(&[b"k2"])
+        .by_locks(&[], 20)
+        .min(15);
     let two = two.pessimistic(10, &[SkipPessimisticCheck]);
     b.must_run(two.clone());
     b.must_commit(b"k1", 5, 18);
@@ -219,12 +235,12 @@ fn test_prewrite_rolledback_transaction() {
     b.must_lock(k, b"v1", 1, 1);
     b.must_cleanup(k, 1, 0);
     b.write(k, b"v2", 5, 6);
-    let conflict = b.try_run(pre(k, 1).put(&[k]).by_locks(&[], 10).min(2));
+    let conflict = b.try_run(prewrite_of(k, 1).put(&[k]).by_locks(&[], 10).min(2));
     assert_eq!(conflict, OPTIMISTIC);
     b.must_lock(k, b"v1", 10, 10);
     b.must_cleanup(k, 10, 0);
     b.must_lock(k, b"v1", 15, 15);
-    let one = pre(k, 10).put(&[k]);
+    let one = prewrite_of(k, 10).put(&[k]);
     let missing = b.try_run(one.pessimistic(10, &[DoPessimisticCheck]));
     assert_eq!(missing, "lock missing");
 }
@@ -235,7 +251,7 @@ fn test_assertion_fail_on_conflicting_index_key() {
     let (t1, t2) = (ts(1, 0), ts(2, 0));
     b.must_lock(b"row", b"row", t1, t1);
     let held = b.must_lock_err(b"row", b"row", t2, t2);
-    assert_eq!(word(Some(&held)), "locked");
+    assert_eq!(error_name(Some(&held)), "locked");
     let query = CheckTxnStatusRequest {
         caller_start_ts: t2,
         current_ts: t2,
@@ -247,7 +263,9 @@ fn test_assertion_fail_on_conflicting_index_key() {
     b.must_lock(b"row", b"row", t2, t2);
     let checks = [DoPessimisticCheck, SkipPessimisticCheck];
     let write = |start: u64, keys: [&[u8]; 2], actions| {
-        let both = pre(b"row", start).put(&keys).pessimistic(t2, actions);
+        let both = prewrite_of(b"row", start)
+            .put(&keys)
+            .pessimistic(t2, actions);
         both.assert(Assertion::NotExist, AssertionLevel::Strict)
     };
     b.must_run(write(t2, [b"row", b"index"], &checks));
@@ -260,7 +278,7 @@ fn test_assertion_fail_on_conflicting_index_key() {
     let missing = b.try_run(write(t1, [b"index", b"row"], &turned));
     assert_eq!(missing, "lock missing");
     for (k, action) in [(&b"row"[..], checks[0]), (b"index", checks[1])] {
-        let one = pre(b"row", t1).put(&[k]).pessimistic(t1, &[action]);
+        let one = prewrite_of(b"row", t1).put(&[k]).pessimistic(t1, &[action]);
         let one = one.assert(Assertion::NotExist, AssertionLevel::Strict);
         assert_eq!(b.try_run(one), "lock missing");
     }
@@ -274,7 +292,7 @@ fn test_pessimistic_prewrite_check_for_update_ts() {
         b.must_lock(k, b"k1", 10, for_update_ts);
     }
     let mut ask = |granted_at: &[(u32, u64)]| {
-        let all = pre(b"k1", 10).put(&keys).granted_at(granted_at);
+        let all = prewrite_of(b"k1", 10).put(&keys).granted_at(granted_at);
         let outcome = b.try_run(all.pessimistic(15, &[DoPessimisticCheck; 3]));
         for (k, for_update_ts) in keys.into_iter().zip([10, 20, 20]) {
             if outcome.is_empty() {
@@ -297,7 +315,7 @@ fn test_pessimistic_prewrite_check_for_update_ts() {
 fn test_shared_lock_prewrite_cannot_amend_pessimistic_lock() {
     let mut b = TestCluster::new();
     let k = b"shared";
-    let one = pre(k, 10).with(mutation(Op::SharedLock, k, b""));
+    let one = prewrite_of(k, 10).with(mutation(Op::SharedLock, k, b""));
     let one = one.pessimistic(10, &[DoPessimisticCheck]);
     assert_eq!(b.try_run(one.clone()), "lock missing");
     b.must_share(k, k, 11, 11);
@@ -312,7 +330,7 @@ fn test_prewrite_skip_constraint_check() {
         let mut b = TestCluster::new();
         let pk = [0];
         b.write(&[written], b"100", 99, 100);
-        let mut all = pre(&pk, 98);
+        let mut all = prewrite_of(&pk, 98);
         for i in 0..keys {
             all = all.with(mutation(Op::Insert, &[i], b"100"));
         }
@@ -335,7 +353,7 @@ fn test_prewrite_skip_too_many_tombstone() {
     let keys: Vec<[u8; 2]> = (0..40).map(|i| [b'z', i]).collect();
     let all = |start: u64, count: usize| {
         let each = keys.iter().take(count);
-        each.fold(pre(&[0], start), |all, k| {
+        each.fold(prewrite_of(&[0], start), |all, k| {
             all.with(mutation(Op::Insert, k, b"100"))
         })
     };
@@ -363,7 +381,7 @@ fn test_prewrite_1pc_with_txn_source() {
     });
     let request = kvrpcpb::PrewriteRequest {
         context,
-        ..pre(b"k", 10).put(&[b"k"]).one_pc(15).request
+        ..prewrite_of(b"k", 10).put(&[b"k"]).one_pc(15).request
     };
     let response = b.cluster.kv_prewrite(NOW, store, request);
     assert_eq!((response.errors, response.one_pc_commit_ts), (vec![], 11));

@@ -5,12 +5,12 @@ use tikv_proto::kvrpcpb::{self, Op, TxnInfo};
 
 use crate::cluster::commands::resolve_lock::RESOLVED_AT_ONCE;
 use crate::cluster::mvcc::write_record::WriteKind;
-use crate::cluster::tests::test_helpers::pre;
+use crate::cluster::tests::test_helpers::prewrite_of;
 use crate::cluster::tests::{NOW, TestCluster, mutation, put};
 
 fn share(b: &mut TestCluster, k: &[u8], start: u64) {
     b.must_share(k, b"pk", start, start + 5);
-    let one = pre(b"pk", start).with(mutation(Op::SharedLock, k, b""));
+    let one = prewrite_of(b"pk", start).with(mutation(Op::SharedLock, k, b""));
     b.must_run(one.pessimistic(start + 5, &[DoPessimisticCheck]));
 }
 

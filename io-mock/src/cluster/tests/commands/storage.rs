@@ -15,7 +15,7 @@ use crate::cluster::key::Key;
 use crate::cluster::mvcc::lock::{Lock, LockKind};
 use crate::cluster::mvcc::write_record::WriteKind;
 use crate::cluster::tests::read_helpers::{Look, at, row, text};
-use crate::cluster::tests::test_helpers::{pre, word};
+use crate::cluster::tests::test_helpers::{error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, mutation, ts};
 
 #[test]
@@ -43,7 +43,7 @@ fn test_batch_get_command() {
     // Several reads in a batch have independent results.
     let mut b = TestCluster::new();
     let keys: [&[u8]; 3] = [b"a", b"b", b"c"];
-    b.must_run(pre(b"a", 1).put(&keys));
+    b.must_run(prewrite_of(b"a", 1).put(&keys));
     assert_eq!(see_all(&mut b, &["c", "d"], &at(2)), ["!locked", ""]);
     for k in keys {
         b.must_commit(k, 1, 2);
@@ -68,7 +68,7 @@ fn test_batch_get_command_need_commit_ts() {
 fn test_cleanup_check_ttl() {
     let mut b = TestCluster::new();
     let k = b"x";
-    b.must_run(pre(k, ts(110, 0)).put(&[k]));
+    b.must_run(prewrite_of(k, ts(110, 0)).put(&[k]));
     let alive = b.cleanup(k, ts(110, 0), ts(120, 0)).error;
     let lock = alive.and_then(|error| error.locked).expect("alive");
     assert_eq!(lock.lock_ttl, 100);
@@ -105,7 +105,7 @@ fn test_scan_lock_with_memory_lock() {
             ..Default::default()
         };
         assert_eq!(b.lock_one(request, b"a", b"a", 20, 20).errors, []);
-        b.must_run(pre(b"x", 10).put(&[b"x", b"y"]));
+        b.must_run(prewrite_of(b"x", 10).put(&[b"x", b"y"]));
         let kept_in_memory = b.cluster.engine().lock(&Key::encode(b"a")).is_none();
         assert_eq!(kept_in_memory, in_memory);
         let mut expected = LockInfo {
@@ -132,7 +132,7 @@ fn test_scan_lock_with_shared_lock() {
     let k = b"shared";
     b.must_share(k, b"pk1", 10, 11);
     b.must_share(k, b"pk2", 20, 21);
-    let one = pre(b"pk2", 20).with(mutation(Op::SharedLock, k, b""));
+    let one = prewrite_of(b"pk2", 20).with(mutation(Op::SharedLock, k, b""));
     b.must_run(one.pessimistic(21, &[DoPessimisticCheck]));
     let locks = scan_lock(&mut b, 30);
     assert_eq!(locks.len(), 1);
@@ -175,7 +175,7 @@ fn resolve_lite(b: &mut TestCluster, start: u64, commit: u64, keys: &[&str]) {
 fn test_resolve_lock_lite() {
     let mut b = TestCluster::new();
     for (start, commit) in [(99, 0), (101, 102)] {
-        b.must_run(pre(b"c", start).put(&[b"a", b"b", b"c"]));
+        b.must_run(prewrite_of(b"c", start).put(&[b"a", b"b", b"c"]));
         resolve_lite(&mut b, start, commit, &["b", "c"]);
         let left = scan_lock(&mut b, start);
         assert_eq!(left.len(), 1, "only the keys which were named");
@@ -242,14 +242,16 @@ fn test_read_access_locks() {
 fn test_async_commit_prewrite() {
     let mut b = TestCluster::new();
     b.max_ts(10);
-    let optimistic = pre(b"c", 100).put(&[b"a", b"b", b"c"]);
+    let optimistic = prewrite_of(b"c", 100).put(&[b"a", b"b", b"c"]);
     let answer = b.must_run(optimistic.by_locks(&[b"a", b"b"], 0));
     assert_eq!(answer.min_commit_ts, 101);
     for k in [b"d", b"e"] {
         b.must_lock(k, b"d", 200, 300);
     }
     b.max_ts(1000);
-    let one = pre(b"d", 200).put(&[b"d", b"e"]).by_locks(&[b"e"], 0);
+    let one = prewrite_of(b"d", 200)
+        .put(&[b"d", b"e"])
+        .by_locks(&[b"e"], 0);
     let one = one.min(401);
     let answer = b.must_run(one.pessimistic(400, &[DoPessimisticCheck; 2]));
     assert_eq!(answer.min_commit_ts, 1001);
@@ -261,7 +263,7 @@ fn test_overlapped_ts_rollback_before_prewrite() {
     let (k1, k2) = (b"key1", b"key2");
     b.must_lock(k1, k1, 1, 3);
     b.must_lock(k2, k2, 10, 15);
-    let mut short = pre(k2, 10).put(&[k2]);
+    let mut short = prewrite_of(k2, 10).put(&[k2]);
     short.request.lock_ttl = 0;
     b.must_run(short.pessimistic(15, &[DoPessimisticCheck]));
     // Another transaction finds the expired lock and raises `max_ts`.
@@ -275,7 +277,7 @@ fn test_overlapped_ts_rollback_before_prewrite() {
     b.check_status(k2, 10, query);
     b.must_unlocked(k2);
     b.must_written(k2, 10, 10, WriteKind::Rollback);
-    let first = pre(k1, 1).put(&[k1, k2]).by_locks(&[k2], 1 << 19);
+    let first = prewrite_of(k1, 1).put(&[k1, k2]).by_locks(&[k2], 1 << 19);
     b.must_run(first.pessimistic(3, &[DoPessimisticCheck, SkipPessimisticCheck]));
     let least = [k1, k2].map(|k| b.must_locked(k, 1).min_commit_ts);
     assert!(least.into_iter().max() > Some(10), "above the rollback");
@@ -301,8 +303,8 @@ fn test_write_in_memory_pessimistic_locks() {
         lock.min_commit_ts,
     );
     assert_eq!(times, (10, 10, 3000, 11));
-    assert_eq!(word(Some(&b.must_lock_err(k, k, 20, 20))), "locked");
-    let one = pre(k, 10).put(&[k]).min(20);
+    assert_eq!(error_name(Some(&b.must_lock_err(k, k, 20, 20))), "locked");
+    let one = prewrite_of(k, 10).put(&[k]).min(20);
     b.must_run(one.pessimistic(10, &[DoPessimisticCheck]));
     assert!(stored(&b));
     let region = b.cluster.regions().find(Key::encode(k).encoded());
@@ -314,7 +316,7 @@ fn test_prewrite_cached_committed_transaction_do_not_skip_constraint_check() {
     let mut b = TestCluster::new();
     let k = b"k1";
     let one = || {
-        let one = pre(b"pk", 10).put(&[k]).by_locks(&[], 0).min(11);
+        let one = prewrite_of(b"pk", 10).put(&[k]).by_locks(&[], 0).min(11);
         one.pessimistic(10, &[SkipPessimisticCheck])
     };
     b.max_ts(20);
@@ -340,7 +342,7 @@ fn test_updating_txn_status_cache() {
     assert!(b.commit(b"k2", 30, 40).is_some());
     assert_eq!(known(&b, 30), None, "a commit which failed");
     b.max_ts(59);
-    b.must_run(pre(b"k3", 50).put(&[b"k3"]).one_pc(0));
+    b.must_run(prewrite_of(b"k3", 50).put(&[b"k3"]).one_pc(0));
     assert_eq!(known(&b, 50), Some(60));
     b.must_prewrite_put(b"k4", b"v", b"pk", 70);
     b.resolve_all(&[(70, 80)]);
@@ -362,12 +364,16 @@ fn test_updating_txn_status_cache() {
     b.check_status(b"k1", 9, query.clone());
     b.check_status(b"k1", 10, query);
     assert_eq!((known(&b, 9), known(&b, 10)), (None, Some(20)));
-    b.must_run(pre(b"pk", 120).put(&[b"k6"]).by_locks(&[], 0));
+    b.must_run(prewrite_of(b"pk", 120).put(&[b"k6"]).by_locks(&[], 0));
     for keys in [&["k6"][..], &["k6", "k7"]] {
         check_secondaries(&mut b, keys, 120);
         assert_eq!(known(&b, 120), None, "locked, then rolled back");
     }
-    b.must_run(pre(b"pk", 130).put(&[b"k8", b"k9"]).by_locks(&[], 0));
+    b.must_run(
+        prewrite_of(b"pk", 130)
+            .put(&[b"k8", b"k9"])
+            .by_locks(&[], 0),
+    );
     let commit = b.must_locked(b"k9", 130).min_commit_ts;
     b.must_commit(b"k9", 130, commit);
     b.cluster.stop_store(1);

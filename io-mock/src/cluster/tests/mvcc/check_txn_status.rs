@@ -7,7 +7,7 @@ use tikv_proto::kvrpcpb::{
 };
 
 use crate::cluster::mvcc::write_record::WriteKind;
-use crate::cluster::tests::test_helpers::{SELF, pre, word};
+use crate::cluster::tests::test_helpers::{SELF_ROLLED_BACK, error_name, prewrite_of};
 use crate::cluster::tests::{TestCluster, put, ts};
 
 /// The result of a status check.
@@ -24,7 +24,7 @@ use Told::{Alive, Committed, Failed, Over};
 fn ask(b: &mut TestCluster, k: &[u8], start: u64, query: CheckTxnStatusRequest) -> Told {
     let response = b.check_status(k, start, query);
     if let Some(error) = response.error {
-        return Failed(word(Some(&error)));
+        return Failed(error_name(Some(&error)));
     }
     if response.commit_version != 0 {
         return Committed(response.commit_version);
@@ -54,7 +54,7 @@ fn force(b: &mut TestCluster, k: &[u8], pk: &[u8], start: u64) -> Result<u64, &'
     request.set_wake_up_mode(PessimisticLockWakeUpMode::WakeUpModeForceLock);
     let response = b.lock_one(request, k, pk, start, start);
     if let Some(error) = response.errors.first() {
-        return Err(word(Some(error)));
+        return Err(error_name(Some(error)));
     }
     let result = &response.results[0];
     let conflict = PessimisticLockKeyResultType::LockResultLockedWithConflict;
@@ -87,10 +87,13 @@ fn test_check_async_commit_txn_status() {
             b.must_unlocked(k);
             b.must_rolled_back(k, start, true);
         };
-        b.must_run(pre(b"k1", 1).put(&[b"k1"]).by_locks(&[], 0).min(2));
+        b.must_run(prewrite_of(b"k1", 1).put(&[b"k1"]).by_locks(&[], 0).min(2));
         unchanged(&mut b, b"k1", 1, 2, 5);
         b.must_lock(b"k2", b"k2", 15, 15);
-        let one = pre(b"k2", 15).put(&[b"k2"]).by_locks(&[], 0).min(17);
+        let one = prewrite_of(b"k2", 15)
+            .put(&[b"k2"])
+            .by_locks(&[], 0)
+            .min(17);
         b.must_run(one.pessimistic(16, &[DoPessimisticCheck]));
         unchanged(&mut b, b"k2", 15, 17, 18);
         // The secondary is prewritten before the primary, which only has a pessimistic lock.
@@ -103,7 +106,10 @@ fn test_check_async_commit_txn_status() {
                 };
                 b.lock_one(request, k, b"pk", start, for_update);
             }
-            let one = pre(k, start).put(&[other]).by_locks(&[], 0).min(start + 8);
+            let one = prewrite_of(k, start)
+                .put(&[other])
+                .by_locks(&[], 0)
+                .min(start + 8);
             b.must_run(one.pessimistic(start + 5, &[DoPessimisticCheck]));
             let asked = CheckTxnStatusRequest {
                 verify_is_primary: false,
@@ -132,7 +138,7 @@ fn test_check_txn_status_resolving_primary_pessimistic_lock() {
     };
     for k in [k1, k2] {
         lock(&mut b, k, ts(1, 0));
-        let one = pre(k1, ts(1, 0)).put(&[k]);
+        let one = prewrite_of(k1, ts(1, 0)).put(&[k]);
         b.must_run(one.pessimistic(ts(1, 0), &[DoPessimisticCheck]));
     }
     b.must_commit(k1, ts(1, 0), ts(2, 0));
@@ -189,7 +195,7 @@ fn test_verify_is_primary() {
     let expected = (b"k2".to_vec(), Op::PessimisticLock);
     assert_eq!(mismatch(&mut b, b"k1", 1), expected);
     b.must_pessimistic_locked(b"k1", 1, 1);
-    let one = pre(b"k2", 1).put(&[b"k1"]);
+    let one = prewrite_of(b"k2", 1).put(&[b"k1"]);
     b.must_run(one.pessimistic(1, &[DoPessimisticCheck]));
     assert_eq!(mismatch(&mut b, b"k1", 1), (b"k2".to_vec(), Op::Put));
     b.must_locked(b"k1", 1);
@@ -202,7 +208,12 @@ fn test_check_txn_status_rollback_optimistic() {
     let mut b = TestCluster::new();
     let k = b"k1";
     let (first, second) = (ts(1, 0), ts(2, 0));
-    b.must_run(pre(k, first).put(&[k]).by_locks(&[], 0).min(ts(1, 1)));
+    b.must_run(
+        prewrite_of(k, first)
+            .put(&[k])
+            .by_locks(&[], 0)
+            .min(ts(1, 1)),
+    );
     b.must_commit(k, first, second);
     b.must_prewrite_put(k, b"v2", k, second);
     let record = b.must_written(k, first, second, WriteKind::Put);
@@ -213,7 +224,7 @@ fn test_check_txn_status_rollback_optimistic() {
     let marks = (record.overlapped_rollback, record.gc_fence);
     assert_eq!(marks, (true, Some(0)));
     let error = b.must_prewrite_err(put(k, b"v2"), k, second);
-    assert_eq!(word(Some(&error)), SELF);
+    assert_eq!(error_name(Some(&error)), SELF_ROLLED_BACK);
     let conflict = error.conflict.expect("a conflict");
     assert_eq!((conflict.conflict_ts, conflict.start_ts), (first, second));
     assert_eq!(conflict.conflict_commit_ts, second);

@@ -11,7 +11,7 @@ use tikv_proto::kvrpcpb::{
 
 use crate::cluster::mvcc::lock::LockKind;
 use crate::cluster::mvcc::write_record::WriteKind;
-use crate::cluster::tests::test_helpers::{pre, word};
+use crate::cluster::tests::test_helpers::{error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, mutation, put, ts};
 
 fn commit_as(
@@ -48,8 +48,8 @@ fn test_min_commit_ts() {
         let info = b.check_status(k, start, query).lock_info.expect("alive");
         assert_eq!((info.lock_ttl, info.min_commit_ts), (100, min));
     };
-    b.must_run(pre(k, ts(10, 0)).put(&[k]).min(ts(10, 1)));
-    b.must_run(pre(k, ts(10, 0)).put(&[k2]).min(ts(20, 1)));
+    b.must_run(prewrite_of(k, ts(10, 0)).put(&[k]).min(ts(10, 1)));
+    b.must_run(prewrite_of(k, ts(10, 0)).put(&[k2]).min(ts(20, 1)));
     push(&mut b, ts(10, 0), ts(20, 0), ts(20, 1));
     // Only the primary's lock can be pushed. On another key the error has debug information.
     for (key, commit, role, looks) in [
@@ -66,7 +66,7 @@ fn test_min_commit_ts() {
         assert_eq!(debug, looks);
     }
     b.must_commit(k, ts(10, 0), ts(20, 1));
-    b.must_run(pre(k, ts(30, 0)).put(&[k]).min(ts(30, 1)));
+    b.must_run(prewrite_of(k, ts(30, 0)).put(&[k]).min(ts(30, 1)));
     push(&mut b, ts(30, 0), ts(40, 0), ts(40, 1));
     b.must_commit(k, ts(30, 0), ts(50, 0));
     // The prewrite keeps the pushed `min_commit_ts` of a pessimistic lock.
@@ -77,13 +77,13 @@ fn test_min_commit_ts() {
     };
     b.lock_one(request, k, k, ts(60, 0), ts(60, 0));
     push(&mut b, ts(60, 0), ts(70, 0), ts(70, 1));
-    let mut one = pre(k, ts(60, 0)).put(&[k]).min(ts(60, 1));
+    let mut one = prewrite_of(k, ts(60, 0)).put(&[k]).min(ts(60, 1));
     one.request.lock_ttl = 50;
     b.must_run(one.pessimistic(ts(60, 0), &[DoPessimisticCheck]));
     let lock = b.must_locked(k, ts(60, 0));
     assert_eq!((lock.ttl, lock.min_commit_ts), (100, ts(70, 1)));
     let early = b.commit(k, ts(60, 0), ts(65, 0));
-    assert_eq!(word(early.as_ref()), "expired");
+    assert_eq!(error_name(early.as_ref()), "expired");
     b.must_commit(k, ts(60, 0), ts(80, 0));
 }
 
@@ -120,7 +120,7 @@ fn test_commit_rollback_pessimistic_lock() {
     for k in [b"k1", b"k2"] {
         b.must_lock(k, b"k1", 10, 10);
     }
-    let one = pre(b"k1", 10).put(&[b"k1"]);
+    let one = prewrite_of(b"k1", 10).put(&[b"k1"]);
     b.must_run(one.pessimistic(10, &[DoPessimisticCheck]));
     for k in [b"k1", b"k2"] {
         b.must_commit(k, 10, 20);
@@ -158,7 +158,7 @@ fn test_commit_txn_lock_not_found() {
 /// Joins a shared lock and prewrites the key.
 fn share_and_prewrite(b: &mut TestCluster, k: &[u8], pk: &[u8], start: u64, for_update: u64) {
     b.must_share(k, pk, start, for_update);
-    let one = pre(pk, start).with(mutation(Op::SharedLock, k, b""));
+    let one = prewrite_of(pk, start).with(mutation(Op::SharedLock, k, b""));
     b.must_run(one.pessimistic(for_update, &[DoPessimisticCheck]));
 }
 
@@ -225,13 +225,13 @@ fn test_cleanup_shared_lock() {
     let k = b"shared";
     b.must_share(k, b"pk", ts(20, 0), ts(25, 0));
     let alive = b.cleanup(k, ts(20, 0), ts(2020, 0)).error;
-    assert_eq!(word(alive.as_deref()), "locked");
+    assert_eq!(error_name(alive.as_deref()), "locked");
     b.must_cleanup(k, ts(20, 0), ts(2021, 0));
     b.must_rolled_back(k, ts(20, 0), false);
     share_and_prewrite(&mut b, k, b"pk", ts(30, 0), ts(35, 0));
     assert_eq!(b.shared(k).members[&ts(30, 0)].kind, LockKind::Lock);
     let alive = b.cleanup(k, ts(30, 0), ts(2030, 0)).error;
-    assert_eq!(word(alive.as_deref()), "locked");
+    assert_eq!(error_name(alive.as_deref()), "locked");
     b.must_cleanup(k, ts(30, 0), ts(2035, 0));
     b.must_rolled_back(k, ts(30, 0), false);
     b.must_unlocked(k);
@@ -259,7 +259,7 @@ fn test_cleanup_shared_lock_returns_released_lock() {
     b.must_cleanup(k, ts(40, 0), ts(9000, 0));
     b.must_rolled_back(k, ts(40, 0), false);
     assert_eq!(
-        word(Some(&b.must_lock_err(k, k, ts(60, 0), ts(60, 0)))),
+        error_name(Some(&b.must_lock_err(k, k, ts(60, 0), ts(60, 0)))),
         "locked"
     );
     // The key is free when the last member is removed.
@@ -275,7 +275,7 @@ fn rollback_lock_with_existing_rollback() {
     b.must_rollback(b"k1", 10);
     b.must_rollback(b"k2", 10);
     // A late prewrite that skips the constraint check ignores the rollback.
-    let late = pre(b"k1", 10).put(&[b"k2"]);
+    let late = prewrite_of(b"k1", 10).put(&[b"k2"]);
     b.must_run(late.pessimistic(10, &[SkipPessimisticCheck]));
     b.must_rollback(b"k2", 10);
     b.must_unlocked(b"k2");
@@ -392,7 +392,7 @@ fn test_txn_heart_beat() {
     let k = b"k1";
     let lost = |b: &mut TestCluster, start: u64| {
         let error = b.heart_beat(k, start, 150).error;
-        assert_eq!(word(error.as_deref()), "no transaction");
+        assert_eq!(error_name(error.as_deref()), "no transaction");
     };
     let cases = |b: &mut TestCluster, start: u64| {
         for (asked, ttl) in [(100, 100), (90, 100), (110, 110), (90, 110)] {
@@ -451,7 +451,7 @@ fn test_txn_heartbeat_rejects_shared_lock_key() {
     b.must_share(k, b"pk", 5, 5);
     let before = b.shared(k);
     let error = beat(&mut b, k, 0).error;
-    assert_eq!(word(error.as_deref()), "not the primary");
+    assert_eq!(error_name(error.as_deref()), "not the primary");
     assert_eq!(b.shared(k), before);
 }
 
@@ -465,6 +465,6 @@ fn test_txn_heartbeat_rejects_shared_lock_with_pipelined_fields() {
     (member.generation, member.min_commit_ts) = (1, 20);
     b.set_shared(k, before.clone());
     let error = beat(&mut b, k, 30).error;
-    assert_eq!(word(error.as_deref()), "not the primary");
+    assert_eq!(error_name(error.as_deref()), "not the primary");
     assert_eq!(b.shared(k), before);
 }

@@ -7,7 +7,7 @@ use crate::cluster::key::Key;
 use crate::cluster::mvcc::engine::Modify;
 use crate::cluster::mvcc::write_record::LastChange;
 use crate::cluster::mvcc::write_record::{WriteKind, WriteRecord};
-use crate::cluster::tests::test_helpers::pre;
+use crate::cluster::tests::test_helpers::prewrite_of;
 use crate::cluster::tests::{TestCluster, mutation};
 
 const DO: PessimisticAction = PessimisticAction::DoPessimisticCheck;
@@ -181,7 +181,7 @@ fn test_1pc_calculate_last_change_ts() {
         (Op::Lock, 50, at(20, 2)),
         (Op::Put, 70, LastChange::Unknown),
     ] {
-        let run = pre(b"k", start_ts).with(mutation(op, b"k", b"v2"));
+        let run = prewrite_of(b"k", start_ts).with(mutation(op, b"k", b"v2"));
         let commit_ts = b.must_run(run.one_pc(start_ts + 10)).one_pc_commit_ts;
         let write = b.written(b"k", commit_ts).expect("it is committed");
         assert_eq!(write.last_change, expected);
@@ -198,7 +198,7 @@ fn test_pessimistic_1pc_calculate_last_change_ts() {
         (Op::Put, 70, LastChange::Unknown),
     ] {
         b.must_lock(b"k", b"k", start_ts, start_ts);
-        let run = pre(b"k", start_ts).with(mutation(op, b"k", b"v2"));
+        let run = prewrite_of(b"k", start_ts).with(mutation(op, b"k", b"v2"));
         let run = run.pessimistic(start_ts, &[DO]).one_pc(start_ts + 10);
         let commit_ts = b.must_run(run).one_pc_commit_ts;
         let write = b.written(b"k", commit_ts).expect("it is committed");

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tikv_proto::kvrpcpb::{self, CommitRole, MvccInfo};
 
-use crate::cluster::tests::test_helpers::pre;
+use crate::cluster::tests::test_helpers::prewrite_of;
 use crate::cluster::tests::{NOW, TestCluster, put};
 
 /// Too long for a short value.
@@ -43,7 +43,7 @@ fn three_transactions(primary: &[u8]) -> TestCluster {
     let mut b = TestCluster::new();
     b.write(b"k1", &LONG, 1, 10);
     b.write(b"k1", b"v2", 11, 20);
-    let mut run = pre(primary, 21).with(put(b"k1", b"v3"));
+    let mut run = prewrite_of(primary, 21).with(put(b"k1", b"v3"));
     run.request.min_commit_ts = 50;
     b.must_run(run);
     b

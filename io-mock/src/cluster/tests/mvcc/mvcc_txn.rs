@@ -9,7 +9,7 @@ use tikv_proto::kvrpcpb::{
 
 use crate::cluster::mvcc::write_record::WriteKind;
 use crate::cluster::tests::read_helpers::at;
-use crate::cluster::tests::test_helpers::{SELF, pre, word};
+use crate::cluster::tests::test_helpers::{SELF_ROLLED_BACK, error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, mutation, put};
 
 #[test]
@@ -21,7 +21,7 @@ fn test_rollback_lock_pessimistic() {
         b.must_lock(k2, k1, start, start + 2);
         if prewritten {
             for k in [k1, k2] {
-                let one = pre(k1, start).put(&[k]);
+                let one = prewrite_of(k1, start).put(&[k]);
                 b.must_run(one.pessimistic(start + 2, &[DoPessimisticCheck]));
             }
         }
@@ -82,7 +82,7 @@ fn test_lock_info_validation() {
         if optimistic {
             expected.txn_size = 10;
             expected.set_lock_type(Op::Put);
-            let mut one = pre(k, 10).put(&[k]);
+            let mut one = prewrite_of(k, 10).put(&[k]);
             (one.request.lock_ttl, one.request.txn_size) = (3, 10);
             b.must_run(one);
         } else {
@@ -102,7 +102,7 @@ fn test_lock_info_validation() {
         assert_eq!(cleanup.as_deref(), Some(&expected), "not expired");
         // A pessimistic transaction should resolve a lock at once when it prewrites.
         expected.lock_ttl = 0;
-        let one = pre(k, 40)
+        let one = prewrite_of(k, 40)
             .put(&[k])
             .pessimistic(40, &[SkipPessimisticCheck]);
         let late = b.run(one).errors.remove(0).locked;
@@ -116,7 +116,7 @@ fn test_non_pessimistic_lock_conflict_with_optimistic_txn() {
     let k = b"k1";
     b.must_prewrite_put(k, b"v1", k, 2);
     for start in [1, 3] {
-        let one = pre(k, start).put(&[k]);
+        let one = prewrite_of(k, start).put(&[k]);
         let refused = b.try_run(one.pessimistic(start, &[SkipPessimisticCheck]));
         assert_eq!(refused, "locked");
     }
@@ -137,14 +137,14 @@ fn test_non_pessimistic_lock_conflict_with_pessismitic_txn() {
         (other, DoPessimisticCheck),
         (index, SkipPessimisticCheck),
     ] {
-        b.must_run(pre(row, 10).put(&[k]).pessimistic(20, &[action]));
+        b.must_run(prewrite_of(row, 10).put(&[k]).pessimistic(20, &[action]));
     }
     // The row is rolled back because it is too old; the index entry stays.
     b.must_rollback(row, 10);
     b.must_lock(row, row, 15, 15);
-    let one = pre(row, 15).put(&[row]);
+    let one = prewrite_of(row, 15).put(&[row]);
     b.must_run(one.pessimistic(15, &[DoPessimisticCheck]));
-    let one = pre(row, 15).put(&[index]);
+    let one = prewrite_of(row, 15).put(&[index]);
     let error = b.run(one.pessimistic(15, &[SkipPessimisticCheck])).errors;
     assert_eq!(error[0].locked.as_ref().map(|lock| lock.lock_ttl), Some(0));
 }
@@ -154,7 +154,7 @@ fn test_commit_pessimistic_lock() {
     let mut b = TestCluster::new();
     let k = b"k";
     b.must_lock(k, k, 10, 10);
-    assert_eq!(word(b.commit(k, 20, 30).as_ref()), "no lock");
+    assert_eq!(error_name(b.commit(k, 20, 30).as_ref()), "no lock");
     b.must_commit(k, 10, 20);
     assert_eq!(b.seek(k, 30), None);
 }
@@ -165,7 +165,11 @@ fn test_async_prewrite_primary() {
     b.max_ts(42);
     let secondaries: [&[u8]; 3] = [b"key1", b"key2", b"key3"];
     for _ in 0..2 {
-        let answer = b.must_run(pre(b"key", 2).put(&[b"key"]).by_locks(&secondaries, 0));
+        let answer = b.must_run(
+            prewrite_of(b"key", 2)
+                .put(&[b"key"])
+                .by_locks(&secondaries, 0),
+        );
         assert_eq!(answer.min_commit_ts, 43, "one above what has been served");
         let lock = b.must_locked(b"key", 2);
         assert_eq!((lock.async_commit, lock.min_commit_ts), (true, 43));
@@ -181,7 +185,9 @@ fn test_async_pessimistic_prewrite_primary() {
     b.must_lock(b"key", b"key", 2, 2);
     let secondaries: [&[u8]; 3] = [b"key1", b"key2", b"key3"];
     for _ in 0..2 {
-        let one = pre(b"key", 2).put(&[b"key"]).by_locks(&secondaries, 0);
+        let one = prewrite_of(b"key", 2)
+            .put(&[b"key"])
+            .by_locks(&secondaries, 0);
         let answer = b.must_run(one.pessimistic(4, &[DoPessimisticCheck]));
         assert_eq!(answer.min_commit_ts, 43);
         let lock = b.must_locked(b"key", 2);
@@ -201,7 +207,9 @@ fn test_async_commit_pushed_min_commit_ts() {
     };
     let locked = b.lock_one(request, b"key", b"key", 2, 2);
     assert_eq!(locked.errors, []);
-    let one = pre(b"key", 2).put(&[b"key"]).by_locks(&[b"key1"], 0);
+    let one = prewrite_of(b"key", 2)
+        .put(&[b"key"])
+        .by_locks(&[b"key1"], 0);
     let answer = b.must_run(one.pessimistic(4, &[DoPessimisticCheck]));
     assert_eq!(answer.min_commit_ts, 100, "what the lock was pushed to");
 }
@@ -211,16 +219,16 @@ fn test_overlapped_ts_prewrite_before_rollback() {
     let mut b = TestCluster::new();
     let (k1, k2) = (b"key1", b"key2");
     for k in [k1, k2] {
-        b.must_run(pre(k1, 10).put(&[k]).by_locks(&[k2], 0));
+        b.must_run(prewrite_of(k1, 10).put(&[k]).by_locks(&[k2], 0));
     }
-    assert_eq!(b.try_run(pre(k2, 20).put(&[k2])), "locked");
+    assert_eq!(b.try_run(prewrite_of(k2, 20).put(&[k2])), "locked");
     assert_eq!(b.cleanup(k2, 20, 0), CleanupResponse::default());
     for k in [k1, k2] {
         b.must_commit(k, 10, 20);
     }
     let record = b.must_written(k2, 10, 20, WriteKind::Put);
     assert!(record.overlapped_rollback);
-    assert_eq!(b.try_run(pre(k2, 20).put(&[k2])), SELF);
+    assert_eq!(b.try_run(prewrite_of(k2, 20).put(&[k2])), SELF_ROLLED_BACK);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Reads of one key at a version.
 
 use crate::cluster::tests::read_helpers::at;
-use crate::cluster::tests::test_helpers::pre;
+use crate::cluster::tests::test_helpers::prewrite_of;
 use crate::cluster::tests::{TestCluster, put};
 use tikv_proto::kvrpcpb::prewrite_request::PessimisticAction::DoPessimisticCheck;
 
@@ -54,7 +54,7 @@ fn test_get_latest_value() {
     b.must_rollback(k, 40);
     // The primary's lock is older than the newest version.
     b.must_lock(k, k, 15, 50);
-    let one = pre(k, 15).with(crate::cluster::tests::mutation(
+    let one = prewrite_of(k, 15).with(crate::cluster::tests::mutation(
         tikv_proto::kvrpcpb::Op::Del,
         k,
         b"",
@@ -97,7 +97,7 @@ fn test_get_access_locks() {
     b.must_lock(k, k, 70, 70);
     assert_eq!(b.see(k, &at(75).access(&[70])), "bar");
     b.must_rollback(k, 70);
-    b.must_run(pre(k, 80).put(&[k]).min(100));
+    b.must_run(prewrite_of(k, 80).put(&[k]).min(100));
     assert_eq!(b.see(k, &at(85).access(&[80])), "bar");
     b.must_rollback(k, 80);
     b.must_prewrite_put(k, b"b", k, 90);

@@ -7,7 +7,7 @@ use tikv_proto::kvrpcpb::{Assertion, AssertionLevel, Op};
 
 use crate::cluster::mvcc::lock::{Lock, LockKind};
 use crate::cluster::mvcc::write_record::WriteKind;
-use crate::cluster::tests::test_helpers::{SELF, pre, word};
+use crate::cluster::tests::test_helpers::{SELF_ROLLED_BACK, error_name, prewrite_of};
 use crate::cluster::tests::{TestCluster, mutation, put};
 
 /// Keys with seven histories with GC fences. The flag says whether the newest value is valid.
@@ -53,10 +53,10 @@ fn test_async_commit_prewrite_check_max_commit_ts() {
     let mut b = TestCluster::new();
     let (k1, k2) = (b"k1", b"k2");
     b.max_ts(42);
-    let first = pre(k1, 10).put(&[k1]).by_locks(&[k2], 50);
+    let first = prewrite_of(k1, 10).put(&[k1]).by_locks(&[k2], 50);
     assert_eq!(b.must_run(first).min_commit_ts, 43);
     b.max_ts(60);
-    let second = pre(k1, 10).put(&[k2]).by_locks(&[], 50);
+    let second = prewrite_of(k1, 10).put(&[k2]).by_locks(&[], 50);
     assert_eq!(b.must_run(second).min_commit_ts, 0);
     // Earlier locks keep their `min_commit_ts`; later ones have none.
     assert!(b.must_locked(k1, 10).async_commit);
@@ -67,7 +67,7 @@ fn test_async_commit_prewrite_check_max_commit_ts() {
 fn test_1pc_check_max_commit_ts() {
     let mut b = TestCluster::new();
     b.max_ts(60);
-    let response = b.must_run(pre(b"k1", 10).put(&[b"k1", b"k2"]).one_pc(50));
+    let response = b.must_run(prewrite_of(b"k1", 10).put(&[b"k1", b"k2"]).one_pc(50));
     assert_eq!((response.one_pc_commit_ts, response.min_commit_ts), (0, 0));
     for k in [b"k1", b"k2"] {
         let lock = b.must_locked(k, 10);
@@ -83,7 +83,7 @@ fn test_async_commit_pessimistic_prewrite_check_max_commit_ts() {
         b.must_lock(k, b"k1", 10, 10);
     }
     let one = |k: &[u8], secondaries: &[&[u8]]| {
-        let one = pre(b"k1", 10).put(&[k]).by_locks(secondaries, 50);
+        let one = prewrite_of(b"k1", 10).put(&[k]).by_locks(secondaries, 50);
         one.pessimistic(20, &[DoPessimisticCheck])
     };
     assert_eq!(b.must_run(one(b"k1", &[b"k2"])).min_commit_ts, 43);
@@ -99,7 +99,7 @@ fn test_1pc_pessimistic_prewrite_check_max_commit_ts() {
     for k in [b"k1", b"k2"] {
         b.must_lock(k, b"k1", 10, 10);
     }
-    let both = pre(b"k1", 10).put(&[b"k1", b"k2"]).one_pc(50);
+    let both = prewrite_of(b"k1", 10).put(&[b"k1", b"k2"]).one_pc(50);
     let both = both.pessimistic(20, &[DoPessimisticCheck; 2]);
     assert_eq!(b.must_run(both).one_pc_commit_ts, 0);
     for k in [b"k1", b"k2"] {
@@ -111,20 +111,21 @@ fn test_1pc_pessimistic_prewrite_check_max_commit_ts() {
 fn test_async_commit_prewrite_min_commit_ts() {
     let mut b = TestCluster::new();
     b.max_ts(41);
-    let absent = |k: &[u8], start: u64| pre(k, start).with(mutation(Op::CheckNotExists, k, b""));
+    let absent =
+        |k: &[u8], start: u64| prewrite_of(k, start).with(mutation(Op::CheckNotExists, k, b""));
     // A prewrite without changes need not be above `max_ts`,
     let response = b.must_run(absent(b"k0", 10).by_locks(&[], 50).min(11));
     assert_eq!(response.min_commit_ts, 11);
     // but it raises `max_ts` itself.
     b.must_run(absent(b"k0", 42).min(43));
     assert_eq!(b.served(b"k0"), 42);
-    let plain = pre(b"k1", 10).put(&[b"k1"]).by_locks(&[b"k2"], 50);
+    let plain = prewrite_of(b"k1", 10).put(&[b"k1"]).by_locks(&[b"k2"], 50);
     assert_eq!(b.must_run(plain).min_commit_ts, 43);
     for checks in [false, true] {
         let one = |k: &[u8]| {
             let one = match checks {
                 true => absent(k, 44),
-                false => pre(k, 44).put(&[k]),
+                false => prewrite_of(k, 44).put(&[k]),
             };
             one.by_locks(&[b"k4"], 50)
         };
@@ -152,7 +153,7 @@ fn test_prewrite_check_gc_fence() {
     for (k, counts) in cases {
         let expected = if counts { "exists" } else { "" };
         for op in [Op::CheckNotExists, Op::Insert] {
-            let one = pre(b"k1", 50).with(mutation(op, k, b"value"));
+            let one = prewrite_of(b"k1", 50).with(mutation(op, k, b"value"));
             assert_eq!(b.try_run(one), expected, "{op:?} {k:?}");
         }
     }
@@ -162,7 +163,7 @@ fn test_prewrite_check_gc_fence() {
 fn test_resend_prewrite_non_pessimistic_lock() {
     let mut b = TestCluster::new();
     let one = |k: &[u8], start: u64, for_update: u64, action, min: u64| {
-        let one = pre(b"k1", start).put(&[k]).min(min);
+        let one = prewrite_of(b"k1", start).put(&[k]).min(min);
         one.pessimistic(for_update, &[action])
     };
     b.must_lock(b"k1", b"k1", 10, 10);
@@ -201,7 +202,7 @@ fn test_resend_prewrite_non_pessimistic_lock() {
     b.must_rollback(b"k2", 13);
     // Its own rollback blocks it, a newer one of another transaction does not.
     b.must_rollback(b"k2", 50);
-    assert_eq!(b.try_run(other(50, 50).again()), SELF);
+    assert_eq!(b.try_run(other(50, 50).again()), SELF_ROLLED_BACK);
     b.must_run(other(48, 48).again());
     b.must_locked(b"k2", 48);
 }
@@ -234,10 +235,12 @@ fn test_prewrite_with_assertion() {
                 prepare(&mut b, k);
             }
             let optimistic = |b: &mut TestCluster, k: &[u8], start: u64, assertion| {
-                b.try_run(pre(k, start).put(&[k]).assert(assertion, level))
+                b.try_run(prewrite_of(k, start).put(&[k]).assert(assertion, level))
             };
             let pessimistic = |b: &mut TestCluster, k: &[u8], start: u64, assertion, action| {
-                let one = pre(k, start).put(&[k]).pessimistic(start + 1, &[action]);
+                let one = prewrite_of(k, start)
+                    .put(&[k])
+                    .pessimistic(start + 1, &[action]);
                 b.try_run(one.assert(assertion, level))
             };
             assert_eq!(optimistic(&mut b, k1, 10, NotExist), "");
@@ -281,7 +284,7 @@ fn test_pessimistic_prewrite_check_for_update_ts() {
     let mut b = TestCluster::new();
     let k = b"k";
     let ask = |b: &mut TestCluster, start: u64, for_update: u64, expected: u64| {
-        let one = pre(k, start).put(&[k]).granted_at(&[(0, expected)]);
+        let one = prewrite_of(k, start).put(&[k]).granted_at(&[(0, expected)]);
         b.try_run(one.pessimistic(for_update, &[DoPessimisticCheck]))
     };
     for (start, locked_at, for_update, expected, commit) in [
@@ -318,7 +321,7 @@ fn test_deferred_constraint_check() {
     let mut b = TestCluster::new();
     let insert = |b: &mut TestCluster, k: &[u8], ts: u64, action| {
         let m = mutation(Op::Insert, k, b"value");
-        b.try_run(pre(b"key", ts).with(m).pessimistic(ts, &[action]))
+        b.try_run(prewrite_of(b"key", ts).with(m).pessimistic(ts, &[action]))
     };
     b.write(b"key", b"value", 1, 5);
     assert_eq!(insert(&mut b, b"key2", 3, SkipPessimisticCheck), "");
@@ -356,7 +359,7 @@ fn test_prewrite_shared_lock_merges_sub_lock() {
     let (k, pk) = (b"shared", b"pk");
     b.must_share(k, pk, 10, 20);
     assert_eq!(b.shared(k).members[&10].kind, LockKind::Pessimistic);
-    let one = pre(pk, 10).with(mutation(Op::SharedLock, k, b""));
+    let one = prewrite_of(pk, 10).with(mutation(Op::SharedLock, k, b""));
     let response = b.must_run(one.pessimistic(20, &[DoPessimisticCheck]));
     assert_eq!(response.min_commit_ts, 0);
     let shared = b.shared(k);
@@ -373,7 +376,7 @@ fn test_prewrite_shared_lock_rejects_async_commit_and_one_pc() {
     let mut b = TestCluster::new();
     let (k, pk) = (b"shared", b"pk");
     b.must_share(k, pk, 10, 20);
-    let one = pre(pk, 10).with(mutation(Op::SharedLock, k, b""));
+    let one = prewrite_of(pk, 10).with(mutation(Op::SharedLock, k, b""));
     let one = one.pessimistic(20, &[DoPessimisticCheck]);
     assert_eq!(b.try_run(one.clone().one_pc(50)), "abort");
     assert_eq!(b.try_run(one.by_locks(&[b"s"], 50)), "abort");
@@ -397,7 +400,7 @@ fn test_prewrite_shared_lock_rejects_generation() {
     let response = b
         .cluster
         .kv_flush(crate::cluster::tests::NOW, store, request);
-    assert_eq!(word(response.errors.first()), "abort");
+    assert_eq!(error_name(response.errors.first()), "abort");
     assert!(b.shared(k).members[&10].is_pessimistic());
 }
 
@@ -407,7 +410,7 @@ fn test_prewrite_shared_lock_invalid_mutations() {
     let k = b"shared";
     b.must_share(k, b"pk", 10, 20);
     for op in [Op::Put, Op::Del, Op::Lock, Op::Insert, Op::CheckNotExists] {
-        let one = pre(b"pk", 10).with(mutation(op, k, b""));
+        let one = prewrite_of(b"pk", 10).with(mutation(op, k, b""));
         let refused = b.try_run(one.pessimistic(20, &[DoPessimisticCheck]));
         assert_eq!(refused, "abort", "{op:?}");
     }
@@ -418,10 +421,13 @@ fn test_prewrite_shared_lock_rejects_optimistic_prewrite() {
     let mut b = TestCluster::new();
     let k = b"shared";
     b.must_share(k, b"pk", 10, 20);
-    let alone = |start: u64| pre(b"pk", start).with(mutation(Op::Lock, k, b""));
+    let alone = |start: u64| prewrite_of(b"pk", start).with(mutation(Op::Lock, k, b""));
     assert_eq!(b.try_run(alone(20)), "locked");
-    let together = pre(b"pk", 10).with(mutation(Op::SharedLock, k, b""));
+    let together = prewrite_of(b"pk", 10).with(mutation(Op::SharedLock, k, b""));
     b.must_run(together.pessimistic(20, &[DoPessimisticCheck]));
     assert_eq!(b.try_run(alone(30)), "locked");
-    assert_eq!(b.try_run(pre(b"pk", 30).with(put(k, b"v"))), "locked");
+    assert_eq!(
+        b.try_run(prewrite_of(b"pk", 30).with(put(k, b"v"))),
+        "locked"
+    );
 }

@@ -6,13 +6,13 @@ use tikv_proto::kvrpcpb::{CheckTxnStatusRequest, Op, ScanLockRequest};
 use crate::cluster::mvcc::lock::{Lock, LockKind, SharedLocks};
 use crate::cluster::mvcc::write_record::WriteKind;
 use crate::cluster::tests::read_helpers::{at, text};
-use crate::cluster::tests::test_helpers::{pre, word};
+use crate::cluster::tests::test_helpers::{error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, mutation};
 
 /// Locks, prewrites and commits one key of a pessimistic transaction.
 fn write_locked(b: &mut TestCluster, k: &[u8], op: Op, start: u64, for_update: u64, commit: u64) {
     b.must_lock(k, k, start, for_update);
-    let one = pre(k, start).with(mutation(op, k, b"v"));
+    let one = prewrite_of(k, start).with(mutation(op, k, b"v"));
     b.must_run(one.pessimistic(for_update, &[DoPessimisticCheck]));
     b.must_commit(k, start, commit);
 }
@@ -21,7 +21,7 @@ fn write_locked(b: &mut TestCluster, k: &[u8], op: Op, start: u64, for_update: u
 fn fate(b: &mut TestCluster, k: &[u8], start: u64) -> Result<u64, &'static str> {
     let response = b.check_status(k, start, CheckTxnStatusRequest::default());
     match response.error {
-        Some(error) => Err(word(Some(&error))),
+        Some(error) => Err(error_name(Some(&error))),
         None => Ok(response.commit_version),
     }
 }

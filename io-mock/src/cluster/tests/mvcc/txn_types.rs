@@ -6,7 +6,7 @@ use tikv_proto::kvrpcpb::{self, IsolationLevel, Op};
 use crate::cluster::key::Key;
 use crate::cluster::mvcc::lock::{Lock, LockCheck, LockKind, SharedLocks};
 use crate::cluster::mvcc::write_record::{WriteKind, WriteRecord};
-use crate::cluster::tests::test_helpers::{pre, word};
+use crate::cluster::tests::test_helpers::{error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, mutation};
 
 /// Whether a read of `foo` ignores a lock.
@@ -108,7 +108,7 @@ fn test_shared_locks_shrink_only_flag_basic() {
     b.must_share(K, b"primary", 10, 10);
     assert!(!b.shared(K).shrink_only);
     // An exclusive request closes the lock to new members.
-    assert_eq!(word(Some(&b.must_lock_err(K, K, 20, 20))), "locked");
+    assert_eq!(error_name(Some(&b.must_lock_err(K, K, 20, 20))), "locked");
     let after = b.shared(K);
     assert!(after.shrink_only);
     assert_eq!(after.members.len(), 1);
@@ -129,12 +129,12 @@ fn test_insert_lock_to_shrink_only_fails() {
     b.must_share(K, b"txn1", 5, 5);
     b.must_lock_err(K, K, 6, 6);
     let refused = b.share(K, b"txn2", 7, 7);
-    assert_eq!(word(refused.errors.first()), "locked");
+    assert_eq!(error_name(refused.errors.first()), "locked");
     assert_eq!(b.shared(K).members.len(), 1);
 }
 
 fn prewrite_shared(b: &mut TestCluster, start: u64) -> &'static str {
-    let one = pre(b"primary", start).with(mutation(Op::SharedLock, K, b""));
+    let one = prewrite_of(b"primary", start).with(mutation(Op::SharedLock, K, b""));
     b.try_run(one.pessimistic(start, &[DoPessimisticCheck]))
 }
 

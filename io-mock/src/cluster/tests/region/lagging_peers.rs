@@ -11,7 +11,7 @@ use tikv_proto::metapb::PeerRole;
 use crate::cluster::key;
 use crate::cluster::lock_wait::CommandReply;
 use crate::cluster::mvcc::engine::ColumnFamily;
-use crate::cluster::tests::test_helpers::pre;
+use crate::cluster::tests::test_helpers::prewrite_of;
 use crate::cluster::tests::{NOW, TestCluster};
 use crate::cluster::types::{RegionId, StoreId};
 use crate::request;
@@ -192,7 +192,7 @@ fn replica_read_triggers_catch_up() {
     // The leader rejects the read before the replica has to wait.
     b.cluster.add_log_gap(id, 2, 100);
     b.cluster.pause_apply(id);
-    b.must_run(pre(b"k", 30).put(&[b"k"]).by_locks(&[], 0).min(40));
+    b.must_run(prewrite_of(b"k", 30).put(&[b"k"]).by_locks(&[], 0).min(40));
     let refused = b.by_replica(2, b"k", 50);
     assert!(refused.error.and_then(|error| error.locked).is_some());
     assert!(

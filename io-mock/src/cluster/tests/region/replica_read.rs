@@ -6,7 +6,7 @@ use tikv_proto::metapb::PeerRole;
 
 use crate::cluster::key;
 use crate::cluster::mvcc::write_record::WriteKind;
-use crate::cluster::tests::test_helpers::{pre, word};
+use crate::cluster::tests::test_helpers::{error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, put};
 use crate::cluster::types::{RegionId, StoreId};
 
@@ -49,7 +49,7 @@ impl TestCluster {
         let response = self.cluster.kv_get(NOW, store, request);
         match (response.region_error, response.error) {
             (Some(error), _) => Err(error),
-            (None, Some(error)) => Ok(format!("!{}", word(Some(&error)))),
+            (None, Some(error)) => Ok(format!("!{}", error_name(Some(&error)))),
             (None, None) => Ok(crate::cluster::tests::read_helpers::text(&response.value)),
         }
     }
@@ -114,7 +114,7 @@ fn test_read_index_retry_lock_checking() {
     b.write(K1, b"v1", 1, 2);
     b.write(K2, b"v2", 1, 2);
     b.cluster.pause_apply(id);
-    let pending = pre(K1, 10).put(&[K1]).by_locks(&[], 0).min(20);
+    let pending = prewrite_of(K1, 10).put(&[K1]).by_locks(&[], 0).min(20);
     assert_eq!(b.must_run(pending).min_commit_ts, 20);
     // Only the leader knows the lock, and checks it for the read index.
     b.must_read_on(2, Replica, K1, 30, "!locked");
@@ -147,7 +147,7 @@ fn test_stale_read_basic_flow_replicate() {
 fn test_stale_read_1pc_flow_replicate() {
     flow_replicate(|b, k, v| {
         let start_ts = b.tso();
-        let mut one = pre(k, start_ts).with(put(k, v)).one_pc(0);
+        let mut one = prewrite_of(k, start_ts).with(put(k, v)).one_pc(0);
         one.request.min_commit_ts = b.tso();
         let commit_ts = b.must_run(one).one_pc_commit_ts;
         assert!(commit_ts > start_ts);
@@ -323,7 +323,7 @@ fn test_read_index_safe_ts() {
     assert!(!stale(&mut b, 52));
     // With a prewrite in progress in the region, nothing is confirmed.
     b.cluster.pause_apply(id);
-    let pending = b.must_run(pre(K2, 60).put(&[K2]).by_locks(&[], 0));
+    let pending = b.must_run(prewrite_of(K2, 60).put(&[K2]).by_locks(&[], 0));
     b.must_read_on(2, Replica, K1, 55, "v");
     assert!(!stale(&mut b, 55));
     b.cluster.apply_pending_writes(NOW, id);

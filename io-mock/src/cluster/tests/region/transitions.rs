@@ -11,7 +11,7 @@ use tikv_proto::kvrpcpb::{
 use crate::cluster::Config;
 use crate::cluster::key::{self, Key};
 use crate::cluster::tests::read_helpers::at;
-use crate::cluster::tests::test_helpers::{pre, word};
+use crate::cluster::tests::test_helpers::{error_name, prewrite_of};
 use crate::cluster::tests::{NOW, TestCluster, mutation, put};
 use crate::cluster::types::{RegionId, StoreId};
 
@@ -95,7 +95,7 @@ fn test_concurrent_write_after_transfer_leader_invalidates_locks() {
 #[test]
 fn test_atomic_getting_max_ts_and_storing_memory_lock() {
     let mut b = TestCluster::new();
-    let answer = b.must_run(pre(b"k", 40).put(&[b"k"]).by_locks(&[], 0));
+    let answer = b.must_run(prewrite_of(b"k", 40).put(&[b"k"]).by_locks(&[], 0));
     assert_eq!(answer.min_commit_ts, 41);
     let lock = b.must_get_err(b"k", 100).locked.expect("locked");
     assert_eq!(lock.min_commit_ts, 41);
@@ -106,7 +106,7 @@ fn test_atomic_getting_max_ts_and_storing_memory_lock() {
 fn test_snapshot_must_be_later_than_updating_max_ts() {
     for read_first in [true, false] {
         let mut b = TestCluster::new();
-        let one = pre(b"j", 10).put(&[b"j"]).by_locks(&[], 0);
+        let one = prewrite_of(b"j", 10).put(&[b"j"]).by_locks(&[], 0);
         if read_first {
             assert_eq!(b.see(b"j", &at(20)), "");
             assert!(b.must_run(one).min_commit_ts > 20);
@@ -121,11 +121,18 @@ fn test_snapshot_must_be_later_than_updating_max_ts() {
 fn test_exceed_max_commit_ts_in_the_middle_of_prewrite() {
     let mut b = TestCluster::new();
     b.max_ts(40);
-    b.must_run(pre(b"k1", 10).put(&[b"k1"]).by_locks(&[], 50).min(11));
+    b.must_run(
+        prewrite_of(b"k1", 10)
+            .put(&[b"k1"])
+            .by_locks(&[], 50)
+            .min(11),
+    );
     // A read between the prewrites of two keys.
     b.max_ts(51);
     for _ in 0..2 {
-        let both = pre(b"k1", 10).put(&[b"k1", b"k2"]).by_locks(&[], 50);
+        let both = prewrite_of(b"k1", 10)
+            .put(&[b"k1", b"k2"])
+            .by_locks(&[], 50);
         let answer = b.must_run(both.min(11));
         let versions = (answer.min_commit_ts, answer.one_pc_commit_ts);
         assert_eq!(versions, (0, 0), "in two phases after all");
@@ -266,7 +273,7 @@ fn stale(
     match response.region_error {
         Some(error) => Err(error),
         None => Ok(match response.error {
-            Some(error) => format!("!{}", word(Some(&error))),
+            Some(error) => format!("!{}", error_name(Some(&error))),
             None => crate::cluster::tests::read_helpers::text(&response.value),
         }),
     }
@@ -291,10 +298,10 @@ fn test_stale_read_future_ts_not_update_max_ts() {
     let far = 1000;
     assert_eq!(stale(&mut b, 1, b"key1", far), Ok("value1".to_owned()));
     assert_eq!(b.served(b"key1"), 0, "it does not count as served");
-    let answer = b.must_run(pre(b"key2", 10).put(&[b"key2"]).by_locks(&[], 500));
+    let answer = b.must_run(prewrite_of(b"key2", 10).put(&[b"key2"]).by_locks(&[], 500));
     assert_eq!(answer.min_commit_ts, 11);
     b.must_commit(b"key2", 10, 12);
     assert_eq!(stale(&mut b, 1, b"key2", far), Ok("v".to_owned()));
-    let answer = b.must_run(pre(b"key3", 20).put(&[b"key3"]).one_pc(500));
+    let answer = b.must_run(prewrite_of(b"key3", 20).put(&[b"key3"]).one_pc(500));
     assert_eq!(answer.one_pc_commit_ts, 21, "at once, not in two phases");
 }

@@ -4,7 +4,7 @@ use tikv_proto::kvrpcpb::prewrite_request::PessimisticAction::SkipPessimisticChe
 use tikv_proto::kvrpcpb::{BroadcastTxnStatusRequest, TxnStatus};
 
 use crate::cluster::store::txn_status_cache::TxnStatusCache;
-use crate::cluster::tests::test_helpers::pre;
+use crate::cluster::tests::test_helpers::prewrite_of;
 use crate::cluster::tests::{NOW, TestCluster, put};
 
 fn known(cache: &TxnStatusCache, starts: &[u64]) -> Vec<Option<u64>> {
@@ -41,7 +41,7 @@ fn test_eviction_normal_txn() {
     let mut b = TestCluster::new();
     let k = b"k";
     // The key is not locked and not checked. Only the cache shows that the request is a repetition.
-    let one = || pre(b"pk", 10).put(&[k]);
+    let one = || prewrite_of(b"pk", 10).put(&[k]);
     let again = |b: &mut TestCluster| {
         let answer = b.must_run(
             one()
