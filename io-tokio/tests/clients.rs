@@ -123,9 +123,9 @@ async fn a_pd_that_is_not_there_or_does_not_answer_is_a_clear_error_in_time() {
     let error = error_of_connect(&network, &nowhere).await;
     assert!(error.to_string().contains(&nowhere), "{error}");
     assert!(error.to_string().contains("refused"), "{error}");
-    let mute = mute_on(&network);
-    let error = error_of_connect(&network, &mute).await;
-    assert!(error.to_string().contains(&mute), "{error}");
+    let unresponsive = unresponsive_server_on(&network);
+    let error = error_of_connect(&network, &unresponsive).await;
+    assert!(error.to_string().contains(&unresponsive), "{error}");
     assert_eq!(error.kind(), ErrorKind::DeadlineExceeded, "{error}");
 }
 

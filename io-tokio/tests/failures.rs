@@ -68,14 +68,14 @@ async fn what_is_no_address_is_an_error_that_says_so() {
 async fn a_server_that_never_answers_costs_no_more_than_the_deadline() {
     let network = Network::new();
     let driver = driver_on(&network);
-    let mute = mute_on(&network);
+    let unresponsive = unresponsive_server_on(&network);
     let began = Instant::now();
     let deadline = within(&driver, 100);
     let (store, pd, look_up, oracle) = tokio::join!(
-        send(&driver, to_address(&mute, deadline)),
-        send(&driver, to_pd(&mute, get_members(), deadline)),
-        send(&driver, to_pd(&mute, get_region("k"), deadline)),
-        timestamp(&driver, &mute, deadline),
+        send(&driver, to_address(&unresponsive, deadline)),
+        send(&driver, to_pd(&unresponsive, get_members(), deadline)),
+        send(&driver, to_pd(&unresponsive, get_region("k"), deadline)),
+        timestamp(&driver, &unresponsive, deadline),
     );
     let oracle = oracle.map(|_| Response::GetMembers(Default::default()));
     for answer in [store, pd, look_up, oracle] {
@@ -84,7 +84,7 @@ async fn a_server_that_never_answers_costs_no_more_than_the_deadline() {
             matches!(error, TransportError::Deadline { sent: true, .. }),
             "{error:?}"
         );
-        assert!(error.to_string().contains(&mute), "{error}");
+        assert!(error.to_string().contains(&unresponsive), "{error}");
     }
     assert_eq!(began.elapsed(), Duration::from_millis(100));
     assert_eq!(driver.stats().queued, 0);
@@ -137,10 +137,10 @@ async fn a_deadline_that_has_passed_sends_nothing() {
 async fn later_deadlines_do_not_hide_earlier_ones() {
     let network = Network::new();
     let driver = driver_on(&network);
-    let mute = mute_on(&network);
+    let unresponsive = unresponsive_server_on(&network);
     let get = async |millis| {
         let began = Instant::now();
-        let outcome = send(&driver, to_address(&mute, within(&driver, millis))).await;
+        let outcome = send(&driver, to_address(&unresponsive, within(&driver, millis))).await;
         assert_eq!(began.elapsed(), Duration::from_millis(millis));
         outcome
     };

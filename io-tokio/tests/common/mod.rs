@@ -212,7 +212,7 @@ pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 /// A server that completes the HTTP/2 handshake and responds to no request.
-pub(crate) async fn mute() -> (String, JoinHandle<()>) {
+pub(crate) async fn unresponsive_server() -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let task = tokio::spawn(async move {

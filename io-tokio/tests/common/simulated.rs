@@ -50,7 +50,7 @@ pub(crate) fn nowhere_on(network: &Network) -> String {
 }
 
 /// The address of a server that completes the HTTP/2 handshake and responds to no request.
-pub(crate) fn mute_on(network: &Network) -> String {
+pub(crate) fn unresponsive_server_on(network: &Network) -> String {
     greet_on(network, EMPTY_SETTINGS)
 }
 
