@@ -50,7 +50,7 @@ pub fn ranges(data: &[u8]) {
     let _ = format!("{x:?} {prefix:?} {probe}");
 }
 
-/// A request that could be read is read again from what it is written as.
+/// Checks that a decoded request or response is unchanged after it is encoded and decoded again.
 pub fn catalogue(data: &[u8]) {
     let Some((&arm, body)) = data.split_first() else {
         return;

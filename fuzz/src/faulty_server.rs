@@ -1,10 +1,10 @@
-//! The servers of a [`World`](crate::world::World): a simulated cluster, as honest as the script
-//! lets it be.
+//! The servers of a [`World`](crate::world::World): a simulated cluster with scripted faults.
 //!
-//! Each request takes a byte of the script, which says what becomes of it: it is served; it is
-//! lost, or its response is; the cluster changes first; the response is damaged, empty, of another
-//! kind, a region error, a key error, or bytes that the script provides. After the last byte
-//! everything is served, or refused for good, and every call must end.
+//! Each request consumes one byte of the script, which selects a fault or none. A fault loses the
+//! request or its response, changes the cluster first, or replaces the response. The replacement is
+//! a damaged or empty response, a response of another type, a region error, a key error, or bytes
+//! from the script. After the last byte, the servers either serve or permanently refuse requests,
+//! and every call must return.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -19,9 +19,10 @@ pub(crate) struct StartVersions {
 /// the version of a server that the cluster lacks.
 macro_rules! version_setters {
     ($if_absent:literal) => {
-        /// Sets the version of all stores and PD members: a
-        /// [`ServerVersion`](crate::ServerVersion), or a text such as `"8.5.7"`. Default: `master`.
-        /// No version stores the safe points that `watch_gc_safe_points` reports.
+        /// Sets the version of all stores and PD members. Accepts a
+        /// [`ServerVersion`](crate::ServerVersion), or a string such as `"8.5.7"`. Default:
+        /// `master`. With any version, the mock stores no safe points for `watch_gc_safe_points` to
+        /// report.
         ///
         /// # Panics
         ///

@@ -1,4 +1,4 @@
-//! Which certificates of servers and clients are accepted, under a private authority.
+//! Verification of server and client certificates that a private authority has issued.
 
 use std::path::PathBuf;
 
@@ -90,7 +90,7 @@ async fn both_sides_need_a_valid_certificate_of_the_authority() {
     let rejection = async |server, client| {
         let began = Instant::now();
         let error = write(&ca.pem(), server, client).await.unwrap_err();
-        // TCP, TLS, and the server's verdict on the client.
+        // The TCP and TLS handshakes, and the server's check of the client certificate.
         assert!(
             began.elapsed() <= 3 * ROUND_TRIP,
             "{:?}: {error}",
@@ -116,7 +116,7 @@ async fn both_sides_need_a_valid_certificate_of_the_authority() {
     }
 }
 
-/// Files as `cat` joins them, if an editor on Windows has saved them without a final line break.
+/// Concatenates files in the form that a Windows editor saves, without a final line break.
 fn joined(files: &[&str]) -> String {
     let saved = |pem: &&str| format!("\u{feff}{}", pem.trim_end().replace('\n', "\r\n"));
     files.iter().map(saved).collect()

@@ -1,4 +1,4 @@
-//! The clients as applications use them, over the served cluster.
+//! The public API of the clients, against a mock cluster over gRPC.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -134,7 +134,7 @@ async fn a_key_beyond_the_limit_is_a_clear_error() {
     let cluster = serve().await;
     let client = connect(&cluster).await;
     let txn = client.begin().await.unwrap();
-    // TiKV stores 8 KiB of a key, in which each eight bytes take nine.
+    // TiKV limits an encoded key to 8 KiB. The encoding turns every eight bytes into nine.
     let limit = 7_279;
     let error = txn.put(vec![b'k'; limit + 1], "v").await.unwrap_err();
     let size = limit + 1;
@@ -153,7 +153,7 @@ async fn a_key_beyond_the_limit_is_a_clear_error() {
     raw.put(vec![b'k'; limit], "v").await.unwrap();
 }
 
-/// gRPC libraries refuse more than 4 MiB unless they are told otherwise.
+/// By default, gRPC libraries refuse messages above 4 MiB.
 #[tokio::test]
 async fn requests_and_responses_may_be_larger_than_four_mebibytes() {
     let cluster = serve().await;
@@ -194,7 +194,7 @@ async fn no_increment_is_lost_while_stores_die_and_regions_move() {
     for n in 0..8 {
         let (client, stop, done) = (client.clone(), stop.clone(), done.clone());
         callers.spawn(async move {
-            // Few keys, so that transactions meet.
+            // Few keys, so that transactions conflict.
             let key = format!("counter/{}", n % 4 * 2);
             let (mut sure, mut unsure) = (0_u64, 0_u64);
             while !stop.load(Ordering::Relaxed) {

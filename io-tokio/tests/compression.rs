@@ -11,7 +11,7 @@ use tikv_proto::kvrpcpb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Another address of a server, and how many bytes were sent to it there.
+/// Starts a proxy for a server. Returns its address, and a counter of the bytes sent to it.
 async fn counting(server: String) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, sent) = (
@@ -57,7 +57,7 @@ async fn requests_are_compressed_if_the_client_is_told_so() {
             previous_not_exist: true,
             ..Default::default()
         };
-        // One in a frame and one that goes alone.
+        // One batched request and one unary request.
         for command in [raw_put("k", &value_put), swap.into()] {
             let request = through(&near, to_leader(&cluster, command, deadline));
             send(&driver, request).await.unwrap();

@@ -1,4 +1,4 @@
-//! Wrong addresses and lost servers: what callers and logs are told.
+//! The errors and log messages for wrong addresses and unreachable servers.
 
 mod common;
 
@@ -44,7 +44,7 @@ async fn an_endpoint_that_can_never_be_pd_fails_at_once_and_says_what_to_check()
         assert!(error.to_string().contains(hint), "{error}");
         assert!(error.to_string().contains(&endpoint), "{error}");
     }
-    // One wrong endpoint among right ones does no harm.
+    // Connecting succeeds if another endpoint is valid.
     let pd = [store.to_string(), cluster.pd_address().to_string()];
     config_on(&network).connect(pd).await.unwrap();
 }
@@ -116,7 +116,7 @@ fn a_tls_error_names_the_wrong_part_and_no_secret() {
     }
 }
 
-/// Where clients and servers start together, names are often known only after the server has
+/// If clients and servers start together, a host name often resolves only after its server has
 /// started.
 #[tokio::test(start_paused = true)]
 async fn an_unknown_host_is_looked_up_until_the_timeout() {
@@ -150,7 +150,7 @@ async fn an_unknown_host_is_looked_up_until_the_timeout() {
     client.current_timestamp().await.unwrap();
 }
 
-/// Of an authority that no server here knows.
+/// The certificate of an authority that no server in these tests uses.
 const CERTIFICATE: &str = "\
 -----BEGIN CERTIFICATE-----\n\
 MIIBdjCCARugAwIBAgIUb+/LBuy4Shh76X+PErkCwhyitqIwCgYIKoZIzj0EAwIw\n\
@@ -163,7 +163,7 @@ AQH/MAoGCCqGSM49BAMCA0kAMEYCIQCAcqyJlV+tzumFZ/MbNanUm1RvJCkNgeIe\n\
 iEYTFc7NigIhAJROhR/LdL8PyT4WeWvCdMCEvjo3TXtiD9VtWVHzQkMR\n\
 -----END CERTIFICATE-----\n\n";
 
-/// Answers whatever it is sent with these bytes.
+/// Starts a server that responds to any input with `bytes`.
 fn answer_with(network: &Network, bytes: &'static [u8]) -> String {
     let mut listener = listen_on(network);
     let address = listener.address().to_string();
@@ -198,8 +198,8 @@ async fn a_port_with_another_protocol_fails_at_once_and_says_so() {
     }
 }
 
-/// Keeps the events of all clients of this process as text. Were it the subscriber of one thread
-/// only, events that another thread has met first would be missing.
+/// Records the events of all clients in this process as text. A thread-local subscriber would miss
+/// events whose callsite another thread has reached first.
 static LOG: LazyLock<Log> = LazyLock::new(|| {
     let log = Log::default();
     tracing::subscriber::set_global_default(log.clone()).unwrap();
@@ -228,7 +228,7 @@ impl Visit for Text {
 }
 
 thread_local! {
-    /// The target of the trace events that the test of this thread wants.
+    /// The target of the trace events to record for the test on this thread.
     static TRACED: Cell<&'static str> = const { Cell::new("") };
 }
 

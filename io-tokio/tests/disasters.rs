@@ -1,5 +1,5 @@
 //! A cluster whose stores are all stopped, all paused, or restarted one after the other. Every call
-//! ends in its time, and an error names a server and what was seen of it.
+//! returns within its timeout, and an error names a server and its failure.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ async fn call(client: TransactionClient, raw: RawClient, name: &str) -> Result<(
     }
 }
 
-/// Makes all calls at once and returns what each failed with, once it is known that none took long.
+/// Makes all calls concurrently, checks that each returns in time, and returns their errors.
 async fn call_all(client: &TransactionClient, raw: &RawClient) -> Vec<(&'static str, String)> {
     let mut calls = JoinSet::new();
     for name in CALLS {

@@ -1,4 +1,4 @@
-//! What calls answer when the driver is closed, or its runtime ends, while they are under way.
+//! The results of calls that are in flight when the driver is closed or its runtime shuts down.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use tikv_core::ProtocolConfig;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-/// Commits keys of its own until the client is closed; the last key and how it ended.
+/// Commits new keys until the client is closed. Returns the last key and the result of its commit.
 async fn commit_until_closed(
     client: TransactionClient,
     prefix: String,
@@ -73,7 +73,7 @@ fn calls_fail_at_once_when_the_runtime_of_their_client_has_ended() {
     });
     let txn = first.block_on(client.begin()).unwrap();
     first.block_on(txn.get("k")).unwrap();
-    // One that is under way then: nothing leads the region, so it goes on for long.
+    // The region has no leader, so this call is still retrying when the runtime shuts down.
     cluster.with(|cluster, _| {
         let region = cluster.regions().ids().next().unwrap();
         cluster.clear_leader(region);

@@ -1,4 +1,4 @@
-//! Servers that are not there, do not answer, or go away.
+//! Servers that refuse connections, do not respond, or stop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -182,7 +182,7 @@ async fn a_store_that_is_killed_and_comes_back_is_found_again() {
                     Ok(other) => panic!("{other:?}"),
                     Err(TransportError::Deadline { .. }) => panic!("a broken stream fails at once"),
                     Err(_) => {
-                        // What the core does, too: it waits before it tries again.
+                        // Back off before the retry, as the core does.
                         tokio::time::sleep(Duration::from_millis(10)).await;
                         failed.fetch_add(1, Ordering::Relaxed)
                     }

@@ -1,4 +1,4 @@
-//! Requests that reach their store through another one.
+//! Requests that one store forwards to another.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -38,7 +38,7 @@ async fn ask_through_first(cluster: &GrpcCluster, driver: &TokioDriver, target: 
     assert_eq!(answer.health_feedback.map(|it| it.store_id), Some(target));
 }
 
-/// Another store passes a coprocessor stream on to the leader only if it is told to.
+/// Checks that a store forwards a coprocessor stream to the leader only on request.
 async fn check_streams(cluster: &GrpcCluster, driver: &TokioDriver) {
     let on = shared(driver);
     let io = Io::new(&on, "forwarded");
@@ -61,7 +61,7 @@ async fn check_streams(cluster: &GrpcCluster, driver: &TokioDriver) {
     }
 }
 
-/// Only the store to which a request is forwarded answers with its own id.
+/// The store id in a response shows that the target of the forwarding has served the request.
 #[tokio::test]
 async fn forward_metadata_by_batch_commands() {
     let cluster = serve().await;
@@ -74,7 +74,7 @@ async fn forward_metadata_by_batch_commands() {
         assert_eq!(stats.stores, streams + 1, "a stream for each target");
         assert_eq!(stats.answers, 3 * (streams as u64 + 1));
     }
-    // Requests that wait together are kept apart by their targets.
+    // Concurrent requests for different targets must not share a batch.
     let targets = [1, 2, 3, 2, 3, 3];
     join_all(targets.map(|target| ask_through_first(&cluster, &driver, target))).await;
     assert_eq!((driver.stats().stores, driver.stats().answers), (3, 9 + 6));
@@ -123,7 +123,7 @@ async fn forward_metadata_by_unary_call() {
     assert_eq!(driver.stats().frames, 0);
 }
 
-/// Whatever happens to the stores, each request ends, and nothing is left in flight.
+/// While stores restart at random, each request completes, and none is left in flight.
 #[tokio::test(start_paused = true)]
 async fn random_restart_store_and_forwarding() {
     let network = Network::new();
@@ -155,7 +155,7 @@ async fn random_restart_store_and_forwarding() {
                         | TransportError::Broken { .. }
                         | TransportError::Deadline { .. },
                     ) => {
-                        // What the core does, too: it waits before it tries again.
+                        // Back off before the retry, as the core does.
                         tokio::time::sleep(Duration::from_millis(1)).await;
                         false
                     }

@@ -10,7 +10,7 @@ use tikv_mock::server::GrpcCluster;
 
 use crate::common::descriptors::cluster_builder;
 
-/// Only a test that fails waits so long.
+/// A timeout that only a failing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ROUNDS: usize = 10;
 
@@ -119,7 +119,7 @@ fn calls_end_with_the_runtime_of_their_client() {
     let put =
         |client: tikv::TransactionClient| second.spawn(async move { client.put("a", "1").await });
     let calls = Vec::from_iter(std::iter::repeat_n(client, 2_000).map(put));
-    // That of the call that was alone, and that of the first group.
+    // Wait for two prewrites: of the first call, which commits alone, and of the first group.
     for _ in 0..2 {
         prewrites.recv_timeout(TIMEOUT).unwrap();
     }

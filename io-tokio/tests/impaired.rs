@@ -1,5 +1,5 @@
-//! The clients against a served cluster that is kept from its work: members of PD that come and go,
-//! stores that pause, answer in another order and lose replies, saved clusters, TLS.
+//! Clients on a mock cluster over gRPC, with PD members that stop and restart, stores that pause or
+//! reorder and lose responses, copied clusters, and TLS.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ async fn leadership_of_pd_moves_and_timestamps_go_on() {
     assert_eq!(count(&client, "k").await.unwrap(), 1);
     cluster.set_pd_leader(Some(2));
     assert_eq!(count(&client, "k").await.unwrap(), 2);
-    // Stopped while it leads: the first of the others takes over.
+    // When the leader stops, the first remaining member becomes the leader.
     cluster.stop_pd_member(2).await;
     assert_eq!(count(&client, "k").await.unwrap(), 3);
     cluster.start_pd_member(2).await.unwrap();
@@ -50,7 +50,7 @@ async fn leadership_of_pd_moves_and_timestamps_go_on() {
     assert_eq!(counted.unwrap(), 4);
 }
 
-/// Its connections stay open. Only the missing responses show that it has stopped.
+/// The leader's connections stay open. Only the missing responses show that it hangs.
 #[tokio::test(start_paused = true)]
 async fn a_leader_of_pd_that_hangs_is_replaced() {
     let network = Network::new();
@@ -103,7 +103,7 @@ async fn a_call_outlives_a_pause() {
         let client = client.clone();
         async move { client.put("k", "after").await }
     });
-    // Longer than keepalive takes to give up a connection, shorter than the request's timeout.
+    // Longer than the keepalive timeout, and shorter than the request's timeout.
     let early = tokio::time::timeout(Duration::from_secs(20), &mut call).await;
     assert!(early.is_err(), "{early:?}");
     cluster.resume_store(1);
@@ -157,7 +157,7 @@ async fn connections_to_stores_and_pd_are_encrypted() {
     assert!(connect(Some(elsewhere)).await.is_err());
     assert!(connect(None).await.is_err(), "without TLS");
 
-    // Files are read when they are needed, not when they are named.
+    // The files are read on use, not when the options are built.
     let from_file = Tls::ca_file(&file).identity_files(&file, directory.join("key.pem"));
     std::fs::write(&file, "").unwrap();
     let error = connect(Some(from_file.clone())).await.unwrap_err();
@@ -196,8 +196,8 @@ async fn renewed_certificates_are_read_when_servers_restart_with_theirs() {
     std::fs::remove_dir_all(&directory).unwrap();
 }
 
-/// A handshake and a request together take longer than one request to PD may. The second attempt
-/// goes on with the connection of the first.
+/// A handshake and a request together exceed the timeout of a request to PD. The second attempt
+/// reuses the connection of the first.
 #[cfg(feature = "tls")]
 #[tokio::test(start_paused = true)]
 async fn a_slow_link_is_connected_in_several_attempts() {
@@ -222,7 +222,7 @@ async fn a_slow_link_is_connected_in_several_attempts() {
     let config = config_on(&network).with_tls(Tls::ca_pem(ca).server_name("localhost"));
     let client = config.connect_raw(format!("https://{near}"));
     client.await.unwrap().put("k", "v").await.unwrap();
-    // After a second, another attempt began beside the first.
+    // After a second, the driver began a second, concurrent attempt to connect.
     assert_eq!(network.connections_made(near), 2);
 }
 

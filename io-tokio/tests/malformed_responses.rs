@@ -100,8 +100,8 @@ async fn a_message_that_is_no_protobuf_can_not_be_decoded() {
     assert!(text.starts_with(start), "{text}");
 }
 
-/// The error of a client of a server that closes each connection after it has read so many bytes at most. PD does that
-/// if only one side uses TLS, or if it requires a certificate.
+/// Returns the error of connecting to a server that closes each connection after it has read at
+/// most `reads` bytes. PD does that if only one side uses TLS, or if it requires a certificate.
 async fn error_of_connect(tls: Option<tikv::Tls>, reads: usize) -> String {
     let network = Network::new();
     let mut listener = listen_on(&network);

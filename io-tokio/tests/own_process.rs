@@ -6,12 +6,13 @@ use crate::common::serve;
 
 const IS_CHILD: &str = "TIKV_TEST_OWN_PROCESS";
 
-/// Whether this is the process of the test. If not, runs the test in a new one, which may open 256 files.
+/// Returns whether the test is running in its own process. If not, runs it in a child process with
+/// a limit of 256 open files.
 fn is_own_process() -> bool {
     is_own_process_with(&[])
 }
 
-/// The same, with these variables in the environment of the new process.
+/// Like [`is_own_process`], and sets these environment variables in the child process.
 fn is_own_process_with(variables: &[(&str, &str)]) -> bool {
     if std::env::var_os(IS_CHILD).is_some() {
         return true;

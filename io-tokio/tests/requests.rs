@@ -1,4 +1,4 @@
-//! Every kind of action against the served cluster.
+//! Each kind of driver action, against a mock cluster over gRPC.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -104,7 +104,7 @@ async fn a_store_is_reached_through_another_one() {
     let other = Endpoint::store(other, address(&cluster, other));
     let answer = io.send(put.rpc().with_via(&other)).await;
     assert!(matches!(answer, Ok(Response::RawPut(put)) if put.region_error.is_none()));
-    // In PD's case it is a member that forwards.
+    // A member of PD forwards requests to PD.
     let url = format!("http://{}", cluster.pd_address());
     let (pd, members) = (Endpoint::pd(url.as_str()), get_members());
     let answer = io
@@ -154,7 +154,7 @@ async fn stream_first_recv_error_closes_lease() {
     let deadline = within(&driver, 60_000);
     let io = shared(&driver);
     let io = Io::new(&io, "stream");
-    // PD knows none of these calls.
+    // PD implements none of these methods.
     let pd = cluster.pd_address().to_string();
     send(&driver, to_pd(&pd, get_members(), deadline))
         .await
@@ -249,7 +249,7 @@ async fn sleeps_take_their_time_and_spawned_work_goes_on() {
 async fn a_server_that_knows_no_such_call_says_so() {
     let cluster = serve().await;
     let driver = driver();
-    // A store's address taken for one of PD.
+    // Send a PD request to a store.
     let rpc = to_pd(
         &address(&cluster, 1),
         get_members(),
@@ -360,14 +360,14 @@ async fn a_dropped_request_makes_way_for_the_next() {
 
     let (mut first, mut second) = (Box::pin(get()), Box::pin(get()));
     tokio::select! {
-        // The first is sent first.
+        // Poll in order, so that `first` is the request in flight.
         biased;
         answer = &mut first => panic!("the store is paused: {answer:?}"),
         answer = &mut second => panic!("the store is paused: {answer:?}"),
         () = eventually("one is sent", || count() == (1, 1)) => {}
     }
     drop(first);
-    // No answer and no new request wakes the writer here.
+    // No response or new request wakes the writer here, so the drop must do it.
     tokio::select! {
         answer = &mut second => panic!("the store is paused: {answer:?}"),
         () = eventually("the other is sent", || count() == (2, 0)) => {}

@@ -57,7 +57,7 @@ impl Setup {
         }
     }
 
-    /// Runs a call that is held up until `release`. Checks that it is reported once, after about a
+    /// Runs a call that is blocked until `release`. Checks that it is reported once, after about a
     /// second, and returns the report.
     async fn report_of<T>(
         &self,

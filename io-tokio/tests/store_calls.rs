@@ -1,5 +1,5 @@
-//! The calls of a served store that no client here makes: questions of other stores, and what is
-//! left to an extension, plain and as streams.
+//! The gRPC methods of a mock store, called without the client: requests between stores, and the
+//! unary and streaming methods of a coprocessor plugin.
 
 use crate::common::raw_codec::Raw;
 use bytes::Bytes;
@@ -51,7 +51,7 @@ impl Client {
     }
 }
 
-/// Says everything twice.
+/// A plugin that echoes each request, twice on a stream.
 struct Echo;
 
 impl CoprocessorPlugin for Echo {

@@ -46,7 +46,7 @@ impl Setup {
         }
     }
 
-    /// Sends a request that any store serves. The first store forwards those to others.
+    /// Sends a request that any store serves. The first store forwards requests for other stores.
     async fn ask_store(
         &self,
         store: u64,
@@ -71,7 +71,7 @@ impl Setup {
         self.ask_store(1, 0, timeout_ms).await
     }
 
-    /// Opens the connections, then lets the store hold back its responses.
+    /// Opens the connections, and then pauses the store.
     async fn pause_store(&self) {
         self.ask(1_000).await.unwrap();
         self.cluster.pause_store(1);
@@ -337,7 +337,7 @@ async fn timeout_and_cancellation() {
             (0, if sent { 2 } else { 0 })
         );
 
-        // The late responses go to nobody.
+        // The driver discards the late responses.
         setup.cluster.resume_store(1);
         eventually("nothing is in flight", || {
             setup.driver.stats().in_flight == 0

@@ -1,4 +1,4 @@
-//! Threads race on one transaction. Each round begins its calls after other random delays.
+//! Threads race on one transaction. Each round draws new random delays before its calls.
 
 mod slow {
     use std::sync::Barrier;

@@ -46,7 +46,7 @@ async fn timestamps_rise_whoever_allocates_them() {
         });
     }
     client.current_timestamp().await.unwrap();
-    // The primary is asked itself: PD's leader does not answer.
+    // PD's leader is paused, so the requests must go directly to the primary TSO server.
     cluster.pause_pd(0, true);
     for _ in 0..3 {
         client.current_timestamp().await.unwrap();

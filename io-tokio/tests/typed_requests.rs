@@ -1,4 +1,4 @@
-//! Requests of a database's own, over gRPC: one by one, and answered by a stream.
+//! Typed requests of an application over gRPC, with unary and streaming responses.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tikv_mock::cluster::error::GrpcError;
 use crate::common::descriptors::cluster_builder;
 use crate::common::{driver, shared};
 
-/// Sends back what a plan says, twice where a stream answers.
+/// A plugin that echoes the data of a coprocessor request, twice on a stream.
 struct Echo;
 
 impl CoprocessorPlugin for Echo {

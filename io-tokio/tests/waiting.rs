@@ -1,4 +1,4 @@
-//! Requests that wait for a lock on the served cluster, sent alone, without the driver.
+//! Lock waits on a mock cluster, with unary gRPC requests that bypass the driver.
 
 use crate::common::raw_codec::Raw;
 use crate::common::{eventually, serve};

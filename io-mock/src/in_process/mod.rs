@@ -147,7 +147,7 @@ impl Shared {
         threads.push(Arc::downgrade(thread));
     }
 
-    /// Sets what is called when something has changed that clients can watch.
+    /// Sets the callback that runs after a change to state that clients can watch.
     #[cfg(feature = "serve")]
     pub(crate) fn on_change(&self, call: impl Fn() + Send + Sync + 'static) {
         // A cluster is served once.

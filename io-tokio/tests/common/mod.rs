@@ -1,4 +1,4 @@
-//! What the tests of the driver share: requests as plain operations, and servers that misbehave.
+//! Helpers for the driver's tests: single requests, and faulty servers.
 
 #![allow(dead_code, reason = "each test file uses its part")]
 
@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 
 use descriptors::cluster_builder;
 
-/// How long a test waits for what must happen.
+/// The longest time that a test waits for an expected event.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An HTTP/2 SETTINGS frame. A connection counts as made when the server has sent one.
@@ -110,7 +110,7 @@ pub(crate) fn through(address: &str, request: Request) -> Request {
     }
 }
 
-/// A request to a store that knows nothing of regions, at any address.
+/// A store request without a region, to any address.
 pub(crate) fn to_address(address: &str, deadline: Instant) -> Request {
     Request {
         to: Endpoint::store(1, address),
@@ -163,7 +163,7 @@ pub(crate) fn raw_put(key: &str, value: &str) -> Command {
     .into()
 }
 
-/// The driver as clients hold it.
+/// Returns the driver as the trait object that clients use.
 pub(crate) fn shared(driver: &TokioDriver) -> Arc<dyn Driver> {
     Arc::new(driver.clone())
 }
@@ -188,7 +188,7 @@ pub(crate) async fn timestamp(
     Io::new(&driver, "timestamp").timestamp(&request).await
 }
 
-/// The value of an answer to a `raw_get`.
+/// Returns the value in a response to `raw_get`.
 pub(crate) fn value(outcome: Outcome) -> Option<String> {
     match outcome {
         Ok(Response::RawGet(answer)) => {
@@ -199,10 +199,10 @@ pub(crate) fn value(outcome: Outcome) -> Option<String> {
     }
 }
 
-/// Waits until something is so.
-pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+/// Waits until a condition holds.
+pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let waiting = async {
-        while !is_so() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };

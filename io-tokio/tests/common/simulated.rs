@@ -32,8 +32,8 @@ pub(crate) async fn serve_on(network: &Network) -> GrpcCluster {
     builder.start().await.unwrap()
 }
 
-/// For tests of the cause in an error. With latency, the deadline may pass during an attempt, and is then reported as
-/// the last cause.
+/// Removes the latency of a link, for tests that check the cause in an error. With latency, the
+/// deadline may pass during an attempt, and is then reported as the last cause.
 pub(crate) fn remove_latency(network: &Network, address: impl ToString) {
     network.set_link(address, Link::default().latency(Duration::ZERO));
 }

@@ -21,7 +21,7 @@ async fn overwrite(setup: &Setup, config: Config) -> (Duration, Bytes) {
     let lossy = setup.store_connections().remove(0);
     lossy.lose_packets();
     let began = Instant::now();
-    // The connections take turns.
+    // Requests use the connections in turn.
     while began.elapsed() < secs(1) {
         raw.put("k", "old").await.unwrap();
     }
@@ -40,7 +40,7 @@ async fn a_connection_that_was_given_up_delivers_no_write() {
     assert!(took < secs(4), "{took:?}");
 }
 
-/// The limit that `Connector::new` documents. Keepalive finds the dead connection then.
+/// `Connector::new` documents this limitation. Keepalive detects the dead connection in this case.
 #[tokio::test(start_paused = true)]
 async fn a_proxy_that_keeps_retransmitting_delivers_a_write_late() {
     let setup = Setup::new().await;
@@ -88,7 +88,7 @@ async fn a_slow_request_keeps_its_stream() {
         .cluster()
         .on_request(move |it| it.store.map(|_| delay.clone()));
     raw.get("k").await.unwrap();
-    // Nor do requests that time out say anything about their stream.
+    // Requests that time out do not cause their stream to be replaced either.
     last_failure(&raw.with_timeout(secs(1)), secs(60))
         .await
         .unwrap();
@@ -180,7 +180,7 @@ async fn a_slow_call_finishes_on_a_connection_that_is_drained() {
     assert!(began.elapsed() >= secs(20));
 }
 
-/// Responds to a batch with as many messages of 64 KiB as its `start_ts` says.
+/// Responds to a batch request with messages of 64 KiB. The request's `start_ts` is their number.
 struct Rows;
 
 impl CoprocessorPlugin for Rows {

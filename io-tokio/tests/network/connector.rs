@@ -213,7 +213,7 @@ async fn a_connector_that_hangs_has_few_attempts_at_a_time() {
     (config.connect_timeout, config.grpc.connect_timeout) = (secs(600), secs(600));
     tokio::select! {
         connected = config.connect("pd0:2379") => panic!("{connected:?}"),
-        // Two references are those of this test.
+        // The test itself holds two of the references.
         count = async { sleep(secs(300)).await; Arc::strong_count(&attempts) - 2 } => {
             assert!((2..=7).contains(&count), "{count}");
         }

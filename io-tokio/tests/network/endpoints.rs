@@ -127,7 +127,7 @@ async fn connecting_does_not_wait_for_an_endpoint_that_is_down() {
         ([&*setup.pd, member], 100),
         ([member, &setup.pd], 200),
         ([&setup.pd, "down:2379"], 400),
-        // It may be a slow member of another cluster.
+        // The first endpoint could be a slow member of another cluster.
         (["down:2379", &setup.pd], 750),
     ] {
         let began = Instant::now();

@@ -1,4 +1,4 @@
-//! The call of a change feed: its start, its end, and its connection.
+//! The gRPC stream of a change feed: its start, its end, and its connection.
 
 use std::sync::Arc;
 
@@ -64,7 +64,8 @@ async fn each_end_of_a_feed_closes_its_call_at_the_store() {
                 "close the client" => _ = client.clone().close(secs(1)).await,
                 _ => driver.close().await,
             }
-            // Too short for the store to notice at its next message. The feed is not polled.
+            // The store sends no message in this time, so a failed send can't be what closes the
+            // stream. The feed is not polled.
             sleep(secs(1) / 100).await;
             let stats = setup.service().stats();
             let found = (stats.calls, stats.open_calls, stats.registrations);
@@ -118,7 +119,7 @@ async fn a_feed_resumes_after_a_fault_of_its_store_or_its_connection() {
             }
             "a reset" => connections.iter().for_each(Connection::reset),
             "a loss of packets" => connections.iter().for_each(Connection::lose_packets),
-            // The call's connection is the newest. The store passes its health checks on another.
+            // The feed uses the newest connection. Health checks succeed on another one.
             _ => connections.last().unwrap().lose_packets(),
         }
         setup.assert_follows(&mut feed, fault).await;
@@ -133,7 +134,7 @@ async fn a_store_sends_only_a_small_window_of_unread_rows() {
     setup.network.set_link(&setup.store, link);
     let client = setup.config().connect(&setup.pd).await.unwrap();
     let start = client.current_timestamp().await.unwrap();
-    // Each is a message that exceeds the window.
+    // The row of each key is a message that exceeds the flow control window.
     let keys = ["a1", "a2", "a3", "a4"];
     for key in keys {
         setup.cluster.cluster().put(key, vec![0; 3 << 20]);
@@ -280,7 +281,7 @@ async fn a_quiet_feed_does_not_wait_for_the_rows_of_a_busy_one() {
         let client = setup.config().connect(&setup.pd).await.unwrap();
         let busy = client.watch("k".."l").await.unwrap();
         let mut quiet = setup.feed(&client).await;
-        // A minute on this link.
+        // These rows take a minute to transfer on this link.
         (0..1_200).for_each(|index| {
             setup
                 .cluster

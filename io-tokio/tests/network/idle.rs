@@ -16,7 +16,7 @@ impl Counts {
         *self.0.lock().unwrap().entry(name.into()).or_default() += 1;
     }
 
-    /// Those of the ten minutes that begin in ten minutes.
+    /// Waits ten minutes, and returns the counts of the following ten minutes.
     async fn later(&self) -> BTreeMap<String, usize> {
         sleep(secs(605)).await;
         self.0.lock().unwrap().clear();

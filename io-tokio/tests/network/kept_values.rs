@@ -50,7 +50,7 @@ impl Clients {
         }
     }
 
-    /// The bytes that each result of `read` keeps alive, as the mean of so many.
+    /// Returns the bytes that a result of `read` keeps allocated, as the mean of `times` results.
     fn held<T>(&self, times: i64, read: impl AsyncFn() -> T) -> i64 {
         let kept: Vec<T> = (0..times).map(|_| self.runtime.block_on(read())).collect();
         self.runtime.block_on(async { sleep(secs(1)).await });

@@ -99,7 +99,7 @@ fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// Of so many gets, one after the other, how many fail.
+/// Makes `count` sequential gets, and returns the number of failures.
 async fn failed_gets(raw: &RawClient, count: usize) -> usize {
     let mut failed = 0;
     for _ in 0..count {
@@ -108,7 +108,7 @@ async fn failed_gets(raw: &RawClient, count: usize) -> usize {
     failed
 }
 
-/// Gets a key about ten times a second. Returns when the last failure ended.
+/// Gets a key about ten times a second. Returns the time at which the last failed get ended.
 async fn last_failure(raw: &RawClient, time: Duration) -> Option<Duration> {
     let (began, mut last) = (Instant::now(), None);
     while began.elapsed() < time {

@@ -1,4 +1,4 @@
-//! States of PD that come and go while a client is connected.
+//! Temporary faults of PD while a client is connected.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -151,7 +151,7 @@ async fn an_http_response_is_not_read_beyond_its_limit() {
     let serve = async {
         let mut stream = listener.accept().await;
         read_until(&mut stream, "{}").await;
-        // It has no length, and does not end.
+        // The response has no `Content-Length`, and its body never ends.
         let response = format!("HTTP/1.1 200 OK\r\n\r\n{}", "x".repeat(101));
         stream.write_all(response.as_bytes()).await.unwrap();
         stream

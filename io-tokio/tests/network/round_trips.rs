@@ -7,7 +7,7 @@ use super::*;
 /// Far above the resolution of tokio's timers.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
-/// A distant cluster.
+/// Starts a cluster whose links have the latency of `ROUND_TRIP`.
 async fn far(stores: u64) -> (Network, GrpcCluster) {
     let network = Network::new();
     network.set_default_link(Link::default().latency(ROUND_TRIP / 2));
@@ -25,7 +25,7 @@ async fn a_new_client_connects_only_to_pd_and_to_the_store_that_it_reads() {
     let (network, cluster) = far(20).await;
     let (pd, began) = (cluster.pd_address().to_string(), Instant::now());
     let client = config_on(&network).connect(&pd).await.unwrap();
-    // The handshakes of TCP and HTTP/2, the members, the stores.
+    // One round trip each: TCP handshake, HTTP/2 handshake, list of members, list of stores.
     assert_eq!(round_trips_since(began), 4.0);
     assert_eq!(network.connections_open(), 1);
 
@@ -33,7 +33,7 @@ async fn a_new_client_connects_only_to_pd_and_to_the_store_that_it_reads() {
     let snapshot = client.snapshot().await.unwrap();
     assert_eq!(round_trips_since(began), 1.0);
     snapshot.get("k").await.unwrap();
-    // The timestamp, the region, both handshakes with the store, the value.
+    // One round trip each: timestamp, region lookup, the two handshakes with the store, get.
     assert_eq!(round_trips_since(began), 5.0);
     assert_eq!(network.connections_made(&pd), 1);
     let stores = cluster.stores();
@@ -59,7 +59,7 @@ async fn callers_out_of_step_wait_little_more_than_a_round_trip_for_a_timestamp(
             let began = Instant::now();
             client.current_timestamp().await.unwrap();
             let taken = round_trips_since(began);
-            // Less would mean that it has joined a batch in flight.
+            // Less than a round trip would mean that the call has joined a batch in flight.
             assert!((1.0..1.3).contains(&taken), "{taken}");
             waited += taken;
         }

@@ -1,5 +1,5 @@
 //! Stores that keep their connections, and are frozen, slow or busy. The workload `sick-server`
-//! combines many more sicknesses and callers.
+//! combines many more faults and callers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -84,7 +84,7 @@ impl Stores {
             .on_request(move |it| rule(it.store?, it.command));
     }
 
-    /// The stores that get this command for a key `k` from now on. That leaves out test reads.
+    /// Records the stores that receive `command` for a key `k`. This excludes the client's probes.
     fn record(&self, command: &'static str) -> Arc<Mutex<Vec<u64>>> {
         let stores = Arc::new(Mutex::new(Vec::new()));
         let log = stores.clone();
@@ -312,7 +312,7 @@ async fn calls_that_time_out_do_not_cut_other_calls_off_from_a_slow_store() {
             let hasty = stores.client.with_timeout(millis(500));
             hasty.get(key(0, "k")).await.unwrap_err();
             sleep(millis(1_100)).await;
-            // Only the first health check is too short.
+            // Only the first health check has too short a timeout.
             let timeout = if round == 0 {
                 latency * 3
             } else {
@@ -431,7 +431,7 @@ async fn a_commit_follows_its_keys_into_one_part_of_a_split_region() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dropped_read_does_not_keep_later_ones_from_a_distant_store() {
-    // A store that has served no replica read yet can't be told from a sick one.
+    // Until a store has served a replica read, the client can't distinguish distance from a fault.
     for (has_served, avoided_for) in [(true, secs(1)), (false, secs(400))] {
         let stores = Stores::start().await;
         stores.cluster.set_store_latency(1, millis(80));

@@ -312,7 +312,7 @@ async fn the_search_reads_a_key_that_api_v2_accepts_without_a_keyspace() {
     network.set_link(address, Link::default().set_up(secs(2)));
     network.reset(address);
     sleep(millis(100)).await;
-    // A follower that refused the key would be taken for the leader.
+    // The client would mistake a follower that refused the key for the leader.
     assert_eq!(client.get("m1").await.unwrap().unwrap(), "v");
 }
 

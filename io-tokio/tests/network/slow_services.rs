@@ -1,4 +1,4 @@
-//! Services that always need longer than one of the client's short limits are still used.
+//! The client still uses services whose latency always exceeds one of its short internal timeouts.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ async fn a_slow_store_reports_its_safe_timestamp() {
     assert!(!oracle.safe_timestamp(None).await.unwrap().is_zero());
 }
 
-/// A client in a group of so many units a second. A read costs about 0.5.
+/// A client in a resource group with `rate` request units a second. A read costs about 0.5.
 async fn member(setup: &Setup, rate: u64) -> TransactionClient {
     let client = setup.config().connect(&setup.pd).await.unwrap();
     let group = ResourceGroup::new("shop", rate);
@@ -101,7 +101,7 @@ async fn the_clients_of_a_slow_pd_share_the_rate_of_their_group() {
             clients.push(member(&setup, 10).await.with_stats(&stats));
         }
         setup.network.set_link(&setup.pd, round_trip(pd_ms));
-        // PD grants a new group more at first.
+        // PD initially grants a new group more than its rate.
         for _ in 0..2 {
             stats.take();
             let reads = clients
@@ -115,7 +115,7 @@ async fn the_clients_of_a_slow_pd_share_the_rate_of_their_group() {
     }
 }
 
-/// The number of reads that succeed, of so many that start at a fixed interval.
+/// Starts `reads` reads at a fixed interval, and returns the number that succeed.
 async fn served(client: &TransactionClient, reads: u64, interval_ms: u64) -> u64 {
     let client = client.with_timeout(Duration::from_millis(200));
     let reads = (1..=reads).map(async |number| {
@@ -133,7 +133,8 @@ async fn a_rising_load_is_served_up_to_the_rate_of_its_group() {
         assert_eq!(served(&client, 60, 1000).await, 60);
         setup.network.set_link(&setup.pd, round_trip(pd_ms));
         assert_eq!(served(&client, 200, 75).await, 200, "{pd_ms} ms");
-        // The rate pays for 630 reads in these 30 s, and PD lends those of five more.
+        // The rate allows 630 reads in these 30 s, and PD grants the tokens of another 5 s in
+        // advance.
         let above = served(&client, 1000, 30).await;
         assert!((550..780).contains(&above), "{pd_ms} ms: {above}");
         setup.cluster.stop().await;

@@ -1,4 +1,5 @@
-//! For some time, the name of a server leads to another one, which accepts connections and responds.
+//! The host name of a server temporarily resolves to another server, which accepts connections and
+//! responds.
 
 use futures_util::future::join_all;
 use tikv::request::proto::meta_storagepb::PutRequest;
@@ -20,9 +21,9 @@ async fn with_names(members: u64) -> Setup {
     setup
 }
 
-/// The connections to `name` break, and for 30 s it leads to `wrong`. The calls fail meanwhile, and
-/// must succeed 15 s after it leads to `right` again. That allows for the keepalive of a stream to
-/// which the wrong server never responds.
+/// Breaks the connections to `name`, and resolves it to `wrong` for 30 s. Calls fail meanwhile, and
+/// must succeed 15 s after it resolves to `right` again. That allows for the keepalive of a stream
+/// to which the wrong server never responds.
 async fn assert_recovers(
     network: &Network,
     [name, wrong, right]: [&str; 3],
@@ -102,8 +103,8 @@ async fn requests_for_a_store_leave_a_server_of_another_kind() {
     }
 }
 
-/// Their ordinary requests reach the right store, so none of them gets `StoreNotMatch`. Several
-/// feeds, or one with many regions, always have a registration on their call.
+/// The client's ordinary requests reach the right store, so none of them gets `StoreNotMatch`.
+/// Several feeds, or one with many regions, always have a registration on their stream.
 #[tokio::test(start_paused = true)]
 async fn change_feeds_leave_another_store() {
     for (count, regions) in [(1, 1), (8, 1), (1, 60)] {
@@ -149,7 +150,7 @@ mod slow {
     }
 }
 
-/// Each seed lets random names lead to random servers, and lets a firewall drop connections.
+/// For each seed, random names resolve to random servers, and a firewall drops connections.
 async fn run_with_random_faults(seeds: std::ops::Range<u64>) {
     for seed in seeds {
         let (mut rng, network) = (oorandom::Rand32::new(seed), Network::new());

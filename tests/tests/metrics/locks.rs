@@ -261,7 +261,8 @@ async fn resolves_by_key_and_by_region_are_counted(exporter: Exporter) {
                 false => client.locks().resolve_for_write(now, locks).await.unwrap(),
             }
         };
-        // One task sends all four requests of a reader. A writer sends them itself.
+        // For a reader, one background task sends all four requests that resolve the locks. For a
+        // writer, the call sends them and starts no task.
         let watch = async {
             sleep_ms(500).await;
             assert_eq!(exporter.sum(READ_TASKS) as u64, u64::from(is_read));

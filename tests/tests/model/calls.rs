@@ -11,11 +11,12 @@ pub(crate) const KEYS: [Key; 7] = ['a', 'b', 'c', 'd', 'e', 'f', 'g'];
 pub(crate) const FILTERED: Key = 'b';
 pub(crate) const KEY_BYTES_MAX: usize = 23;
 pub(crate) const ENTRY_BYTES_MAX: usize = 32;
-/// The keys in memory from which a pipelined transaction flushes, with [`Setup::flushes_early`].
+/// The number of buffered keys at which a pipelined transaction flushes, with
+/// [`Setup::flushes_early`].
 pub(crate) const FLUSH_KEYS: usize = 2;
 /// A timestamp that PD does not reach.
 pub(crate) const FUTURE: u64 = 1 << 60;
-/// The number of transactions that the caller can have handles of.
+/// The number of slots. A slot holds the handles of one transaction.
 pub(crate) const SLOTS: usize = 3;
 
 pub(crate) fn key_len(key: Key) -> usize {
@@ -87,7 +88,7 @@ pub(crate) enum Mode {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum At {
     Now,
-    /// The start of the slot's last transaction.
+    /// The start timestamp of the slot's last transaction.
     Start,
     /// The first timestamp of the case.
     Past,
@@ -290,7 +291,7 @@ pub(crate) enum Call {
     Write(Write),
     ClientWrite(Write),
     Update(Key, Decision),
-    /// Calls that begin together. Those on locked keys are left out.
+    /// Concurrent calls. Calls on locked keys are skipped.
     Concurrent(Vec<Concurrent>),
     /// The options are the bounds of the range.
     DeleteRange(Vec<ScanOpt>),
@@ -348,14 +349,14 @@ pub(crate) enum Call {
     OtherPut(Key, Val),
     /// Another client crashes during its commit, and leaves a lock.
     OtherCrash(Key),
-    /// The timeout of a call passes.
+    /// Time advances by the timeout of a call.
     Pause,
-    /// The TTL of a lock passes.
+    /// Time advances by the TTL of a lock.
     Expire,
 }
 
 impl Call {
-    /// Whether the client commits it, in transactions of its own.
+    /// Whether the client begins and commits the transactions of this call.
     pub(crate) fn commits_alone(&self) -> bool {
         matches!(
             self,
@@ -393,7 +394,7 @@ pub(crate) enum Kind {
     /// `transact` has begun another attempt.
     Retried,
     Dropped,
-    /// A timestamp breaks this rule.
+    /// A timestamp violates the named rule.
     Broken(&'static str),
 }
 
@@ -454,7 +455,8 @@ pub(crate) fn commit_ts(outcome: &Outcome) -> Option<u64> {
 pub(crate) struct Event {
     pub(crate) slot: usize,
     pub(crate) call: Call,
-    /// The timestamp that the call was given or has fetched. The reference can't predict those.
+    /// The timestamp that the call was given or has fetched. The reference can't predict
+    /// timestamps.
     pub(crate) ts: u64,
     pub(crate) outcome: Outcome,
     /// The message of the error, for the report.

@@ -25,14 +25,14 @@ pub(crate) struct Step {
     pub(crate) action: Action,
     /// The number of message delays after which the future is dropped.
     pub(crate) drop_after: Option<u32>,
-    /// Whether it begins while the background work of the step before is running.
+    /// Whether the step begins while the background work of the previous step is running.
     pub(crate) is_at_once: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Call(Call),
-    /// Calls that follow each other at once. Only the first may be dropped.
+    /// Consecutive calls with no wait for background work. Only the first may be dropped.
     Burst(Vec<Call>),
     Transact(Transact),
 }
@@ -62,14 +62,14 @@ enum Focus {
     Transact,
     Expiry,
     Snapshots,
-    /// Reads and locks at timestamps between the commits of others.
+    /// Reads and locks at timestamps between the commits of other transactions.
     Timestamps,
     Validation,
     Tokens,
 }
 
 impl Focus {
-    /// A weight that is `more` instead of `usual` in cases with one of these subjects.
+    /// Returns the weight `more` if the focus is one of `subjects`, and `usual` otherwise.
     fn weight(self, usual: u32, more: u32, subjects: &[Focus]) -> u32 {
         if subjects.contains(&self) {
             more
@@ -117,7 +117,7 @@ pub(crate) fn range_deletions() -> impl Strategy<Value = Case> {
     (vec(step, 0..30), case(Focus::Locks)).prop_map(|(steps, case)| Case { steps, ..case })
 }
 
-/// Cases with lone and concurrent writes of clients with and without group commit.
+/// Cases with sequential and concurrent writes of clients with and without group commit.
 pub(crate) fn group_commits() -> impl Strategy<Value = Case> {
     let write = || {
         let key = one_of(&[(10, 'a'), (5, 'b'), (3, 'c'), (2, 'f'), (1, 'g')]);
@@ -151,7 +151,7 @@ pub(crate) fn group_commits() -> impl Strategy<Value = Case> {
         step
     });
     (vec(step, 0..30), case(Focus::Limits)).prop_map(|(steps, mut case)| {
-        // A short queue could refuse any concurrent call.
+        // With `max_queued_bytes` at 1, the client could refuse any of the concurrent calls.
         (case.setup.has_group_commit, case.setup.has_short_queue) = (true, false);
         Case { steps, ..case }
     })
@@ -175,7 +175,7 @@ fn sometimes(probability: f64) -> impl Strategy<Value = bool> {
     proptest::bool::weighted(probability)
 }
 
-/// One of the values, each with its weight. Shrinks towards the first.
+/// Draws one of the values by weight. Shrinks towards the first.
 fn one_of<T: Clone + std::fmt::Debug + 'static>(values: &[(u32, T)]) -> BoxedStrategy<T> {
     let repeated = values
         .iter()
@@ -219,7 +219,7 @@ fn setup(focus: Focus) -> impl Strategy<Value = Setup> {
     )
 }
 
-/// Up to `most` options, each of another kind.
+/// Draws up to `most` options of distinct kinds.
 fn options<T: Copy + std::fmt::Debug + 'static>(
     all: &[(u32, T)],
     most: usize,
@@ -416,7 +416,7 @@ fn after_end() -> impl Strategy<Value = Vec<Call>> {
     (ends, subsequence(calls, 0..=7)).prop_map(|(end, calls)| [vec![end], calls].concat())
 }
 
-/// A call, or one for the closure of `transact`.
+/// Draws a call. With `is_managed`, the call is for the closure of `transact`.
 fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
     use Focus::*;
     let large = focus.weight(1, 6, &[Limits]);
@@ -678,8 +678,8 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
         all.push((1, just(Call::Rollback { keeps_clone: true })));
         return Union::new_weighted(all).boxed();
     }
-    // After a call that keeps a clone, the slot's steps meet an ended transaction until it begins
-    // another one.
+    // After a call that keeps a clone, the slot's steps use an ended transaction until the slot
+    // begins a new one.
     let keeps_clone = || sometimes(if focus == Ends { 0.7 } else { 0.25 });
     all.extend([
         (1, range().prop_map(Call::DeleteInBatches).boxed()),

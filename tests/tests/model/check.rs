@@ -1,7 +1,8 @@
 //! Compares the client with the reference, and reports the first difference.
 //!
-//! The documentation leaves some choices that show only later, such as whether a dropped call has
-//! marked its key. So the checker keeps every state of the reference that agrees so far.
+//! The documentation allows alternatives whose effect is visible only later, such as whether a
+//! dropped call has marked its key. So the checker keeps every state of the reference that matches
+//! the results so far.
 
 use std::fmt::{Debug, Write as _};
 
@@ -46,7 +47,7 @@ impl<'a> Checker<'a> {
         self.has_locks
     }
 
-    /// Checks calls that have followed each other at once, and the state after them.
+    /// Checks a sequence of calls with no wait between them, and the state after the last call.
     pub(crate) fn check(&mut self, events: Vec<Event>, found: &Settled, records: &Records) {
         self.has_locks = !found.locks.is_empty();
         for (index, event) in events.into_iter().enumerate() {
@@ -96,7 +97,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// `failure` is that of the simulation, such as a panic.
+    /// Returns the events, or the failure of the case. `failure` is a failure of the simulation
+    /// itself, such as a panic.
     pub(crate) fn finish(self, failure: Option<String>) -> Result<Vec<Event>, Failure> {
         let Some(difference) = self.difference.or(failure) else {
             return Ok(self.events);
@@ -136,7 +138,7 @@ fn add<T: PartialEq>(distinct: &mut Vec<T>, item: T) {
     }
 }
 
-/// Keeps the states that agree with `found` in one part.
+/// Keeps the states in which the compared part equals `found`.
 fn keep<T: Debug + PartialEq>(
     all: &mut Vec<(Settled, Model<'_>)>,
     name: &str,

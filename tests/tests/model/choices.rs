@@ -15,7 +15,7 @@ pub(crate) struct Choices<'a> {
     /// The index and the number of alternatives of each choice.
     path: RefCell<Vec<(usize, usize)>>,
     depth: Cell<usize>,
-    /// The reasons to fail, and whether each is certain.
+    /// The possible errors of the call, each with whether it is certain.
     reasons: RefCell<Vec<(Kind, bool)>>,
 }
 
@@ -58,7 +58,7 @@ impl<'a> Choices<'a> {
         self.below(2) == 1
     }
 
-    /// Returns `true` if `is_certain`, and else may do so if `is_possible`.
+    /// Returns `true` if `is_certain`. Otherwise chooses either value if `is_possible`.
     pub(crate) fn between(&self, is_certain: bool, is_possible: bool) -> bool {
         is_certain || is_possible && self.either()
     }
@@ -73,7 +73,7 @@ impl<'a> Choices<'a> {
         distinct.swap_remove(self.below(distinct.len()))
     }
 
-    /// Notes a reason why the call fails, or only may fail.
+    /// Records a certain or possible error of the call, if `applies`.
     pub(crate) fn refuse(&self, applies: bool, is_certain: bool, kind: Kind) {
         if applies {
             self.reasons.borrow_mut().push((kind, is_certain));
@@ -88,7 +88,7 @@ impl<'a> Choices<'a> {
         self.refuse(applies, false, kind);
     }
 
-    /// Fails for any one of the noted reasons, or succeeds if none of them is certain.
+    /// Chooses one of the recorded errors. May also succeed if none of them is certain.
     pub(crate) fn decide(&self) -> Result<(), Kind> {
         let reasons = self.reasons.take();
         let success = reasons.iter().all(|it| !it.1).then_some(Ok(()));

@@ -49,7 +49,8 @@ impl Handles {
         }
     }
 
-    /// `ts` is the timestamp that the call takes. It is replaced by one that the call fetches.
+    /// Makes a call with the timestamp argument `ts`. A call that fetches a timestamp stores it
+    /// there.
     pub(crate) async fn call(
         &mut self,
         client: &TransactionClient,

@@ -144,8 +144,8 @@ pub(crate) struct Counting {
 }
 
 impl Counting {
-    /// Takes the type and result of the calls so far, without the pages of scans, whose number is
-    /// not promised.
+    /// Takes the type and result of the calls so far. Omits the pages of scans, whose number is
+    /// unspecified.
     pub(crate) fn take(&self) -> Vec<(&'static str, &'static str)> {
         let mut calls = self.calls.take();
         calls.retain(|call| !matches!(call, ("scan", "ok" | "dropped")));

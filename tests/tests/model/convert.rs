@@ -14,13 +14,13 @@ use tikv::{
 use crate::calls::*;
 use crate::cluster::SHORT_WAIT;
 
-/// The default comes first.
+/// The assertion levels, with the default first.
 const LEVELS: [AssertionLevel; 3] = [
     AssertionLevel::Strict,
     AssertionLevel::Fast,
     AssertionLevel::Off,
 ];
-/// Above the time for which TiKV lets a lock request wait, so that expired locks are removed.
+/// A timeout above TiKV's limit for a lock wait, so that the client resolves expired locks.
 const OTHER_TIMEOUT: Duration = Duration::from_millis(1_200);
 const LABELS: [(&str, &str); 1] = [("zone", "eu-1")];
 

@@ -1,10 +1,10 @@
-//! The outcomes that the default run must reach, so that it can't pass by doing little.
+//! The outcomes that the default run must reach, so that it can't pass with trivial cases only.
 
 use std::collections::BTreeSet;
 
 use crate::calls::{Call, Event, Reply, commit_ts};
 
-/// Each call, with the results that it must have had.
+/// Each call, with the results that it must return at least once.
 const WANTED: &[&str] = &[
     "Attempt: Ok Dropped InvalidArgument Unsupported",
     "AwaitLockKeys: Ok Locked TransactionEnded",

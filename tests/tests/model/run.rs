@@ -15,9 +15,9 @@ use crate::client::Handles;
 use crate::cluster::{self, Counting, LATENCY, LOCK_TTL, TIMEOUT};
 use crate::convert::{self, bytes_of, key_of, kind_of};
 
-/// Enough for the background work of a call that has not given up on a lock.
+/// The time that the background work of a call needs, unless the call has abandoned a lock wait.
 const SETTLE: Duration = Duration::from_millis(200);
-/// A lock request that its caller has left can wait in TiKV for a second.
+/// An abandoned lock request can wait in TiKV for a second.
 const SETTLE_AFTER_WAIT: Duration = Duration::from_millis(1_200);
 /// A commit without a caller waits for a lock for half of the TTL, and then for its last backoff.
 const SETTLE_AFTER_COMMIT: Duration = Duration::from_secs(25);
@@ -91,7 +91,8 @@ impl Runner<'_, '_> {
             match &step.action {
                 Action::Call(call) => {
                     let result = self.step(step.slot, call, step.drop_after, false).await;
-                    // The totals show at once what a failed call has left in the buffer.
+                    // Compare the totals immediately, to detect writes that the failed call has
+                    // left in the buffer.
                     if result.is_err() && self.slots[step.slot].txn.is_some() {
                         _ = self.call(step.slot, &Call::Totals, None).await;
                     }
@@ -101,7 +102,7 @@ impl Runner<'_, '_> {
             }
         }
         self.settle().await;
-        // Scans are read to their end, plain ones after their transaction is dropped.
+        // Read each scan to its end. A non-locking scan is read after its transaction is dropped.
         for slot in 0..SLOTS {
             if self.slots[slot].locking_scan.is_some() {
                 _ = self
@@ -131,8 +132,9 @@ impl Runner<'_, '_> {
         }
     }
 
-    /// Only calls on the handles of one slot follow each other while background work runs. Its
-    /// effect on other transactions depends on timing, so the reference would have to allow all.
+    /// Whether a step may begin while background work runs. Only calls on the same slot may: the
+    /// effect on other transactions depends on timing, so the reference would have to allow any
+    /// result.
     fn can_follow_at_once(&self, step: &Step) -> bool {
         use Call::{Begin, Expire, OtherCrash, OtherPut, Pause, Settle};
         let is_apart = |call: &Call| {
@@ -174,7 +176,7 @@ impl Runner<'_, '_> {
         self.events.iter().map(time).max().unwrap_or_default()
     }
 
-    /// Waits for background work, and compares the calls since the last time.
+    /// Waits for background work, and checks the calls since the previous check.
     async fn settle(&mut self) {
         while !self.events.is_empty() {
             self.sim.sleep(self.time_to_settle()).await;
@@ -183,16 +185,16 @@ impl Runner<'_, '_> {
             let mut events = std::mem::take(&mut self.events);
             for event in &mut events {
                 if matches!(event.call, Call::DeleteInBatches(_)) {
-                    // It counts each batch, and their number is not promised.
+                    // The metrics count each batch, and the number of batches is unspecified.
                     settled.counts.clear();
                 } else if matches!(event.call, Call::Concurrent(_)) {
-                    // Each call counts once. The number of their transactions is not promised.
+                    // Each call counts once. The number of their transactions is unspecified.
                     settled
                         .counts
                         .retain(|it| !matches!(it.0, "timestamp" | "get" | "batch_get" | "commit"));
                 } else if matches!(event.call, Call::ClientWrite(_) | Call::Update(..)) {
-                    // The start of its transaction, if that has committed. Otherwise any timestamp
-                    // after the earlier ones will do.
+                    // Use the start timestamp of the call's transaction, if it has committed.
+                    // Otherwise any timestamp after the earlier ones is valid.
                     let last = records.commits.keys().next_back();
                     event.ts = event.ts.max(last.copied().unwrap_or(0));
                 }
@@ -221,7 +223,7 @@ impl Runner<'_, '_> {
         });
     }
 
-    /// Makes a call, after those that create its handle.
+    /// Makes a call. First creates the handle that it needs, if the slot lacks it.
     async fn step(
         &mut self,
         slot: usize,
@@ -286,7 +288,7 @@ impl Runner<'_, '_> {
         }
     }
 
-    /// Makes a call, and drops its future if it is pending after so many message delays.
+    /// Makes a call, and drops its future if it is still pending after `drop_after` message delays.
     async fn call(
         &mut self,
         slot: usize,
@@ -316,15 +318,17 @@ impl Runner<'_, '_> {
             call => call.clone(),
         };
         let mut ts = Timestamp::from(self.argument(slot, &call).await);
-        // The event stays as it is if this future is dropped with that of `transact`.
+        // The event keeps the outcome `Dropped` if the enclosing `transact` is dropped during this
+        // call.
         self.note(slot, call.clone(), ts.as_u64(), Err(Kind::Dropped));
         let client = self.client_for(slot, &call);
         let future = self.slots[slot].call(&client, &mut self.savepoints, &call, &mut ts);
-        // A stream can't tell that its caller has stopped waiting.
+        // A stream can't detect that its caller has stopped waiting.
         let drop_after = drop_after.filter(|_| call != Call::Take(Take::Stream));
         let result = within(&self.sim, drop_after, Box::pin(future)).await;
         if let (Call::Retry, Some((_, txn))) = (&call, &self.slots[slot].statement) {
-            // Also after a dropped future, which may have begun the attempt.
+            // Read the timestamp even if the future was dropped, since it may have begun the
+            // attempt.
             ts = txn.for_update_timestamp();
         }
         let event = self.events.last_mut().unwrap();
@@ -343,7 +347,7 @@ impl Runner<'_, '_> {
     }
 
     fn client_for(&self, slot: usize, call: &Call) -> TransactionClient {
-        // Each of several concurrent calls has its own choice.
+        // Each concurrent call chooses separately whether it uses group commit.
         match self.case.setup.has_group_commit && slot == 0 && !matches!(call, Call::Concurrent(_))
         {
             true => self.client.with_group_commit(),
@@ -351,7 +355,7 @@ impl Runner<'_, '_> {
         }
     }
 
-    /// The timestamp that a call takes.
+    /// Returns the timestamp argument of a call.
     async fn argument(&mut self, slot: usize, call: &Call) -> u64 {
         let at = match call {
             Call::Begin(Begin(_, opts)) | Call::Attempt(Begin(_, opts)) => {
@@ -420,7 +424,7 @@ impl Runner<'_, '_> {
         self.note(slot, call.clone(), ts.unwrap(), Ok(Reply::Done));
     }
 
-    /// The closure leaves its handles in the slot, where later steps use them.
+    /// Runs `transact`. Its closure leaves its handles in the slot, where later steps use them.
     async fn transact(&mut self, step: &Step, transact: &Transact) {
         let (slot, attempt) = (step.slot, Call::Attempt(transact.begin.clone()));
         let ts = self.argument(slot, &attempt).await;
@@ -484,7 +488,7 @@ impl Runner<'_, '_> {
     }
 }
 
-/// Awaits a call, but drops it after so many message delays. It is polled at least once.
+/// Awaits a call, but drops it after `delays` message delays. Polls it at least once.
 async fn within<T>(sim: &Sim, delays: Option<u32>, call: impl Future<Output = T>) -> Option<T> {
     match delays {
         None => Some(call.await),

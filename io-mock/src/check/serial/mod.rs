@@ -5,8 +5,9 @@
 //! executed again, and must get the same results and make the same writes. That order must also
 //! agree with real time.
 //!
-//! Async and one-phase commits can share a timestamp with others. Among equal timestamps, writers
-//! that lock all that they depend on come first, then the one that was validated, then readers.
+//! An async or one-phase commit can have the same timestamp as other transactions. At one
+//! timestamp, the replay first applies the writers that need no validation, then the serializable
+//! writer that read keys without locking them, and then the read-only transactions.
 
 mod program;
 #[cfg(test)]

@@ -32,10 +32,10 @@ pub(super) struct Limits {
     pub(super) timeout: Option<Duration>,
     /// The deadline of the `transact` in which it is made.
     pub(super) until: Option<Instant>,
-    /// Of a `transact`: the timeout that its body sets, which also limits the commit.
+    /// For `transact`, the timeout that its closure sets, which also limits the commit.
     pub(super) commit_timeout: Option<Duration>,
-    /// Of a scan: how long dropped calls have waited for the same row. From one timeout on, the
-    /// call gets no new one.
+    /// For a scan, the total time that dropped calls have waited for the same row. Once this
+    /// reaches the timeout, the next call may time out immediately.
     pub(super) dropped_wait: Duration,
     /// The mode of its transaction, or another cause of errors.
     pub(super) given: Given,

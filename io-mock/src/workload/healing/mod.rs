@@ -44,7 +44,8 @@ const SLOWER: u32 = 10;
 const DISABLING_NOTICED: Duration = Duration::from_secs(75);
 /// The pause between the calls of a client that is expected to notice it.
 const CALL_INTERVAL: Duration = Duration::from_secs(15);
-/// The number of the slowest messages in which a commit has removed a lock, if nothing fails.
+/// The time that a commit may take to remove one lock without faults, as a multiple of the maximum
+/// message latency.
 const MESSAGES_TO_UNLOCK: usize = 16;
 
 /// Keys at which regions may start. Those of a keyspace are split by the workload.

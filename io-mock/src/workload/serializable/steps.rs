@@ -11,8 +11,8 @@ pub(super) fn key(number: u64) -> Key {
     Key::from(format!("isolated/{number:02}"))
 }
 
-/// The key that pessimistic transactions write without a lock, as TiDB does with an index. Such
-/// writes are outside of the promise, so nothing reads it.
+/// Returns the index key of a row. Pessimistic transactions write it without a lock, as TiDB does.
+/// Serializability is not guaranteed for such writes, so the workload never reads this key.
 pub(super) fn index_of(row: &Key) -> Key {
     format!("index/{row}").into()
 }

@@ -179,10 +179,10 @@ impl Transaction {
 
     /// Writes a value for a key that must have none.
     ///
-    /// Fails with [`Error::DuplicateKeyInsertion`] if the transaction has written a value of the
-    /// key, or the [cache](tikv::Snapshot::cache_len) of its gets has one. Any other value is a key
-    /// error with `already_exist`: of this call if the transaction is pessimistic, otherwise of the
-    /// commit.
+    /// Fails with [`Error::DuplicateKeyInsertion`] if the transaction has written a value for the
+    /// key, or has one in its [read cache](tikv::Snapshot::cache_len). If only TiKV has a value,
+    /// the error is a key error with `already_exist`. A pessimistic transaction returns that error
+    /// from this call, and an optimistic transaction from its commit.
     pub async fn insert(&mut self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
         let (native, key) = (self.ensure_open()?, native_key(key));
         let own_write = native.buffer().lookup(&key)?;

@@ -1,4 +1,4 @@
-//! Bundles as tools and people write them.
+//! Tests of parsing PEM bundles, including bundles with comments, other sections or damage.
 
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 

@@ -22,8 +22,8 @@ impl Model<'_> {
         Ok(Reply::Each(found.clone()))
     }
 
-    /// Applies a call that has reported the commit timestamp `ts`. `group_ts` is that of the key's
-    /// last write, if further calls may share it.
+    /// Applies a call that has reported the commit timestamp `ts`. `group_ts` is the commit
+    /// timestamp of the key's last write, if further calls may share that commit.
     fn take_effect(
         &mut self,
         cx: &Choices<'_>,

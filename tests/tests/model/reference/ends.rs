@@ -13,7 +13,7 @@ pub(super) fn label_of(Begin(mode, opts): &Begin) -> &'static str {
 }
 
 impl Txn {
-    /// Decides a call that needs an open transaction.
+    /// Chooses the result of a call that needs an open transaction.
     pub(super) fn check_open(&self, cx: &Choices<'_>) -> Result<(), Kind> {
         cx.must(self.has_ended, TransactionEnded);
         cx.decide()
@@ -112,7 +112,7 @@ impl Txn {
         (self.is_locked(key) || write.is_some()).then_some(write)
     }
 
-    /// An insertion that was deleted again is only checked.
+    /// Whether the commit only checks that the key is absent, because it was inserted and deleted.
     pub(super) fn only_checks(&self, key: Key) -> bool {
         self.inserts(key) && self.own(key, usize::MAX) == Some(None)
     }
@@ -160,7 +160,7 @@ impl Model<'_> {
         Ok(self.txns.len() - 1)
     }
 
-    /// Notes why a commit or a flush can't write a key.
+    /// Records the errors that a commit or a flush can get for a key.
     pub(super) fn check_prewrite(&self, cx: &Choices<'_>, t: usize, key: Key) {
         let txn = &self.txns[t];
         let before = txn
@@ -292,7 +292,7 @@ impl Model<'_> {
         if !writes {
             return Ok(Reply::Committed(None, Protocol::TwoPhase));
         }
-        // Without a record, the data that is compared next shows the lost commit.
+        // If the commit record is missing, the next comparison of the data reports the lost commit.
         let ts = cx.records.commits.get(&start).copied().unwrap_or(u64::MAX);
         let is_old = ts <= if is_causal { start } else { self.issued };
         cx.must(is_old, Broken("a commit is above the timestamps before it"));
@@ -311,7 +311,7 @@ impl Model<'_> {
         Ok(Reply::Committed(Some(ts), protocol))
     }
 
-    /// Commits inside another call, which counts the commit too.
+    /// Commits as a step of another call, and counts the commit in the metrics.
     fn commit_counted(&mut self, cx: &Choices<'_>, t: usize, is_dropped: bool) -> Outcome {
         let outcome = self.commit(cx, t);
         let outcome = if is_dropped { Err(Dropped) } else { outcome };
@@ -399,13 +399,14 @@ impl Model<'_> {
         error: Option<Kind>,
     ) -> Result<(), Kind> {
         let is_retryable = |error| matches!(error, Some(WriteConflict | Restart));
-        // It may also be dropped during the backoff, or while the next attempt begins.
+        // The future may also be dropped during the backoff, or while the next attempt begins.
         let is_dropped_now = cx.is_dropped && cx.either();
         let mut result = error.map_or(Ok(()), Err);
         if error.is_none() {
             result = self.commit_counted(cx, t, is_dropped_now).map(drop);
         } else if self.txns[t].mode == Mode::Pessimistic && !is_retryable(error) {
-            // The check of the locks, which has no time left after a timeout.
+            // `transact` checks its locks before it returns the error. After a timeout, that check
+            // has no time left.
             let (txn, is_late) = (&self.txns[t], error == Some(DeadlineExceeded));
             cx.refuse(
                 txn.statement.is_some(),
@@ -430,8 +431,8 @@ impl Model<'_> {
             }
             result = Err(Dropped);
         } else if is_retryable(result.err()) {
-            // Across regions, an optimistic call now locks its keys. Each of its two orders takes a
-            // timestamp, and may fail before the closure runs.
+            // An optimistic call on several regions now locks its keys. It tries up to two lock
+            // orders. Each takes a timestamp, and may fail before the closure runs.
             if !matches!(self.txns[t].mode, Mode::Pessimistic | Mode::Pipelined) {
                 for _ in 0..cx.below(3) {
                     self.count("timestamp", &Ok::<_, Kind>(()));

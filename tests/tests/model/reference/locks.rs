@@ -7,9 +7,9 @@ pub(super) struct Lock {
     pub(super) kind: LockKind,
     pub(super) owner: Owner,
     pub(super) age: Age,
-    /// The length of the history when it was taken.
+    /// The length of the history when the lock was acquired.
     pub(super) since: usize,
-    /// Whether a statement or a dropped call took it, and may still be running.
+    /// Whether the lock belongs to a statement or a dropped call that may still be running.
     pub(super) is_pending: bool,
     is_primary: bool,
 }
@@ -18,16 +18,16 @@ pub(super) struct Lock {
 pub(super) enum Owner {
     Txn,
     Attempt,
-    /// The attempt before the current one, which has not locked the key again.
+    /// The previous attempt of the statement. The current attempt has not locked the key again.
     Earlier,
 }
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Age {
     Fresh,
-    /// Others remove it when they meet it.
+    /// Another transaction that encounters the lock removes it.
     Expired,
-    /// Others may remove it, since its primary lock may have expired.
+    /// Another transaction may remove the lock, because its primary lock may have expired.
     Doubtful,
     Lost,
 }
@@ -59,7 +59,7 @@ impl Txn {
         Reply::Flag(lock.is_some_and(|it| cx.between(it.owner == Owner::Attempt, it.is_pending)))
     }
 
-    /// A refused call may release the locks of the earlier attempt that it names.
+    /// After a failed call, marks the previous attempt's locks on its keys as possibly released.
     fn on_result(&mut self, result: Result<(), Kind>, is_named: impl Fn(&Key) -> bool) {
         for (key, lock) in self.locks.iter_mut().filter(|_| result.is_err()) {
             if is_named(key) && lock.owner == Owner::Earlier && lock.age == Age::Fresh {
@@ -103,8 +103,8 @@ impl Txn {
 }
 
 impl Model<'_> {
-    /// The locks on a key, except that of one transaction. They include those of transactions that
-    /// have just ended.
+    /// Returns the locks on a key, except the lock of the given transaction. Includes the locks of
+    /// transactions that have just ended.
     pub(super) fn holders(
         &self,
         key: Key,
@@ -119,12 +119,12 @@ impl Model<'_> {
         locks.filter(|it| it.1.age != Age::Lost)
     }
 
-    /// Whether a lock is certainly there. A call just before may have removed an expired one.
+    /// Whether a lock certainly still exists. The previous call may have removed an expired lock.
     pub(super) fn stays(&self, lock: &Lock) -> bool {
         lock.age == Age::Fresh || !self.is_busy
     }
 
-    /// Whether other locks certainly keep a transaction from a key, and whether they may.
+    /// Returns whether other locks certainly block a transaction on a key, and whether they may.
     pub(super) fn blocked(&self, t: usize, key: Key, is_shared: bool) -> (bool, bool) {
         let fails = self.txns[t].opts.has(Opt::FailOnLocks(true));
         let (mut is_certain, mut is_possible) = (false, false);
@@ -138,7 +138,8 @@ impl Model<'_> {
         (is_certain, is_possible)
     }
 
-    /// Notes why a transaction can't lock these keys now, or mark them for its commit.
+    /// Records the errors that a transaction can get when it locks these keys, or marks them for
+    /// its commit.
     pub(super) fn check_lock(&self, cx: &Choices<'_>, t: usize, keys: &[Key], opts: &[LockOpt]) {
         let (txn, is_shared) = (&self.txns[t], opts.contains(&LockOpt::Shared));
         cx.must(txn.has_ended, TransactionEnded);
@@ -166,7 +167,8 @@ impl Model<'_> {
         for &key in keys {
             if let Some(lock) = txn.held(key) {
                 cx.must(lock.kind == LockKind::Shared && !is_shared, InvalidArgument);
-                // If the lock is lost, the read of its value may meet that of a commit.
+                // If the lock is lost, the read of the value may encounter another transaction's
+                // prewrite lock.
                 let is_taken = self.holders(key, Some(t)).any(|it| it.0.has_crashed);
                 cx.may(is_taken, txn.opts.error_at_lock());
             } else {
@@ -226,7 +228,7 @@ impl Model<'_> {
                 },
             );
         }
-        // The first lock stays once the transaction keeps any other.
+        // Once the transaction owns any lock, it also takes over the statement's primary lock.
         for lock in txn.locks.values_mut().filter(|_| owner == Owner::Txn) {
             if lock.is_primary && lock.owner == Owner::Attempt {
                 lock.owner = Owner::Txn;
@@ -256,7 +258,7 @@ impl Model<'_> {
         result
     }
 
-    /// The value that a lock protects. Once it is lost, that may be any later one too.
+    /// Returns the value of a locked key. If the lock is lost, any later value is possible too.
     pub(super) fn locked_value(&self, cx: &Choices<'_>, t: usize, key: Key) -> Option<Val> {
         let since = self.txns[t]
             .held(key)
@@ -281,7 +283,7 @@ impl Model<'_> {
         Ok(Reply::Values(keys.iter().map(value).collect()))
     }
 
-    /// `at` is the argument of `for_update_ts`, if that option is set.
+    /// Applies `lock_keys`. `at` is the argument of `for_update_ts`, if that option is set.
     pub(super) fn lock_keys(
         &mut self,
         cx: &Choices<'_>,
@@ -339,7 +341,7 @@ impl Model<'_> {
             !new.is_empty(),
             InvalidArgument,
         );
-        // A statement reports the conflicts that fail other calls.
+        // In a statement, the call reports a conflict in its result instead of failing.
         let (mut must_report, mut may_report) = (false, false);
         if let Some(read_ts) = at.or(txn.statement.map(|it| it.0)) {
             for &key in &keys {
@@ -365,7 +367,7 @@ impl Model<'_> {
             let (already_locked, exists) =
                 (!new.contains(&key), self.locked_value(cx, t, key).is_some());
             let returns = if_exists || opts.contains(&LockOpt::ReturnValues);
-            // A key with a conflict may have its value anyway.
+            // The result may include the value of a key with a conflict, even if not requested.
             let has_conflict = !already_locked && self.changed(cx, key, txn.start).1;
             let value = cx
                 .between(returns, has_conflict)
@@ -418,7 +420,7 @@ impl Model<'_> {
         );
         txn.check_open(cx)?;
         let (mut rows, mut locked, mut found) = (Vec::new(), Vec::new(), 0);
-        // A page may fail at a lock behind the rows that are needed.
+        // A page may fail at a lock beyond the requested rows.
         if !is_pessimistic || txn.opts.has(Opt::FailOnLocks(true)) {
             self.check_view(cx, view, !scan.rest.is_empty());
             scan.rest
@@ -454,7 +456,7 @@ impl Model<'_> {
             if may_skip && cx.between(is_certain, is_possible) {
                 continue;
             }
-            // A row that was locked ahead needs no further check.
+            // A row that the scan has locked in advance needs no further check.
             if txn.held(key).is_none() || cx.either() {
                 self.check_lock(
                     cx,

@@ -1,5 +1,5 @@
-//! The reference: the result of each call, as its documentation gives it, on plain lists in memory.
-//! It uses nothing of the client. This file has the state, and passes each call to its rule.
+//! The reference: an in-memory implementation of the documented result of each call. It shares no
+//! code with the client. This file has the state, and dispatches each call to its rule.
 
 mod concurrent;
 mod ends;
@@ -28,7 +28,7 @@ pub(crate) struct Model<'a> {
     slots: [Slot; SLOTS],
     /// The transaction of each savepoint, and the length of its log while the savepoint is valid.
     savepoints: Vec<(usize, Option<usize>)>,
-    /// The newest timestamp from PD, and the newest of a commit that has returned.
+    /// The newest timestamp from PD. The next field is the newest acknowledged commit timestamp.
     issued: u64,
     acknowledged: u64,
     /// The length of the history when background work had last settled.
@@ -71,18 +71,19 @@ struct Txn {
     skipped: BTreeSet<Key>,
     /// The read timestamp of the running statement, and whether it was retried.
     statement: Option<(u64, bool)>,
-    /// Whether a call of that statement has reported a conflict. Calls on its locks may repeat it.
+    /// Whether a call of the running statement has reported a conflict. Later calls on the
+    /// statement's locks may report it again.
     has_reported: bool,
     /// The newest timestamp of a read that may have missed a commit.
     inexact_at: Option<u64>,
     /// Whether a dropped lock call may still take locks, or remove its own.
     is_locking: bool,
-    /// `None` unless it is serializable.
+    /// `None` unless the transaction is serializable.
     read_set: Option<ReadSet>,
-    /// After `commit_token`, the first key that it would have committed then.
+    /// The first key that the transaction would have committed when `commit_token` was called.
     token: Option<Option<Key>>,
     commit_ts: Option<u64>,
-    /// Whether `settle` has rolled it back.
+    /// Whether `settle` has rolled the transaction back.
     is_aborted: bool,
     is_managed: bool,
     has_crashed: bool,
@@ -281,7 +282,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// The type under which a call is counted, or nothing.
+    /// Returns the type label of a call in the metrics. It is empty if the call is not counted.
     fn label(&self, s: usize, call: &Call) -> &'static str {
         let mode = |t: Option<usize>| t.map(|t| self.txns[t].mode);
         let prepared = self.slots[s].lock_keys.as_ref();
@@ -325,7 +326,7 @@ impl<'a> Model<'a> {
     fn count<T>(&mut self, label: &'static str, outcome: &Result<T, Kind>) {
         let result = match outcome {
             Ok(_) => "ok",
-            // Without faults, a call only times out behind a lock.
+            // Without faults, a call times out only while it waits for a lock.
             Err(WriteConflict | Restart | Deadlock | KeyExists | Locked | DeadlineExceeded) => {
                 "conflict"
             }
@@ -339,7 +340,8 @@ impl<'a> Model<'a> {
             .extend((!label.is_empty()).then_some((label, result)));
     }
 
-    /// Lets background work end. `found` only decides which expired locks others have removed.
+    /// Completes the background work. `found` is only used to learn which expired locks were
+    /// removed.
     pub(crate) fn settle(&mut self, found: &Settled) -> Settled {
         let mut locks = BTreeSet::new();
         for txn in &mut self.txns {

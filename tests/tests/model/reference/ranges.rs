@@ -56,7 +56,7 @@ impl Model<'_> {
             })
     }
 
-    /// The keys that have a stored row now. Those that are being committed may count too.
+    /// Returns the keys that have a stored row now. May include keys whose commit is in flight.
     fn newest_keys(&self, cx: &Choices<'_>, t: usize, keys: &[Key]) -> Vec<Key> {
         let view = self.view_for_update(t);
         if view.opts.has(Opt::FailOnLocks(true)) {
@@ -72,7 +72,7 @@ impl Model<'_> {
         keys.iter().copied().filter(is_listed).collect()
     }
 
-    /// The keys of the rows in a range. Notes why they can't be read.
+    /// Returns the keys of the rows in a range, and records the possible errors of reading them.
     fn list_keys(&self, cx: &Choices<'_>, scan: &Cursor) -> Vec<Key> {
         let (view, is_stored) = (&scan.view, |key| self.own(&scan.view, key).is_none());
         self.check_view(
@@ -87,7 +87,8 @@ impl Model<'_> {
         scan.rest.iter().copied().filter(exists).collect()
     }
 
-    /// The batches are not promised, so it may fail after any row before the first locked key.
+    /// Deletes a range in batches. Their bounds are unspecified, so the call may fail after any row
+    /// before the first locked key.
     pub(super) fn delete_in_batches(
         &mut self,
         cx: &Choices<'_>,

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The data that a read sees: a timestamp, and the writes of a transaction over it.
+/// The data that a read sees: a snapshot, overlaid with the writes of a transaction.
 #[derive(Clone, PartialEq)]
 pub(super) struct View {
     pub(super) ts: u64,
@@ -14,12 +14,14 @@ pub(super) struct View {
 pub(super) struct Cursor {
     pub(super) view: View,
     pub(super) opts: Vec<ScanOpt>,
-    /// The keys behind the last row, in the order of the scan.
+    /// The keys after the last returned row, in the order of the scan.
     pub(super) rest: Vec<Key>,
     pub(super) left: usize,
-    /// The lengths of the history and of the log at its first call. It may miss later entries.
+    /// The lengths of the history and of the log at the scan's first call. The scan may miss later
+    /// entries.
     pub(super) since: Option<(usize, usize)>,
-    /// The keys that others were committing during a call. A locking scan may try them.
+    /// The keys that other transactions were committing during a call. A locking scan may try to
+    /// lock them.
     pub(super) inserted: BTreeSet<Key>,
     has_failed: bool,
 }
@@ -52,7 +54,7 @@ impl Cursor {
         how == Take::Stream && self.has_failed
     }
 
-    /// Moves behind the last of `rows`. A scan that has reached its end stays there.
+    /// Advances past the last of `rows`. An exhausted scan stays exhausted.
     pub(super) fn advance(&mut self, rows: &[(Key, Val)], is_exhausted: bool) {
         let last = rows
             .last()
@@ -71,7 +73,7 @@ impl Opts {
         self.has(Opt::StaleRead(true)) || self.has(Opt::Isolation(Isolation::ReadCommitted))
     }
 
-    /// The error of a read or a commit at a lock that stays.
+    /// Returns the error of a read or a commit that is blocked by a lock that is not released.
     pub(super) fn error_at_lock(&self) -> Kind {
         match self.has(Opt::FailOnLocks(true)) || self.has(Opt::Retries(false)) {
             true => Locked,
@@ -97,7 +99,7 @@ impl Model<'_> {
         }
     }
 
-    /// Locking reads ignore the read options.
+    /// Returns the view of a locking read, which ignores the read options.
     pub(super) fn view_for_update(&self, t: usize) -> View {
         let (txn, mut opts) = (&self.txns[t], self.txns[t].opts.clone());
         opts.0
@@ -180,7 +182,8 @@ impl Model<'_> {
         }
     }
 
-    /// Notes why a view can't be read. A call that needs no request need not notice.
+    /// Records the possible errors of reading a view. A call that sends no request may succeed
+    /// anyway.
     pub(super) fn check_view(&self, cx: &Choices<'_>, view: &View, sends: bool) {
         let has = |opt| view.opts.has(opt);
         let is_stale = has(Opt::StaleRead(true));
@@ -204,7 +207,7 @@ impl Model<'_> {
         }
     }
 
-    /// Notes why a serializable transaction refuses a read, even one from a cache.
+    /// Records the errors with which a serializable transaction refuses a read, even a cached one.
     fn check_recorded(&self, cx: &Choices<'_>, view: &View, is_certain: bool) {
         if let Some(set) = view.txn.and_then(|t| self.txns[t].read_set.as_ref()) {
             cx.refuse(view.opts.is_inexact(), is_certain, InvalidArgument);
@@ -212,7 +215,7 @@ impl Model<'_> {
         }
     }
 
-    /// Notes why the stored value of a key can't be read.
+    /// Records the possible errors of reading the stored value of a key.
     pub(super) fn check_read(&self, cx: &Choices<'_>, view: &View, key: Key, sends: bool) {
         let checks = view.opts.has(Opt::Isolation(Isolation::ReadCommittedCheck));
         let (is_written, has_record) = self.changed(cx, key, view.ts);
@@ -289,7 +292,7 @@ impl Model<'_> {
         })
     }
 
-    /// Notes the first call of a scan. Returns whether it is this one.
+    /// Records the state at the first call of a scan. Returns whether this is the first call.
     pub(super) fn start(&self, scan: &mut Cursor) -> bool {
         let writes = scan.view.txn.map_or(0, |t| self.txns[t].log.len());
         let is_first = scan.since.is_none();
@@ -308,7 +311,7 @@ impl Model<'_> {
             scan.left > 0 && !has_stopped && !scan.rest.is_empty(),
         );
         if scan.left > 0 && !has_stopped && cx.between(!scan.rest.is_empty(), true) {
-            // It needs no request for a range in which the transaction has deleted every row.
+            // The scan needs no request for a range in which the transaction has deleted every row.
             let deletes = scan
                 .rest
                 .iter()
@@ -320,8 +323,8 @@ impl Model<'_> {
             cx.must(is_pipelined, InvalidArgument);
             cx.refuse(samples && view.txn.is_some(), !deletes, InvalidArgument);
             for &key in &scan.rest {
-                // A page may fail at a lock behind the rows that are needed, or may be older than
-                // the conflict.
+                // A page may fail at a lock beyond the requested rows, or may have been read before
+                // the conflicting write.
                 let is_checked = view.opts.has(Opt::Isolation(Isolation::ReadCommittedCheck));
                 let sends = is_needed && (is_first || !is_checked) && !samples;
                 self.check_read(cx, view, key, sends && self.own(view, key).is_none());
@@ -347,7 +350,7 @@ impl Model<'_> {
         })
     }
 
-    /// The range may begin at any key up to the next row.
+    /// Returns the keys of the remaining range, which may begin at any key up to the next row.
     pub(super) fn remaining(&self, cx: &Choices<'_>, scan: &Cursor) -> Reply {
         let samples = scan.opts.contains(&ScanOpt::Sample);
         let may_pass = |key: &&Key| samples || self.values(scan, **key).contains(&None);

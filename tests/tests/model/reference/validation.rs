@@ -12,7 +12,8 @@ pub(super) enum Detail {
 
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct ReadSet {
-    /// Each with whether it certainly counts. A call that fails may have recorded a part.
+    /// The keys read, each with whether it is certainly recorded. A failed call may have recorded
+    /// only some of its keys.
     keys: BTreeSet<(Key, Detail, bool)>,
     /// Whether a scan may have recorded a range, and whether one certainly has.
     scans: (bool, bool),
@@ -60,8 +61,8 @@ impl Model<'_> {
         }
     }
 
-    /// Notes why the validation fails, given the keys that the commit locks. Returns whether there
-    /// is one.
+    /// Records the possible errors of the validation, given the keys that the commit locks. Returns
+    /// whether the commit runs a validation.
     pub(super) fn validate(&self, cx: &Choices<'_>, t: usize, locked: &[Key]) -> bool {
         let txn = &self.txns[t];
         let Some(set) = txn.read_set.as_ref().filter(|_| !locked.is_empty()) else {
@@ -83,7 +84,8 @@ impl Model<'_> {
         cx.between(is_needed, is_possible)
     }
 
-    /// It bypasses or removes the locks that a reader does, and waits only for an older holder.
+    /// Records the errors that locks cause in a validation. It bypasses or resolves locks as a read
+    /// does, and waits only for an older lock holder.
     fn check_validation_locks(&self, cx: &Choices<'_>, t: usize, key: Key, is_read: bool) {
         let (txn, has) = (&self.txns[t], |opt| self.txns[t].opts.has(opt));
         for (holder, lock) in self

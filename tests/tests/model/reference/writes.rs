@@ -18,7 +18,8 @@ impl Txn {
         self.log[self.flushed()..].iter().map(|it| it.0).collect()
     }
 
-    /// The keys and bytes of all writes and locks. Those of a statement may count only later.
+    /// Returns the number of keys and bytes of all writes and locks. A statement's locks may be
+    /// counted only later.
     fn measure(&self, with_pending: bool) -> (usize, usize) {
         let counts =
             |it: &locks::Lock| it.kind != LockKind::Written && (with_pending || !it.is_pending);
@@ -44,7 +45,7 @@ impl Txn {
                 keys.clamp(least.0, most.0),
                 bytes.clamp(least.1, most.1),
             )),
-            // Nothing is promised after the end.
+            // The totals are unspecified after the transaction has ended.
             _ => cx.observed().clone(),
         }
     }
@@ -70,7 +71,7 @@ impl Model<'_> {
         let (mode, keys) = (txn.mode, Vec::from_iter(pairs.iter().map(|it| it.0)));
         let is_due = self.setup.flushes_early && txn.unflushed_keys().len() >= FLUSH_KEYS;
         let earlier_failure = txn.failure;
-        // A write that is refused, or that finds a flush running, need not begin one.
+        // A write need not start a flush if it is refused, or if a flush is already running.
         if mode == Mode::Pipelined && is_due && !txn.has_ended {
             let is_certain = !self.is_busy && cx.observed().is_ok();
             if cx.between(is_certain, true) {

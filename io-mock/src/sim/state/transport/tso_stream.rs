@@ -1,9 +1,10 @@
 //! TSO streams between clients and PD members, with the batching of real ones. Requests that come
 //! while a batch is in flight share the next one. A broken stream fails all requests on it.
 //!
-//! [`TsoBatcher`] forms the batches and rejects timestamps that go back. This module does what it
-//! leaves to a driver. Without `batch_commands`, each batch holds one request. With it, a seed
-//! either paces the batches, as the tokio driver does, or has a fixed number in flight.
+//! [`TsoBatcher`] forms the batches and rejects decreasing timestamps. This module is its driver:
+//! it sends the batches and delivers the responses. Without `batch_commands`, each batch holds one
+//! request. With that option, the seed decides whether batches are paced, as in the tokio driver,
+//! or a fixed number of them is in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

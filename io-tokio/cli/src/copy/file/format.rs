@@ -50,7 +50,7 @@ pub(crate) struct Header {
 pub(crate) struct EarlierState {
     /// The timestamp at which the export began. Other exports may read the same snapshot.
     pub(crate) started: Digits,
-    /// The value of `--at`, if that was a time ago.
+    /// The value of `--at` in milliseconds, if it was a relative time such as `10m`.
     pub(crate) ms_ago: Option<u64>,
 }
 
