@@ -322,7 +322,7 @@ mod tests {
     use tikv_core::wire::{Command, Response};
 
     #[test]
-    fn data_and_locks_by_key() {
+    fn put_and_leave_lock_change_the_state_of_a_key() {
         let cluster = Cluster::start();
         assert_eq!(cluster.get("a"), None);
         cluster.put("a", "1");
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn regions_and_leaders_by_key() {
+    fn regions_are_split_merged_and_moved_by_key() {
         let cluster = Cluster::start();
         let region = |key: &str| cluster.with(|cluster, _| region_of(cluster, &key.into()));
         let leads =

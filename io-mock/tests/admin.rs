@@ -39,7 +39,7 @@ async fn curl(address: SocketAddr, path: &str, body: Option<&str>) -> (u16, Valu
 }
 
 #[tokio::test]
-async fn verbs_change_regions_and_stores() {
+async fn admin_commands_change_regions_and_stores() {
     let cluster = serve().await;
     let split = AdminCommand::Split {
         keys: vec!["g".into(), "p".into()],
@@ -108,7 +108,7 @@ async fn verbs_change_regions_and_stores() {
 }
 
 #[tokio::test]
-async fn verbs_move_time_and_safe_points() {
+async fn admin_commands_advance_timestamps_and_safe_points() {
     let cluster = serve().await;
     let now = |cluster: &GrpcCluster| cluster.with(|c, now_ms| c.pd_mut().next_tso(now_ms));
     let before = now(&cluster);
@@ -133,7 +133,7 @@ async fn verbs_move_time_and_safe_points() {
 }
 
 #[tokio::test]
-async fn the_same_verbs_are_served_over_http() {
+async fn admin_commands_are_served_over_http() {
     let cluster = serve().await;
     let anywhere = "127.0.0.1:0".parse().unwrap();
     let address = cluster.serve_admin(anywhere).await.unwrap();

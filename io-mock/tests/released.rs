@@ -96,7 +96,7 @@ fn column(list: &Value, field: &str) -> Value {
 }
 
 #[test]
-fn it_prints_one_line_and_ends_with_status_0_on_a_signal() {
+fn the_server_prints_one_line_and_exits_with_status_0_on_a_signal() {
     for signal in ["-INT", "-TERM"] {
         let mut mock = Mock::spawn(command(""));
         let pd = mock.address("listening pd=", " stores=3\n");
@@ -112,7 +112,7 @@ fn it_prints_one_line_and_ends_with_status_0_on_a_signal() {
 }
 
 #[test]
-fn flags_shape_the_cluster() {
+fn flags_set_the_stores_regions_pd_members_and_keyspaces() {
     let (_mock, admin, _) = Mock::with_admin("", 3);
     let status = status_of(admin);
     assert_eq!(column(&status["stores"], "id"), json!([1, 2, 3]));

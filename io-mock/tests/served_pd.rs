@@ -318,7 +318,7 @@ async fn tso_allocates_batches_and_can_jump() {
 }
 
 #[tokio::test]
-async fn members_forward_lead_and_let_followers_answer() {
+async fn a_pd_follower_forwards_requests_serves_lookups_and_can_become_leader() {
     let builder = GrpcCluster::builder().pd_members(3);
     let cluster = builder.start().await.unwrap();
     let endpoints = cluster.pd_endpoints();

@@ -156,7 +156,7 @@ async fn unknown_request_gets_no_reply_and_wrong_cluster_ends_the_stream() {
 }
 
 #[tokio::test]
-async fn paused_store_answers_after_resume() {
+async fn a_paused_store_responds_after_it_resumes() {
     let cluster = serve().await;
     let mut client = connect(&cluster, 1).await;
     cluster.pause_store(1);
@@ -202,7 +202,7 @@ async fn request_with_dropped_reply_takes_effect() {
 }
 
 #[tokio::test]
-async fn a_slow_store_answers_all_the_same() {
+async fn store_latency_delays_the_response() {
     let cluster = serve().await;
     let mut client = connect(&cluster, 1).await;
     let delay = Duration::from_millis(20);
@@ -215,7 +215,7 @@ async fn a_slow_store_answers_all_the_same() {
 }
 
 #[tokio::test]
-async fn a_request_can_go_by_way_of_another_store() {
+async fn a_store_forwards_a_request_to_a_reachable_store() {
     let cluster = serve().await;
     let mut client = connect(&cluster, 2).await;
     let (_, leader) = cluster.stores().next().unwrap();
@@ -237,7 +237,7 @@ async fn a_request_can_go_by_way_of_another_store() {
 }
 
 #[tokio::test]
-async fn a_store_added_later_is_found_and_answers() {
+async fn an_added_store_is_listed_and_responds() {
     let cluster = serve().await;
     let id = cluster.add_store().await.unwrap();
     assert_eq!(cluster.stores().count(), 3);

@@ -125,7 +125,7 @@ async fn prints_its_addresses_and_stops_on_ctrl_c() {
 }
 
 #[tokio::test]
-async fn keyspaces_bring_the_second_api_version() {
+async fn the_keyspace_flag_enables_api_v2() {
     let mock = Mock::start(&["--keyspace", "one", "--keyspace", "two"]);
     let mut client = KeyspaceClient::new(mock.channel().await);
     for (name, id) in [("DEFAULT", 0), ("one", 1), ("two", 2)] {
@@ -155,7 +155,7 @@ async fn keyspaces_bring_the_second_api_version() {
 }
 
 #[tokio::test]
-async fn it_ends_while_clients_are_still_connected() {
+async fn the_server_exits_on_ctrl_c_while_streams_are_open() {
     let mock = Mock::start(&["--stores", "1"]);
     let channel = mock.channel().await;
     // A stream of timestamps, one of changes, and nobody who ends them.

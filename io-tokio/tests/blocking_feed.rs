@@ -8,7 +8,7 @@ use tikv::blocking::{Wait, batches, block_on, connect};
 use crate::common::{PATIENCE, serve};
 
 #[test]
-fn batches_end_after_an_error_or_with_their_client() {
+fn the_batch_iterator_ends_after_an_error_or_when_the_client_closes() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let served = runtime.block_on(serve());
     let (cluster, interval) = (served.cluster(), Duration::from_millis(10));

@@ -310,7 +310,7 @@ fn a_client_certificate_that_rustls_cannot_parse_is_only_compared_with_its_key()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_certificate_of_the_right_authority_gets_no_advice_about_that() {
+async fn an_invalid_server_certificate_is_not_blamed_on_its_trusted_authority() {
     let ca = authority("ours");
     let as_authority = issue_with(&ca, |it| {
         it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

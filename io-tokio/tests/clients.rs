@@ -21,7 +21,7 @@ async fn connect(cluster: &GrpcCluster) -> TransactionClient {
 }
 
 #[tokio::test]
-async fn what_is_committed_is_read_by_others() {
+async fn a_commit_is_visible_to_later_snapshots_of_another_client() {
     let cluster = cluster_builder().regions(["b", "c"]).start().await.unwrap();
     let client = connect(&cluster).await;
     let before = client.snapshot().await.unwrap();
@@ -116,7 +116,7 @@ async fn error_of_connect(network: &Network, pd: &str) -> Error {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pd_that_is_not_there_or_does_not_answer_is_a_clear_error_in_time() {
+async fn connect_fails_in_time_and_names_pd_if_it_refuses_or_does_not_respond() {
     let network = Network::new();
     let nowhere = nowhere_on(&network);
     remove_latency(&network, &nowhere);
@@ -245,7 +245,7 @@ async fn no_increment_is_lost_while_stores_die_and_regions_move() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_has_the_time_it_was_given() {
+async fn a_call_fails_at_its_timeout_when_all_stores_are_down() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let client = config_on(&network)

@@ -39,7 +39,7 @@ async fn counting(server: String) -> (String, Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
-async fn requests_are_compressed_if_the_client_is_told_so() {
+async fn requests_are_compressed_only_if_gzip_is_configured() {
     let cluster = serve().await;
     let value_put = "v".repeat(1 << 20);
     for (compression, expected) in [

@@ -23,7 +23,7 @@ use tracing::{Event, Metadata, Subscriber};
 const AT_ONCE: Duration = ROUND_TRIP.saturating_mul(3);
 
 #[tokio::test(start_paused = true)]
-async fn an_endpoint_that_can_never_be_pd_fails_at_once_and_says_what_to_check() {
+async fn an_endpoint_that_cannot_be_pd_fails_at_once_with_advice() {
     let network = Network::new();
     LazyLock::force(&LOG);
     let cluster = serve_on(&network).await;
@@ -50,7 +50,7 @@ async fn an_endpoint_that_can_never_be_pd_fails_at_once_and_says_what_to_check()
 }
 
 #[tokio::test]
-async fn addresses_are_accepted_as_people_write_them() {
+async fn endpoint_lists_may_have_whitespace_trailing_commas_or_a_tikv_url() {
     let cluster = serve().await;
     let pd = cluster.pd_address();
     for list in [
@@ -179,7 +179,7 @@ fn answer_with(network: &Network, bytes: &'static [u8]) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_port_with_another_protocol_fails_at_once_and_says_so() {
+async fn a_port_with_another_protocol_fails_at_once_and_names_the_expected_one() {
     let network = Network::new();
     let http = answer_with(
         &network,

@@ -28,7 +28,7 @@ async fn commit_until_closed(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_commit_is_reported_as_failed_that_a_closed_driver_has_sent() {
+async fn closing_the_driver_reports_no_applied_commit_as_failed() {
     let cluster = serve().await;
     let reader = tikv::connect(cluster.pd_endpoints()).await.unwrap();
     let mut undetermined = 0;
@@ -101,7 +101,7 @@ fn calls_fail_at_once_when_the_runtime_of_their_client_has_ended() {
 }
 
 #[tokio::test]
-async fn nothing_begins_on_a_closed_client() {
+async fn calls_on_a_closed_client_fail_with_closed() {
     let cluster = serve().await;
     let client = tikv::connect(cluster.pd_endpoints()).await.unwrap();
     let open = client.begin().await.unwrap();

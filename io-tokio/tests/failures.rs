@@ -33,7 +33,7 @@ async fn assert_refused(config: &Config, nowhere: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_where_nobody_listens_is_an_error_at_once() {
+async fn a_refused_connection_fails_the_request_after_one_round_trip() {
     let network = Network::new();
     let began = Instant::now();
     assert_refused(&config_on(&network), &nowhere_on(&network)).await;
@@ -47,7 +47,7 @@ async fn a_refused_socket_is_named_with_its_cause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_no_address_is_an_error_that_says_so() {
+async fn an_invalid_address_fails_with_an_address_error() {
     let network = Network::new();
     let driver = driver_on(&network);
     for nonsense in ["", "a b", "http://"] {
@@ -65,7 +65,7 @@ async fn what_is_no_address_is_an_error_that_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_never_answers_costs_no_more_than_the_deadline() {
+async fn requests_to_an_unresponsive_server_fail_at_their_deadline() {
     let network = Network::new();
     let driver = driver_on(&network);
     let unresponsive = unresponsive_server_on(&network);
@@ -134,7 +134,7 @@ async fn a_deadline_that_has_passed_sends_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn later_deadlines_do_not_hide_earlier_ones() {
+async fn a_request_times_out_on_time_behind_one_with_a_later_deadline() {
     let network = Network::new();
     let driver = driver_on(&network);
     let unresponsive = unresponsive_server_on(&network);
@@ -161,7 +161,7 @@ async fn later_deadlines_do_not_hide_earlier_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_is_killed_and_comes_back_is_found_again() {
+async fn requests_succeed_again_after_their_store_restarts() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let driver = driver_on(&network);
@@ -237,7 +237,7 @@ async fn requests_of_all_workers_fail_when_their_store_is_killed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_oracle_that_is_killed_and_comes_back_is_found_again() {
+async fn timestamp_requests_succeed_again_after_pd_restarts() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let driver = driver_on(&network);

@@ -103,7 +103,7 @@ async fn tasks_on_many_threads_apply_each_write_once() {
 }
 
 #[test]
-fn calls_end_with_the_runtime_of_their_client() {
+fn calls_fail_when_the_runtime_of_their_client_shuts_down() {
     let [first, second] = [(); 2].map(|()| tokio::runtime::Runtime::new().unwrap());
     let served = second.block_on(serve());
     let client = first

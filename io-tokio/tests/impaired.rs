@@ -27,7 +27,7 @@ async fn count(client: &TransactionClient, key: &str) -> Result<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_of_pd_moves_and_timestamps_go_on() {
+async fn transactions_continue_when_the_pd_leader_changes() {
     let network = Network::new();
     let builder = GrpcCluster::builder().network(&network).pd_members(3);
     let cluster = builder.start().await.unwrap();
@@ -67,7 +67,7 @@ async fn a_leader_of_pd_that_hangs_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_in_any_order_reach_who_asked() {
+async fn reordered_responses_reach_their_callers() {
     let builder = cluster_builder().even_regions(4);
     let cluster = builder.start().await.unwrap();
     for (store, _) in cluster.stores() {
@@ -90,7 +90,7 @@ async fn answers_in_any_order_reach_who_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_outlives_a_pause() {
+async fn a_call_succeeds_when_its_paused_store_resumes() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let client = config_on(&network)
@@ -113,7 +113,7 @@ async fn a_call_outlives_a_pause() {
 }
 
 #[tokio::test]
-async fn a_copied_cluster_has_what_was_committed_until_then() {
+async fn a_copied_cluster_has_only_the_commits_before_the_copy() {
     let cluster = serve().await;
     let client = tikv::connect(cluster.pd_endpoints()).await.unwrap();
     assert_eq!(count(&client, "k").await.unwrap(), 1);
@@ -280,7 +280,7 @@ async fn an_address_that_leads_to_another_store_is_resolved_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn regions_come_from_followers_of_pd_and_else_from_its_leader() {
+async fn region_lookups_use_pd_followers_and_fall_back_to_the_leader() {
     let network = Network::new();
     let builder = GrpcCluster::builder()
         .network(&network)

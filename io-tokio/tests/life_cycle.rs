@@ -69,7 +69,7 @@ async fn batch_client_send_loop_panic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_future_dropped_at_any_point_leaves_nothing() {
+async fn dropping_a_future_at_any_point_leaks_no_request() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let driver = driver_on(&network);
@@ -112,7 +112,7 @@ async fn a_future_dropped_at_any_point_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_not_sent_is_taken_back() {
+async fn dropping_a_request_removes_it_from_the_queue() {
     let network = Network::new();
     let driver = driver_on(&network);
     let unresponsive = unresponsive_server_on(&network);
@@ -125,7 +125,7 @@ async fn what_was_not_sent_is_taken_back() {
 }
 
 #[tokio::test]
-async fn close_ends_all_tasks_and_later_requests() {
+async fn closing_the_driver_stops_all_tasks_and_fails_later_requests() {
     let cluster = serve().await;
     let driver = driver();
     let shared_driver = shared(&driver);
@@ -165,7 +165,7 @@ async fn close_ends_all_tasks_and_later_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn close_fails_what_is_in_flight() {
+async fn closing_the_driver_fails_requests_in_flight() {
     let network = Network::new();
     let driver = driver_on(&network);
     let unresponsive = unresponsive_server_on(&network);

@@ -119,7 +119,7 @@ async fn error_of_connect(tls: Option<tikv::Tls>, reads: usize) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_without_tls_is_told_that_pd_may_require_it() {
+async fn a_closed_connection_without_tls_suggests_that_pd_requires_tls() {
     for reads in [5, 65_536] {
         let error = error_of_connect(None, reads).await;
         assert!(error.contains("PD may require TLS"), "{error}");
@@ -128,7 +128,7 @@ async fn a_client_without_tls_is_told_that_pd_may_require_it() {
 
 #[cfg(feature = "tls")]
 #[tokio::test(start_paused = true)]
-async fn a_client_with_tls_is_told_that_pd_may_not_use_it() {
+async fn a_closed_connection_with_tls_suggests_that_pd_lacks_tls() {
     let made = rcgen::generate_simple_self_signed(["pd".to_owned()]).unwrap();
     let tls = tikv::Tls::ca_pem(made.cert.pem());
     for reads in [5, 65_536] {

@@ -19,7 +19,7 @@ use tikv_proto::resource_manager::{TokenBucketRequest, TokenBucketsRequest};
 use tokio::time::Instant;
 
 #[tokio::test]
-async fn what_was_put_is_read_through_frames() {
+async fn a_batched_get_returns_the_value_of_a_batched_put() {
     let cluster = serve().await;
     let driver = driver();
     let deadline = within(&driver, 10_000);
@@ -36,7 +36,7 @@ async fn what_was_put_is_read_through_frames() {
 }
 
 #[tokio::test]
-async fn what_has_no_place_in_a_frame_goes_alone() {
+async fn a_request_that_cannot_be_batched_is_sent_as_a_unary_call() {
     let cluster = serve().await;
     let driver = driver();
     let deadline = within(&driver, 10_000);
@@ -68,7 +68,7 @@ async fn what_has_no_place_in_a_frame_goes_alone() {
 }
 
 #[tokio::test]
-async fn a_stream_of_one_request_and_one_response_is_a_plain_call() {
+async fn send_supports_a_streaming_method_with_one_request_and_one_response() {
     let cluster = serve().await;
     let driver = driver();
     let request = TokenBucketsRequest {
@@ -88,7 +88,7 @@ async fn a_stream_of_one_request_and_one_response_is_a_plain_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_is_reached_through_another_one() {
+async fn a_request_with_a_proxy_is_forwarded_to_its_target() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let driver = driver_on(&network);
@@ -121,7 +121,7 @@ async fn a_store_is_reached_through_another_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_is_answered_by_a_stream() {
+async fn opening_a_stream_returns_its_responses_or_a_connect_error() {
     let network = Network::new();
     let cluster = serve_on(&network).await;
     let driver = driver_on(&network);
@@ -210,7 +210,7 @@ async fn one_operation_may_have_many_requests_in_flight() {
 }
 
 #[tokio::test]
-async fn timestamps_grow_and_none_is_given_twice() {
+async fn concurrent_timestamps_are_unique_and_increase() {
     let cluster = serve().await;
     let driver = driver();
     let url = cluster.pd_address().to_string();
@@ -224,7 +224,7 @@ async fn timestamps_grow_and_none_is_given_twice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sleeps_take_their_time_and_spawned_work_goes_on() {
+async fn a_spawned_task_sleeps_until_its_deadline_and_then_completes() {
     let network = Network::new();
     let driver = driver_on(&network);
     let done = Arc::new(AtomicBool::new(false));
@@ -246,7 +246,7 @@ async fn sleeps_take_their_time_and_spawned_work_goes_on() {
 }
 
 #[tokio::test]
-async fn a_server_that_knows_no_such_call_says_so() {
+async fn a_pd_request_to_a_store_fails_with_unimplemented() {
     let cluster = serve().await;
     let driver = driver();
     // Send a PD request to a store.
@@ -263,7 +263,7 @@ async fn a_server_that_knows_no_such_call_says_so() {
 }
 
 #[test]
-fn any_executor_may_poll_what_a_driver_runs() {
+fn actions_complete_when_polled_outside_of_tokio() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -348,7 +348,7 @@ async fn closing_idle_connections_keeps_the_totals() {
 }
 
 #[tokio::test]
-async fn a_dropped_request_makes_way_for_the_next() {
+async fn dropping_a_request_in_flight_lets_a_queued_one_be_sent() {
     let cluster = serve().await;
     let mut config = Config::default();
     (config.grpc.connections, config.grpc.max_in_flight) = (1, Some(1));

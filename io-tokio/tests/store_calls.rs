@@ -114,7 +114,7 @@ fn plan(cluster: &GrpcCluster, data: &'static str) -> coprocessor::Request {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plans_are_run_by_the_extension() {
+async fn the_plugin_serves_unary_and_streaming_coprocessor_requests() {
     let cluster = cluster(true).await;
     let mut client = Client::of(&cluster).await;
     let body = plan(&cluster, "x");
@@ -135,7 +135,7 @@ async fn plans_are_run_by_the_extension() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_nobody_knows_is_unimplemented() {
+async fn unknown_methods_return_unimplemented_without_a_plugin() {
     let cluster = cluster(false).await;
     let mut client = Client::of(&cluster).await;
     for path in [
@@ -170,7 +170,7 @@ async fn what_nobody_knows_is_unimplemented() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stores_answer_each_other() {
+async fn a_store_serves_safe_ts_and_check_leader_requests() {
     let cluster = cluster(false).await;
     let mut client = Client::of(&cluster).await;
     cluster.with(|cluster, _| {

@@ -11,7 +11,7 @@ use tikv_mock::server::GrpcCluster;
 use tokio::task::JoinSet;
 
 #[tokio::test(start_paused = true)]
-async fn timestamps_rise_whoever_allocates_them() {
+async fn timestamps_increase_across_switches_between_pd_and_the_microservice() {
     let network = Network::new();
     let cluster = GrpcCluster::builder()
         .network(&network)

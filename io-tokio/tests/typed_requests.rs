@@ -54,7 +54,7 @@ impl CoprocessorPlugin for Echo {
 }
 
 #[tokio::test]
-async fn a_plan_travels_with_its_context() -> tikv::Result<()> {
+async fn a_coprocessor_request_keeps_the_context_that_the_caller_has_set() -> tikv::Result<()> {
     let config = Config {
         coprocessor_plugin: Some(Echo.into()),
         ..Config::default()

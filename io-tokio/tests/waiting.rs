@@ -84,7 +84,7 @@ async fn somebody_waits(cluster: &GrpcCluster) {
 }
 
 #[tokio::test]
-async fn a_call_that_waits_ends_when_the_lock_is_released() {
+async fn a_lock_wait_ends_when_the_lock_is_released() {
     let cluster = serve().await;
     let client = connect(&cluster).await;
     call(&client, LOCK, lock(&cluster, 10)).await.unwrap();
@@ -100,7 +100,7 @@ async fn a_call_that_waits_ends_when_the_lock_is_released() {
 }
 
 #[tokio::test]
-async fn a_call_that_waits_ends_with_its_store() {
+async fn a_lock_wait_fails_when_the_store_stops() {
     let cluster = serve().await;
     let client = connect(&cluster).await;
     call(&client, LOCK, lock(&cluster, 10)).await.unwrap();

@@ -8,7 +8,7 @@ use tikv_proto::kvrpcpb::{
 use tikv_proto::pdpb::{GetMembersResponse, GetRegionResponse, GetStoreResponse};
 
 #[test]
-fn what_pd_tells_is_small() {
+fn the_response_types_of_pd_are_small() {
     assert!(size_of::<GetMembersResponse>() <= 136);
     assert!(size_of::<GetRegionResponse>() <= 136);
     assert!(size_of::<GetStoreResponse>() <= 136);

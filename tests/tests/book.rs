@@ -121,7 +121,7 @@ fn follow(document: &str, link: &str) -> Result<(), &'static str> {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn every_relative_link_has_a_target() {
     let mut broken = Vec::new();
     for document in documents() {
         let text = prose(&read(&document));

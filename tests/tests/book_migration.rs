@@ -19,7 +19,7 @@ use tikv_tests::kit::fail;
 
 /// In virtual time, because a round of GC takes 100 s.
 #[tokio::test(start_paused = true)]
-async fn from_tikv_client() -> Result<()> {
+async fn the_example_for_users_of_tikv_client_runs() -> Result<()> {
     let network = Network::new();
     let servers = GrpcCluster::builder().network(&network).start().await;
     let servers = servers.expect("the network has free addresses");
@@ -55,7 +55,7 @@ async fn from_tikv_client() -> Result<()> {
 }
 
 #[tokio::test]
-async fn from_client_go() -> Result<()> {
+async fn the_example_for_users_of_client_go_runs() -> Result<()> {
     let client = Cluster::start().client().await?;
     // ANCHOR: client_go
     let client = client.with_timeout(Duration::from_secs(30)); // context.WithTimeout

@@ -95,7 +95,7 @@ fn fate(text: &str) -> Result<Fate, String> {
 }
 
 #[test]
-fn no_row_is_lost_or_stands_twice() {
+fn no_row_is_missing_or_duplicated() {
     for Table { path, text, rows } in &TABLES {
         assert_eq!(text.lines().count(), *rows, "rows of {path}");
         let mut seen = BTreeMap::new();
@@ -280,7 +280,7 @@ fn second_ports(client_go: &str, servers: &str, tests: &[Test]) -> Vec<String> {
 }
 
 #[test]
-fn a_row_has_one_of_two_fates() {
+fn a_row_names_its_tests_or_a_reason_for_having_none() {
     assert_eq!(fate("n/a: there is no such thing"), Ok(Fate::Impossible));
     let carried = fate("core/src/wire/tso/mod.rs::one, core/src/base/time.rs::two");
     let one = ("core/src/wire/tso/mod.rs".to_owned(), "one".to_owned());

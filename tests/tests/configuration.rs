@@ -7,7 +7,7 @@ use tikv::config::{Compression, PageSizing};
 use tikv::{Config, Tls};
 
 #[test]
-fn a_file_changes_what_it_names() {
+fn a_file_changes_only_the_options_that_it_sets() {
     let text = r#"
             backoff_weight = 3
             connect_timeout = "1m 30s"
@@ -39,7 +39,8 @@ fn a_file_changes_what_it_names() {
 }
 
 #[test]
-fn variables_change_what_they_name() -> Result<(), config::ConfigError> {
+fn environment_variables_change_only_the_options_that_they_set() -> Result<(), config::ConfigError>
+{
     let variables = [
         ("KV__TXN__LOCK_TIMEOUT", "2s"),
         ("KV__GRPC__CONNECTIONS", "3"),

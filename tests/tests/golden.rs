@@ -63,7 +63,7 @@ fn must_be_equal(name: &str) {
 }
 
 #[test]
-fn a_release_answers_as_it_was_recorded_and_not_as_master() {
+fn the_recording_of_a_release_matches_that_version_and_not_master() {
     for name in ["v8.5.7/hand", "v8.5.7/random"] {
         must_be_equal_on(name, "8.5.7".parse().expect("a version"));
         assert!(!differences(name, ServerVersion::MASTER).is_empty());
@@ -71,17 +71,17 @@ fn a_release_answers_as_it_was_recorded_and_not_as_master() {
 }
 
 #[test]
-fn states_and_commands() {
+fn commands_in_each_state_get_the_recorded_responses() {
     must_be_equal("hand");
 }
 
 #[test]
-fn random_histories() {
+fn random_histories_get_the_recorded_responses() {
     must_be_equal("random");
 }
 
 #[test]
-fn raw_histories() {
+fn raw_histories_get_the_recorded_responses() {
     must_be_equal("raw-v1");
     must_be_equal("raw-v2");
 }
@@ -104,7 +104,7 @@ fn the_selection_has_every_state_command_and_special_scenario() {
 }
 
 #[test]
-fn a_wrong_answer_is_noticed_at_its_step() {
+fn a_wrong_response_is_reported_at_its_step() {
     let replayer = replayer();
     let mut scenario = recording("raw-v1").swap_remove(0);
     let reads = |step: &Step| matches!(step, Step::Call(asked, _) if asked.rpc == "RawGet");

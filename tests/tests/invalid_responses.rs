@@ -324,7 +324,7 @@ const LIES_OF_PD: [(&str, Lie); 10] = [
 ];
 
 #[test]
-fn nothing_that_pd_says_of_regions_and_stores_keeps_a_call_going() {
+fn invalid_regions_and_stores_from_pd_fail_calls_without_hanging() {
     for (name, lie) in LIES_OF_PD {
         run(lie, async |sim| {
             let client = sim.client().await.expect("nothing lies about that");
@@ -406,7 +406,7 @@ fn a_commit_of_unknown_outcome_is_not_repeated_whatever_was_read_before() {
 }
 
 #[test]
-fn an_error_that_says_nothing_of_an_earlier_commit_rolls_nothing_back() {
+fn an_inconclusive_error_after_a_lost_commit_response_causes_no_rollback() {
     run(
         |_| None,
         async |sim| {

@@ -7,7 +7,7 @@ use tikv_mock::sim::Simulation;
 use tikv_tests::kit::Requests;
 
 #[test]
-fn a_lost_store_is_probed_once_by_all_and_found_again_soon() {
+fn callers_share_the_probes_of_a_stopped_store_and_resume_soon_after_its_restart() {
     Simulation::seed(1)
         .start_without_faults()
         .configure(|config| config.stores = 1)

@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_held_against_the_final_truth() {
+    fn a_read_that_differs_from_the_ground_truth_is_a_violation() {
         let range = |limit, reverse| Query::Range {
             range: KeyRange::all(),
             limit,

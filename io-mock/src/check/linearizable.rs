@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_orders_and_their_absence() {
+    fn the_search_accepts_only_linearizable_histories() {
         for (calls, order) in [
             (
                 vec![write(1, 2, "a"), read(3, 4, "a")],
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_that_takes_too_long_says_so() {
+    fn a_search_gives_up_at_its_step_limit() {
         let calls: Vec<Call> = (0..40).map(|n| write(1, 100, &n.to_string())).collect();
         assert_eq!(search(&calls, 1_000), SearchResult::Linearizable);
         let mut impossible = calls;

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_write_must_take_effect_in_its_time() {
+    fn an_acknowledged_write_must_take_effect_during_its_call() {
         for (from, to, value, holds) in [
             (5, 12, Some("1"), true),
             (5, 8, Some("1"), false),

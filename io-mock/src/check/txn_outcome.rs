@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_transaction_is_caught() {
+    fn a_partly_committed_transaction_is_a_violation() {
         for (found, truth) in [
             (None, truth([])),
             (None, truth([put("a", 10, 12, "1"), put("b", 10, 12, "2")])),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_commit_must_be_there() {
+    fn an_acknowledged_commit_must_be_stored_at_its_timestamp() {
         let told = history(Outcome::Committed(12.into()));
         let whole = truth([put("a", 10, 12, "1"), put("b", 10, 12, "2")]);
         assert_eq!(no_lost_commit(&told, &whole), Ok(()));
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_must_not_be_there() {
+    fn a_failed_transaction_must_leave_no_version() {
         let told = history(Outcome::Failed("conflict".into()));
         assert_eq!(
             failed_txns_left_nothing(&told, &truth([put("a", 8, 9, "0")])),

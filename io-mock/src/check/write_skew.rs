@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_the_first_commit() {
+    fn the_first_commit_that_gives_all_keys_a_value_is_found() {
         let truth = truth([
             put("a", 1, 2, "on"),
             put("b", 1, 2, "on"),

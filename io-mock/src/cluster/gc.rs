@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_go_as_far_as_pd_allows() {
+    fn gc_removes_versions_only_up_to_the_safe_point_in_pd() {
         let mut b = TestCluster::new();
         write(&mut b, b"k");
         assert_eq!(b.cluster.run_gc(), 0);

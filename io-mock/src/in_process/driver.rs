@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn sleeps_take_their_time_and_run_side_by_side() {
+    fn concurrent_sleeps_do_not_end_early() {
         let driver = driver();
         let io = Io::new(&driver, "nap");
         let nap = async |millis| {
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_answered_on_the_spot() {
+    fn requests_complete_without_a_runtime() {
         let cluster = Cluster::builder().stores(1).start();
         let url: Arc<str> = cluster.pd_endpoints()[0].as_str().into();
         let driver = cluster.driver();

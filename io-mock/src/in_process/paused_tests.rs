@@ -39,7 +39,7 @@ async fn connected() -> (Cluster, TransactionClient) {
 }
 
 #[test]
-fn only_a_paused_clock_with_timers_is_followed() {
+fn virtual_time_is_used_only_on_a_paused_runtime_with_timers() {
     let is_followed = |builder: &mut Builder| {
         let runtime = builder.build().unwrap();
         let (cluster, client) = runtime.block_on(connected());

@@ -49,7 +49,7 @@ async fn lost_bytes_arrive_late_unless_the_client_has_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_has_time_for_late_bytes_before_the_end() {
+async fn a_server_reads_late_bytes_before_it_sees_the_connection_close() {
     let (network, mut client, mut server) = connected(Link::default(), None).await;
     network.partition(ADDRESS);
     client.write_u8(7).await.unwrap();

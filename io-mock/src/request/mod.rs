@@ -766,7 +766,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_does_not_know_is_a_status() {
+    fn a_request_for_an_unknown_method_returns_unimplemented() {
         for (node, command) in [
             (Node::Store(1), Command::GetMembers(Default::default())),
             (Node::Store(1), Command::DispatchMppTask(Default::default())),

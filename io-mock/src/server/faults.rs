@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_replies_are_lost_as_was_said() {
+    fn exactly_the_requested_number_of_responses_is_lost() {
         let faults = ServerFaults::default();
         assert!(faults.is_idle());
         faults.lose_replies(2);

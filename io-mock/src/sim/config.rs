@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_always_draws_the_same() {
+    fn the_same_seed_draws_the_same_configuration() {
         for seed in 0..20 {
             assert_eq!(
                 SimConfig::of(seed, Faults::all()),

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_counts() {
+    fn different_bytes_have_different_digests() {
         let all = [
             &b""[..],
             b"a",
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn order_counts() {
+    fn the_digest_depends_on_the_order_of_its_input() {
         let (mut ab, mut ba) = (Digest::default(), Digest::default());
         ab.word(1);
         ab.word(2);

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_may_fail_only_as_its_kind_does() {
+    fn a_call_may_return_only_the_errors_of_its_method_and_mode() {
         let exists = || Error::KeyExists { key: "k".into() };
         let invalid = || Error::invalid_argument("wrong");
         for (receiver, name, given, error, expected) in [

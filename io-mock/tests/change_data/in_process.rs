@@ -204,7 +204,7 @@ async fn calculated_commit_timestamps_are_above_the_resolved_ts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batches_of_resolved_ts_grow_and_carry_their_least() {
+async fn resolved_ts_batches_grow_and_report_their_minimum() {
     let keys: Vec<String> = (1..50).map(|n| format!("k{n:02}")).collect();
     let tikv = Cluster::builder().stores(1).split_at(keys.clone()).start();
     tikv.leave_lock("k30", MINUTE);

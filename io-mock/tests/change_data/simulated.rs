@@ -37,7 +37,7 @@ fn a_call_is_silent_during_a_partition_and_has_no_gap() {
 }
 
 #[test]
-fn what_would_stop_a_store_fails_the_run() {
+fn a_registration_with_inverted_bounds_fails_the_run() {
     let failure = Simulation::seed(1)
         .faults(Faults::none())
         .try_run(async |sim| {

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_race_is_no_unfinished_round() {
+    fn a_small_gap_between_the_safe_points_is_not_an_unfinished_round() {
         let at = |ms| Timestamp::new(ms, 0);
         assert!(!is_unfinished(at(600_000), at(600_015)));
         assert!(is_unfinished(at(600_000), at(1_200_000)));

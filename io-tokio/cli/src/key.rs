@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_can_be_read() {
+    fn a_printed_key_parses_to_the_same_bytes() {
         let odd = "a\\b\n\u{85}ü\"'".as_bytes();
         for bytes in [&b"plain"[..], b"\x00\xFF\x7F\t", odd, b"\xE2\x82", b""] {
             let key = Key::from(bytes);

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_needs_no_zone_and_is_not_in_1970() {
+    fn a_snapshot_time_defaults_to_utc_and_is_refused_if_in_1970() {
         for (text, same) in [
             ("2026-01-31", "2026-01-31T00:00:00Z"),
             ("2026-01-31 09:00", "2026-01-31T09:00:00Z"),

@@ -33,7 +33,7 @@ async fn overwrite(setup: &Setup, config: Config) -> (Duration, Bytes) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_was_given_up_delivers_no_write() {
+async fn an_abandoned_connection_delivers_no_late_write() {
     let setup = Setup::new().await;
     let (took, value) = overwrite(&setup, setup.config()).await;
     assert_eq!(value, "new");
@@ -265,7 +265,7 @@ async fn closing_the_driver_ends_a_connection_that_is_not_read() {
 }
 
 #[test]
-fn small_values_do_not_keep_the_responses_to_other_calls() {
+fn small_values_do_not_retain_the_memory_of_other_responses() {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().unwrap();
     let (_setup, raw) = runtime.block_on(async {

@@ -191,7 +191,7 @@ async fn the_page_of_a_web_server_is_not_read_as_a_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_server_at_the_address_of_pd_is_a_passing_fault() {
+async fn another_server_at_the_address_of_pd_causes_a_temporary_error() {
     let setup = Setup::with(GrpcCluster::builder().pd_members(1)).await;
     setup.advertise(&["pd:2379"]);
     let client = setup.config().connect("pd:2379").await.unwrap();
@@ -307,7 +307,7 @@ async fn a_silent_first_endpoint_leaves_time_for_the_rest_of_connecting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_over_http_leaves_a_leader_that_is_silent() {
+async fn an_http_read_moves_to_the_new_pd_leader_when_the_old_one_is_silent() {
     for is_paused in [false, true] {
         let setup = Setup::with(GrpcCluster::builder().pd_members(3)).await;
         let client = setup.config().connect(&setup.pd).await.unwrap();

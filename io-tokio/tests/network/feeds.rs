@@ -48,7 +48,7 @@ async fn requests_are_sent_before_the_response_headers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_end_of_a_feed_closes_its_call_at_the_store() {
+async fn dropping_a_feed_or_closing_its_client_or_driver_closes_its_stream() {
     for has_messages in [false, true] {
         for end in ["drop", "close the client", "close the driver"] {
             let setup = Setup::new().await;
@@ -81,7 +81,7 @@ async fn each_end_of_a_feed_closes_its_call_at_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_keeps_its_connection_beyond_the_idle_timeout() {
+async fn a_feed_keeps_its_connection_beyond_the_idle_timeout() {
     for has_messages in [false, true] {
         let setup = Setup::new().await;
         setup.service().hold_scans(!has_messages);
@@ -219,7 +219,7 @@ async fn no_transaction_starts_at_the_commit_after_a_lock_conflict() -> tikv::Re
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_takes_40_seconds_is_no_silence() {
+async fn a_message_that_takes_40_seconds_does_not_restart_the_feed() {
     let setup = Setup::with(GrpcCluster::builder().regions(["b"])).await;
     setup
         .network
@@ -232,7 +232,7 @@ async fn a_message_that_takes_40_seconds_is_no_silence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_calls_of_many_clients_fill_one_connection_after_the_other() {
+async fn the_feeds_of_many_clients_fill_one_connection_before_opening_another() {
     let setup = Setup::new().await;
     let mut config = setup.config();
     config.grpc.idle_timeout = secs(1) / 10;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn a_call_waits_for_only_one_of_the_forgotten_connections() {
+async fn a_call_waits_for_only_one_of_the_silently_dropped_connections() {
     for max_batch_size in [128, 0] {
         let setup = Setup::new().await;
         let mut config = setup.config();

@@ -78,7 +78,7 @@ async fn beside<T, U>(
 }
 
 #[test]
-fn the_value_of_a_point_read_keeps_its_own_size() {
+fn the_value_of_a_point_read_retains_little_more_memory_than_its_size() {
     let clients = Clients::new();
     let Clients { raw, txn, .. } = &clients;
     for (key, own) in [("small", 10), ("huge", 1536 * KIB)] {

@@ -43,7 +43,7 @@ fn refusal(request: &RequestInfo<'_>, kind: pdpb::ErrorType, message: &str) -> O
 }
 
 #[tokio::test(start_paused = true)]
-async fn timestamps_resume_once_pd_is_above_the_highest() {
+async fn timestamps_resume_once_pd_passes_the_highest_one_received() {
     for (ahead_ms, changes_leader) in [(14, false), (14, true), (8_000, false), (8_000, true)] {
         let setup = Setup::with(GrpcCluster::builder().pd_members(3)).await;
         let client = setup.client().await;
@@ -106,7 +106,7 @@ async fn calls_fail_while_the_keyspace_is_disabled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_waits_for_a_shared_load_gets_its_cause() {
+async fn the_error_of_a_shared_load_reaches_a_waiting_caller() {
     let no_store = (
         pdpb::ErrorType::NotBootstrapped,
         "cluster is not bootstrapped",

@@ -179,7 +179,7 @@ async fn a_body_that_a_follower_has_cut_short_is_a_lost_response() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_http_refusal_that_passes_is_temporary_or_retried() {
+async fn a_transient_http_error_is_reported_as_temporary_or_retried() {
     let resolved = r#"{"is_real_time": true, "min_resolved_ts": 7}"#;
     for refusal in [
         (429, "Too Many Requests\n"),

@@ -42,7 +42,7 @@ async fn a_new_client_connects_only_to_pd_and_to_the_store_that_it_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_out_of_step_wait_little_more_than_a_round_trip_for_a_timestamp() {
+async fn staggered_callers_wait_little_more_than_a_round_trip_for_a_timestamp() {
     const CALLERS: u64 = 16;
     const CALLS: u64 = 30;
     let (network, cluster) = far(1).await;

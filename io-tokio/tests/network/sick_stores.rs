@@ -108,7 +108,7 @@ fn millis(milliseconds: u64) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sent_requests_leave_a_frozen_store_soon_after_the_election() {
+async fn requests_at_a_frozen_store_are_resent_soon_after_the_election() {
     for batch_size in [128, 0] {
         let stores = Stores::start_with(|it| it.grpc.max_batch_size = batch_size, |it| it).await;
         let client = &stores.client;
@@ -130,7 +130,7 @@ async fn sent_requests_leave_a_frozen_store_soon_after_the_election() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_failed_call_saves_those_of_all_regions_even_if_the_driver_does_not_sweep() {
+async fn one_failed_call_reroutes_all_regions_even_if_the_driver_does_not_sweep() {
     for is_dropped in [false, true] {
         // The wrapper keeps the responders of the requests that hang, so no sweep sees them.
         let hanging = Arc::new(AtomicBool::new(false));
@@ -173,7 +173,7 @@ async fn one_failed_call_saves_those_of_all_regions_even_if_the_driver_does_not_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_region_that_moves_among_stuck_ones_is_found_within_a_second() {
+async fn a_new_leader_is_found_within_a_second_while_other_regions_hang() {
     let stores = Stores::start().await;
     stores.cluster.hang_writes(1, true);
     let write = |region| stores.client.put(key(region, "k"), "new");
@@ -347,7 +347,7 @@ async fn a_call_follows_the_hint_to_a_store_that_has_restarted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_check_of_a_slow_primary_leaves_time_to_take_a_released_lock() {
+async fn a_slow_status_check_leaves_time_to_acquire_a_released_lock() {
     let stores = Stores::start().await;
     let client = &stores.client;
     stores.lead([1], 2);
@@ -387,7 +387,7 @@ async fn without_batching_only_one_call_fails_on_a_dead_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_vain_early_retry_does_not_lengthen_the_next_backoff() {
+async fn a_failed_early_retry_does_not_lengthen_the_next_backoff() {
     for _ in 0..3 {
         let stores = Stores::start().await;
         let leader = &stores.cluster.pd_endpoints()[1];
@@ -430,7 +430,7 @@ async fn a_commit_follows_its_keys_into_one_part_of_a_split_region() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_read_does_not_keep_later_ones_from_a_distant_store() {
+async fn a_distant_store_is_used_again_after_a_dropped_read() {
     // Until a store has served a replica read, the client can't distinguish distance from a fault.
     for (has_served, avoided_for) in [(true, secs(1)), (false, secs(400))] {
         let stores = Stores::start().await;
@@ -455,7 +455,7 @@ async fn a_dropped_read_does_not_keep_later_ones_from_a_distant_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_wait_for_a_check_does_not_keep_failing_calls_with_a_tight_limit() {
+async fn calls_with_short_timeouts_succeed_again_once_a_slow_leader_recovers() {
     // The latencies of the leader and of the followers, and the client's own timeout.
     for (leader_ms, others_ms, timeout_ms) in [(60, 60, 9_000), (1, 120, 9_000), (85, 18, 99)] {
         let stores = Stores::start().await;

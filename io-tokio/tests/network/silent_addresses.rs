@@ -97,7 +97,7 @@ async fn every_kind_of_request_finds_the_new_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_regions_of_a_silent_store_share_one_wait() {
+async fn a_silent_store_delays_the_reads_of_its_regions_only_once() {
     let pods = Pods::start(|_| {}).await;
     move_leaders(&pods.cluster, 2);
     pods.silence_store(0).await;
@@ -232,7 +232,7 @@ async fn a_replica_read_goes_to_a_replica_that_responds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_calls_that_wait_at_a_store_share_their_search() {
+async fn calls_that_wait_at_a_silent_store_share_one_leader_search() {
     let pods = Pods::start(|_| {}).await;
     let snapshot = pods.client.snapshot().await.unwrap();
     pods.silence_store(0).await;
@@ -245,7 +245,7 @@ async fn the_calls_that_wait_at_a_store_share_their_search() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_calls_of_a_region_share_their_search_while_pd_is_down() {
+async fn calls_to_one_region_share_one_leader_search_while_pd_is_down() {
     let pods = Pods::start(|_| {}).await;
     let snapshot = pods.client.snapshot().await.unwrap();
     pods.silence_store(0).await;
@@ -259,7 +259,7 @@ async fn the_calls_of_a_region_share_their_search_while_pd_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_arrive_one_by_one_share_the_search_of_their_region() {
+async fn staggered_calls_to_one_region_share_one_leader_search() {
     let pods = Pods::start(|_| {}).await;
     let snapshot = pods.client.snapshot().await.unwrap();
     pods.silence_store(0).await;
@@ -296,7 +296,7 @@ async fn a_stale_read_without_retries_stays_with_a_slow_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_search_reads_a_key_that_api_v2_accepts_without_a_keyspace() {
+async fn the_leader_search_reads_a_key_that_api_v2_accepts_without_a_keyspace() {
     let network = Network::new();
     let config = tikv_mock::cluster::Config {
         api_version: tikv_proto::kvrpcpb::ApiVersion::V2,

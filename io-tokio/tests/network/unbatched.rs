@@ -27,7 +27,7 @@ fn with_one_slot(setup: &Setup) -> Config {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_batching_each_request_is_a_call_of_its_own() {
+async fn without_batching_each_request_is_a_unary_call() {
     let setup = Setup::new().await;
     let (mut config, methods) = (unbatched(&setup), Arc::new(Mutex::new(BTreeSet::new())));
     let seen = methods.clone();

@@ -46,7 +46,7 @@ async fn assert_recovers(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_without_timestamps_leaves_a_server_that_is_not_its_leader() {
+async fn a_raw_client_recovers_after_the_address_of_pd_led_to_a_wrong_server() {
     for members in [3, 1] {
         let setup = with_names(members).await;
         let config = tikv_mock::cluster::Config {
@@ -68,7 +68,7 @@ async fn a_client_without_timestamps_leaves_a_server_that_is_not_its_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_leaves_a_follower() {
+async fn a_watch_recovers_after_the_address_of_the_leader_led_to_a_follower() {
     let setup = with_names(3).await;
     let pd = setup.config().connect_raw(LEADER).await.unwrap().pd();
     let mut watch = pd.watch_metadata("/a"..="/a", None).await.unwrap();
@@ -89,7 +89,7 @@ async fn a_watch_leaves_a_follower() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_for_a_store_leave_a_server_of_another_kind() {
+async fn requests_recover_after_the_address_of_a_store_led_to_pd() {
     for max_batch_size in [128, 0] {
         let setup = with_names(1).await;
         let mut config = setup.config();
@@ -106,7 +106,7 @@ async fn requests_for_a_store_leave_a_server_of_another_kind() {
 /// The client's ordinary requests reach the right store, so none of them gets `StoreNotMatch`.
 /// Several feeds, or one with many regions, always have a registration on their stream.
 #[tokio::test(start_paused = true)]
-async fn change_feeds_leave_another_store() {
+async fn change_feeds_recover_after_the_address_of_a_store_led_to_another_store() {
     for (count, regions) in [(1, 1), (8, 1), (1, 60)] {
         let network = Network::new();
         let cluster = GrpcCluster::builder().stores(3).network(&network);

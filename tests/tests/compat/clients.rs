@@ -285,7 +285,7 @@ async fn gc_resolves_the_locks_of_all_keyspaces() -> Result<()> {
 }
 
 #[tokio::test]
-async fn destroying_a_range_with_an_empty_end_has_no_end() -> Result<()> {
+async fn unsafe_destroy_range_treats_an_empty_end_key_as_unbounded() -> Result<()> {
     for (from, to, left) in [
         ("b", "", "a"),
         ("", "b", "b c"),

@@ -115,7 +115,7 @@ async fn a_lock_that_a_failed_call_has_left_is_reported_and_rolled_back() -> Res
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_end_of_a_transaction_is_abandoned_with_its_client() -> Result<()> {
+async fn commits_and_rollbacks_finish_after_their_client_is_dropped() -> Result<()> {
     for end in ["commit", "async commit", "conflict", "drop"] {
         let (tikv, client) = start().await;
         let options = match end {

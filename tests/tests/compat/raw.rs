@@ -69,7 +69,7 @@ async fn scans_cross_regions_up_to_their_limit() -> Result<()> {
 }
 
 #[tokio::test]
-async fn only_a_deletion_with_an_empty_end_has_no_end() -> Result<()> {
+async fn delete_range_treats_only_an_empty_end_key_as_unbounded() -> Result<()> {
     for (range, left) in [
         (("b".."").into_owned(), "a"),
         (("b"..="").into_owned(), "a"),
@@ -137,7 +137,7 @@ async fn each_mode_refuses_the_calls_of_the_other() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_refusal_is_wrapped_as_for_its_call() -> Result<()> {
+async fn single_and_batch_puts_wrap_a_server_error_in_different_variants() -> Result<()> {
     let tikv = Cluster::start();
     let client = RawClient::from(tikv.raw_client().await?);
     let is_kv_error = |all: &[Error]| matches!(all, [Error::KvError { .. }]);

@@ -49,7 +49,7 @@ async fn transactional_reads_ask_for_fewer_rows_after_a_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_raw_scan_does_the_same_and_a_read_that_cannot_be_divided_names_the_timeout() {
+async fn a_raw_scan_succeeds_on_a_slow_link_and_a_batch_get_names_the_timeout() {
     let (served, config) = slow_cluster().await;
     let native = config.connect_raw(served.pd_endpoints()).await.unwrap();
     for number in 0..ROWS {

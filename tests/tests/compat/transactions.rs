@@ -172,7 +172,7 @@ async fn an_insertion_fails_as_soon_as_the_value_is_known() -> Result<()> {
 }
 
 #[tokio::test]
-async fn calls_after_the_end_fail() -> Result<()> {
+async fn calls_on_an_ended_transaction_fail() -> Result<()> {
     let (tikv, client) = start().await;
     let mut txn = client.begin_optimistic().await?;
     txn.put(key("a"), "2").await?;
@@ -360,7 +360,7 @@ async fn the_error_of_a_lock_wait_has_the_lock() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dead_locks_and_slow_requests_are_no_lock_waits() -> Result<()> {
+async fn expired_locks_and_slow_requests_do_not_count_as_lock_waits() -> Result<()> {
     let (tikv, client) = start().await;
     for name in ["a", "c"] {
         tikv.leave_lock(name, Duration::from_secs(1));

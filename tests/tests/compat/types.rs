@@ -11,7 +11,7 @@ use tikv_client::{Timestamp, TimestampExt, TransactionOptions};
 use super::{key, pair};
 
 #[test]
-fn only_an_empty_end_is_no_end() {
+fn only_an_empty_or_missing_end_key_is_unbounded() {
     for (range, expected) in [
         (("a".."c").into_owned(), KeyRange::from("a".."c")),
         (("a"..="c").into_owned(), ("a".."c\0").into()),

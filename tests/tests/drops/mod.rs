@@ -27,7 +27,7 @@ fn on_thread<T: Send + 'static>(act: impl FnOnce() -> T + Send + 'static) -> T {
 }
 
 #[test]
-fn in_a_thread_local_that_is_used_first() {
+fn values_drop_safely_in_a_thread_local_that_is_used_first() {
     in_children(|kind| {
         on_thread(move || {
             keep(());
@@ -40,7 +40,7 @@ fn in_a_thread_local_that_is_used_first() {
 }
 
 #[test]
-fn in_a_thread_local_that_is_used_last() {
+fn values_drop_safely_in_a_thread_local_that_is_used_last() {
     in_children(|kind| {
         on_thread(move || {
             use_libraries();
@@ -52,7 +52,7 @@ fn in_a_thread_local_that_is_used_last() {
 }
 
 #[test]
-fn in_a_thread_local_of_a_thread_that_has_never_used_them() {
+fn values_drop_safely_in_a_thread_local_of_a_thread_that_has_never_used_them() {
     in_children(|kind| {
         let stage = Stage::start(kind);
         let values = stage.values();
@@ -64,7 +64,7 @@ fn in_a_thread_local_of_a_thread_that_has_never_used_them() {
 }
 
 #[test]
-fn in_a_thread_local_after_their_runtime_has_ended() {
+fn values_drop_safely_in_a_thread_local_after_their_runtime_has_ended() {
     in_children(|kind| {
         let values = Stage::start(kind).values();
         on_thread(move || {
@@ -81,7 +81,7 @@ fn drops_traced_servers(kind: Kind) -> bool {
 }
 
 #[test]
-fn in_a_thread_local_before_their_runtime() {
+fn values_drop_safely_before_their_runtime_in_the_same_thread_local() {
     in_children(|kind| {
         if drops_traced_servers(kind) {
             return;
@@ -95,7 +95,7 @@ fn in_a_thread_local_before_their_runtime() {
 }
 
 #[test]
-fn in_a_thread_local_after_their_runtime() {
+fn values_drop_safely_after_their_runtime_in_the_same_thread_local() {
     in_children(|kind| {
         if drops_traced_servers(kind) {
             return;
@@ -110,7 +110,7 @@ fn in_a_thread_local_after_their_runtime() {
 }
 
 #[test]
-fn during_a_panic() {
+fn values_drop_safely_during_a_panic() {
     in_children(|kind| {
         let stage = Stage::start(kind);
         let values = stage.values();
@@ -123,7 +123,7 @@ fn during_a_panic() {
 }
 
 #[test]
-fn outside_of_their_runtime() {
+fn values_drop_safely_outside_of_their_runtime() {
     in_children(|kind| {
         let stage = Stage::start(kind);
         drop(stage.values());
@@ -131,7 +131,7 @@ fn outside_of_their_runtime() {
 }
 
 #[test]
-fn in_another_runtime_after_their_own_has_ended() {
+fn values_drop_safely_in_another_runtime_after_their_own_has_ended() {
     in_children(|kind| {
         let values = Stage::start(kind).values();
         let other = tokio::runtime::Builder::new_current_thread().build();

@@ -13,8 +13,8 @@
 //! seed.
 //!
 //! Calls run one after the other, on seven keys. So the model has no lock wait that
-//! succeeds, and no large pages. `contract::random_calls` in `tests/tests/client` runs lock calls
-//! and statements together, also with late requests. It reads `TIKV_MODEL_CASES` too.
+//! succeeds, and no large pages. `tests/tests/client/txn/pessimistic/random_calls.rs` runs lock
+//! calls and statements together, also with late requests. It reads `TIKV_MODEL_CASES` too.
 //!
 //! Only the cases of group commit have concurrent calls: `put`, `delete` and `update` on keys
 //! without locks. Their results must be those of some order.
@@ -167,7 +167,7 @@ fn group_commits_agree_with_the_reference() {
 }
 
 #[test]
-fn a_seed_gives_one_run() {
+fn the_same_seed_repeats_the_same_run() {
     let cases = cases::cases();
     for seed in 0..10 {
         let run = || format!("{:?}", run::run(&draw(&cases, seed).current()));

@@ -29,7 +29,7 @@ async fn remove(client: &TransactionClient, range: KeyRange) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_of_all_drivers() -> Result<()> {
+async fn the_transactional_conformance_suite_passes() -> Result<()> {
     let target = Target::new().await;
     let client = target.client().await?;
     for prefix in [

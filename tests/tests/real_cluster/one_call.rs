@@ -7,7 +7,7 @@ use tikv::{Error, Result, Update};
 use crate::{Prefix, Target};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_call_sees_those_before_it() -> Result<()> {
+async fn each_call_sees_the_writes_of_earlier_calls() -> Result<()> {
     let target = Target::new().await;
     let client = target.client().await?;
     let [own, hot] = Prefix::new(&client).await?.keys(["own", "hot"]);

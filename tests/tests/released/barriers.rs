@@ -24,7 +24,7 @@ async fn a_name_is_stored_as_given() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_id_of_a_keyspace_follows_the_name() -> Result<()> {
+async fn a_barrier_name_in_a_keyspace_is_stored_with_the_keyspace_id_as_suffix() -> Result<()> {
     let shop = || Cluster::builder().keyspace("shop").start();
     for (cluster, name, stored) in [
         (shop().in_keyspace("DEFAULT"), "backup", "backup@0"),

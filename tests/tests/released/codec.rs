@@ -22,7 +22,7 @@ fn check<T: Copy + Debug + PartialEq>(
 }
 
 #[test]
-fn bytes() {
+fn bytes_keep_their_released_encoding() {
     let table: [(&[u8], &[u8]); 8] = [
         (b"", b"\0\0\0\0\0\0\0\0\xf7"),
         (b"\0", b"\0\0\0\0\0\0\0\0\xf8"),
@@ -47,7 +47,7 @@ fn bytes() {
 }
 
 #[test]
-fn signed_numbers() {
+fn signed_numbers_keep_their_released_encoding() {
     let ascending: &[(i64, &[u8])] = &[
         (i64::MIN, b"\0\0\0\0\0\0\0\0"),
         (-1, b"\x7f\xff\xff\xff\xff\xff\xff\xff"),
@@ -67,7 +67,7 @@ fn signed_numbers() {
 }
 
 #[test]
-fn unsigned_numbers() {
+fn unsigned_numbers_keep_their_released_encoding() {
     let ascending: &[(u64, &[u8])] = &[
         (0, b"\0\0\0\0\0\0\0\0"),
         (0x0102_0304_0506_0708, b"\x01\x02\x03\x04\x05\x06\x07\x08"),
@@ -83,7 +83,7 @@ fn unsigned_numbers() {
 }
 
 #[test]
-fn unsigned_numbers_of_variable_length() {
+fn unsigned_varints_keep_their_released_encoding() {
     check(
         codec::encode_comparable_uvarint,
         codec::decode_comparable_uvarint,
@@ -106,7 +106,7 @@ fn unsigned_numbers_of_variable_length() {
 }
 
 #[test]
-fn signed_numbers_of_variable_length() {
+fn signed_varints_keep_their_released_encoding() {
     check(
         codec::encode_comparable_varint,
         codec::decode_comparable_varint,
@@ -132,7 +132,7 @@ fn signed_numbers_of_variable_length() {
 }
 
 #[test]
-fn invalid_encodings() {
+fn invalid_encodings_fail_with_their_released_errors() {
     let table: [(&[u8], DecodeError); 4] = [
         (b"abcdefgh\xff", DecodeError::Truncated),
         (b"abcdefgh\xf6", DecodeError::BadMarker(0xf6)),

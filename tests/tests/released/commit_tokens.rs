@@ -42,7 +42,7 @@ async fn a_token_is_written_and_read_as_in_version_1() -> Result<()> {
 }
 
 #[test]
-fn a_token_is_read_as_people_paste_it() -> Result<()> {
+fn parsing_a_token_ignores_whitespace_quotes_and_letter_case() -> Result<()> {
     for text in [
         format!("{PLAIN}\r\n"),
         format!("\u{feff} \"{PLAIN}\""),

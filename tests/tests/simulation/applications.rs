@@ -109,7 +109,7 @@ fn a_blocking_task_takes_no_virtual_time() {
 }
 
 #[test]
-fn a_seed_with_tokio_tasks_is_one_run() {
+fn the_same_seed_repeats_a_run_with_tokio_tasks() {
     let mut written = 0;
     for seed in 0..6 {
         let [first, second] = [(); 2].map(|()| {

@@ -70,7 +70,7 @@ fn a_search_is_selected_by_its_name() {
     not(any(debug_assertions, feature = "mutations")),
     ignore = "needs the feature `mutations`"
 )]
-fn clients_are_checked_without_being_asked() {
+fn the_default_client_checks_find_planted_store_bugs() {
     for (name, rule) in [
         ("store-loses-commits", "lost commit"),
         ("store-reads-stale-snapshot", "inconsistent snapshot"),

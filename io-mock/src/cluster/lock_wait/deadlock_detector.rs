@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn another_leader_starts_with_nothing_and_no_leader_finds_nothing() {
+    fn a_leader_change_clears_the_waits_and_detection_needs_a_leader() {
         let mut detector = on_store_one();
         for next in [seat(2, 1), seat(2, 2)] {
             assert_eq!(wait(&mut detector, 1, 2, "a"), None);

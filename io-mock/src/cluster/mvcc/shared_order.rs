@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_bits_decide_between_others() {
+    fn timestamps_without_a_collision_are_ordered_by_their_low_bits() {
         let starts = [ts(10, 2), ts(11, 1)];
         assert_eq!(listed(&starts, &[]), [ts(11, 1), ts(10, 2)]);
         assert!(listed(&[], &[]).is_empty());

@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_hangs_on_no_lease_that_is_not_there() {
+    fn a_put_with_an_unknown_lease_is_refused() {
         let mut pd = pd();
         let request = PutRequest {
             key: "a".into(),

@@ -138,7 +138,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn heartbeats_in_any_order_lead_to_the_truth(changes in vec(change(), 1..80)) {
+        fn the_regions_in_pd_converge_after_reordered_and_lost_heartbeats(changes in vec(change(), 1..80)) {
             let config = Config { immediate_region_heartbeat: false, ..Config::default() };
             let mut cluster = ClusterState::new(config, 1);
             let mut on_their_way: Vec<Region> = Vec::new();

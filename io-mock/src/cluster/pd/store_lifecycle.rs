@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_peer_stays_where_it_is() {
+    fn the_store_of_the_last_peer_cannot_be_removed() {
         let config = Config {
             stores: 1,
             ..Config::default()

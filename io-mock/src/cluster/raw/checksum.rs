@@ -36,7 +36,7 @@ mod tests {
     use super::crc64;
 
     #[test]
-    fn checksum_of_the_check_string() {
+    fn crc64_returns_the_standard_check_value() {
         assert_eq!(crc64(&[b"1234", b"56789"]), 0x995D_C9BB_DF19_39FA);
         assert_eq!(crc64(&[]), 0);
     }

@@ -91,7 +91,7 @@ mod tests {
     use crate::cluster::mvcc::lock::LockKind;
 
     #[test]
-    fn the_room_is_that_of_the_locks_that_are_there() {
+    fn the_tracked_size_equals_the_total_size_of_the_locks() {
         let counted = |locks: &MemoryLocks| -> usize {
             let sizes = locks.iter().map(|(key, lock)| size(key, lock));
             sizes.sum()

@@ -54,7 +54,7 @@ fn interrupted_write_reaches_its_crash_point() {
 }
 
 #[test]
-fn raw_writes_and_deletions_are_lost_alike() {
+fn a_raw_write_takes_effect_after_a_crash_only_if_its_proposal_survives() {
     let requests: [fn(&TestCluster) -> Command; 4] = [
         |b| {
             let request = kvrpcpb::RawPutRequest {
@@ -168,7 +168,7 @@ fn step_down_in_a_write_returns_stale_command() {
 }
 
 #[test]
-fn a_write_that_proposes_nothing_is_answered_before_the_end() {
+fn a_write_without_a_proposal_gets_no_region_error_from_a_crash_point() {
     let conflict: fn(&TestCluster) -> Command = |b| {
         let request = kvrpcpb::PrewriteRequest {
             context: b.to(b"k").0,

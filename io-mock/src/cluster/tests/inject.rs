@@ -76,7 +76,7 @@ fn injected_error_is_returned_a_number_of_times() {
 }
 
 #[test]
-fn a_store_that_is_down_answers_nothing() {
+fn a_stopped_store_keeps_an_injected_error_until_it_restarts() {
     let mut b = TestCluster::new();
     b.cluster
         .inject_region_error(InjectedError::once(strange()));

@@ -48,7 +48,7 @@ fn unapplied_async_commit_blocks_reads() {
 }
 
 #[test]
-fn a_plain_lock_is_not_seen_before_it_is_there() {
+fn a_two_phase_lock_blocks_reads_only_after_it_is_applied() {
     let (mut b, id) = holding();
     b.must_prewrite_put(b"k", b"v", b"k", 5);
     b.must_get_none(b"k", 9);

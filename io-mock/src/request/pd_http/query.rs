@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_are_bytes() {
+    fn query_arguments_are_percent_decoded_to_bytes() {
         let uri = "http://h/p?key=%00a%2b+%zz%4&end_key=&format=hex&count"
             .parse()
             .unwrap();

@@ -185,7 +185,7 @@ mod tests {
     use crate::server::test_client::Client;
 
     #[tokio::test]
-    async fn every_member_answers_and_watches_see_the_safe_point() {
+    async fn a_watch_at_an_etcd_follower_reports_a_new_safe_point() {
         let cluster = GrpcCluster::builder().pd_members(2);
         let cluster = cluster.start().await.unwrap();
         let mut leader = Client::connect(cluster.pd_address()).await;

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_hits_while_faults_are_not_active() {
+    fn no_fault_is_injected_while_faults_are_inactive() {
         let mut events = events(Faults::all(), None);
         events.set_active(false);
         assert!((0..1_000).all(|_| !events.hits(Instant::ZERO, Fault::Delay)));

@@ -147,7 +147,7 @@ fn time_is_virtual() {
 }
 
 #[test]
-fn the_cluster_comes_with_its_time() {
+fn with_cluster_passes_the_current_virtual_time() {
     Simulation::seed(1).run(async |sim| {
         sim.sleep(Duration::from_secs(3_600)).await;
         let begun = sim.client().await?.begin().await?.start_timestamp();

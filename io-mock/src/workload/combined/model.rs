@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_may_see_each_state_of_its_time() {
+    fn a_read_may_return_any_value_that_its_key_had_during_the_call() {
         let mut model = Model::new(10.into(), Mode::Optimistic);
         let unwritten = model.mark();
         model.write([("k".into(), Some("".into()))]);

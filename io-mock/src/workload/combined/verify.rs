@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_returned_error_needs_reads_that_agree() {
+    fn uncommitted_reads_must_be_consistent_only_if_transact_returns_their_error() {
         let truth = truth(&[
             ("a", 1, 2, "0"),
             ("b", 1, 2, "0"),

@@ -197,7 +197,7 @@ fn a_record_is_read_only_after_all_earlier_inserts() {
 
 /// `tests/peers/go/load/ycsb_test.go` has the same digests.
 #[test]
-fn the_sequence_is_that_of_the_go_program() {
+fn the_generated_operations_match_the_go_benchmark() {
     let digests = [
         Workload::A,
         Workload::B,

@@ -88,7 +88,7 @@ fn raw_data_needs_no_ttl_support() {
 }
 
 #[test]
-fn the_rows_are_those_of_scan() {
+fn exported_rows_have_the_json_format_of_scan() {
     let site = Site::new();
     site.put("a\n\u{2028}", "\"\\ü");
     let file = site.start("export").ends(0, "exported 1 row as");
@@ -214,7 +214,7 @@ fn an_export_that_was_interrupted_long_ago_starts_again() {
 
 #[cfg(unix)]
 #[test]
-fn a_full_disk_leaves_a_barrier_only_with_rows_to_resume_from() {
+fn an_export_to_a_full_disk_keeps_its_barrier_only_if_it_can_resume() {
     let site = Site::new();
     site.fill(100);
     // The limit counts blocks of 512 bytes, and the low rate makes batches of about 20 KB.

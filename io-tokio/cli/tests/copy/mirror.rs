@@ -220,7 +220,7 @@ fn a_target_that_hangs_causes_a_warning() {
 }
 
 #[test]
-fn a_barrier_that_forgetting_missed_can_be_removed() {
+fn a_barrier_that_a_failed_forget_has_left_can_be_removed() {
     let site = Site::with_keyspaces();
     let line = format!("mirror --target {} --target-keyspace b", site.pd);
     site.run(&format!("{line} --keyspace a --once"));

@@ -6,7 +6,7 @@ use super::Site;
 use super::mirror::line;
 
 #[test]
-fn each_end_of_a_mirror_is_repeated() {
+fn repeating_end_or_forget_succeeds_and_changes_nothing() {
     for flags in [
         "--forget",
         "--forget --json",
@@ -66,7 +66,7 @@ fn a_finished_move_does_not_hide_later_changes_of_its_source() {
 }
 
 #[test]
-fn a_finished_move_is_no_success_once_its_target_was_emptied() {
+fn repeating_a_finished_move_fails_if_its_target_was_emptied() {
     let (source, target) = (Site::new(), Site::new());
     source.fill(3);
     source.run(&line(&target, "--once --end"));

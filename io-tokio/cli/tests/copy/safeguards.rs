@@ -171,7 +171,7 @@ fn a_monitor_finds_a_mirror_that_differs_or_has_stopped() {
 }
 
 #[test]
-fn once_copies_before_the_other_step() {
+fn the_once_flag_copies_before_verify_status_or_end() {
     let (source, target) = (Site::new(), Site::new());
     source.run(&line(&target, "--once"));
     for (flags, last) in [

@@ -12,7 +12,7 @@ use super::Site;
 use super::mirror::{follow, line};
 
 #[test]
-fn a_service_that_was_ended_does_not_start_again() {
+fn a_forgotten_or_ended_mirror_does_not_restart_with_overwrite() {
     let (source, target) = (Site::new(), Site::new());
     source.fill(3);
     let service = follow(&source, &target, "--overwrite");
@@ -35,7 +35,7 @@ fn a_service_that_was_ended_does_not_start_again() {
 }
 
 #[test]
-fn ending_fails_until_a_repetition_has_removed_the_barrier() {
+fn end_and_forget_fail_until_a_retry_removes_the_barrier() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for (flag, records) in [("--forget", 0), ("--end", 1)] {
         let (source, target) = (Site::new(), Site::new());

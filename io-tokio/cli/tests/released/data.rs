@@ -77,7 +77,7 @@ async fn ranges_are_scanned() {
 }
 
 #[tokio::test]
-async fn keyspaces_and_times_to_live() {
+async fn writes_use_the_given_keyspace_and_ttl() {
     let config = Config {
         api_version: ApiVersion::V2,
         ..Config::default()

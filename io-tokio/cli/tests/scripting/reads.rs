@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::program::{start, tikv};
 
 #[tokio::test]
-async fn the_past_is_read_with_the_times_of_export() {
+async fn get_and_scan_read_an_earlier_snapshot_with_the_at_flag() {
     let served = start().await;
     let (cluster, run) = (served.cluster(), async |line: &str| {
         tikv(&served, line).await

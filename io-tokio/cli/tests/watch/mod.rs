@@ -214,7 +214,7 @@ fn a_closed_output_is_no_failure() {
 
 #[cfg(unix)]
 #[test]
-fn a_signal_ends_it_and_leaves_the_barrier() {
+fn a_signal_ends_the_watch_and_leaves_its_barrier() {
     let setup = Setup::new();
     for (signal, flags, minutes) in [("INT", "", 60), ("TERM", "--barrier-ttl 1day", 24 * 60)] {
         let start = setup.now();
@@ -256,7 +256,7 @@ fn the_barrier_waits_for_a_consumer_that_is_stuck() {
 }
 
 #[test]
-fn a_commit_above_the_limit_names_both_ways_to_go_on() {
+fn the_error_for_an_oversized_commit_names_the_flags_to_retry_or_skip_it() {
     let setup = Setup::new();
     let start = setup.now();
     setup.cluster.put("a/large", vec![b'v'; 2000]);

@@ -28,8 +28,9 @@ pub(crate) struct Model<'a> {
     slots: [Slot; SLOTS],
     /// The transaction of each savepoint, and the length of its log while the savepoint is valid.
     savepoints: Vec<(usize, Option<usize>)>,
-    /// The newest timestamp from PD. The next field is the newest acknowledged commit timestamp.
+    /// The newest timestamp from PD.
     issued: u64,
+    /// The newest timestamp of a commit that has returned.
     acknowledged: u64,
     /// The length of the history when background work had last settled.
     settled: usize,

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn services_hold_the_worker_back() {
+    fn service_safe_points_limit_the_safe_point_of_the_gc_worker() {
         let mut pd = pd();
         let worker = |ts| Ok((GC_WORKER.to_owned(), ts));
         assert_eq!(service(&mut pd, GC_WORKER, 10, i64::MAX), worker(10));

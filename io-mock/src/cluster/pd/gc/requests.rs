@@ -359,7 +359,7 @@ mod tests {
     use crate::cluster::pd::test_util::{header, message, pd};
 
     #[test]
-    fn keyspaces_share_the_points_unless_they_collect_for_themselves() {
+    fn keyspaces_share_the_safe_points_unless_they_have_keyspace_level_gc() {
         let mut pd = pd();
         let shares = pd.add_keyspace(1, "shares", Default::default()).unwrap();
         let config = [("gc_management_type".to_owned(), "keyspace_level".to_owned())];
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_global_barrier_holds_every_keyspace_back() {
+    fn a_global_barrier_limits_the_txn_safe_point() {
         let mut pd = pd();
         let set = |pd: &mut Pd, barrier_ts| {
             let request = SetGlobalGcBarrierRequest {

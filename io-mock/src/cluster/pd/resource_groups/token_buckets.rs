@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_flows_in_without_a_rate() {
+    fn a_bucket_with_a_rate_of_zero_grants_no_tokens() {
         let mut bucket = bucket(0, 0);
         for now_ms in [0, 5_000] {
             assert_eq!(bucket.draw(now_ms, 7, 5_000, 10.0), (0.0, 5_000));
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn other_settings_forgive_debts_and_may_give_more() {
+    fn a_change_of_settings_clears_token_debt_and_can_add_tokens() {
         let mut bucket = bucket(1_000, 1_000_000);
         bucket.draw(0, 7, 1_000, 101_000.0);
         let settings = bucket.settings;

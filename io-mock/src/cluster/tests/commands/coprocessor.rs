@@ -104,7 +104,7 @@ fn plan_needs_a_plugin() {
 }
 
 #[test]
-fn a_lock_in_a_range_is_the_answer() {
+fn a_request_for_a_locked_range_returns_the_lock() {
     let mut b = with_rows();
     b.must_prewrite_put(b"c", b"2", b"c", 7);
     let lock = ask(&mut b, |_| {}).locked.expect("a lock in the way");
@@ -127,7 +127,7 @@ fn a_lock_in_a_range_is_the_answer() {
 }
 
 #[test]
-fn a_plan_raises_the_timestamp_and_meets_commits_under_way() {
+fn a_request_raises_max_ts_and_sees_unapplied_async_commit_locks() {
     let mut b = with_rows();
     let mut late = request(&b, |_| {});
     late.start_ts = ts(30, 0);
@@ -157,7 +157,7 @@ fn the_region_is_checked_as_for_reads() {
 }
 
 #[test]
-fn a_request_cut_along_old_buckets_learns_the_new_ones() {
+fn a_request_with_a_stale_bucket_version_gets_the_new_buckets() {
     let mut b = with_rows();
     assert_eq!(
         ask(&mut b, |context| context.buckets_version = 1).latest_buckets_version,

@@ -53,7 +53,7 @@ fn task(timeout: i64) -> Command {
 }
 
 #[test]
-fn plugin_answers_unknown_calls() {
+fn a_plugin_serves_methods_that_the_store_does_not_implement() {
     let mut b = TestCluster::new();
     let unknown = request::handle_store_request(&mut b.cluster, NOW, 1, task(3))
         .expect_err("nobody knows it");
@@ -98,7 +98,7 @@ fn local_cluster_uses_the_configured_plugin() {
 }
 
 #[test]
-fn a_simulated_client_reaches_the_extension() {
+fn a_simulated_client_reaches_the_plugin() {
     Simulation::seed(1)
         .coprocessor_plugin(Mpp)
         .run(async |sim| {

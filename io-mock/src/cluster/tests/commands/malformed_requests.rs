@@ -44,7 +44,7 @@ fn mutations_without_a_pessimistic_action_are_dropped() {
 }
 
 #[test]
-fn the_region_is_looked_at_before_the_constraints_of_a_prewrite() {
+fn a_prewrite_checks_its_region_before_its_constraints() {
     let mut b = TestCluster::new();
     let request = prewrite_of(b"a", 5).put(&[b"a"]);
     let request = request.pessimistic(5, &[DoPessimisticCheck]);
@@ -196,7 +196,7 @@ fn conflict(b: &mut TestCluster, version: u64, reverse: bool) -> Option<u64> {
 }
 
 #[test]
-fn a_scan_downwards_meets_the_oldest_of_the_newer_versions() {
+fn a_reverse_scan_conflicts_with_the_oldest_newer_version() {
     let mut b = TestCluster::new();
     for start in (10..50).step_by(10) {
         b.write(b"k", b"v", start, start + 1);
@@ -209,7 +209,7 @@ fn a_scan_downwards_meets_the_oldest_of_the_newer_versions() {
 }
 
 #[test]
-fn a_scan_downwards_meets_nothing_newer_behind_many_versions() {
+fn a_reverse_scan_misses_a_conflict_after_16_older_versions() {
     let mut b = TestCluster::new();
     for start in (10..170).step_by(10) {
         b.write(b"k", b"v", start, start + 1);
@@ -222,7 +222,7 @@ fn a_scan_downwards_meets_nothing_newer_behind_many_versions() {
 }
 
 #[test]
-fn only_the_data_that_a_scan_downwards_comes_by_can_be_fenced() {
+fn a_reverse_scan_ignores_the_gc_fence_of_a_lock_record() {
     let mut b = TestCluster::new();
     b.write(b"k", b"v", 5, 10);
     b.touch(b"k", 15, 20);
@@ -292,7 +292,7 @@ fn scan_starting_outside_region_fails() {
 }
 
 #[test]
-fn a_range_is_destroyed_by_the_user_s_keys() {
+fn unsafe_destroy_range_takes_unencoded_keys() {
     let mut b = TestCluster::new();
     for k in ["a", "b", "c"].map(str::as_bytes) {
         b.write(k, b"v", 5, 6);

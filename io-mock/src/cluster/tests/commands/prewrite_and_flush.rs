@@ -191,7 +191,7 @@ fn test_repeated_prewrite_non_pessimistic_lock() {
 }
 
 #[test]
-fn test_every_lock_in_the_way_is_told() {
+fn a_prewrite_reports_every_lock_that_blocks_it() {
     let mut b = TestCluster::new();
     for k in [b"k1", b"k3"] {
         b.must_prewrite_put(k, b"v", k, 5);

@@ -336,7 +336,7 @@ fn test_wake_up() {
 
 /// What TiKV's test does not cover.
 #[test]
-fn the_rare_ways_of_releasing_a_lock_wake_up_too() {
+fn one_phase_commits_and_checks_of_secondary_locks_wake_waiters() {
     let mut b = TestCluster::new();
     // A 1PC commit removes the pessimistic lock.
     b.must_lock(b"k", b"k", 10, 10);

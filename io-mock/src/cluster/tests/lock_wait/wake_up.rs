@@ -284,7 +284,7 @@ fn delayed_wake_up_stops_at_a_force_lock() {
 }
 
 #[test]
-fn a_forced_request_waits_again_if_somebody_was_faster() {
+fn a_force_lock_waits_again_if_another_transaction_locks_the_key_first() {
     let mut b = TestCluster::new();
     b.must_lock(b"k", b"k", 10, 10);
     let normal = b.must_wait(NOW, lock_request(b"k", 20));

@@ -156,7 +156,7 @@ fn test_update_lock_success() {
 }
 
 #[test]
-fn members_are_listed_as_the_server_s_table_has_them() {
+fn shared_lock_holders_are_listed_in_the_hash_table_order_of_tikv() {
     let infos = |b: &mut TestCluster| {
         let (context, store) = b.to(b"k");
         let request = kvrpcpb::ScanLockRequest {

@@ -141,7 +141,7 @@ fn test_batch_scan_regions() {
 }
 
 #[test]
-fn test_pd_knows_what_it_has_been_told() {
+fn pd_reports_a_split_only_after_the_region_heartbeats() {
     let config = Config {
         immediate_region_heartbeat: false,
         ..Default::default()
@@ -161,7 +161,7 @@ fn test_pd_knows_what_it_has_been_told() {
 }
 
 #[test]
-fn test_who_answers() {
+fn a_pd_follower_serves_region_lookups_only_if_allowed() {
     let mut b = TestCluster::with(Config {
         pd_members: 3,
         ..Default::default()

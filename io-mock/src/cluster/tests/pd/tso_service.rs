@@ -139,7 +139,7 @@ fn without_a_primary_there_is_no_timestamp() {
 }
 
 #[test]
-fn a_request_for_somebody_else_ends_the_stream() {
+fn a_request_for_another_cluster_server_or_group_is_refused() {
     let mut b = bench();
     switch(&mut b, Some(0));
     let other_cluster = RequestHeader {

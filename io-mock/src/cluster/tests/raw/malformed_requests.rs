@@ -98,7 +98,7 @@ fn number_of_ttls_is_not_checked_without_ttl() {
 }
 
 #[test]
-fn a_write_of_nothing_is_refused_unless_it_is_atomic() {
+fn an_empty_batch_write_is_refused_unless_it_is_atomic() {
     for api_version in [ApiVersion::V1, ApiVersion::V2] {
         for for_cas in [false, true] {
             let mut b = bench(api_version);

@@ -6,7 +6,7 @@ use crate::cluster::Config;
 use crate::cluster::tests::{NOW, TestCluster};
 
 #[test]
-fn raw_data_ordered_by_timestamps_waits_for_them() {
+fn a_raw_write_with_api_v2_is_refused_until_max_ts_is_synced() {
     for (api_version, waits) in [(ApiVersion::V1, false), (ApiVersion::V2, true)] {
         let mut b = TestCluster::with(Config {
             api_version,

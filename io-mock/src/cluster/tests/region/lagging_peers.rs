@@ -290,7 +290,7 @@ fn blocked_read_ends_when_its_store_stops_or_leads() {
 }
 
 #[test]
-fn ranges_that_go_are_still_there() {
+fn a_lagging_peer_keeps_a_deleted_range_but_not_a_destroyed_one() {
     let mut b = TestCluster::new();
     let id = b.id_of(b"k");
     b.write(b"k", b"old", 5, 6);
@@ -317,7 +317,7 @@ fn ranges_that_go_are_still_there() {
 }
 
 #[test]
-fn raw_reads_at_a_replica_are_of_the_present() {
+fn a_raw_replica_read_at_a_lagging_peer_returns_the_latest_value() {
     let mut b = TestCluster::new();
     let (context, store) = b.route(b"k");
     let id = context.region_id;
@@ -456,7 +456,7 @@ fn removed_store_has_no_lagging_peers() {
 }
 
 #[test]
-fn a_peer_that_was_removed_learns_it_when_it_catches_up() {
+fn a_removed_peer_serves_stale_reads_until_it_catches_up() {
     let mut b = TestCluster::new();
     let id = b.id_of(b"k");
     b.write(b"k", b"old", 5, 6);

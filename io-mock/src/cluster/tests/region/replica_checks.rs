@@ -326,7 +326,7 @@ fn rejected_read_still_raises_max_ts() {
 }
 
 #[test]
-fn a_witness_has_nothing_to_serve() {
+fn a_witness_refuses_reads_and_leadership() {
     let (mut b, id) = with_value();
     b.cluster.set_safe_ts(id, 10);
     assert!(!b.cluster.set_witness(NOW, id, 1, true), "it leads");
@@ -401,7 +401,7 @@ fn read_index_errors_have_tikvs_order() {
 }
 
 #[test]
-fn a_stale_read_of_raw_data_is_served_by_anybody() {
+fn a_lagging_follower_serves_a_stale_read_of_raw_data() {
     let mut b = TestCluster::new();
     let (context, store) = b.route(b"k");
     let id = context.region_id;
@@ -431,7 +431,7 @@ fn a_stale_read_of_raw_data_is_served_by_anybody() {
 }
 
 #[test]
-fn a_merge_unsettles_the_leader_s_greatest_timestamp_wherever_it_is() {
+fn a_merge_marks_the_max_ts_of_its_target_as_not_synced() {
     let mut b = TestCluster::with(crate::cluster::Config {
         immediate_max_ts_sync: false,
         ..Default::default()

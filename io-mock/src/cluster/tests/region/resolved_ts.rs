@@ -29,7 +29,7 @@ fn data_locks_limit_the_safe_ts() {
 }
 
 #[test]
-fn it_never_falls_and_is_the_regions_own() {
+fn the_safe_ts_is_per_region_and_never_decreases() {
     let mut b = TestCluster::new();
     let (context, _) = b.route(&key::encode(b"k"));
     let right = context.region_id;

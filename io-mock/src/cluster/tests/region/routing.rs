@@ -40,7 +40,7 @@ fn split_in_three() -> (TestCluster, Context) {
 }
 
 #[test]
-fn test_request_for_another_place() {
+fn a_wrong_store_region_peer_or_term_gets_its_region_error() {
     let (mut b, good) = split_in_three();
     assert_eq!(refusal(&mut b, 1, good.clone()), None);
 
@@ -169,7 +169,7 @@ fn test_check_req_region_epoch() {
 }
 
 #[test]
-fn test_follower_answers() {
+fn a_follower_returns_a_leader_hint_except_for_replica_and_stale_reads() {
     let (mut b, good) = split_in_three();
     let region = b.cluster.region(good.region_id).expect("the region");
     let follower = *region.peer_of_store(2).expect("a peer");
@@ -352,7 +352,7 @@ fn test_merge_and_peers() {
 }
 
 #[test]
-fn test_restart_forgets_what_is_in_memory() {
+fn a_store_restart_loses_in_memory_locks() {
     let mut b = TestCluster::new();
     let (context, store) = b.to(b"k");
     b.must_lock(b"k", b"k", 10, 10);

@@ -45,7 +45,7 @@ fn loaded(load: StoreLoad) -> TestCluster {
 }
 
 #[test]
-fn a_long_queue_refuses_reads_that_could_go_elsewhere() {
+fn a_read_is_refused_if_its_estimated_wait_exceeds_its_busy_threshold() {
     let mut b = loaded(StoreLoad {
         read_wait_ms: 30,
         ..StoreLoad::default()
@@ -62,7 +62,7 @@ fn a_long_queue_refuses_reads_that_could_go_elsewhere() {
 }
 
 #[test]
-fn a_wait_beyond_the_deadline_is_an_answer() {
+fn a_wait_beyond_the_deadline_returns_server_is_busy() {
     let mut b = loaded(StoreLoad {
         read_wait_ms: 30,
         write_wait_ms: 10,

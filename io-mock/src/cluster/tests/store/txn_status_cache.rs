@@ -129,7 +129,7 @@ fn test_normal_to_large_txn_transition() {
 }
 
 #[test]
-fn a_transaction_that_was_called_rolled_back_is_not_known_as_committed() {
+fn the_first_broadcast_outcome_of_a_transaction_is_kept() {
     let mut b = TestCluster::new();
     let tell = |b: &mut TestCluster, rolled_back, commit_ts| {
         let (context, store) = b.to(b"k");

@@ -13,7 +13,7 @@ async fn get(cluster: &GrpcCluster, path: &str) -> (u16, Value) {
 }
 
 #[tokio::test]
-async fn keyspaces_live_and_are_found() {
+async fn http_api_creates_updates_and_lists_keyspaces() {
     let cluster = GrpcCluster::builder().start().await.unwrap();
     let ask = async |method, path: &str, body: &str| {
         let path = format!("/pd/api/v2/keyspaces{path}");
@@ -170,7 +170,7 @@ async fn only_leaders_limit_min_resolved_ts() {
 }
 
 #[tokio::test]
-async fn stale_reads_become_possible_by_themselves() {
+async fn the_resolved_ts_advances_periodically_on_every_store() {
     let cluster = GrpcCluster::builder().raw_regions(["g"]);
     let cluster = cluster.resolved_ts_interval(Duration::from_millis(1));
     let cluster = cluster.start().await.unwrap();

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_conflict_that_does_not_fit_stays_a_difference() {
+    fn a_conflict_above_the_memory_limit_stays_in_the_list_of_differences() {
         let row = |first: u8| Row {
             key: vec![first; BYTES_MAX / 2].into(),
             value: "".into(),

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_replaced_only_with_consent_or_by_a_later_row_of_its_key() {
+    fn a_value_is_replaced_only_with_overwrite_or_by_a_later_row_of_its_key() {
         for (overwrite, has_header, expected) in [
             (false, true, [false, false]),
             (false, false, [true, false]),

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn a_time_ago_keeps_its_snapshot_when_the_export_is_resumed() {
+async fn an_export_at_a_relative_time_keeps_its_snapshot_when_it_is_resumed() {
     let ((_cluster, client), folder) = (site(1).await, tempfile::tempdir().unwrap());
     let (path, flags) = (folder.path().join("f"), "--at 10m --rate 10");
     fill(&client, 20, "1").await.unwrap();

@@ -49,7 +49,7 @@ fn header(sample: &str) -> FileState {
 }
 
 #[tokio::test]
-async fn the_samples_are_written_as_they_are() {
+async fn rewriting_a_sample_file_gives_the_same_bytes() {
     for sample in [SAMPLE, RAW_SAMPLE, BASE64_SAMPLE] {
         let (mut state, mut text) = (header(sample), Vec::new());
         state.write_header(&mut text).unwrap();
@@ -134,7 +134,7 @@ async fn each_cut_and_each_changed_byte_is_an_error_at_its_line() {
 }
 
 #[tokio::test]
-async fn damage_is_named() {
+async fn the_error_for_a_damaged_file_names_the_line_and_the_cause() {
     let state: Vec<&str> = SAMPLE.split_inclusive('\n').collect();
     let of = |order: &[usize]| order.iter().map(|index| state[*index]).collect::<String>();
     let other_row = r#"{"key":"user/1","value":"eve","crc":1}"#;

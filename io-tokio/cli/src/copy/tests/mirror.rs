@@ -17,7 +17,7 @@ async fn clusters() -> (Cluster, TransactionClient, Cluster, TransactionClient) 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_continues_only_the_same_mirror() {
+async fn a_mirror_takes_over_only_from_one_with_the_same_source_and_range() {
     let ((_source, source, _target, target), (_other, other)) = (clusters().await, site(3).await);
     let later = async {
         sleep(secs(5)).await;
@@ -125,7 +125,7 @@ async fn mirrors_that_start_together_in_both_directions_leave_at_most_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ring_is_no_loop_for_keys_that_do_not_pass_all_of_it() {
+async fn a_ring_of_mirrors_is_refused_only_if_their_ranges_share_a_key() {
     let sites = [site(1).await, site(2).await, site(3).await];
     let [a, b, c] = sites.each_ref().map(|it| &it.1);
     mirror(a, b, "--once --from a --to b").await.unwrap();
@@ -138,7 +138,7 @@ async fn a_ring_is_no_loop_for_keys_that_do_not_pass_all_of_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_incomplete_copy_stays_so_along_a_chain() {
+async fn a_mirror_of_an_incomplete_copy_is_refused_or_marked_incomplete() {
     let sites = [site(1).await, site(2).await, site(3).await];
     let [a, b, c] = sites.each_ref().map(|it| &it.1);
     fill(a, 20, "1").await.unwrap();
@@ -275,7 +275,7 @@ async fn a_mirror_that_advances_keeps_its_barrier_and_one_that_waits_loses_it() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_end_refuses_every_start_in_its_range_until_it_is_forgotten() {
+async fn an_ended_mirror_blocks_new_mirrors_of_its_range_until_forget() {
     let ((_source, source, _target, target), (_other, other)) = (clusters().await, site(3).await);
     let operator = async {
         sleep(secs(5)).await;
@@ -296,7 +296,7 @@ async fn an_end_refuses_every_start_in_its_range_until_it_is_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forgotten_process_records_its_end_only_if_its_restart_could_erase_data() {
+async fn after_forget_a_mirror_records_its_end_only_if_its_restart_could_erase_data() {
     for (flags, is_replaced, is_recorded) in [
         ("", false, false),
         ("--overwrite", false, true),
@@ -328,7 +328,7 @@ async fn a_forgotten_process_records_its_end_only_if_its_restart_could_erase_dat
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_process_notices_its_end_while_its_source_is_silent() {
+async fn forget_stops_a_mirror_whose_source_sends_no_resolved_ts() {
     let (cluster, source, _target, target) = clusters().await;
     let failover = async {
         sleep(secs(5)).await;
@@ -345,7 +345,7 @@ async fn a_process_notices_its_end_while_its_source_is_silent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_mirror_removes_the_barrier_that_forgetting_missed() {
+async fn a_new_mirror_removes_the_leftover_barrier_of_an_ended_one() {
     let (_source, source, _target, target) = clusters().await;
     mirror(&source, &target, "--once").await.unwrap();
     let state = checkpoint(&target).await.unwrap().unwrap();
@@ -360,7 +360,7 @@ async fn a_new_mirror_removes_the_barrier_that_forgetting_missed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_interrupted_first_copy_keeps_its_consent_and_its_limit() {
+async fn an_interrupted_first_copy_keeps_overwrite_and_max_deletes() {
     for (flags, refusal) in [
         ("--rate 10", Some("the target holds data")),
         (
@@ -400,7 +400,7 @@ async fn a_chain_is_as_recent_as_its_oldest_checkpoint() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_services_of_one_range_catch_up() {
+async fn two_mirrors_that_keep_taking_over_from_each_other_catch_up() {
     let (cluster, source, _target, target) = clusters().await;
     mirror(&source, &target, "--once").await.unwrap();
     fill(&source, 20, "1").await.unwrap();

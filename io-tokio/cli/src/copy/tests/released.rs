@@ -111,7 +111,7 @@ async fn a_checkpoint_is_resumed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_copy_keeps_its_consent() {
+async fn a_resumed_first_copy_keeps_its_stored_overwrite_flag() {
     // The second has run with `--overwrite --max-deletes 1`.
     for (name, extra_keys, refusal) in [
         ("copying.json", 1, Some("the target holds data")),
@@ -135,7 +135,7 @@ async fn a_first_copy_keeps_its_consent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_end_refuses_the_mirrors_that_it_names() {
+async fn an_end_record_refuses_the_kinds_of_mirrors_that_it_names() {
     for (name, allowed) in [
         ("ended-nothing.json", [true, true]),
         ("ended-overwrite.json", [true, false]),

@@ -39,7 +39,7 @@ fn lowest_valid_barrier_limits_the_safe_point() {
 }
 
 #[test]
-fn versions_go_only_behind_the_point_for_transactions() {
+fn the_gc_safe_point_neither_decreases_nor_passes_the_txn_safe_point() {
     let mut gc = GcStates::default();
     gc.of_mut(7).txn_safe_point = 10;
     assert_eq!(gc.advance_gc(7, 10), Ok((0, 10)));
