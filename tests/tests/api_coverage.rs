@@ -165,7 +165,7 @@ fn every_method_that_sends_requests_is_in_the_table_of_timeouts() {
         "FairLocking::finish",
         "Transaction::rollback",
     ];
-    let table = include_str!("client/outages/every_call.rs");
+    let table = include_str!("client/across/outages/every_call.rs");
     let source = read_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src"));
     let mut missing = sending_methods(&source);
     missing.retain(|it| !it.starts_with("Io::") && !table.contains(&format!("\"{it}\" =>")));

@@ -1,48 +1,42 @@
-//! What clients do in situations that are made on purpose, one subject a file. Nearly all of it
-//! happens in the simulator, in virtual time.
+//! Tests of whole clients in prepared situations. Nearly all run in the simulator, in virtual time.
+//!
+//! Each module has the name of the layer of the core that it tests (see `core/src/lib.rs`), and
+//! `txn` is divided as that layer is. So one filter selects both the unit tests of a layer and its
+//! tests here:
+//!
+//! ```sh
+//! cargo test --workspace --lib --test client commit::
+//! ```
+//!
+//! The exception is `across`, for properties that involve all layers: outages, overload, round
+//! trips, the comparison with client-go's requests, and server versions.
+//!
+//! A file has one subject. A test's name states a condition and a result, unless the test is
+//! carried over from client-go and keeps its name. The tables in `tests/tests/data` refer to tests
+//! by path and name, so update them when you move or rename a test.
+//!
+//! This file has the helper functions that several layers share.
 
+mod across;
+mod api;
 mod backoff;
-mod busy_keys;
+mod base;
+mod call;
 mod client_options;
-mod closing;
-mod commits;
-mod composite_deadlines;
-mod contract;
-mod coprocessor_stream;
-mod deadlines;
-mod errors;
+mod cluster;
+mod commit;
+mod dispatch;
 mod feed;
-mod gc;
-mod group_commit;
-mod keyspaces;
-mod locking;
-mod next_gen;
-mod observing;
-mod one_call;
+mod group;
+mod health;
 mod options;
-mod oracle;
-mod outages;
-mod overload;
-mod own_writes;
-mod paging;
 mod parity;
 mod pd;
-mod pd_access;
-mod pd_http;
-mod pd_watches;
-mod range_deletions;
 mod raw;
-mod reads;
-mod refusals;
-mod requests;
-mod resource_control;
-mod round_trips;
+mod replica;
 mod routing;
-mod same_requests;
-mod timestamps;
-mod typed_requests;
-mod update;
-mod versions;
+mod telemetry;
+mod txn;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +45,8 @@ use bytes::Bytes;
 use tikv_core::driver::Event;
 use tikv_core::wire::Command;
 use tikv_core::{
-    ProtocolConfig, Result, Timestamp, Transaction, TransactionClient, TransactionOptions, codec,
+    KvPair, ProtocolConfig, Result, Timestamp, Transaction, TransactionClient, TransactionOptions,
+    codec,
 };
 use tikv_mock::cluster::ClusterState;
 use tikv_mock::cluster::inject::InjectedError;
@@ -64,7 +59,9 @@ use tikv_tests::kit::{
     fail_once, forbid,
 };
 
-/// One way of each message.
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The one-way latency of each message.
 const WAY: Duration = Duration::from_millis(10);
 
 /// A cluster without faults, where each message takes [`WAY`].
@@ -115,6 +112,17 @@ async fn client_with(
     let mut config = ProtocolConfig::default();
     change(&mut config);
     TransactionClient::connect_on(Arc::new(sim.driver()), sim.pd_endpoints(), config).await
+}
+
+/// Stores `old` in these keys, and returns a client with the default options.
+async fn with_old(sim: &Sim, keys: &[&str]) -> Result<TransactionClient> {
+    keys.iter().for_each(|key| sim.cluster().put(*key, "old"));
+    client_with(sim, |_| {}).await
+}
+
+fn rows(pairs: &[(&'static str, &'static str)]) -> Vec<KvPair> {
+    let row = |(key, value): &(&str, &'static str)| KvPair::new(*key, *value);
+    pairs.iter().map(row).collect()
 }
 
 /// Has the region of a key refuse the next requests of a name, as a store does that has too much to

@@ -1,5 +1,5 @@
 //! The cases of client-go's `integration_tests/shared_lock_test.go`. Their twins in
-//! `client/locking/shared_locks.rs` also check exact times, which needs the simulator.
+//! `client/txn/pessimistic/shared_locks.rs` also check exact times, which needs the simulator.
 
 use std::pin::pin;
 use std::time::Duration;

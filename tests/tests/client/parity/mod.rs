@@ -1,5 +1,4 @@
 //! Small capabilities that users of client-go expect.
 
 mod clients;
-mod replicas;
 mod transactions;

@@ -8,7 +8,7 @@ use tikv_mock::sim::Sim;
 use tikv_proto::metapb;
 
 use super::{calm_raw, pairs, rows, split_raw_at};
-use crate::routing::stores::change;
+use crate::cluster::stores::change;
 
 const ROWS: [(&str, &str); 6] = [
     ("db", "TiDB"),

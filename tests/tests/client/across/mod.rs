@@ -1,0 +1,7 @@
+//! Properties that involve all layers.
+
+mod outages;
+mod overload;
+mod round_trips;
+mod same_requests;
+mod versions;

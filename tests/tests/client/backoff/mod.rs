@@ -1,0 +1,3 @@
+//! Backoffs and retries.
+
+mod applications;

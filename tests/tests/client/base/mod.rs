@@ -1,0 +1,5 @@
+//! Errors and keyspaces.
+
+mod error_advice;
+mod errors;
+mod keyspaces;

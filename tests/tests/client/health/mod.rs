@@ -1,0 +1,4 @@
+//! Stores that are unreachable or slow.
+
+mod readiness;
+mod slow_stores;

@@ -1,0 +1,7 @@
+//! The replica that serves a request.
+
+mod forwarding;
+mod preferred_replicas;
+pub(crate) mod replica_reads;
+mod replicas_agree;
+mod stale_reads;

@@ -1,0 +1,3 @@
+//! The write buffer of a transaction.
+
+mod unions;

@@ -1,0 +1,4 @@
+//! The lifetime of a transaction's own locks.
+
+mod heartbeats;
+mod ttls;

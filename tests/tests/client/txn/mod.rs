@@ -1,0 +1,10 @@
+//! The transactional protocol except for the commit.
+
+mod buffer;
+mod contention;
+pub(crate) mod gc;
+mod lock;
+mod pessimistic;
+pub(crate) mod resolver;
+pub(crate) mod send;
+mod snapshot;

@@ -1,0 +1,18 @@
+//! The locks of pessimistic transactions.
+
+mod blocked_scans;
+mod dropped_statements;
+mod fair_locking;
+mod in_flight;
+mod joined_calls;
+mod late_requests;
+mod late_rollbacks;
+mod lock_keys;
+mod lost_locks;
+mod random_calls;
+mod removals;
+mod scans_for_update;
+mod scans_past_locks;
+mod shared_locks;
+mod transactions;
+mod wait_queues;
