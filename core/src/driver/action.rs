@@ -13,6 +13,7 @@ use futures_core::Stream;
 
 use super::request_stream::RequestStream;
 use super::spill_file::SpillFile;
+use super::tso_request::TsoRequest;
 use crate::base::{Advertiser, Error, Instant, RwLock, Timestamp, TransportError, Why};
 use crate::health::StoreHealth;
 use crate::wire::batch_commands::frame::Answer;
@@ -229,6 +230,15 @@ impl Endpoint {
         &self.address
     }
 
+    /// The name of the gRPC metadata that makes [another server](Rpc::via) forward a request to
+    /// this one. Its value is this server's [address](Self::address).
+    pub fn forwarding_header(&self) -> &'static str {
+        match self.store_id {
+            Some(_) => "tikv-forwarded-host",
+            None => "pd-forwarded-host",
+        }
+    }
+
     /// The health state of the store.
     pub(crate) fn health(&self) -> &StoreHealth {
         &self.health
@@ -254,9 +264,10 @@ impl Endpoint {
 
     /// The error of a request that was sent to this store.
     pub(crate) fn failure(&self, error: TransportError) -> Error {
-        let advertiser = match self.accepts_batches {
-            true => Advertiser::Tikv,
-            false => Advertiser::Tiflash,
+        let advertiser = if self.accepts_batches {
+            Advertiser::Tikv
+        } else {
+            Advertiser::Tiflash
         };
         let was_never_reached = !self.was_reached.load(Ordering::Relaxed);
         let error = error.at(self.store_id);
@@ -285,30 +296,6 @@ impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Endpoint({})", crate::error::Escaped::new(self))
     }
-}
-
-/// A request for one timestamp.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TsoRequest {
-    /// The URL of the server that allocates timestamps.
-    pub url: Arc<str>,
-    /// The cluster id for the request header.
-    pub cluster_id: u64,
-    /// For a server of the timestamp microservice (`tsopb.TSO`), the keyspace group. `None` for a
-    /// member of PD (`pdpb.PD`).
-    pub group: Option<TsoGroup>,
-    /// The deadline.
-    pub deadline: Instant,
-}
-
-/// A keyspace group of the timestamp microservice. Each has its own timestamps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TsoGroup {
-    /// The id of the group.
-    pub id: u32,
-    /// The keyspace of the client, by which the server finds the group if that has changed.
-    /// [`u32::MAX`] if the client is in none.
-    pub keyspace_id: u32,
 }
 
 /// The result of an [`Action`].

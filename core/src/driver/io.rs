@@ -11,9 +11,10 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc, TsoRequest};
+use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc};
 use super::contract::{Driver, Span};
 use super::task_progress::TaskProgress;
+use super::tso_request::TsoRequest;
 use crate::backoff::Backoffer;
 use crate::base::error::limit;
 use crate::base::{

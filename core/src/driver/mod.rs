@@ -17,8 +17,8 @@
 //! - A [`TransportError`] must say truthfully whether the request [may have been
 //!   sent](TransportError::may_have_been_sent). The outcome of commits depends on it. If in doubt,
 //!   say that it was sent: otherwise a commit that TiKV applies could be reported as failed.
-//! - A request with [`Rpc::via`] goes to that server, with the gRPC metadata `tikv-forwarded-host`
-//!   or `pd-forwarded-host` set to [`Rpc::to`]. Errors name the server that was contacted.
+//! - A request with [`Rpc::via`] goes to that server, with the [forwarding
+//!   header](Endpoint::forwarding_header) of [`Rpc::to`]. Errors name the server that was contacted.
 //! - After [`Driver::cancel`], the reply is ignored.
 //! - A driver may [report](Responder::set_connecting) that a request waits for its connection. If
 //!   it can also [withdraw](Driver::withdraw) the request, calls do not wait at a silent address.
@@ -105,6 +105,7 @@
 //! ```
 
 // action           `Action`, `Reply`, and the requests and endpoints in them
+// tso_request      the request for a timestamp, and its message
 // contract         the trait `Driver`
 // responder        delivers a reply to the waiting task
 // request_stream   the request side of a bidirectional call
@@ -128,6 +129,7 @@ mod stepper;
 pub(crate) mod task_progress;
 #[cfg(test)]
 pub(crate) mod test_driver;
+mod tso_request;
 
 pub use crate::base::error::TransportError;
 pub use crate::base::time::Instant;
@@ -139,15 +141,14 @@ pub use crate::telemetry::metrics::{
 };
 pub use crate::telemetry::trace::{TraceCategories, TraceEvent};
 pub use crate::wire::context::{AttemptContext, RequestContext};
-pub use action::{
-    Action, Endpoint, HttpCall, Payload, Received, Reply, ResponseStream, Rpc, TsoGroup, TsoRequest,
-};
+pub use action::{Action, Endpoint, HttpCall, Payload, Received, Reply, ResponseStream, Rpc};
 pub use contract::{Driver, Span, Task, Ticket};
 pub use io::Io;
 pub use request_stream::{RequestSender, RequestStream};
 pub use responder::{Responder, SlowCallWatch};
 pub use spill_file::SpillFile;
-pub use stepper::Stepper;
+pub use stepper::{Stepper, StepperEvent};
+pub use tso_request::{TsoGroup, TsoRequest};
 
 /// Another name for [`Why`]: the reason for a wait.
 pub type WaitReason = Why;

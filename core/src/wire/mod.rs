@@ -5,14 +5,18 @@
 // context          the context of a request to a store
 // http             the requests and responses of PD's HTTP API
 // support          the features of each version of TiKV and PD
+// read_limit       the requests whose responses may be refused as too large
+// wrong_store      the responses that may come from another store
 // batch_commands/  the frames and the multiplexer of the BatchCommands stream
 // tso/             batches of timestamp requests
 pub mod batch_commands;
 pub(crate) mod command;
 pub(crate) mod context;
 mod http;
+mod read_limit;
 pub(crate) mod support;
 pub mod tso;
+mod wrong_store;
 
 pub use command::{
     Command, EtcdRangeRequest, EtcdRangeResponse, FromRegionError, HealthCheckRequest,

@@ -10,4 +10,3 @@ pub(crate) mod read_limit;
 pub(crate) mod tso;
 pub(crate) mod unary;
 pub(crate) mod unbatched;
-pub(crate) mod wrong_store;

@@ -7,18 +7,10 @@ use tonic::{Code, Status};
 
 use crate::config::GrpcConfig;
 
-/// The limit of the response to this request. A read of one row has none, since the caller could
-/// not make it smaller.
+/// The limit of the response to this request.
 pub(crate) fn of(command: &Command, config: &GrpcConfig) -> Option<usize> {
-    let limit = Some(config.max_read_bytes).filter(|limit| *limit > 0)?;
-    let rows = match command {
-        Command::Scan(scan) => scan.limit as usize,
-        Command::RawScan(scan) => scan.limit as usize,
-        Command::BatchGet(get) => get.keys.len(),
-        Command::RawBatchGet(get) => get.keys.len(),
-        _ => 0,
-    };
-    (rows > 1).then_some(limit)
+    let limit = config.max_read_bytes;
+    (limit > 0 && command.reads_several_rows()).then_some(limit)
 }
 
 /// The error of a call, if tonic has ended it at this limit. It is not retried, and does not count

@@ -11,12 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
-use prost::Message;
 use tikv_core::driver::{
-    Endpoint, Instant, Reply, Responder, SlowCallWatch, TransportError, TsoGroup, TsoRequest,
+    Endpoint, Instant, Reply, Responder, SlowCallWatch, TransportError, TsoRequest,
 };
 use tikv_core::tso::{TsoBatcher, TsoConfig, TsoDone, TsoGrant, TsoRejected, TsoTicket};
-use tikv_proto::{pdpb, tsopb};
 use tokio::sync::Notify;
 
 use super::connection::Connection;
@@ -34,9 +32,8 @@ use crate::runtime::writer::{StreamGuard, Writer};
 pub(crate) struct TsoStream {
     id: u64,
     channel: Arc<UnaryChannel>,
-    cluster_id: u64,
-    /// `None` for a member of PD.
-    group: Option<TsoGroup>,
+    /// The first request. The others differ from it only in their deadlines.
+    template: TsoRequest,
     /// The leader of PD, if the member at the other end forwards the stream to it.
     forward_to: Option<Arc<Endpoint>>,
     clock: Clock,
@@ -98,8 +95,7 @@ impl TsoStream {
             }),
             idle_timeout: channel.dialer().config().idle_timeout,
             channel,
-            cluster_id: request.cluster_id,
-            group: request.group,
+            template: request.clone(),
             forward_to: is_forwarded.then(|| Endpoint::pd(request.url.clone())),
             clock,
             tasks,
@@ -114,10 +110,10 @@ impl TsoStream {
 
     /// Whether this is the stream for a request that is sent to `to`.
     pub(crate) fn serves(&self, request: &TsoRequest, to: &Arc<str>) -> bool {
-        let own = self.channel.address();
-        let server = self.forward_to.as_ref().map_or(own, |it| it.address());
-        (self.cluster_id, self.group) == (request.cluster_id, request.group)
-            && (own, server) == (to, &request.url)
+        self.template.cluster_id == request.cluster_id
+            && self.template.group == request.group
+            && self.template.url == request.url
+            && self.channel.address() == to
     }
 
     /// Requests a timestamp. The reply comes at the request's deadline at the latest.
@@ -281,10 +277,7 @@ impl TsoStream {
         let address = self.channel.address();
         let connection = self.channel.watch_connection(|it| self.set_connecting(it));
         let connection = &*used.insert(connection.await?);
-        let path = match self.group {
-            None => "/pdpb.PD/Tso",
-            Some(_) => "/tsopb.TSO/Tso",
-        };
+        let path = self.template.path();
         let dialer = self.channel.dialer();
         let metadata = dialer.metadata(connection, path, self.forward_to.as_deref())?;
         let failed = |status: tonic::Status| status::call_failed(address, &status);
@@ -320,36 +313,18 @@ impl TsoStream {
         }
         let batch = batch?;
         lock(&self.state).last_used = now;
-        Some(encode_request(self.cluster_id, self.group, batch.count))
+        Some(self.template.encode(batch.count))
     }
 
     fn receive(&self, bytes: Bytes) -> Result<(), TransportError> {
         let address = self.channel.address();
-        let unreadable = |message: String| TransportError::Decode {
-            address: address.clone(),
-            message: message.into(),
-        };
-        // `tsopb.TsoResponse` has the same fields, and more that are not needed.
-        let response = pdpb::TsoResponse::decode(bytes).map_err(|e| unreadable(e.to_string()))?;
-        if let Some(error) = response.header.and_then(|header| header.error)
-            && error.r#type != pdpb::ErrorType::Ok as i32
-        {
-            return Err(TransportError::Status {
-                address: address.clone(),
-                code: tonic::Code::Unknown as u32,
-                message: error.message.into(),
-            });
-        }
-        let timestamp = response.timestamp.unwrap_or_default();
-        let grant = TsoGrant {
-            physical: timestamp.physical,
-            logical: timestamp.logical,
-            count: response.count,
-            suffix_bits: timestamp.suffix_bits,
-        };
+        let grant = TsoGrant::decode(bytes, address)?;
         let now = self.clock.now();
         self.change(|batcher, done| batcher.on_reply_at(now, grant, done))
-            .map_err(|error| unreadable(error.to_string()))
+            .map_err(|error| TransportError::Decode {
+                address: address.clone(),
+                message: error.to_string().into(),
+            })
     }
 
     /// Fails the requests that pass their deadline, and wakes the writer when a batch is due.
@@ -448,32 +423,4 @@ fn deliver(done: Vec<TsoDone<TimestampWaiter>>) {
     for done in done {
         done.completion.complete(done.result);
     }
-}
-
-fn encode_request(cluster_id: u64, group: Option<TsoGroup>, count: u32) -> Bytes {
-    let request = match group {
-        None => pdpb::TsoRequest {
-            header: Some(pdpb::RequestHeader {
-                cluster_id,
-                ..Default::default()
-            }),
-            count,
-            ..Default::default()
-        }
-        .encode_to_vec(),
-        Some(group) => tsopb::TsoRequest {
-            header: Some(tsopb::RequestHeader {
-                cluster_id,
-                keyspace: Some(tsopb::request_header::Keyspace::KeyspaceId(
-                    group.keyspace_id,
-                )),
-                keyspace_group_id: group.id,
-                ..Default::default()
-            }),
-            count,
-            ..Default::default()
-        }
-        .encode_to_vec(),
-    };
-    request.into()
 }

@@ -1,19 +1,19 @@
-//! The [`Driver`] of a stepper: it queues actions for the user, and ends each with the user's reply
-//! or at its deadline.
-//!
-//! A ticket is the deadline of its action and a number. So tickets sort by deadline, and a reply
-//! that is only late can be told from a wrong one without a record of the actions that have ended.
+//! The [`Driver`] of a stepper: it gives the [table of actions](ActionTable) a lock and a clock, and
+//! wakes the loop when there is something to poll.
 //!
 //! Responders and tasks are completed and dropped without the lock, since that runs foreign code.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::mem;
 use std::sync::Arc;
-use std::{iter, mem};
+use std::task::Waker;
+use std::time::Duration;
 
-use super::queued_action::{ExpectedReply, QueuedAction, variant_of};
-use crate::base::{Error, Instant, Mutex, Result, TransportError};
-use crate::driver::action::{Action, Reply};
+use super::event::StepperEvent;
+use super::loop_waker::LoopWaker;
+use super::queued_action::{ExpectedReply, QueuedAction};
+use super::table::{ActionTable, TicketKey};
+use crate::base::{Instant, Mutex, Result, TransportError};
+use crate::driver::action::{Action, Endpoint, Reply};
 use crate::driver::contract::{Driver, Task, Ticket};
 use crate::driver::responder::Responder;
 
@@ -21,229 +21,236 @@ use crate::driver::responder::Responder;
 /// seeds do not give their clients the same ones.
 const SEED_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 
-pub(super) struct ActionQueue(Mutex<Actions>);
+/// The interval of the [sweeps](crate::driver::SlowCallWatch) for requests that hang.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The user's clock, which also advances while the loop waits.
+pub(super) type UserClock = Box<dyn Fn() -> Instant + Send + Sync>;
+
+pub(super) struct ActionQueue {
+    clock: Option<UserClock>,
+    pub(super) loop_waker: Arc<LoopWaker>,
+    state: Mutex<StepperState>,
+}
 
 #[derive(Default)]
-struct Actions {
-    now: Instant,
-    next_seed: u64,
-    /// The numbers of the tickets so far.
-    numbers: Range<u64>,
-    is_closed: bool,
-    /// The actions that a task waits for.
-    waiting: BTreeMap<TicketKey, (ExpectedReply, Responder)>,
-    /// Those of them that the user has not polled yet, with their deadlines, by number.
-    unpolled: BTreeMap<u64, (Instant, QueuedAction)>,
-    /// The actions that were cancelled after the user had polled them, until their reply or their
-    /// deadline. The user does not know that, so a reply is no mistake.
-    cancelled: BTreeMap<TicketKey, ExpectedReply>,
+struct StepperState {
+    actions: ActionTable,
     spawned: Vec<Task>,
-}
-
-/// The deadline and the number of a ticket.
-type TicketKey = (Instant, u64);
-
-fn key_of(Ticket(deadline, number): Ticket) -> TicketKey {
-    (Instant::from_nanos(deadline), number)
-}
-
-fn ticket_of((deadline, number): TicketKey) -> Ticket {
-    Ticket(deadline.as_nanos(), number)
+    /// The time up to which timers fire.
+    stepped_to: Instant,
+    /// The time of the next sweep, while an action needs one.
+    sweep_at: Option<Instant>,
+    next_seed: u64,
+    spaces_timestamps: bool,
+    is_closed: bool,
 }
 
 impl ActionQueue {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, clock: Option<UserClock>, waker: Waker) -> Self {
         // Steppers with different seeds then refuse each other's tickets.
         let first_number = seed.wrapping_mul(SEED_STEP) / 2 + 1;
-        ActionQueue(Mutex::new(Actions {
-            next_seed: seed,
-            numbers: first_number..first_number,
-            ..Actions::default()
-        }))
+        ActionQueue {
+            clock,
+            loop_waker: Arc::new(LoopWaker::new(waker)),
+            state: Mutex::new(StepperState {
+                actions: ActionTable::new(first_number),
+                next_seed: seed,
+                ..StepperState::default()
+            }),
+        }
     }
 
-    /// Returns a ticket that no action has, and that never counts as late.
+    /// Returns a ticket that no action has.
     pub(super) fn ticket_of_call(&self) -> Ticket {
-        ticket_of(self.0.lock().new_key(Instant::FAR_FUTURE))
+        let mut state = self.state.lock();
+        state.actions.new_key(Instant::FAR_FUTURE).ticket()
     }
 
     pub(super) fn take_spawned(&self) -> Vec<Task> {
-        mem::take(&mut self.0.lock().spawned)
+        mem::take(&mut self.state.lock().spawned)
     }
 
-    /// Takes the oldest action that the user has not polled yet.
     pub(super) fn next_action(&self) -> Option<(Ticket, QueuedAction)> {
-        let (number, (deadline, action)) = self.0.lock().unpolled.pop_first()?;
-        Some((ticket_of((deadline, number)), action))
+        self.state.lock().actions.next_action()
     }
 
-    /// The earliest deadline, or the present if the user has something to do.
+    pub(super) fn record_events(&self) {
+        self.state.lock().actions.record_events();
+    }
+
+    pub(super) fn next_event(&self) -> Option<StepperEvent> {
+        self.state.lock().actions.next_event()
+    }
+
+    /// The earliest timer, or the present if the user has something to do.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        let actions = self.0.lock();
-        if !actions.unpolled.is_empty() || !actions.spawned.is_empty() {
-            return Some(actions.now);
+        let state = self.state.lock();
+        if state.actions.has_output() || !state.spawned.is_empty() {
+            return Some(state.stepped_to);
         }
-        let (&(deadline, _), _) = actions.waiting.first_key_value()?;
-        (deadline != Instant::FAR_FUTURE).then(|| deadline.max(actions.now))
+        let sweep_at = state.sweep_at.unwrap_or(Instant::FAR_FUTURE);
+        let first = state.actions.first_deadline().min(sweep_at);
+        (first != Instant::FAR_FUTURE).then(|| first.max(state.stepped_to))
     }
 
     /// Ends an action with the user's reply, or without one.
     pub(super) fn complete(&self, ticket: Ticket, reply: Option<Reply>) -> Result<()> {
-        let responder = self.0.lock().take_responder(ticket, reply.as_ref())?;
+        let key = TicketKey::of(ticket);
+        let now = self.stepped_to();
+        let responder = self
+            .state
+            .lock()
+            .actions
+            .complete(key, reply.as_ref(), now)?;
         if let Some((responder, reply)) = responder.zip(reply) {
             responder.complete(reply);
         }
         Ok(())
     }
 
-    pub(super) fn set_now(&self, now: Instant) {
-        self.0.lock().now = now;
+    /// Sets whether an action waits for its connection. Returns `false` if it has ended.
+    pub(super) fn set_connecting(&self, ticket: Ticket, is_connecting: bool) -> bool {
+        let key = TicketKey::of(ticket);
+        let mut state = self.state.lock();
+        let Some(responder) = state.actions.set_connecting(key, is_connecting) else {
+            return false;
+        };
+        let waker = responder.set_connecting(is_connecting);
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        true
     }
 
-    /// Ends the actions whose deadline is now or has passed. Returns whether there were any.
+    pub(super) fn set_spaces_timestamps(&self, is_spaced: bool) {
+        self.state.lock().spaces_timestamps = is_spaced;
+    }
+
+    pub(super) fn stepped_to(&self) -> Instant {
+        self.state.lock().stepped_to
+    }
+
+    pub(super) fn step_to(&self, now: Instant) {
+        self.state.lock().stepped_to = now;
+    }
+
+    /// Ends the actions whose deadline is now or has passed, and sweeps the others if that is due.
+    /// Returns whether a task may have been woken.
     pub(super) fn fire_timers(&self) -> bool {
-        self.end_until(self.now(), |address, sent| TransportError::Deadline {
+        let now = self.stepped_to();
+        let has_expired = self.expire(now, |address, sent| TransportError::Deadline {
             address,
             sent,
-        })
+        });
+        let has_swept = self.sweep(now);
+        has_expired || has_swept
     }
 
     /// Ends all actions, and refuses later actions and tasks.
     pub(super) fn close(&self) {
-        self.0.lock().is_closed = true;
-        self.end_until(Instant::FAR_FUTURE, |_, sent| TransportError::Closed {
+        self.state.lock().is_closed = true;
+        self.expire(Instant::FAR_FUTURE, |_, sent| TransportError::Closed {
             sent,
         });
         drop(self.take_spawned());
     }
 
-    /// Ends the actions with deadlines up to `last`. `error` gets the address of an action's
-    /// server, and whether the user may have sent the request. Returns whether a task waited for
-    /// any.
-    fn end_until(&self, last: Instant, error: fn(Arc<str>, bool) -> TransportError) -> bool {
-        let mut ended = Vec::new();
-        let mut guard = self.0.lock();
-        let actions = &mut *guard;
-        for ((_, number), (expected, responder)) in take_until(&mut actions.waiting, last) {
-            let is_sent = actions.unpolled.remove(&number).is_none();
-            let reply = expected.error_reply(|address| error(address, is_sent));
-            ended.push((responder, reply));
-        }
-        take_until(&mut actions.cancelled, last);
-        drop(guard);
-        let has_ended_any = !ended.is_empty();
-        for (responder, reply) in ended {
+    /// Fails the actions with deadlines up to `last`. Returns whether there were any.
+    fn expire(&self, last: Instant, error: fn(Arc<str>, bool) -> TransportError) -> bool {
+        let replies = self.state.lock().actions.expire(last, error);
+        let has_expired = !replies.is_empty();
+        for (responder, reply) in replies {
             responder.complete(reply);
         }
-        has_ended_any
-    }
-}
-
-/// Takes the entries with deadlines up to `last`.
-fn take_until<V>(map: &mut BTreeMap<TicketKey, V>, last: Instant) -> Vec<(TicketKey, V)> {
-    let take_first = || {
-        let first = map.first_entry().filter(|entry| entry.key().0 <= last)?;
-        Some(first.remove_entry())
-    };
-    iter::from_fn(take_first).collect()
-}
-
-impl Actions {
-    fn new_key(&mut self, deadline: Instant) -> TicketKey {
-        self.numbers.end += 1;
-        (deadline, self.numbers.end - 1)
+        has_expired
     }
 
-    /// Checks that the user may end an action like this, and removes it. Returns `None` if no task
-    /// waits for it any more.
-    fn take_responder(
-        &mut self,
-        ticket: Ticket,
-        reply: Option<&Reply>,
-    ) -> Result<Option<Responder>> {
-        let key @ (deadline, number) = key_of(ticket);
-        let waiting = self.waiting.get(&key).map(|(expected, _)| expected);
-        let expected = waiting.or(self.cancelled.get(&key));
-        let is_polled = |expected: &&ExpectedReply| {
-            !matches!(expected, ExpectedReply::Woke) && !self.unpolled.contains_key(&number)
-        };
-        let Some(expected) = expected.filter(is_polled) else {
-            let is_late = deadline <= self.now && self.numbers.contains(&number);
-            return is_late.then_some(None).ok_or_else(|| {
-                Error::invalid_argument(
-                    "no action with this ticket waits for a reply: it has one already, or the \
-                     ticket is not from `poll_action` of this stepper",
-                )
-            });
-        };
-        if let Some(passed) = reply.map(variant_of).filter(|it| *it != expected.variant()) {
-            return Err(Error::invalid_argument(format!(
-                "the action needs `Reply::{}`, not `Reply::{passed}`",
-                expected.variant()
-            )));
+    /// Wakes the calls that have become slow. Returns whether a sweep was due.
+    fn sweep(&self, now: Instant) -> bool {
+        let mut state = self.state.lock();
+        if state.sweep_at.is_none_or(|at| now < at) {
+            return false;
         }
-        self.cancelled.remove(&key);
-        Ok(self.waiting.remove(&key).map(|(_, responder)| responder))
+        let watches = state.actions.watches();
+        state.sweep_at = (!watches.is_empty()).then(|| now + SWEEP_INTERVAL);
+        drop(state);
+        for watch in watches {
+            watch.check(now);
+        }
+        true
     }
 }
 
 impl Driver for ActionQueue {
     fn start(&self, action: Action<'_>, reply: Responder) -> Ticket {
-        let (expected, deadline) = ExpectedReply::of(action);
-        let mut actions = self.0.lock();
-        if actions.is_closed {
-            drop(actions);
+        let mut state = self.state.lock();
+        if state.is_closed {
+            drop(state);
+            let (expected, _) = ExpectedReply::of(action);
             reply.complete(expected.error_reply(|_| TransportError::Closed { sent: false }));
             return Ticket::default();
         }
-        let key @ (_, number) = actions.new_key(deadline);
-        actions.waiting.insert(key, (expected, reply));
-        if let Some(queued) = QueuedAction::of(action) {
-            actions.unpolled.insert(number, (deadline, queued));
+        // Programs that script the time rely on the exact timers and actions, so they get no sweeps.
+        if self.clock.is_some() && state.sweep_at.is_none() && reply.watch().is_some() {
+            state.sweep_at = Some(state.stepped_to + SWEEP_INTERVAL);
         }
-        ticket_of(key)
+        let key = state.actions.insert(action, reply);
+        drop(state);
+        self.loop_waker.wake();
+        key.ticket()
     }
 
     fn cancel(&self, ticket: Ticket) {
-        let key @ (_, number) = key_of(ticket);
-        let mut actions = self.0.lock();
-        let Some((expected, responder)) = actions.waiting.remove(&key) else {
-            return;
-        };
-        let is_polled = actions.unpolled.remove(&number).is_none();
-        if is_polled && !matches!(expected, ExpectedReply::Woke) {
-            actions.cancelled.insert(key, expected);
+        let cancelled = self.state.lock().actions.cancel(TicketKey::of(ticket));
+        if cancelled.is_some() {
+            self.loop_waker.wake();
         }
-        drop(actions);
-        drop(responder);
     }
 
     fn withdraw(&self, ticket: Ticket) -> bool {
-        let key @ (_, number) = key_of(ticket);
-        let mut actions = self.0.lock();
-        let unpolled = actions.unpolled.remove(&number);
-        let withdrawn = unpolled.and_then(|_| actions.waiting.remove(&key));
-        drop(actions);
+        let withdrawn = self.state.lock().actions.withdraw(TicketKey::of(ticket));
+        if withdrawn.is_some() {
+            self.loop_waker.wake();
+        }
         withdrawn.is_some()
     }
 
     fn spawn(&self, task: Task) {
-        let mut actions = self.0.lock();
-        if actions.is_closed {
-            drop(actions);
-            return drop(task);
+        let mut state = self.state.lock();
+        if state.is_closed {
+            drop(state);
+            drop(task);
+            return;
         }
-        actions.spawned.push(task);
+        state.spawned.push(task);
+        drop(state);
+        self.loop_waker.wake();
     }
 
     fn now(&self) -> Instant {
-        self.0.lock().now
+        let stepped_to = self.stepped_to();
+        match &self.clock {
+            Some(clock) => clock().max(stepped_to),
+            None => stepped_to,
+        }
     }
 
     fn seed(&self) -> u64 {
-        let mut actions = self.0.lock();
-        let seed = actions.next_seed;
-        actions.next_seed = seed.wrapping_add(SEED_STEP);
+        let mut state = self.state.lock();
+        let seed = state.next_seed;
+        state.next_seed = seed.wrapping_add(SEED_STEP);
         seed
+    }
+
+    fn spaces_timestamps(&self) -> bool {
+        self.state.lock().spaces_timestamps
+    }
+
+    fn reconnect(&self, server: &Endpoint) {
+        let event = StepperEvent::Reconnect(server.address().clone());
+        self.state.lock().actions.report(event);
+        self.loop_waker.wake();
     }
 }

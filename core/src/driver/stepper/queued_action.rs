@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::base::{Instant, TransportError};
-use crate::driver::action::{Action, Endpoint, HttpCall, Reply, Rpc, TsoRequest};
+use crate::driver::action::{Action, Endpoint, HttpCall, Reply, Rpc};
 use crate::driver::request_stream::RequestStream;
+use crate::driver::tso_request::TsoRequest;
 use crate::wire::context::RequestContext;
 use crate::wire::{Command, HttpRequest};
 

@@ -10,7 +10,9 @@ use futures_util::future::{AbortHandle, LocalBoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
+use super::loop_waker::LoopWaker;
 use super::queue::ActionQueue;
+use super::table::TicketKey;
 use crate::driver::contract::Ticket;
 
 /// The rounds over the woken tasks in one [`TaskSet::run`]. Without a limit, a task that keeps
@@ -21,43 +23,50 @@ pub(super) struct TaskSet<T> {
     queue: Arc<ActionQueue>,
     /// Background tasks and cancelled calls end with `None`.
     running: FuturesUnordered<LocalBoxFuture<'static, Option<(Ticket, T)>>>,
-    /// The calls among them, by the two numbers of their tickets.
-    calls: BTreeMap<(u64, u64), AbortHandle>,
+    /// The calls among them.
+    calls: BTreeMap<TicketKey, AbortHandle>,
     results: VecDeque<(Ticket, T)>,
     woken: Arc<WokenFlag>,
 }
 
 /// Whether a task may have become ready since the last round.
-#[derive(Default)]
-struct WokenFlag(AtomicBool);
+struct WokenFlag {
+    is_set: AtomicBool,
+    loop_waker: Arc<LoopWaker>,
+}
 
 impl Wake for WokenFlag {
     fn wake(self: Arc<Self>) {
-        self.0.store(true, Ordering::Release);
+        self.is_set.store(true, Ordering::Release);
+        self.loop_waker.wake();
     }
 }
 
 impl<T: 'static> TaskSet<T> {
     pub(super) fn new(queue: Arc<ActionQueue>) -> Self {
+        let woken = WokenFlag {
+            is_set: AtomicBool::new(false),
+            loop_waker: queue.loop_waker.clone(),
+        };
         TaskSet {
             queue,
             running: FuturesUnordered::new(),
             calls: BTreeMap::new(),
             results: VecDeque::new(),
-            woken: Arc::default(),
+            woken: Arc::new(woken),
         }
     }
 
     pub(super) fn start(&mut self, ticket: Ticket, call: impl Future<Output = T> + 'static) {
         let (call, handle) = abortable(call);
-        self.calls.insert((ticket.0, ticket.1), handle);
+        self.calls.insert(TicketKey::of(ticket), handle);
         let call = call.map(move |ended| Some((ticket, ended.ok()?)));
         self.running.push(Box::pin(call));
     }
 
     /// Makes the next run drop a call, or drops its result. Returns whether there was either.
     pub(super) fn cancel(&mut self, ticket: Ticket) -> bool {
-        if let Some(handle) = self.calls.remove(&(ticket.0, ticket.1)) {
+        if let Some(handle) = self.calls.remove(&TicketKey::of(ticket)) {
             handle.abort();
             return true;
         }
@@ -71,7 +80,7 @@ impl<T: 'static> TaskSet<T> {
 
     /// Whether the last run has left no task ready, and all results are polled.
     pub(super) fn is_idle(&self) -> bool {
-        !self.woken.0.load(Ordering::Acquire) && self.results.is_empty()
+        !self.woken.is_set.load(Ordering::Acquire) && self.results.is_empty()
     }
 
     /// Polls tasks until all of them wait, or for [`ROUNDS_MAX`] rounds.
@@ -79,10 +88,10 @@ impl<T: 'static> TaskSet<T> {
         let waker = Waker::from(self.woken.clone());
         let mut cx = Context::from_waker(&waker);
         for _ in 0..ROUNDS_MAX {
-            self.woken.0.store(false, Ordering::Release);
+            self.woken.is_set.store(false, Ordering::Release);
             while let Poll::Ready(Some(ended)) = self.running.poll_next_unpin(&mut cx) {
                 if let Some((ticket, result)) = ended {
-                    self.calls.remove(&(ticket.0, ticket.1));
+                    self.calls.remove(&TicketKey::of(ticket));
                     self.results.push_back((ticket, result));
                 }
             }
@@ -90,7 +99,7 @@ impl<T: 'static> TaskSet<T> {
                 self.running.push(Box::pin(task.map(|()| None)));
                 waker.wake_by_ref();
             }
-            if !self.woken.0.load(Ordering::Acquire) {
+            if !self.woken.is_set.load(Ordering::Acquire) {
                 return;
             }
         }

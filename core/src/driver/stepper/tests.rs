@@ -2,10 +2,12 @@
 
 use std::future::{pending, poll_fn};
 use std::path::Path;
-use std::task::Poll;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::{Poll, Wake};
 
 use futures_util::FutureExt;
 
+use super::table::CANCELLED_MAX;
 use super::*;
 use crate::base::{OnDrop, TransportError, Why};
 use crate::driver::{Endpoint, HttpCall, Io, RequestStream, Rpc, TsoRequest};
@@ -309,4 +311,160 @@ fn each_client_has_a_seed_of_its_own() {
     assert_eq!(seeds(7), seeds(7));
     let all = [seeds(7), seeds(8)].concat();
     assert_eq!(std::collections::BTreeSet::from_iter(all).len(), 4);
+}
+
+/// The clock and the waker of a loop.
+#[derive(Default)]
+struct TestLoop {
+    now_ms: AtomicU64,
+    wake_ups: AtomicU64,
+}
+
+impl Wake for TestLoop {
+    fn wake(self: Arc<Self>) {
+        self.wake_ups.fetch_add(1, Relaxed);
+    }
+}
+
+fn with_loop() -> (Stepper<Sent>, Arc<TestLoop>) {
+    let test_loop = Arc::new(TestLoop::default());
+    let shared = test_loop.clone();
+    let clock = move || Instant::from_millis(shared.now_ms.load(Relaxed));
+    (
+        Stepper::with_clock(7, clock, test_loop.clone().into()),
+        test_loop,
+    )
+}
+
+#[test]
+fn each_kind_of_work_wakes_a_waiting_loop_once() {
+    let (mut stepper, test_loop) = with_loop();
+    let driver = stepper.driver();
+    let (sender, mut messages) = RequestStream::new();
+    stepper.start(async move {
+        futures_util::StreamExt::next(&mut messages).await;
+        pending().await
+    });
+    let mut wake_ups_by = |work: &mut dyn FnMut()| {
+        while stepper.poll_action().is_some() || stepper.poll_event().is_some() {}
+        assert_ne!(stepper.poll_timeout(), Some(Instant::ZERO));
+        test_loop.wake_ups.store(0, Relaxed);
+        work();
+        test_loop.wake_ups.load(Relaxed)
+    };
+
+    let mut requests = Vec::from([(); 2].map(|()| Box::pin(send(driver.clone(), DEADLINE))));
+    let mut start_requests = || {
+        for request in &mut requests {
+            assert_eq!(request.now_or_never(), None);
+        }
+    };
+    assert_eq!(wake_ups_by(&mut start_requests), 1);
+    assert_eq!(wake_ups_by(&mut || requests.clear()), 1);
+    assert_eq!(wake_ups_by(&mut || driver.spawn(Box::pin(async {}))), 1);
+    assert_eq!(
+        wake_ups_by(&mut || driver.reconnect(&Endpoint::pd("pd"))),
+        1
+    );
+    let message = || Command::Get(Default::default());
+    assert_eq!(wake_ups_by(&mut || sender.send(message())), 1);
+    assert_eq!(wake_ups_by(&mut || _ = driver.now()), 0);
+}
+
+#[test]
+fn clients_read_the_clock_while_timers_wait_for_the_loop() {
+    let (mut stepper, test_loop) = with_loop();
+    let call = start_request(&mut stepper, DEADLINE);
+    test_loop.now_ms.store(DEADLINE.as_millis(), Relaxed);
+    assert_eq!(stepper.driver().now(), DEADLINE);
+    assert_eq!(stepper.poll_result(), None);
+    stepper.handle_timeout(DEADLINE).unwrap();
+    assert_eq!(stepper.poll_result(), Some((call, timed_out(false))));
+}
+
+#[test]
+fn only_polled_actions_that_end_without_a_reply_are_reported() {
+    let (mut stepper, _) = with_loop();
+    let [cancelled_call, ..] = [(); 4].map(|()| start_request(&mut stepper, DEADLINE));
+    let [cancelled, replied, expired] = [(); 3].map(|()| stepper.poll_action().unwrap().0);
+    stepper.cancel(cancelled_call).unwrap();
+    stepper.handle_reply(replied, response()).unwrap();
+    stepper.handle_timeout(DEADLINE).unwrap();
+    while stepper.poll_result().is_some() {}
+
+    assert_eq!(stepper.poll_timeout(), Some(DEADLINE));
+    assert_eq!(stepper.poll_event(), Some(StepperEvent::Ended(cancelled)));
+    assert_eq!(stepper.poll_event(), Some(StepperEvent::Ended(expired)));
+    assert_eq!(stepper.poll_event(), None);
+    assert_eq!(stepper.poll_timeout(), None);
+}
+
+#[test]
+fn a_stepper_without_a_clock_records_events_from_their_first_poll() {
+    let mut stepper = Stepper::<()>::new(7);
+    stepper.driver().reconnect(&Endpoint::store(1, "s1"));
+    assert_eq!(stepper.poll_timeout(), None);
+    assert_eq!(stepper.poll_event(), None);
+    stepper.driver().reconnect(&Endpoint::store(2, "s2"));
+    assert_eq!(
+        stepper.poll_event(),
+        Some(StepperEvent::Reconnect("s2".into()))
+    );
+}
+
+#[test]
+fn cancelled_actions_without_a_deadline_take_bounded_memory_and_accept_a_reply() {
+    let (mut stepper, _, running) = with_polled_request();
+    let mut cancel_many = || {
+        [(); 4 * CANCELLED_MAX].map(|()| {
+            let call = start_request(&mut stepper, Instant::FAR_FUTURE);
+            let (action, _) = stepper.poll_action().unwrap();
+            stepper.cancel(call).unwrap();
+            action
+        })
+    };
+    let cancelled = cancel_many();
+    let growth = allocation_counter::measure(|| _ = cancel_many()).bytes_current;
+    assert!(growth < 2_000, "{growth}");
+
+    for action in cancelled {
+        stepper.handle_reply(action, response()).unwrap();
+    }
+    stepper.handle_reply(running, response()).unwrap();
+    assert!(stepper.poll_result().unwrap().1.is_ok());
+}
+
+#[test]
+fn a_request_that_waits_for_its_connection_counts_as_unsent() {
+    let (mut stepper, _) = with_loop();
+    let driver = stepper.driver();
+    let [_, waiting_call, sent_call] = [(); 3].map(|()| start_request(&mut stepper, DEADLINE));
+    let [withdrawn, waiting, sent] = [(); 3].map(|()| stepper.poll_action().unwrap().0);
+    for action in [withdrawn, waiting, sent] {
+        stepper.handle_connecting(action);
+    }
+
+    assert!(driver.withdraw(withdrawn));
+    assert!(!stepper.handle_connected(withdrawn));
+    assert_eq!(stepper.poll_event(), Some(StepperEvent::Ended(withdrawn)));
+    stepper.poll_result().unwrap().1.unwrap_err();
+
+    assert!(stepper.handle_connected(sent));
+    assert!(!driver.withdraw(sent));
+
+    stepper.handle_timeout(DEADLINE).unwrap();
+    assert_eq!(
+        stepper.poll_result(),
+        Some((waiting_call, timed_out(false)))
+    );
+    assert_eq!(stepper.poll_result(), Some((sent_call, timed_out(true))));
+    assert!(!stepper.handle_connected(waiting));
+}
+
+#[test]
+fn the_driver_claims_spaced_timestamps_only_after_they_are_declared() {
+    let mut stepper = Stepper::<()>::new(7);
+    assert!(!stepper.driver().spaces_timestamps());
+    stepper.set_spaces_timestamps(true);
+    assert!(stepper.driver().spaces_timestamps());
 }

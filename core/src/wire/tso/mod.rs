@@ -2,8 +2,10 @@
 //! owns the TSO stream and the waiting tasks call it behind one short lock. (client-go:
 //! `tsoDispatcher` and `tsoStream` of PD's Go client)
 //!
-//! It has no stream, clock, message types, leader discovery or timers. Each waiter watches its own
-//! deadline and [cancels](TsoBatcher::cancel) its request.
+//! It has no stream, clock, leader discovery or timers. Each waiter watches its own deadline and
+//! [cancels](TsoBatcher::cancel) its request.
+//! [`TsoRequest::encode`](crate::driver::TsoRequest::encode)
+//! and [`TsoGrant::decode`] convert the messages of the stream.
 //!
 //! One stream carries all timestamps. More streams would save less than a round trip, and add load
 //! to PD.
@@ -25,12 +27,14 @@
 //! PD serves the requests of a stream in order, also if it forwards them, so a response belongs to
 //! the oldest batch. Batches that overlap are not compared: their callers are concurrent.
 
+mod grant;
 mod pace;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::grant::TsoGrant;
 use self::pace::Pace;
 use crate::base::time::LOGICAL_BITS;
 use crate::base::{Instant, Timestamp, TransportError};
@@ -110,19 +114,6 @@ pub struct TsoDone<T> {
     pub completion: T,
     /// The timestamp, or the transport error.
     pub result: Result<Timestamp, TransportError>,
-}
-
-/// A response of the timestamp oracle: the last of `count` timestamps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TsoGrant {
-    /// Milliseconds since the Unix epoch.
-    pub physical: i64,
-    /// The counter of the last timestamp.
-    pub logical: i64,
-    /// The number of timestamps.
-    pub count: u32,
-    /// The number of low bits of the counter that are a fixed suffix. Current PD versions send 0.
-    pub suffix_bits: u32,
 }
 
 /// An invalid response of the timestamp oracle. It ends the stream.

@@ -1,23 +1,28 @@
 //! Recognizes a connection to the wrong store in calls that never get `StoreNotMatch`.
-//!
-//! Open calls continue on that connection. The core ends the call of a change feed that gets only
-//! errors.
 
-use tikv_core::wire::{Response, ServingStatus};
 use tikv_proto::cdcpb::{self, event::Event};
 
-/// Whether the first response of a call to `store` suggests that the next one needs a new
-/// connection. The name of a store can lead to another server for some time.
-pub(crate) fn is_suspected(first: &Response, store: Option<u64>) -> bool {
-    match first {
-        // A store that is down gets only health checks, and its name may lead to its successor by
-        // now.
-        Response::HealthCheck(health) => health.status() != ServingStatus::Serving,
-        Response::ChangeData(message) => message.events.iter().any(|event| match &event.event {
-            Some(Event::Error(error)) => is_suspected_by_feed(error, store),
-            Some(Event::Entries(_)) | None => false,
-        }),
-        _ => false,
+use super::command::{Response, ServingStatus};
+
+impl Response {
+    /// Whether this first response of a gRPC call to `store` may come from another server, because
+    /// the store's name has resolved to an outdated address.
+    ///
+    /// A transport then opens a new connection for its next call. It lets open calls continue: the
+    /// client itself ends the stream of a change feed that gets only errors.
+    pub fn suggests_wrong_store(&self, store: Option<u64>) -> bool {
+        match self {
+            // A store that is down gets only health checks, and its name may lead to its successor by
+            // now.
+            Response::HealthCheck(health) => health.status() != ServingStatus::Serving,
+            Response::ChangeData(message) => {
+                message.events.iter().any(|event| match &event.event {
+                    Some(Event::Error(error)) => is_suspected_by_feed(error, store),
+                    Some(Event::Entries(_)) | None => false,
+                })
+            }
+            _ => false,
+        }
     }
 }
 
@@ -39,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn these_errors_of_a_feed_may_come_from_another_store() {
+    fn a_feed_error_suggests_a_wrong_store_unless_an_outdated_cache_or_load_explains_it() {
         macro_rules! error {
             ($field:ident: $value:expr) => {
                 cdcpb::Error {
