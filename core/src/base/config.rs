@@ -539,7 +539,7 @@ impl ProtocolConfig {
         if let Some(breaker) = &self.pd.circuit_breaker {
             breaker.validate()?;
         }
-        // It is also sent as an HTTP header.
+        // The name is also sent as an HTTP header.
         if let Some(name) = &self.pd.caller_component
             && (name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()))
         {
@@ -547,7 +547,19 @@ impl ProtocolConfig {
                 "pd.caller_component is {name:?}, it must be printable ASCII without spaces"
             ));
         }
-        let (limit, timeout) = (self.requests.write_execution_limit, self.requests.timeout);
+        self.validate_keyspace()?;
+
+        let limit = self.requests.write_execution_limit;
+        let timeout = self.requests.timeout;
+        if limit >= timeout {
+            return invalid(format!(
+                "requests.write_execution_limit ({limit:?}) must be below requests.timeout ({timeout:?}): set both"
+            ));
+        }
+        Ok(())
+    }
+
+    fn validate_keyspace(&self) -> Result<()> {
         match &self.keyspace {
             Some(Keyspace::Name(name)) if name.is_empty() => {
                 invalid("the name of the keyspace is empty; the default one is Keyspace::DEFAULT")
@@ -555,15 +567,14 @@ impl ProtocolConfig {
             Some(Keyspace::Id(id)) if *id > ID_MAX => {
                 invalid(format!("keyspace {id} can't exist: ids have 24 bits"))
             }
-            _ if limit >= timeout => invalid(format!(
-                "requests.write_execution_limit ({limit:?}) must be below requests.timeout ({timeout:?}): set both"
-            )),
             _ => Ok(()),
         }
     }
 
     fn validate_durations(&self) -> Result<()> {
-        let (stores, requests, txn) = (&self.stores, &self.requests, &self.txn);
+        let stores = &self.stores;
+        let requests = &self.requests;
+        let txn = &self.txn;
         let ts_interval = self.oracle.low_resolution_interval;
         let write_limit = requests.write_execution_limit;
         for (name, value) in [
@@ -608,7 +619,8 @@ impl ProtocolConfig {
     }
 
     fn validate_sizes(&self) -> Result<()> {
-        let (requests, txn) = (&self.requests, &self.txn);
+        let requests = &self.requests;
+        let txn = &self.txn;
         for (name, value) in [
             ("requests.page_size", requests.page_size as usize),
             ("requests.max_key_bytes", requests.max_key_bytes),
@@ -642,9 +654,10 @@ impl CircuitBreaker {
 }
 
 fn at_least_1_ms(name: &str, value: Duration) -> Result<()> {
-    match value < Duration::from_millis(1) {
-        true => invalid(format!("{name} is {value:?}, the minimum is 1 ms")),
-        false => Ok(()),
+    if value < Duration::from_millis(1) {
+        invalid(format!("{name} is {value:?}, the minimum is 1 ms"))
+    } else {
+        Ok(())
     }
 }
 

@@ -18,53 +18,74 @@ impl Timestamp {
     ///
     /// [`Error::InvalidArgument`]: the text has another format, or no timestamp has this time.
     pub fn from_gc_time(text: &str) -> Result<Self> {
-        let at = unix_ms(text).map(|ms| (ms, Timestamp::new(ms, 0)));
-        match at {
-            Some((ms, at)) if at.physical_ms() == ms => Ok(at),
-            Some(_) | None => Err(Error::invalid_argument(format!(
-                "{text:?} is not a GC time such as \"20181218-19:53:37.000 +0800\""
-            ))),
+        if let Some(ms) = unix_ms(text) {
+            let ts = Timestamp::new(ms, 0);
+            // The physical part has only 46 bits.
+            if ts.physical_ms() == ms {
+                return Ok(ts);
+            }
         }
+        Err(Error::invalid_argument(format!(
+            "{text:?} is not a GC time such as \"20181218-19:53:37.000 +0800\""
+        )))
     }
 }
 
 fn unix_ms(text: &str) -> Option<u64> {
     let mut words = text.split(' ');
-    let (local, offset) = (words.next()?, words.next()?);
+    let local = words.next()?;
+    let offset = words.next()?;
     if words.count() > 1 {
         return None;
     }
+
     let (local, fraction) = local.split_once('.').unwrap_or((local, "0"));
     let (date, time) = local.split_once('-')?;
+    let local_seconds = days_since_1970(digits(date, 8)?)? * 86_400 + seconds_of_day(time)?;
+    Some(to_utc(local_seconds, offset)? * 1000 + fraction_ms(fraction)?)
+}
+
+/// Parses `HH:MM:SS`.
+fn seconds_of_day(time: &str) -> Option<u64> {
     let mut parts = time.split(':');
     let mut part = |max| digits(parts.next()?, 2).filter(|value| *value <= max);
     let seconds = part(23)? * 3600 + part(59)? * 60 + part(59)?;
-    let is_fraction = !fraction.is_empty() && fraction.bytes().all(|it| it.is_ascii_digit());
-    if parts.next().is_some() || !is_fraction {
-        return None;
-    }
-    let millis = digits(&format!("{fraction:0<3.3}"), 3)?;
-    let (sign, offset) = offset.split_at_checked(1)?;
-    let offset = digits(offset, 4).filter(|it| it / 100 <= 24 && it % 100 < 60)?;
-    let offset = offset / 100 * 3600 + offset % 100 * 60;
-    let local = days_since_1970(digits(date, 8)?)? * 86_400 + seconds;
-    let utc = match sign {
-        "+" => local.checked_sub(offset)?,
-        "-" => local + offset,
-        _ => return None,
-    };
-    Some(utc * 1000 + millis)
+    parts.next().is_none().then_some(seconds)
 }
 
-/// A number with exactly so many digits.
+/// Converts the decimals of a second to whole milliseconds.
+fn fraction_ms(fraction: &str) -> Option<u64> {
+    if fraction.is_empty() || !fraction.bytes().all(|it| it.is_ascii_digit()) {
+        return None;
+    }
+    digits(&format!("{fraction:0<3.3}"), 3)
+}
+
+/// Converts a local time to UTC. `offset` is `+HHMM` or `-HHMM`.
+fn to_utc(local_seconds: u64, offset: &str) -> Option<u64> {
+    let (sign, hhmm) = offset.split_at_checked(1)?;
+    let hhmm = digits(hhmm, 4).filter(|it| it / 100 <= 24 && it % 100 < 60)?;
+    let offset_seconds = hhmm / 100 * 3600 + hhmm % 100 * 60;
+    match sign {
+        "+" => local_seconds.checked_sub(offset_seconds),
+        "-" => Some(local_seconds + offset_seconds),
+        _ => None,
+    }
+}
+
+/// Parses a number with exactly `count` digits.
 fn digits(text: &str, count: usize) -> Option<u64> {
-    let is_number = text.len() == count && text.bytes().all(|it| it.is_ascii_digit());
-    text.parse().ok().filter(|_| is_number)
+    if text.len() != count || !text.bytes().all(|it| it.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// `date` has the decimal digits `YYYYMMDD`.
 fn days_since_1970(date: u64) -> Option<u64> {
-    let (year, month, day) = (date / 10_000, date / 100 % 100, date % 100);
+    let year = date / 10_000;
+    let month = date / 100 % 100;
+    let day = date % 100;
     let leap_days = |through: u64| through / 4 - through / 100 + through / 400;
     let years = year.checked_sub(1970)?;
     let february = 28 + leap_days(year) - leap_days(year - 1);
@@ -111,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn only_dates_of_the_calendar_with_a_timestamp_are_accepted() {
+    fn invalid_and_out_of_range_dates_are_refused() {
         let parse = |date| Timestamp::from_gc_time(&format!("{date}-00:00:00.5 +0000")).ok();
         assert_eq!(parse(20000229), Some(Timestamp::new(951_782_400_500, 0)));
         for date in [21000229, 20181301, 20180001, 20180100, 19691231, 99991231] {

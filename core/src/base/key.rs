@@ -222,10 +222,13 @@ pub struct Key(Bytes);
 
 bytes_newtype!(Key, copy_key);
 
-/// One allocation for a short key and all its clones. A `Bytes` of a vector allocates again when it
-/// is first cloned, and each request has a clone of its key.
+/// The longest key that needs only one allocation.
+const INLINE_KEY_LEN: usize = 48;
+
+/// Copies a key, with one allocation for a short key and all its clones. A `Bytes` of a vector
+/// allocates again when it is first cloned, and each request has a clone of its key.
 fn copy_key(bytes: &[u8]) -> Bytes {
-    Bytes::from_owner(SmallVec::<[u8; 48]>::from_slice(bytes))
+    Bytes::from_owner(SmallVec::<[u8; INLINE_KEY_LEN]>::from_slice(bytes))
 }
 
 impl Key {
@@ -334,7 +337,8 @@ impl KvPair {
     ///
     /// ```
     /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
-    /// let (mut rows, mut unpaid) = (snapshot.scan("order/".."order0"), Vec::new());
+    /// let mut rows = snapshot.scan("order/".."order0");
+    /// let mut unpaid = Vec::new();
     /// while let Some(row) = rows.try_next().await? {
     ///     if row.value() == "unpaid" {
     ///         unpaid.push(row.copied());
@@ -606,7 +610,7 @@ mod tests {
     use quickcheck::quickcheck;
 
     #[test]
-    fn a_scan_downwards_begins_below_a_key() {
+    fn a_reverse_scan_swaps_its_bounds_and_never_starts_at_the_empty_key() {
         let bounds = |range: KeyRange, reverse| {
             let (first, second) = range.wire_bounds(reverse);
             (first.len(), second.len())
@@ -654,7 +658,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inverted_range_is_empty_and_harmless_in_a_map() {
+    fn an_inverted_range_is_empty_and_does_not_panic_in_a_map() {
         let map: std::collections::BTreeMap<Key, ()> = [("b".into(), ())].into();
         let range = KeyRange::from("c".."a");
         assert!(range.is_empty());
@@ -672,7 +676,8 @@ mod tests {
         }
 
         fn intersection_is_conjunction(a: Vec<u8>, b: Vec<u8>, c: Vec<u8>, d: Vec<u8>, k: Vec<u8>) -> bool {
-            let (x, y) = (KeyRange::from(a..b), KeyRange::from(c..d));
+            let x = KeyRange::from(a..b);
+            let y = KeyRange::from(c..d);
             x.intersect(&y).contains(&k) == (x.contains(&k) && y.contains(&k))
         }
     }

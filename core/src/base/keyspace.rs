@@ -222,7 +222,7 @@ impl KeyCodec {
     /// Encodes the bounds of a range for PD.
     pub(crate) fn encode_range(self, range: &KeyRange) -> (Bytes, Bytes) {
         let start = match self.prefix {
-            // PD's first region begins there.
+            // PD's first region begins at the empty key, which is not encoded.
             None if range.start().is_empty() => Bytes::new(),
             _ => self.encode_key(range.start()),
         };
@@ -307,10 +307,8 @@ mod tests {
             assert!(public.decode_key(&[b't', 1, 2, 3, 1, 2, 3, 4]).is_err());
         }
         // A key without a prefix belongs to no keyspace, and API v1 leaves it as it is.
-        let (stored, v1) = (
-            [b't', 1, 2, 3, 1, 2, 3, 4],
-            KeyCodec::new(KeyMode::Txn, None),
-        );
+        let stored = [b't', 1, 2, 3, 1, 2, 3, 4];
+        let v1 = KeyCodec::new(KeyMode::Txn, None);
         assert_eq!(Keyspace::of_key(&stored), None);
         assert_eq!(
             (v1.prefix(), decode(v1, &stored)),
@@ -360,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_survive_the_way_to_pd_and_back() {
+    fn region_bounds_round_trip_through_the_encoding_of_pd() {
         for (mode, keyspace) in CODECS {
             let codec = KeyCodec::new(mode, keyspace);
             for (start, end) in [("", ""), ("", "b"), ("a", ""), ("a", "b")] {
@@ -378,8 +376,11 @@ mod tests {
             [] => Bytes::new(),
             key => codec::encode(key),
         };
-        let (before, start, inside) = (b"r\0\0\x01", b"r\0\x10\x92", b"r\0\x10\x92k");
-        let (end, after) = (b"r\0\x10\x93", b"r\x01\0\0");
+        let before = b"r\0\0\x01";
+        let start = b"r\0\x10\x92";
+        let inside = b"r\0\x10\x92k";
+        let end = b"r\0\x10\x93";
+        let after = b"r\x01\0\0";
         for (from, to, range) in [
             (&start[..], &end[..], Some(KeyRange::all())),
             (b"", b"", Some(KeyRange::all())),

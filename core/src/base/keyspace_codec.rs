@@ -139,7 +139,8 @@ impl KeyspaceCodec {
     ///
     /// The range is outside of the keyspace.
     pub fn decode_region_range(&self, start: &[u8], end: &[u8]) -> Result<KeyRange> {
-        let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        let start = Bytes::copy_from_slice(start);
+        let end = Bytes::copy_from_slice(end);
         let range = self.0.decode_range(&start, &end);
         range.ok_or_else(|| {
             self.outside(format_args!("range {:?}", KeyRange::from_wire(start, end)))
@@ -147,7 +148,8 @@ impl KeyspaceCodec {
     }
 
     fn outside(&self, what: std::fmt::Arguments<'_>) -> Error {
-        let (mode, id) = (self.mode(), self.keyspace_id().unwrap_or_default());
+        let mode = self.mode();
+        let id = self.keyspace_id().unwrap_or_default();
         Error::invalid_argument(format!("{what} is outside of keyspace {id} ({mode:?})"))
     }
 }
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_decodes_to_what_was_encoded() {
+    fn keys_and_ranges_round_trip_in_both_encodings() {
         for mode in [KeyMode::Txn, KeyMode::Raw] {
             for id in [None, Some(0), Some(4242), Some(ID_MAX)] {
                 let codec = KeyspaceCodec::new(mode, id).unwrap();
@@ -239,7 +241,10 @@ mod tests {
     fn ranges_are_cut_to_the_keyspace_and_other_keys_are_refused() {
         assert!(KeyspaceCodec::new(KeyMode::Raw, Some(ID_MAX + 1)).is_err());
         let codec = KeyspaceCodec::new(KeyMode::Raw, Some(7)).unwrap();
-        let (before, start, inside, end) = ("r\0\0\x06k", "r\0\0\x07", "r\0\0\x07k", "r\0\0\x08");
+        let before = "r\0\0\x06k";
+        let start = "r\0\0\x07";
+        let inside = "r\0\0\x07k";
+        let end = "r\0\0\x08";
         assert_eq!(codec.encode_range(&("k"..).into()), (inside..end).into());
         assert_eq!(
             codec.encode_region_key(b"k"),

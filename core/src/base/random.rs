@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_one_sequence_of_numbers_in_their_range() {
+    fn the_seed_determines_the_sequence_and_each_number_occurs() {
         let draw = |seed| {
             let random = Random::new(seed);
             [0; 100].map(|_| random.below(5))

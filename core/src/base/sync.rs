@@ -86,7 +86,8 @@ impl Gauge {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(self.1, Relaxed);
+        let Counted(Gauge(count), amount) = self;
+        count.fetch_sub(*amount, Relaxed);
     }
 }
 

@@ -20,7 +20,8 @@ pub fn duration_warning(text: &str) -> Option<String> {
         };
         parts.map(replace).collect()
     };
-    let (minutes, months) = (with_unit("m"), with_unit("months"));
+    let minutes = with_unit("m");
+    let months = with_unit("months");
     if minutes != text {
         return Some(format!(
             "`M` in `{text}` means months; write `{minutes}` for minutes, or `{months}`"
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_doubtful_duration_gets_both_readings() {
+    fn the_warning_for_an_ambiguous_duration_names_both_meanings() {
         for (text, expected) in [
             ("5M", "write `5m` for minutes, or `5months`"),
             (" 1.5 M\n", "write `1.5 m` for minutes, or `1.5 months`"),
@@ -87,7 +88,7 @@ mod tests {
 
     #[cfg(feature = "serde")]
     #[test]
-    fn a_doubtful_size_gets_both_readings() {
+    fn the_warning_for_an_ambiguous_size_names_both_meanings() {
         for (text, expected) in [
             ("100Mb", "divide by 8 for bits, or write `100MB`"),
             ("1 Gib", "divide by 8 for bits, or write `1 GiB`"),

@@ -31,7 +31,7 @@ where
     D: Deserializer<'de>,
     T: Deserialize<'de> + TryFrom<u64>,
 {
-    // These formats don't distinguish numbers from strings.
+    // Binary formats don't distinguish numbers from strings.
     if !deserializer.is_human_readable() {
         return T::deserialize(deserializer);
     }
@@ -62,12 +62,14 @@ impl Visitor<'_> for SizeVisitor {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<u64, E> {
-        let size = parse_size(text).inspect(|_| log(size_warning(text)));
-        size.ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
+        let size =
+            parse_size(text).ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))?;
+        log(size_warning(text));
+        Ok(size)
     }
 }
 
-/// A comma is refused: `1,500 KB` has two meanings.
+/// Parses a size in bytes. A comma is refused: `1,500 KB` has two meanings.
 fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
@@ -124,7 +126,7 @@ impl DurationSetting for Option<Duration> {
         #[serde(transparent)]
         struct Written(#[serde(deserialize_with = "deserialize_duration")] Duration);
 
-        Ok(Option::<Written>::deserialize(deserializer)?.map(|written| written.0))
+        Ok(Option::<Written>::deserialize(deserializer)?.map(|Written(duration)| duration))
     }
 }
 
@@ -141,8 +143,11 @@ impl Visitor<'_> for DurationVisitor {
         if overflows(text) || overflows(&text.to_lowercase()) {
             return Err(E::custom("the duration is too large"));
         }
-        let duration = parse_duration(text).inspect(|_| log(duration_warning(text)));
-        duration.ok_or_else(|| match humantime::parse_duration(&text.to_lowercase()) {
+        if let Some(duration) = parse_duration(text) {
+            log(duration_warning(text));
+            return Ok(duration);
+        }
+        Err(match humantime::parse_duration(&text.to_lowercase()) {
             Ok(_) => E::invalid_value(
                 Unexpected::Str(text),
                 &"`m` for minutes or `months`, not `M`",
@@ -167,13 +172,15 @@ fn overflows(mut text: &str) -> bool {
 }
 
 fn parse_duration(text: &str) -> Option<Duration> {
-    humantime::parse_duration(text).ok().or_else(|| {
-        // In `1H 30M`, it may mean minutes or months.
-        let mut units = text.split(|c: char| !c.is_alphabetic());
-        let is_ambiguous = units.any(|unit| unit == "M");
-        let lower = (!is_ambiguous).then(|| text.to_lowercase())?;
-        humantime::parse_duration(&lower).ok()
-    })
+    if let Ok(duration) = humantime::parse_duration(text) {
+        return Some(duration);
+    }
+    // In `1H 30M`, the `M` may mean minutes or months.
+    let mut units = text.split(|c: char| !c.is_alphabetic());
+    if units.any(|unit| unit == "M") {
+        return None;
+    }
+    humantime::parse_duration(&text.to_lowercase()).ok()
 }
 
 /// Logs directly, unlike the rest of the core: no driver exists while a file is read.
@@ -240,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binary_format_has_a_number_of_the_type_of_the_option() {
+    fn a_size_in_a_binary_format_is_read_as_a_plain_number() {
         assert_eq!(deserialize_size(Binary(7)), Ok(7_u32));
     }
 

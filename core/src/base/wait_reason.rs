@@ -174,9 +174,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_stands_in_the_list_at_its_own_place() {
-        for (place, kind) in BackoffKind::ALL.into_iter().enumerate() {
-            assert_eq!(kind as usize, place, "{kind}");
+    fn the_index_of_each_backoff_kind_is_its_discriminant() {
+        for (index, kind) in BackoffKind::ALL.into_iter().enumerate() {
+            assert_eq!(kind as usize, index, "{kind}");
         }
     }
 }

@@ -109,11 +109,11 @@ pub(crate) fn decode_up(bound: &[u8]) -> Bytes {
             continue;
         }
         // The key ends in this group. Padding is zero, so the key includes the last nonzero byte.
-        let least = data
+        let len_by_data = data
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last + 1);
-        let wanted = match rest.get(GROUP) {
+        let len_by_marker = match rest.get(GROUP) {
             None => 0,
             Some(marker) => {
                 let len = (usize::from(*marker) + GROUP).saturating_sub(MARKER_FULL.into());
@@ -122,7 +122,7 @@ pub(crate) fn decode_up(bound: &[u8]) -> Bytes {
                 len + usize::from(is_valid && rest.len() > GROUP + 1)
             }
         };
-        key.put_slice(&data[..least.max(wanted)]);
+        key.put_slice(&data[..len_by_data.max(len_by_marker)]);
         return key.freeze();
     }
 }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_encoding_is_refused() {
+    fn an_invalid_encoding_is_refused() {
         let table: [(&[u8], DecodeError); 5] = [
             (&[], DecodeError::Truncated),
             (&[1, 2, 3, 4, 5, 6, 7, 8], DecodeError::Truncated),
@@ -185,7 +185,7 @@ mod tests {
         }
     }
 
-    /// A bound that is close to what encodings look like.
+    /// An encoded key that has one byte changed, and is then truncated.
     fn nearly_encoded(key: &[u8], change: usize, byte: u8, cut: usize) -> Vec<u8> {
         let mut bound = encode(key).to_vec();
         let len = bound.len();

@@ -87,7 +87,7 @@ pub fn decode_comparable_uvarint(bytes: &[u8]) -> Result<(u64, &[u8]), DecodeErr
     match first {
         0..ZERO => Err(DecodeError::BadMarker(*first)),
         ZERO..=LONG => Ok(((first - ZERO).into(), rest)),
-        _ => long(rest, first - LONG, 0),
+        _ => decode_long(rest, first - LONG, 0),
     }
 }
 
@@ -105,19 +105,20 @@ pub fn encode_comparable_varint(buf: &mut impl BufMut, number: i64) {
 pub fn decode_comparable_varint(bytes: &[u8]) -> Result<(i64, &[u8]), DecodeError> {
     let (first, rest) = bytes.split_first().ok_or(DecodeError::Truncated)?;
     let is_negative = *first < ZERO;
-    let (number, rest) = match is_negative {
-        true => long(rest, ZERO - first, u8::MAX)?,
-        false => decode_comparable_uvarint(bytes)?,
+    let (number, rest) = if is_negative {
+        decode_long(rest, ZERO - first, u8::MAX)?
+    } else {
+        decode_comparable_uvarint(bytes)?
     };
     let number = number as i64;
-    match (number < 0) == is_negative {
-        true => Ok((number, rest)),
-        false => Err(DecodeError::BadMarker(*first)),
+    if (number < 0) != is_negative {
+        return Err(DecodeError::BadMarker(*first));
     }
+    Ok((number, rest))
 }
 
-/// Reads the last `len` bytes of a number whose others are all `fill`.
-fn long(bytes: &[u8], len: u8, fill: u8) -> Result<(u64, &[u8]), DecodeError> {
+/// Reads the last `len` bytes of a number whose other bytes are all `fill`.
+fn decode_long(bytes: &[u8], len: u8, fill: u8) -> Result<(u64, &[u8]), DecodeError> {
     let len = usize::from(len);
     let (last, rest) = bytes.split_at_checked(len).ok_or(DecodeError::Truncated)?;
     let mut number = [fill; 8];
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_an_error() {
+    fn a_truncated_or_out_of_range_number_is_an_error() {
         for bytes in [&[][..], &[0xF9, 1], &[0x06, 0xFF]] {
             assert_eq!(decode_comparable_varint(bytes), Err(DecodeError::Truncated));
         }
@@ -175,21 +176,23 @@ mod tests {
         let negative = [0x07, 0xFF];
         assert_eq!(decode_comparable_uvarint(&negative).err(), bad_marker(7));
         // Above the largest signed number, and below the smallest.
-        let (above, below) = ([0xFF; 9], [0; 9]);
+        let above = [0xFF; 9];
+        let below = [0; 9];
         assert_eq!(decode_comparable_varint(&above).err(), bad_marker(0xFF));
         assert_eq!(decode_comparable_varint(&below).err(), bad_marker(0));
     }
 
     type Read<T> = fn(&[u8]) -> Result<(T, &[u8]), DecodeError>;
 
-    /// Checks an encoding of two numbers: their order, and that they come back.
+    /// Checks an encoding of two numbers: their order, and the round trip.
     fn check<T: Copy + Ord>(
         write: fn(&mut Vec<u8>, T),
         read: Read<T>,
         (a, b): (T, T),
         descends: bool,
     ) -> bool {
-        let (one, other) = (encoded(write, a), encoded(write, b));
+        let one = encoded(write, a);
+        let other = encoded(write, b);
         let order = if descends { b.cmp(&a) } else { a.cmp(&b) };
         let followed = [&one[..], &[9]].concat();
         one.cmp(&other) == order && read(&followed) == Ok((a, &[9]))

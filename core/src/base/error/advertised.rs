@@ -41,7 +41,7 @@ impl RequestFailure {
 }
 
 impl Error {
-    /// Adds the advice if this is a failure to connect. Only then `advertiser` is called.
+    /// Adds the advice if this is a failure to connect. `advertiser` is called only in that case.
     pub(crate) fn advertised_by(mut self, advertiser: impl FnOnce() -> Option<Advertiser>) -> Self {
         if let Error::Transport(failure) = &mut self
             && let TransportError::Connect { .. } | TransportError::Deadline { sent: false, .. } =
@@ -57,7 +57,10 @@ impl Error {
 /// Whether this process has run out of file descriptors or waits for its name servers, which says
 /// nothing about the address. The text is that of the operating system, or of the driver's advice.
 fn is_local(error: &TransportError) -> bool {
-    matches!(error, TransportError::Connect { message, .. } if message.contains("open files") || message.contains("DNS lookup"))
+    let TransportError::Connect { message, .. } = error else {
+        return false;
+    };
+    message.contains("open files") || message.contains("DNS lookup")
 }
 
 #[cfg(test)]
@@ -66,7 +69,8 @@ mod tests {
 
     #[test]
     fn only_a_failure_to_connect_gets_the_advice() {
-        let (address, message) = (|| "a:1".into(), || "no".into());
+        let address = || "a:1".into();
+        let message = || "no".into();
         let deadline = |sent| TransportError::Deadline {
             address: address(),
             sent,

@@ -42,8 +42,8 @@ pub struct CommitToken {
 }
 
 impl CommitToken {
-    /// Checks that it is from the cluster and the keyspace of a client. Any other would find no
-    /// record of the transaction, and report it as not committed.
+    /// Checks that the token is from the cluster and the keyspace of a client. Any other client
+    /// would find no record of the transaction, and report it as not committed.
     pub(crate) fn check_origin(&self, cluster_id: u64, keyspace_id: Option<u32>) -> Result<()> {
         let name = |id: Option<u32>| id.map_or("no keyspace".into(), |id| format!("keyspace {id}"));
         let (of_token, of_client) = if self.cluster_id != cluster_id {
@@ -97,12 +97,13 @@ impl fmt::Display for CommitToken {
         let keyspace = self
             .keyspace_id
             .map_or(NO_KEYSPACE.into(), |id| id.to_string());
-        let (cluster, start_ts) = (self.cluster_id, self.start_ts.as_u64());
+        let cluster = self.cluster_id;
+        let start_ts = self.start_ts.as_u64();
         let mut text = format!("{PREFIX}.{VERSION}.{cluster}.{keyspace}.{start_ts}.");
         write!(text, "{}.", self.max_commit_ts.as_u64())?;
-        self.primary
-            .iter()
-            .try_for_each(|byte| write!(text, "{byte:02x}"))?;
+        for byte in self.primary.iter() {
+            write!(text, "{byte:02x}")?;
+        }
         write!(f, "{text}.{:08x}", crc32fast::hash(text.as_bytes()))
     }
 }
@@ -155,9 +156,10 @@ mod tests {
     use super::*;
 
     quickcheck::quickcheck! {
-        fn a_token_survives_as_text(ids: (u64, Option<u32>), ts: u64, key: Vec<u8>) -> bool {
+        fn a_token_round_trips_as_text(ids: (u64, Option<u32>), ts: u64, key: Vec<u8>) -> bool {
             let (cluster_id, keyspace_id) = ids;
-            let (start_ts, primary) = (ts.max(1).into(), Key::from(key));
+            let start_ts = ts.max(1).into();
+            let primary = Key::from(key);
             let max_commit_ts = (ts / 2).into();
             let token = CommitToken { cluster_id, keyspace_id, start_ts, max_commit_ts, primary };
             token.to_string().parse() == Ok(token)

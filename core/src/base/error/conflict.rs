@@ -49,42 +49,44 @@ impl WriteConflict {
 
 impl fmt::Display for WriteConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (start_ts, other) = (self.start_ts, self.conflict_start_ts);
+        let start_ts = self.start_ts;
+        let other = self.conflict_start_ts;
+        let at = self.conflict_commit_ts;
         write!(f, "write conflict on key {}: ", Escaped::new(&self.key))?;
-        match self.conflict_commit_ts {
-            _ if self.reason == ConflictReason::SelfRolledBack => write!(
+        match self.reason {
+            ConflictReason::SelfRolledBack => write!(
                 f,
                 "transaction {start_ts} was rolled back, usually because its locks expired, or by `settle`"
             ),
-            _ if self.reason == ConflictReason::ReadCommittedCheck => {
+            ConflictReason::ReadCommittedCheck => {
                 return write!(
                     f,
                     "it is locked, or was written after the read timestamp {start_ts}; read at a newer timestamp"
                 );
             }
-            _ if self.reason == ConflictReason::ReadChanged && other.is_zero() => write!(
+            ConflictReason::ReadChanged if other.is_zero() => write!(
                 f,
                 "it has changed since serializable transaction {start_ts} read it, or a range that contains it"
             ),
-            _ if self.reason == ConflictReason::ReadChanged => write!(
+            ConflictReason::ReadChanged => write!(
                 f,
                 "transaction {other} is committing it, and serializable transaction {start_ts} has read it, or a range that contains it"
             ),
-            Timestamp::ZERO => write!(
+            _ if self.is_with_lock() => write!(
                 f,
                 "transaction {other} has locked it, and this one started at {start_ts}"
             ),
-            at if self.reason == ConflictReason::PessimisticRetry => {
+            ConflictReason::PessimisticRetry => {
                 return write!(
                     f,
                     "it was written at {at}, after the for_update_ts of the lock request; lock the key again with a newer for_update_ts, or retry in a new transaction"
                 );
             }
-            at if other.is_zero() => write!(
+            _ if other.is_zero() => write!(
                 f,
                 "it was written at {at}, after this transaction started at {start_ts}"
             ),
-            at => write!(
+            _ => write!(
                 f,
                 "transaction {other} wrote it at {at}, after this one started at {start_ts}"
             ),
@@ -174,7 +176,8 @@ pub struct Locked {
     // The check of the released API skips a hidden field, unless rustdoc sees it as deprecated.
     #[cfg_attr(doc, deprecated)]
     pub lock_type: kvrpcpb::Op,
-    /// The number of keys that its transaction locks in the region, as that reported it.
+    /// The number of keys that its transaction locks in the region, as reported by that
+    /// transaction.
     pub txn_size: u64,
     /// The timestamp at which the key was locked; `None` if its transaction is optimistic.
     pub for_update_ts: Option<Timestamp>,
@@ -243,10 +246,10 @@ impl fmt::Display for Locked {
             Escaped::part(&self.primary),
             self.ttl
         )?;
-        match self.waited.is_zero() {
-            true => Ok(()),
-            false => write!(f, "; gave up after {:?}", self.waited),
+        if !self.waited.is_zero() {
+            write!(f, "; gave up after {:?}", self.waited)?;
         }
+        Ok(())
     }
 }
 

@@ -47,14 +47,17 @@ impl<T: Display> Display for Escaped<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();
         write!(text, "{}", self.text)?;
-        if fitting(text.chars(), self.max_bytes) == text.len() {
+        if fitting_len(text.chars(), self.max_bytes) == text.len() {
             return write_escaped(f, &text);
         }
         // The end of a message has its cause or the next step.
         let half = (self.max_bytes - GAP.len()) / 2;
-        write_escaped(f, &text[..fitting(text.chars(), half)])?;
+        write_escaped(f, &text[..fitting_len(text.chars(), half)])?;
         f.write_str(GAP)?;
-        write_escaped(f, &text[text.len() - fitting(text.chars().rev(), half)..])
+        write_escaped(
+            f,
+            &text[text.len() - fitting_len(text.chars().rev(), half)..],
+        )
     }
 }
 
@@ -65,16 +68,21 @@ pub fn needs_escape(char: char) -> bool {
 }
 
 /// The unescaped length of the first characters that fit into `max_bytes` when they are escaped.
-fn fitting(chars: impl Iterator<Item = char>, max_bytes: usize) -> usize {
-    let mut printed = 0;
-    let fits = |char: &char| {
-        printed += match needs_escape(*char) {
-            true => escape(*char).len(),
-            false => char.len_utf8(),
+fn fitting_len(chars: impl Iterator<Item = char>, max_bytes: usize) -> usize {
+    let mut len = 0;
+    let mut escaped_len = 0;
+    for char in chars {
+        escaped_len += if needs_escape(char) {
+            escape(char).len()
+        } else {
+            char.len_utf8()
         };
-        printed <= max_bytes
-    };
-    chars.take_while(fits).map(char::len_utf8).sum()
+        if escaped_len > max_bytes {
+            break;
+        }
+        len += char.len_utf8();
+    }
+    len
 }
 
 fn write_escaped(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
@@ -87,9 +95,10 @@ fn write_escaped(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
 }
 
 fn escape(char: char) -> String {
-    match char.is_ascii() {
-        true => (char as u8).escape_ascii().to_string(),
-        false => char.escape_unicode().to_string(),
+    if char.is_ascii() {
+        (char as u8).escape_ascii().to_string()
+    } else {
+        char.escape_unicode().to_string()
     }
 }
 

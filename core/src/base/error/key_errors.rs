@@ -1,8 +1,8 @@
 //! Key errors of TiKV that have no variant of their own.
 //!
 //! Programs match them as `Aborted` and `Protocol`, and these variants can't get another field. So
-//! both ends of the message identify them, and only this file writes these. A server's text can't
-//! match: a message that quotes one has other words of this client at one end at least.
+//! a fixed prefix and suffix of the message identify each error, and only this file writes them. A
+//! server's text can't match: the client adds its own words to at least one end of a quoted text.
 
 use std::fmt::Display;
 use std::sync::Arc;

@@ -550,8 +550,10 @@ impl fmt::Display for RequestFailure {
             Some(store) => write!(f, "store {store}: {}", self.error),
             None => write!(f, "PD: {}", self.error),
         }?;
-        self.advertiser
-            .map_or(Ok(()), |advice| write!(f, "; {advice}"))
+        if let Some(advice) = self.advertiser {
+            write!(f, "; {advice}")?;
+        }
+        Ok(())
     }
 }
 
@@ -721,7 +723,10 @@ impl fmt::Display for RegionRefusal {
         if !message.is_empty() && **message != **error {
             write!(f, " ({})", Escaped::new(message))?;
         }
-        refusal::step_after_region_error(error).map_or(Ok(()), |step| write!(f, "; {step}"))
+        if let Some(step) = refusal::step_after_region_error(error) {
+            write!(f, "; {step}")?;
+        }
+        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ fn an_error_is_small() {
 }
 
 #[test]
-fn what_may_be_tried_again_is_never_undetermined() {
+fn a_retryable_error_is_never_undetermined() {
     let conflict = conflict("k");
     assert!(conflict.is_retryable() && conflict.is_conflict() && !conflict.is_undetermined());
     let lost = Error::Undetermined(Box::new(Undetermined::new(5.into(), 9.into(), conflict)));
@@ -18,7 +18,7 @@ fn what_may_be_tried_again_is_never_undetermined() {
 }
 
 #[test]
-fn texts_name_key_cause_and_next_step() {
+fn messages_name_the_key_the_cause_and_the_next_step() {
     assert_eq!(
         conflict("k\n").to_string(),
         "write conflict on key k\\n: transaction 7 has locked it, and this one started at 5; \

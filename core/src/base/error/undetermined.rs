@@ -43,7 +43,8 @@ impl Undetermined {
 /// Compares the public fields, so an error can equal one from [`new`](Self::new).
 impl PartialEq for Undetermined {
     fn eq(&self, other: &Self) -> bool {
-        (self.start_ts, self.commit_ts) == (other.start_ts, other.commit_ts)
+        self.start_ts == other.start_ts
+            && self.commit_ts == other.commit_ts
             && self.cause == other.cause
     }
 }
@@ -51,13 +52,15 @@ impl PartialEq for Undetermined {
 impl fmt::Display for Undetermined {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("execution result undetermined: ")?;
-        let (start_ts, commit_ts) = (self.start_ts, self.commit_ts);
-        match start_ts.is_zero() {
-            true => f.write_str("the request may have taken effect")?,
-            false => {
-                let transaction = "the transaction with start timestamp";
-                write!(f, "{transaction} {start_ts} may be committed")?;
-            }
+        let start_ts = self.start_ts;
+        let commit_ts = self.commit_ts;
+        if start_ts.is_zero() {
+            f.write_str("the request may have taken effect")?;
+        } else {
+            write!(
+                f,
+                "the transaction with start timestamp {start_ts} may be committed"
+            )?;
         }
         if !commit_ts.is_zero() {
             write!(f, " at {commit_ts}")?;

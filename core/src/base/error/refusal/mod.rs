@@ -187,7 +187,8 @@ pub(crate) fn rejection(text: &str) -> Error {
     let message = match (refusal, refusal.explanation()) {
         (Refusal::LocksLost, _) => return locks_lost(text),
         (Refusal::KeyTooLarge, Some((problem, step))) => {
-            let (size, limit) = (field(text, "size"), field(text, "limit"));
+            let size = field(text, "size");
+            let limit = field(text, "limit");
             format!("{problem} ({name}, size: {size}, limit: {limit}); {step}")
         }
         (_, Some((problem, step))) => format!("{problem} ({name}); {step}"),
@@ -200,9 +201,10 @@ pub(crate) fn rejection(text: &str) -> Error {
 /// Checks the `error` field of a response that reports a refusal as a text, and success as an empty
 /// one.
 pub(crate) fn refused(text: &str) -> Result<(), Error> {
-    match text.is_empty() {
-        true => Ok(()),
-        false => Err(rejection(text)),
+    if text.is_empty() {
+        Ok(())
+    } else {
+        Err(rejection(text))
     }
 }
 
@@ -240,23 +242,28 @@ fn summary_with(text: &str, is_redacted: bool) -> &str {
     if let Some((name, _)) = recognize(text) {
         return name;
     }
-    match nest(text) {
-        (names, _) if names.last().is_some_and(|name| *name != "Other") => names[names.len() - 1],
-        _ if is_redacted && !text.is_empty() => "a text that may contain keys (`redact_keys`)",
-        (names, rest) => {
-            let free = before_fields(rest);
-            match names.is_empty() {
-                true => free,
-                false => free.trim_end_matches(')').trim_matches('"'),
-            }
-        }
+    let (names, rest) = split_type_names(text);
+    if let Some(&innermost) = names.last()
+        && innermost != "Other"
+    {
+        return innermost;
+    }
+    if is_redacted && !text.is_empty() {
+        return "a text that may contain keys (`redact_keys`)";
+    }
+
+    let free_text = before_fields(rest);
+    if names.is_empty() {
+        free_text
+    } else {
+        free_text.trim_end_matches(')').trim_matches('"')
     }
 }
 
 /// The known error type that a text is about, and its meaning.
 fn recognize(text: &str) -> Option<(&'static str, Refusal)> {
     let known = |name: &str| NAMES.iter().find(|(known, _)| *known == name).copied();
-    let (names, rest) = nest(text);
+    let (names, rest) = split_type_names(text);
     let sentence = SENTENCES.iter().find(|(start, _)| text.starts_with(start));
     // Free text may quote the debug output of another error.
     let quoted = || {
@@ -267,27 +274,32 @@ fn recognize(text: &str) -> Option<(&'static str, Refusal)> {
         Some((_, name)) => known(name)?,
         None => names.into_iter().rev().find_map(known).or_else(quoted)?,
     };
-    if name != API_VERSION {
-        return Some((name, refusal));
+    if name == API_VERSION {
+        return Some((name, api_version_refusal(text)));
     }
+    Some((name, refusal))
+}
+
+/// Classifies `ApiVersionNotMatched` by the versions of the storage and of the request.
+fn api_version_refusal(text: &str) -> Refusal {
+    // The sentence and the debug output have different field names, and a text has only one form.
     let version = |names: [&str; 2]| names.map(|name| field(text, name)).concat();
     let storage = version(["storage", "storage_api_version"]).to_ascii_lowercase();
     let request = version(["request", "req_api_version"]).to_ascii_lowercase();
-    let refusal = match (storage.as_str(), request.as_str()) {
+    match (storage.as_str(), request.as_str()) {
         ("v1" | "v1ttl", "v2") => Refusal::KeyspaceUnexpected,
         ("v1ttl", _) => Refusal::RawOnly,
         _ => Refusal::KeyspaceMissing,
-    };
-    Some((name, refusal))
+    }
 }
 
 /// The names of the nested types with which debug output begins, outermost first, and the text
 /// after them.
-fn nest(mut text: &str) -> (Vec<&str>, &str) {
+fn split_type_names(mut text: &str) -> (Vec<&str>, &str) {
     let mut names = Vec::new();
     loop {
         let (name, rest) = text.split_at(word(text).len());
-        // Keys in hexadecimal have no small letters.
+        // Keys in hexadecimal have no lowercase letters.
         let is_name = name.starts_with(|char: char| char.is_ascii_uppercase())
             && name.contains(|char: char| char.is_ascii_lowercase());
         let is_last = rest.is_empty() || rest.starts_with(')') || rest.starts_with(" {");

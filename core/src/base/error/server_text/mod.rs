@@ -19,7 +19,7 @@ pub(crate) enum ServerText {
     RateLimit,
     /// The HTTP status of a rate limit, or of a server or a proxy that is unavailable.
     HttpUnavailable,
-    /// etcd, which stores PD's data, has failed in a way that passes. Its other errors refuse the
+    /// etcd, which stores PD's data, has a transient failure. Its other errors refuse the
     /// request itself, or need an operator.
     EtcdTransient,
     /// PD got no response from etcd, or its transaction there has conflicted.
@@ -48,17 +48,17 @@ pub(crate) enum ServerText {
     /// The message of a gRPC status with which a store refuses the name in a client's certificate,
     /// before it reads the request.
     CommonNameRefused,
-    /// A region error that has no other sign of that.
+    /// The message of a region error for an exceeded deadline, if no field of the error says so.
     CommandDeadline,
     /// A store takes the timestamp of the request to be in the future.
     InvalidMaxTs,
     /// A store gave up waiting for its snapshot, in the error of a raw command.
     SnapshotTimeout,
-    /// The same in a key error.
+    /// A store gave up waiting for its snapshot, in a key error.
     SnapshotTimeoutType,
 }
 
-/// The part of a message in which a text counts.
+/// The part of a message in which a text is searched for.
 #[derive(Clone, Copy)]
 enum TextPosition {
     Anywhere,
@@ -95,6 +95,12 @@ impl ServerText {
         matches!(error, Error::Pd { message, .. } if self.is_in(message))
     }
 
+    fn texts(self) -> &'static [&'static str] {
+        let (_, texts) = self.rule();
+        texts
+    }
+
+    /// The texts that have this meaning, and their position in a message.
     fn rule(self) -> (TextPosition, &'static [&'static str]) {
         use TextPosition::{Anywhere, FromEtcd, Start, Types, Whole, WithoutEtcd};
         match self {
@@ -196,7 +202,7 @@ pub(crate) fn is_transient(message: &str) -> bool {
 pub(crate) fn redacted(message: &str) -> String {
     let meanings = TRANSIENT.iter().filter(|text| text.is_in(message));
     let known = meanings
-        .flat_map(|text| text.rule().1)
+        .flat_map(|meaning| meaning.texts())
         .find(|text| message.contains(**text));
     let source = if message.contains(ETCD) { ETCD } else { "" };
     format!("{source}{}", known.unwrap_or(&"?"))

@@ -73,7 +73,11 @@ const MESSAGES: &[(&[ServerText], &str)] = &[
 
 /// The meanings of the table, each of which has a message there.
 fn meanings() -> Vec<ServerText> {
-    let mut all: Vec<_> = MESSAGES.iter().flat_map(|row| row.0).copied().collect();
+    let mut all: Vec<_> = MESSAGES
+        .iter()
+        .flat_map(|(meanings, _)| *meanings)
+        .copied()
+        .collect();
     all.sort_by_key(|text| *text as usize);
     all.dedup();
     all
@@ -96,16 +100,17 @@ fn each_text_occurs_in_a_message_of_a_server() {
         .filter(|it| it.trim_start().starts_with("Self::"));
     assert_eq!(meanings().len(), rules.count(), "a meaning has no message");
     for meaning in meanings() {
-        for text in meaning.rule().1.iter().filter(|text| **text != NO_STORE) {
-            let has_it =
-                |row: &(&[ServerText], &str)| row.0.contains(&meaning) && row.1.contains(text);
+        for text in meaning.texts().iter().filter(|text| **text != NO_STORE) {
+            let has_it = |(meanings, message): &(&[ServerText], &str)| {
+                meanings.contains(&meaning) && message.contains(text)
+            };
             assert!(MESSAGES.iter().any(has_it), "{meaning:?}: {text}");
         }
     }
 }
 
 #[test]
-fn only_refusals_that_pass_by_themselves_are_transient() {
+fn outages_are_transient_and_invalid_requests_are_not() {
     for message in [
         "etcdserver: request timed out",
         "etcdserver: request timed out, possibly due to previous leader failure",
