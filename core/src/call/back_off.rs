@@ -42,24 +42,16 @@ impl Call<'_> {
             if left == Some(Duration::ZERO) {
                 return Err(self.backoff.give_up(kind, cause, now));
             }
+
             let cap = earliest(cap, left);
             io.expect_wait(is_lock_wait(kind));
-            let target = cause.region_and_store();
+            let (region, store) = cause.region_and_store();
             let awaited = awaited_services(kind, &cause);
             let random = self.call_options.random();
             self.backoff.has_budget = self.uses_default_limits(kind);
             let delay = self.backoff.next(kind, cause, cap, now, random)?;
-            if let Some(cause) = self.backoff.last_cause() {
-                io.report_retry(kind, delay, cause);
-                if let Some(shared) = &self.call_options.backoff_cause
-                    && !self.is_background
-                {
-                    shared.set(cause.clone());
-                }
-                let failures = self.backoff.failures();
-                let attempts = self.backoff.attempts();
-                io.report_if_slow(failures, attempts, target, Duration::ZERO, Some(cause));
-            }
+            self.report_backoff(kind, delay, region, store);
+
             let timer = self.timer();
             let end = self.sleep(kind, awaited, now, delay).await;
             timer.stop(self, |pause| Measure::Backoff { kind, pause });
@@ -74,6 +66,30 @@ impl Call<'_> {
         })
     }
 
+    /// Reports a backoff to the log, and its cause to the calls that wait for this one.
+    fn report_backoff(
+        &self,
+        kind: BackoffKind,
+        delay: Duration,
+        region: Option<u64>,
+        store: Option<u64>,
+    ) {
+        let Some(cause) = self.backoff.last_cause() else {
+            return;
+        };
+        let io = self.io;
+        io.report_retry(kind, delay, cause);
+        if let Some(shared) = &self.call_options.backoff_cause
+            && !self.is_background
+        {
+            shared.set(cause.clone());
+        }
+        let failures = self.backoff.failures();
+        let attempts = self.backoff.attempts();
+        let target = (region, store);
+        io.report_if_slow(failures, attempts, target, Duration::ZERO, Some(cause));
+    }
+
     /// Sleeps for `delay`, or until the call may retry after a recovery of an `awaited` service.
     /// Returns the end of the sleep.
     async fn sleep(
@@ -86,7 +102,7 @@ impl Call<'_> {
         let mut until = now + delay;
         let why = Why::Backoff(kind);
         if !awaited.is_empty() && !delay.is_zero() {
-            // A call that has retried early in vain needs newer evidence than its own attempt.
+            // After an early retry has failed, only a newer recovery ends the next backoff early.
             let attempted_at = self.backoff.scheduled_end().max(self.io.began());
             let earliest_end = self.backoff.schedule(now, delay);
             let recoveries = self.call_options.recoveries();
@@ -112,7 +128,8 @@ impl Call<'_> {
     ) -> Option<Duration> {
         if self.is_background || is_requested_wait(kind) {
             return None;
-        } else if !self.call_options.retries {
+        }
+        if !self.call_options.retries {
             return Some(Duration::ZERO);
         }
         let mut limit = self.call_options.retry_timeout?;
@@ -126,8 +143,8 @@ impl Call<'_> {
         Some(until.since(now))
     }
 
-    /// Notes that a request was served, so a later failure has the whole retry timeout again. That
-    /// for locks goes on, since each attempt that meets a lock is served.
+    /// Notes that a request was served, so a later failure has the whole retry timeout again. The
+    /// retry timeout for locks is not reset, since each attempt that meets a lock is served.
     pub(crate) fn on_served(&mut self) {
         self.backoff.on_served();
     }
@@ -154,7 +171,7 @@ mod tests {
     use crate::driver::{Driver, Io};
 
     #[test]
-    fn backing_off_is_one_sleep_that_says_why() {
+    fn a_backoff_sleeps_once_with_its_reason_and_stops_at_the_deadline() {
         let driver = TestDriver::idle();
         let on: Arc<dyn Driver> = driver.clone();
         let io = Io::new(&on, "test");

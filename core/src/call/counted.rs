@@ -4,6 +4,7 @@
 //! use its `Io`, or a handle whose options say that they are steps.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 
@@ -57,14 +58,12 @@ pub(crate) fn counted_stream<T: 'static>(
         let polled = items.poll_next_unpin(cx);
         // The consumer decides how long the stream lasts.
         io.expect_wait(true);
-        polled.map(|item| {
-            match &item {
-                Some(Ok(_)) => {}
-                Some(failed) => io.end(failed),
-                None => io.end(&Ok(())),
-            }
-            item
-        })
+        match &polled {
+            Poll::Pending | Poll::Ready(Some(Ok(_))) => {}
+            Poll::Ready(Some(failed)) => io.end(failed),
+            Poll::Ready(None) => io.end(&Ok(())),
+        }
+        polled
     });
     counted.boxed()
 }

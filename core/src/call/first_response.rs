@@ -17,7 +17,11 @@ use crate::wire::Response;
 pub(crate) struct StreamRest(Mutex<Option<ResponseStream>>);
 
 impl StreamRest {
-    /// `None` if the stream has ended without any response.
+    fn set(&self, responses: ResponseStream) {
+        *self.0.lock() = Some(responses);
+    }
+
+    /// Takes the remaining responses. `None` if the stream has ended without any response.
     pub(crate) fn take(&self) -> Option<ResponseStream> {
         self.0.lock().take()
     }
@@ -37,6 +41,7 @@ impl Call<'_> {
         rpc: Rpc<'_>,
     ) -> Result<Response, TransportError> {
         let rest = self.call_options.stream_rest.as_deref();
+        // Closes the stream of the previous attempt.
         drop(rest.and_then(StreamRest::take));
         let received = self.open_and_receive(rpc).await;
         self.ended_at = self.now();
@@ -44,7 +49,7 @@ impl Call<'_> {
             return Ok(Response::CoprocessorStream(Default::default()));
         };
         if let Some(rest) = rest {
-            *rest.0.lock() = Some(responses);
+            rest.set(responses);
         }
         Ok(first)
     }

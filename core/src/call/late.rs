@@ -30,7 +30,7 @@ pub(crate) struct LateRequests {
     /// arrival.
     limit: Duration,
     /// Counts the late requests of the whole client.
-    all: Gauge,
+    open_in_client: Gauge,
     requests: Mutex<Vec<LateRequest>>,
 }
 
@@ -55,10 +55,10 @@ impl Drop for KeepOpen<'_, '_> {
 }
 
 impl LateRequests {
-    pub(crate) fn new(limit: Duration, all: Gauge) -> Self {
+    pub(crate) fn new(limit: Duration, open_in_client: Gauge) -> Self {
         LateRequests {
             limit,
-            all,
+            open_in_client,
             requests: Mutex::default(),
         }
     }
@@ -74,6 +74,7 @@ impl LateRequests {
         retries: &Backoffer,
         reroute: Option<&dyn Reroute>,
     ) -> Option<Reply> {
+        // The driver gets a later deadline, so that the request can outlive its attempt.
         let deadline = rpc.deadline.max(io.now() + self.limit);
         let sending = io.perform(Action::Send(Rpc { deadline, ..rpc }));
         let sending = sending.rerouted_by(reroute);
@@ -102,18 +103,23 @@ impl LateRequests {
 
     /// Keeps a request open whose sender no longer waits for it.
     pub(super) fn keep(&self, sending: &mut Perform<'_, '_>, request: &PessimisticLockRequest) {
-        if !sending.withdraw()
-            && sending.is_in_flight()
-            && self.all.count() < OPEN_MAX
-            && let Some(reply) = sending.detach()
-        {
-            let keys = request.mutations.iter();
-            self.requests.lock().push(LateRequest {
-                reply,
-                keys: keys.map(|it| Bytes::copy_from_slice(&it.key)).collect(),
-                _counted: self.all.add(1),
-            });
+        if sending.withdraw() {
+            return;
         }
+        if !sending.is_in_flight() || self.open_in_client.count() >= OPEN_MAX {
+            return;
+        }
+        let Some(reply) = sending.detach() else {
+            return;
+        };
+        let mutations = request.mutations.iter();
+        self.requests.lock().push(LateRequest {
+            reply,
+            keys: mutations
+                .map(|it| Bytes::copy_from_slice(&it.key))
+                .collect(),
+            _counted: self.open_in_client.add(1),
+        });
     }
 
     /// Takes the requests out, if there are any.
@@ -121,7 +127,7 @@ impl LateRequests {
         let requests = std::mem::take(&mut *self.requests.lock());
         (!requests.is_empty()).then(|| LateRequests {
             limit: self.limit,
-            all: self.all.clone(),
+            open_in_client: self.open_in_client.clone(),
             requests: Mutex::new(requests),
         })
     }
@@ -130,7 +136,8 @@ impl LateRequests {
     /// keyspace prefix; `None` if no request is left.
     pub(crate) async fn next(&self) -> Option<Vec<Bytes>> {
         poll_fn(|cx| {
-            let (mut requests, mut keys) = (self.requests.lock(), Vec::new());
+            let mut requests = self.requests.lock();
+            let mut keys = Vec::new();
             let open = requests.len();
             requests.retain_mut(|request| {
                 let reply = request.reply.poll(cx);
@@ -139,10 +146,12 @@ impl LateRequests {
                 }
                 reply.is_pending()
             });
-            match open {
-                0 => Poll::Ready(None),
-                _ if requests.len() < open => Poll::Ready(Some(keys)),
-                _ => Poll::Pending,
+            if open == 0 {
+                Poll::Ready(None)
+            } else if requests.len() < open {
+                Poll::Ready(Some(keys))
+            } else {
+                Poll::Pending
             }
         })
         .await

@@ -1,4 +1,4 @@
-//! The rule for time: a call with a timeout keeps trying until then, and no longer.
+//! The time limits of a call. A call with a timeout retries until its deadline, and no longer.
 //!
 //! Default limits, such as backoff budgets and numbers of attempts, exist so that a call without a
 //! timeout ends. [`Limits::uses_defaults`] decides whether they apply. Shared work has a budget of
@@ -12,13 +12,13 @@ use crate::base::config::DEFAULT_BACKOFF_WEIGHT;
 use crate::base::{BackoffKind, Error, Instant, Result, Why, earliest};
 use crate::task::until;
 
-/// After a wait of this length, its cause says more than the failure before it.
+/// A timeout after a wait of this length reports the cause of the wait, not an earlier failure.
 const LONG_WAIT: Duration = Duration::from_millis(250);
 
 /// The limits that a call has been given.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
-    /// It has a deadline, or a caller with one waits for it.
+    /// The call has a deadline, or a caller with a deadline waits for it.
     has_timeout: bool,
     has_retry_timeout: bool,
     /// The program has set `backoff_weight`, or the call can succeed without this step.
@@ -36,7 +36,8 @@ impl Limits {
 impl Call<'_> {
     /// Whether the backoff budget and other default limits end the retries of this kind.
     pub(crate) fn uses_default_limits(&self, kind: BackoffKind) -> bool {
-        let (options, task) = (self.call_options, self.io.task_progress());
+        let options = self.call_options;
+        let task = self.io.task_progress();
         let limits = Limits {
             has_timeout: self.deadline().is_some()
                 || task.is_some_and(|task| task.is_awaited(self.now())),
@@ -53,13 +54,15 @@ impl Call<'_> {
         self.deadline().is_some() && self.may_back_off()
     }
 
-    /// Applies the budget despite a timeout, to a step whose failure leaves other work to do.
+    /// Applies the backoff budget even if the call has a timeout. For a step that must not use up
+    /// the timeout, because the call continues if the step fails.
     pub(crate) fn keeping_budget(mut self) -> Self {
         self.keeps_budget = true;
         self
     }
 
-    /// Removes the deadline of a step in a task, which retries for at least as long as before.
+    /// Removes the deadline of a step in a task. The task counts as awaited until that deadline, so
+    /// the step does not give up any earlier.
     pub(crate) fn outliving_deadline(self) -> Self {
         if let Some(task) = self.io.task_progress() {
             task.await_until(self.deadline());
@@ -68,7 +71,7 @@ impl Call<'_> {
     }
 
     /// Waits for a future, such as shared work, until the call's deadline or for its retry timeout.
-    /// Fails if that has passed, or the driver was closed.
+    /// Fails if either has passed, or the driver was closed.
     pub(crate) async fn wait<F: Future>(&self, waiting_for: Why, future: F) -> Result<F::Output> {
         let ended = until(self.io, self.end_of_wait(waiting_for), waiting_for, future).await;
         ended.map_err(|error| match error {
@@ -78,10 +81,12 @@ impl Call<'_> {
     }
 
     fn end_of_wait(&self, waiting_for: Why) -> Option<Instant> {
-        // No request of a queued call has failed.
+        // The retry timeout does not apply in a queue, since no request has failed.
         let is_queued = matches!(waiting_for, Why::Turn | Why::QueuedReads);
+        if self.is_background || is_queued {
+            return self.deadline();
+        }
         let limit = self.call_options.retry_timeout;
-        let limit = limit.filter(|_| !self.is_background && !is_queued);
         earliest(self.deadline(), limit.map(|limit| self.now() + limit))
     }
 
@@ -95,23 +100,29 @@ impl Call<'_> {
         waiting_for: Why,
         mut join: impl FnMut() -> (F, C),
     ) -> Result<T> {
-        let (began, deadline) = (self.now(), self.end_of_wait(waiting_for));
-        let (mut end, mut failure) = (deadline, None);
+        let began = self.now();
+        let deadline = self.end_of_wait(waiting_for);
+        let mut end = deadline;
+        let mut failure = None;
         loop {
-            let (joined_at, (work, cause)) = (self.now(), join());
+            let joined_at = self.now();
+            let (work, cause) = join();
             let gave_up = match until(self.io, end, waiting_for, work).await {
                 Ok(Err(Error::Unavailable(gave_up))) if !gave_up.waited.is_zero() => gave_up,
                 Err(Error::DeadlineExceeded(_)) => {
                     let is_long = self.now().since(began) >= LONG_WAIT;
                     let last = (is_long || self.backoff.last_cause().is_none()).then(cause);
-                    let failure = failure.filter(|_| end != deadline);
-                    return Err(
-                        failure.unwrap_or_else(|| self.deadline_exceeded(waiting_for, last))
-                    );
+                    return Err(match failure {
+                        // The backoff budget has ended the wait, not the deadline.
+                        Some(failure) if end != deadline => failure,
+                        _ => self.deadline_exceeded(waiting_for, last),
+                    });
                 }
                 ended => return ended?,
             };
-            let (now, kind) = (self.now(), gave_up.reason);
+
+            let now = self.now();
+            let kind = gave_up.reason;
             self.backoff.remember(gave_up.last.clone(), now);
             self.backoff.slept(kind, now.since(joined_at));
             self.backoff.has_budget = self.uses_default_limits(kind);

@@ -77,9 +77,9 @@ pub(crate) struct Call<'a> {
     ended_at: Instant,
     /// The store that got the last request; `None` for PD, or before the first request.
     last_store: Option<u64>,
-    /// Applies to the requests that are divisible.
+    /// The limit on the rows of each scan or batch get request.
     pub(crate) row_limit: RowLimit,
-    /// The rows that the last of those requests has asked for.
+    /// The number of rows that the last such request was for.
     pub(crate) rows_requested: u32,
     /// Takes the lock requests that time out.
     late: Option<&'a LateRequests>,
@@ -205,8 +205,10 @@ impl<'a> Call<'a> {
     /// The time after which a read is sent to another replica; `None` for the client's request
     /// timeout.
     pub(crate) fn attempt_timeout(&self) -> Option<Duration> {
-        let own = self.call_options.reads.attempt_timeout;
-        own.filter(|_| !self.attempt_timeout_disabled)
+        if self.attempt_timeout_disabled {
+            return None;
+        }
+        self.call_options.reads.attempt_timeout
     }
 
     /// Disables the attempt timeout, after no replica has responded within the
@@ -215,8 +217,8 @@ impl<'a> Call<'a> {
         self.attempt_timeout_disabled = true;
     }
 
-    /// The end of the last request of this call, excluding its parts. Right after it, cheaper than
-    /// [`now`](Self::now).
+    /// The end of the last request of this call, excluding its parts. Right after a request, this
+    /// is cheaper than [`now`](Self::now).
     pub(crate) fn ended_at(&self) -> Instant {
         self.ended_at
     }
@@ -284,7 +286,7 @@ impl<'a> Call<'a> {
             if let Command::CoprocessorStream(_) = rpc.command {
                 return boxed(self.first_response(rpc)).await;
             }
-            rpc = self.count(rpc);
+            rpc = self.begin_attempt(rpc);
             if let Some(observers) = self.observers() {
                 return boxed(self.send_observed(observers, rpc, reroute.map(|it| it as _))).await;
             }
@@ -303,7 +305,8 @@ impl<'a> Call<'a> {
         'a: 'r,
     {
         let io: &'r Io<'r> = self.io;
-        let (sent, retries) = (&mut self.has_sent_locks, &self.backoff);
+        let sent = &mut self.has_sent_locks;
+        let retries = &self.backoff;
         let sent = match (self.late, rpc.command) {
             (Some(late), Command::PessimisticLock(lock)) => {
                 return Either::Left(boxed(late.send(io, rpc, lock, sent, retries, reroute)));
@@ -331,12 +334,13 @@ impl<'a> Call<'a> {
     ) -> Result<Response, TransportError> {
         self.ended_at = self.now();
         if self.io.is_slow(self.ended_at) {
-            let (region, store) = (rpc.region(), rpc.to.store_id());
+            let region = rpc.region();
+            let store = rpc.to.store_id();
             let cause = match &reply {
                 Some(Reply::Response(Err(error))) => Some(error.clone().at(store)),
                 _ => None,
             };
-            self.report_slow((region, store), queued(reply.as_ref()), cause);
+            self.report_slow(region, store, queued(reply.as_ref()), cause);
         }
         let response = self.io.response(rpc, reply, self.decoding);
         // A lock request waits in TiKV, and may be repeated without a backoff.
@@ -361,7 +365,7 @@ impl<'a> Call<'a> {
     /// Sends a request with a streaming response, once. The server has to accept it before its
     /// deadline. Fails if the server did not accept it.
     pub(crate) async fn open(&mut self, rpc: Rpc<'_>) -> Result<ResponseStream, TransportError> {
-        let rpc = self.count(rpc);
+        let rpc = self.begin_attempt(rpc);
         match self.observers() {
             None => stream_reply(self.watched(Action::Open(rpc)).await, rpc.to),
             Some(observers) => boxed(self.open_observed(observers, rpc)).await,
@@ -369,7 +373,7 @@ impl<'a> Call<'a> {
     }
 
     /// Counts the request as an attempt, and sets its priority.
-    fn count<'r>(&mut self, mut rpc: Rpc<'r>) -> Rpc<'r> {
+    fn begin_attempt<'r>(&mut self, mut rpc: Rpc<'r>) -> Rpc<'r> {
         self.backoff.count_attempt();
         self.last_store = rpc.to.store_id();
         rpc.priority = self.call_options.priority.in_queue().max(rpc.priority);
@@ -404,7 +408,7 @@ impl<'a> Call<'a> {
         timer.stop(self, Measure::Timestamp);
         self.ended_at = self.now();
         if self.io.is_slow(self.ended_at) {
-            self.report_slow((None, None), Duration::ZERO, None);
+            self.report_slow(None, None, Duration::ZERO, None);
         }
         granted
     }
@@ -412,18 +416,19 @@ impl<'a> Call<'a> {
     /// Reports this call if it is slow after a wait for something other than its own request.
     pub(crate) fn report_if_slow(&self) {
         if self.io.is_slow(self.now()) {
-            self.report_slow((None, None), Duration::ZERO, None);
+            self.report_slow(None, None, Duration::ZERO, None);
         }
     }
 
     fn report_slow(
         &self,
-        target: (Option<u64>, Option<u64>),
+        region: Option<u64>,
+        store: Option<u64>,
         queued: Duration,
         cause: Option<Error>,
     ) {
         self.io
-            .report_slow_wait(&self.backoff, target, queued, cause.as_ref());
+            .report_slow_wait(&self.backoff, (region, store), queued, cause.as_ref());
     }
 }
 

@@ -82,7 +82,8 @@ struct ClientState {
 /// The options of a client that must be equal for its calls to share requests.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct SharedOptions {
-    /// It has the priority, the source, the resource group and the policy for full disks.
+    /// The encoded context, with the priority, the source, the resource group and the policy for
+    /// full disks.
     context: Bytes,
     backoff_weight: Option<NonZeroU32>,
     /// The address of the interceptors and statistics, which each running call keeps alive.
@@ -94,18 +95,17 @@ pub(crate) struct SharedOptions {
 #[derive(Debug)]
 pub(crate) struct SharedDeadline {
     until: Instant,
-    /// The calls inside it that have not ended.
+    /// The nested calls that have not ended.
     pub(crate) pending: Gauge,
     is_lifted: AtomicBool,
 }
 
 impl SharedDeadline {
     pub(crate) fn new(until: Instant) -> Arc<Self> {
-        let (pending, is_lifted) = Default::default();
         Arc::new(SharedDeadline {
             until,
-            pending,
-            is_lifted,
+            pending: Gauge::default(),
+            is_lifted: AtomicBool::new(false),
         })
     }
 
@@ -235,9 +235,14 @@ impl CallOptions {
     /// Changes the read options, of which some are fields of the context.
     pub(crate) fn set_reads(&mut self, change: impl FnOnce(&mut ReadOptions)) {
         change(&mut self.reads);
-        let (reads, level) = (&self.reads, self.reads.isolation.to_wire().into());
-        let fields = (level, reads.task_id, reads.skips_cache);
-        self.set_context(|it| (it.isolation_level, it.task_id, it.not_fill_cache) = fields);
+        let isolation_level = self.reads.isolation.to_wire().into();
+        let task_id = self.reads.task_id;
+        let skips_cache = self.reads.skips_cache;
+        self.set_context(|context| {
+            context.isolation_level = isolation_level;
+            context.task_id = task_id;
+            context.not_fill_cache = skips_cache;
+        });
     }
 
     /// Changes the context of requests to stores.
@@ -282,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_of_the_context_keeps_the_others() {
+    fn setting_one_context_field_keeps_the_other_fields() {
         let mut call_options = CallOptions::new(ProtocolConfig::default(), 7);
         call_options.set_context(|context| context.not_fill_cache = true);
         call_options.set_context(|context| context.request_source = "test".into());

@@ -7,7 +7,8 @@ use crate::driver::perform::{OpenRequest, Perform};
 use crate::task::until;
 use crate::wire::{Command, Response};
 
-/// The open request. Dropping it cancels it, except that a lock request becomes a late one.
+/// The open request. It is cancelled when dropped, except that a lock request stays open in
+/// [`LateRequests`](super::LateRequests).
 pub(crate) struct ResumedRequest<'a> {
     /// The call as it was when the request's attempt ended.
     call: Call<'a>,
@@ -73,7 +74,8 @@ impl ResumedRequest<'_> {
 
 impl Drop for ResumedRequest<'_> {
     fn drop(&mut self) {
-        if let (Some(late), Command::PessimisticLock(request)) = (self.call.late, self.rpc.command)
+        if let Some(late) = self.call.late
+            && let Command::PessimisticLock(request) = self.rpc.command
         {
             late.keep(&mut self.sending, request);
         }

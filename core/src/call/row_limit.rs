@@ -1,13 +1,15 @@
 //! Limits the rows of a read after a request has timed out. No I/O, no clock.
 //!
 //! A response may be too large to arrive within the request timeout, however often it is requested.
-//! The client can't tell that from a store in trouble, so it asks for fewer rows in both cases, and
-//! tries more again later. The time of a response would not show whether more rows fit, since a
-//! store under load is slow even for one row.
+//! The client can't distinguish that from a slow store, so it requests fewer rows in both cases,
+//! and raises the limit again later. The time of a response would not show whether more rows fit,
+//! since a store under load is slow even for one row.
 
-/// The responses after a timeout from which the limit doubles with each. If the rows are the cause,
-/// about one request in this many times out.
+/// After this many responses since a timeout, each response doubles the limit. If the size of the
+/// responses causes the timeouts, about one request in this many times out.
 const RESPONSES_BEFORE_GROWTH: u8 = 8;
+/// A timeout divides the number of rows by this.
+const SHRINK_FACTOR: u32 = 4;
 
 /// The most rows that the next request of a scan or a batch get may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,9 +29,9 @@ impl RowLimit {
         self.rows
     }
 
-    /// Notes that a request for so many rows has timed out.
+    /// Notes that a request for this number of rows has timed out.
     pub(crate) fn on_timeout(&mut self, rows: u32) {
-        self.rows = (rows / 4).max(1);
+        self.rows = (rows / SHRINK_FACTOR).max(1);
         self.responses = 0;
     }
 

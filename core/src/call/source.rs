@@ -77,12 +77,12 @@ impl fmt::Display for RequestSource {
             return f.write_str(UNKNOWN);
         }
         let origin = if *is_internal { "internal" } else { "external" };
-        let known = if kind.is_empty() { UNKNOWN } else { kind };
-        write!(f, "{origin}_{known}")?;
-        match task.is_empty() || task == kind {
-            true => Ok(()),
-            false => write!(f, "_{task}"),
+        let kind_label = if kind.is_empty() { UNKNOWN } else { kind };
+        write!(f, "{origin}_{kind_label}")?;
+        if !task.is_empty() && task != kind {
+            write!(f, "_{task}")?;
         }
+        Ok(())
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) enum TxnStage {
 }
 
 impl TxnStage {
-    /// The name of its own requests. Its other ones resolve locks, or go to PD.
+    /// The name of the stage's main request. Its other requests resolve locks, or go to PD.
     fn command(self) -> &'static str {
         match self {
             TxnStage::Locking => "PessimisticLock",
@@ -27,7 +27,7 @@ impl TxnStage {
         }
     }
 
-    fn of(self, report: &mut StatsReport) -> &mut StageStats {
+    fn stats_in(self, report: &mut StatsReport) -> &mut StageStats {
         match self {
             TxnStage::Locking => &mut report.locking.stage,
             TxnStage::Prewrite => &mut report.prewrite,
@@ -52,12 +52,15 @@ impl Attribution {
         received: u64,
         server: Option<&ServerStats>,
     ) {
-        let traffic = match self.is_tiflash {
-            true => &mut report.traffic.mpp,
-            false => &mut report.traffic.kv,
+        let traffic = if self.is_tiflash {
+            &mut report.traffic.mpp
+        } else {
+            &mut report.traffic.kv
         };
         traffic.add(&ZoneTraffic::new(sent, received, self.is_cross_zone));
-        if let Some(server) = server.filter(|_| !self.is_exempt) {
+        if let Some(server) = server
+            && !self.is_exempt
+        {
             report.request_units.counters.add(&server.units);
         }
     }
@@ -83,12 +86,13 @@ impl Call<'_> {
     pub(crate) fn count_regions(&self, command: &'static str, regions: usize) {
         if let Some(stage) = self.stage.filter(|stage| stage.command() == command) {
             self.call_options
-                .update_stats(|report| stage.of(report).regions += regions as u64);
+                .update_stats(|report| stage.stats_in(report).regions += regions as u64);
         }
     }
 
     pub(super) fn attribution(&self, rpc: &Rpc<'_>) -> Attribution {
-        let (config, source) = (self.config(), self.call_options.source.as_deref());
+        let config = self.config();
+        let source = self.call_options.source.as_deref();
         Attribution {
             is_tiflash: !rpc.to.accepts_batches(),
             is_cross_zone: rpc.to.is_outside(config.zone.as_deref()) == Some(true),
@@ -100,14 +104,14 @@ impl Call<'_> {
         match (self.stage, *measure) {
             (Some(stage), Measure::Backoff { kind, pause }) => stats.update(|report| {
                 stage
-                    .of(report)
+                    .stats_in(report)
                     .backoffs
                     .entry(kind)
                     .or_default()
                     .add(1, pause);
             }),
             (Some(stage), Measure::ResolvedLocks { count, time }) => {
-                stats.update(|report| stage.of(report).resolved_locks.add(count, time));
+                stats.update(|report| stage.stats_in(report).resolved_locks.add(count, time));
             }
             _ => {}
         }
@@ -117,21 +121,22 @@ impl Call<'_> {
         let Some(store) = rpc.to.store_id() else {
             return;
         };
-        let (request, server) = (ended.request, ended.response.map(|it| &it.server));
+        let request = ended.request;
+        let server = ended.response.map(|it| &it.server);
         self.call_options.update_stats(|report| {
             let received = ended.response.map_or(0, |it| it.bytes);
             self.attribution(rpc)
                 .account(report, request.bytes, received, server);
             if let Some(stage) = self.stage.filter(|it| it.command() == request.command) {
-                let stage = stage.of(report);
+                let stage = stage.stats_in(report);
                 stage.requests.add(1, ended.time);
-                let this = SlowestRequest {
+                let candidate = SlowestRequest {
                     command: request.command,
                     region: request.region.unwrap_or_default(),
                     store,
                     time: ended.time,
                 };
-                stage.note_request(this, server.copied().unwrap_or_default());
+                stage.note_request(candidate, server.copied().unwrap_or_default());
             }
             let peer = rpc.context.and_then(|context| context.attempt.peer);
             if let Some((peer, error)) = peer.zip(ended.failure()) {

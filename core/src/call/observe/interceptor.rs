@@ -17,8 +17,8 @@ use crate::wire::batch_commands::mux::PRIORITY_HIGH;
 use crate::wire::context::RequestContext;
 use crate::wire::{Command, Response};
 
-/// A hook for each request to TiKV that the calls it is set on send, including each retry and their
-/// background requests (client-go: `interceptor.RPCInterceptor`).
+/// A hook for each request that a call sends to TiKV, including its retries and its background
+/// requests (client-go: `interceptor.RPCInterceptor`).
 ///
 /// The interceptor that was added first is the outermost: it sees requests first and responses
 /// last. The methods are called in the middle of a call, so they must not block. Requests to PD,
@@ -38,10 +38,10 @@ use crate::wire::{Command, Response};
 /// impl Interceptor for ReadOnly {
 ///     fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
 ///         // Not `is_write`: reads also resolve the locks of other transactions.
-///         match matches!(request.command, "Prewrite" | "PessimisticLock" | "Flush") {
-///             true => Err(Error::invalid_argument("this client only reads")),
-///             false => Ok(()),
+///         if matches!(request.command, "Prewrite" | "PessimisticLock" | "Flush") {
+///             return Err(Error::invalid_argument("this client only reads"));
 ///         }
+///         Ok(())
 ///     }
 /// }
 ///
@@ -157,6 +157,12 @@ pub struct InterceptedRequest<'a> {
     has_keyspace: bool,
 }
 
+/// The context and the queue priority of a request that interceptors have changed.
+pub(super) struct RequestChanges {
+    pub(super) context: RequestContext,
+    pub(super) priority: u32,
+}
+
 impl<'a> InterceptedRequest<'a> {
     pub(super) fn new(mut info: RequestInfo, rpc: &Rpc<'a>, has_keyspace: bool) -> Self {
         let context = rpc
@@ -204,33 +210,41 @@ impl<'a> InterceptedRequest<'a> {
         keys_of(self.message).map(move |key| Key::from(key.slice(prefix.min(key.len())..)))
     }
 
-    /// The context and queue priority with the interceptors' changes; `None` if there are none.
-    pub(super) fn changes(&self, rpc: &Rpc<'_>) -> Option<(RequestContext, u32)> {
-        let own = rpc.context?;
+    /// The changes that the interceptors have made; `None` if there are none.
+    pub(super) fn changes(&self, rpc: &Rpc<'_>) -> Option<RequestChanges> {
+        let original = rpc.context?;
         let mut changed = self.context.clone();
         changed.resource_group_tag = self.info.resource_tag.clone();
         changed.priority = self.priority.to_wire().into();
-        let trace = self.trace.clone().map(|trace| (trace.id, trace.flags));
-        (changed.trace_id, changed.trace_control_flags) = trace.unwrap_or_default();
+        let trace = self.trace.as_ref();
+        changed.trace_id = trace.map(|trace| trace.id.clone()).unwrap_or_default();
+        changed.trace_control_flags = trace.map_or(0, |trace| trace.flags);
         let control = &mut changed.resource_control_context;
         if control.is_some() || self.group_priority != 0 || self.penalty.is_some() {
             let control = control.get_or_insert_default();
-            (control.override_priority, control.penalty) = (self.group_priority, self.penalty);
+            control.override_priority = self.group_priority;
+            control.penalty = self.penalty;
         }
         if changed == self.context {
             return None;
         }
+
         // The shared part gets all fields, and those of the attempt must not undo a change.
-        let mut attempt = own.attempt.clone();
+        let mut attempt = original.attempt.clone();
         attempt.resource_control_context = None;
         // Repeated fields would be there twice.
-        (attempt.resolved_locks, attempt.committed_locks) = (Vec::new(), Vec::new());
+        attempt.resolved_locks = Vec::new();
+        attempt.committed_locks = Vec::new();
         let shared = changed.encode_to_vec().into();
-        let priority = match priorities(&changed) == priorities(&self.context) {
-            true => rpc.priority,
-            false => self.queue_priority(),
+        let priority = if have_same_priorities(&changed, &self.context) {
+            rpc.priority
+        } else {
+            self.queue_priority()
         };
-        Some((RequestContext { attempt, shared }, priority))
+        Some(RequestChanges {
+            context: RequestContext { attempt, shared },
+            priority,
+        })
     }
 
     fn queue_priority(&self) -> u32 {
@@ -244,12 +258,12 @@ impl<'a> InterceptedRequest<'a> {
     }
 }
 
-fn priorities(context: &kvrpcpb::Context) -> (i32, u64) {
-    let control = context.resource_control_context.as_ref();
-    (
-        context.priority,
-        control.map_or(0, |it| it.override_priority),
-    )
+fn have_same_priorities(one: &kvrpcpb::Context, other: &kvrpcpb::Context) -> bool {
+    let group_priority = |context: &kvrpcpb::Context| {
+        let control = context.resource_control_context.as_ref();
+        control.map_or(0, |it| it.override_priority)
+    };
+    one.priority == other.priority && group_priority(one) == group_priority(other)
 }
 
 /// Leaves out the message, whose keys and values are not redacted.

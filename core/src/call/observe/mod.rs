@@ -16,6 +16,7 @@ use futures_util::StreamExt;
 use tikv_proto::kvrpcpb;
 
 pub(crate) use self::accounting::TxnStage;
+use self::interceptor::RequestChanges;
 pub use self::interceptor::{InterceptedRequest, Interceptor};
 use super::source::is_internal;
 use super::{Call, queued};
@@ -30,7 +31,6 @@ use crate::telemetry::metrics::{
 };
 use crate::telemetry::stats::{ServerStats, Stats};
 use crate::wire::command::RequestEncoder;
-use crate::wire::context::RequestContext;
 use crate::wire::{Command, RegionResponse, Response};
 
 /// The interceptors and statistics of a caller.
@@ -133,9 +133,8 @@ impl<'a> Call<'a> {
         };
         match &self.call_options.observers {
             Some(observers) => Some(observers),
-            None => {
-                (self.io.span().is_some() || traces::are_wanted(self.io)).then_some(&ONLY_TRACED)
-            }
+            None if self.io.span().is_some() || traces::are_wanted(self.io) => Some(&ONLY_TRACED),
+            None => None,
         }
     }
 
@@ -187,6 +186,7 @@ impl<'a> Call<'a> {
         };
         self.record(&Measure::Request(&ended));
         self.account_request(rpc, &ended);
+
         if let Some(details) = message.and_then(details) {
             traces::on_details(self.io, rpc, details);
         }
@@ -219,15 +219,17 @@ impl<'a> Call<'a> {
         let changed = intercepted.as_ref().and_then(|it| it.changes(&rpc));
         let rpc = with_changes(rpc, changed.as_ref());
         let info = intercepted.as_ref().map_or(&info, |it| &it.info);
+
         traces::on_sent(self.io, &rpc, began);
         if let Some(span) = self.io.span_of_own_requests() {
             span.on_call_request(&rpc);
         }
         let reply = self.perform(rpc, reroute).await;
         let queued = queued(reply.as_ref());
-        let sent = self.on_reply(&rpc, reply);
+        let result = self.on_reply(&rpc, reply);
+
         let time = self.ended_at.since(began);
-        let seen = match &sent {
+        let summary = match &result {
             Ok(response) => Ok(ResponseInfo {
                 time,
                 queued,
@@ -239,11 +241,11 @@ impl<'a> Call<'a> {
             }),
             Err(error) => Err(error),
         };
-        self.record_request(&rpc, info, time, &seen, sent.as_ref().ok());
+        self.record_request(&rpc, info, time, &summary, result.as_ref().ok());
         if let Some(request) = &intercepted {
-            observers.after_request(request, rpc.to.store_id(), seen, sent.as_ref().ok());
+            observers.after_request(request, rpc.to.store_id(), summary, result.as_ref().ok());
         }
-        sent
+        result
     }
 
     /// As [`send_observed`](Self::send_observed), for a request with a streaming response.
@@ -259,17 +261,20 @@ impl<'a> Call<'a> {
         let changed = intercepted.as_ref().and_then(|it| it.changes(&rpc));
         let rpc = with_changes(rpc, changed.as_ref());
         let info = intercepted.as_ref().map_or(&info, |it| &it.info);
+
         traces::on_sent(self.io, &rpc, began);
         let opened = stream_reply(self.watched(Action::Open(rpc)).await, rpc.to);
+
         let time = self.now().since(began);
-        let seen = opened.as_ref().map(|_| ResponseInfo {
+        let summary = opened.as_ref().map(|_| ResponseInfo {
             time,
             ..ResponseInfo::default()
         });
-        self.record_request(&rpc, info, time, &seen, None);
+        self.record_request(&rpc, info, time, &summary, None);
         if let Some(request) = &intercepted {
-            observers.after_request(request, rpc.to.store_id(), seen, None);
+            observers.after_request(request, rpc.to.store_id(), summary, None);
         }
+
         let Some(stats) = observers.stats.clone() else {
             return opened;
         };
@@ -278,9 +283,10 @@ impl<'a> Call<'a> {
         Ok(ResponseStream::new(opened?.inspect(move |response| {
             if let Ok(response) = response {
                 // The whole stream is one request.
-                let server = match std::mem::take(&mut is_first) {
-                    true => server_stats(response, false),
-                    false => details(response).map(ServerStats::from).unwrap_or_default(),
+                let server = if std::mem::take(&mut is_first) {
+                    server_stats(response, false)
+                } else {
+                    details(response).map(ServerStats::from).unwrap_or_default()
                 };
                 attribution.account_streamed(&stats, response.encoded_len() as u64, &server);
             }
@@ -304,9 +310,9 @@ impl<'a> Call<'a> {
 }
 
 /// The request with the context and the queue priority that interceptors have given it.
-fn with_changes<'r>(rpc: Rpc<'r>, changed: Option<&'r (RequestContext, u32)>) -> Rpc<'r> {
+fn with_changes<'r>(rpc: Rpc<'r>, changed: Option<&'r RequestChanges>) -> Rpc<'r> {
     match changed {
-        Some((context, priority)) => Rpc {
+        Some(RequestChanges { context, priority }) => Rpc {
             context: Some(context),
             priority: *priority,
             ..rpc
@@ -315,7 +321,7 @@ fn with_changes<'r>(rpc: Rpc<'r>, changed: Option<&'r (RequestContext, u32)>) ->
     }
 }
 
-/// The source that TiKV gets. That of a read also names the replica.
+/// The source that TiKV gets. The source of a read also names the replica.
 fn sent_source<'a>(rpc: &Rpc<'a>, of_call: Option<&'a str>) -> &'a str {
     let own = rpc.context.map(|it| it.attempt.request_source.as_str());
     let own = own.filter(|own| !own.is_empty());
@@ -323,14 +329,16 @@ fn sent_source<'a>(rpc: &Rpc<'a>, of_call: Option<&'a str>) -> &'a str {
 }
 
 fn read_from(rpc: &Rpc<'_>) -> Option<ReadFrom> {
-    let context = rpc.context.filter(|_| rpc.command.is_read())?;
-    Some(
-        match (context.attempt.stale_read, context.attempt.replica_read) {
-            (true, _) => ReadFrom::Stale,
-            (false, true) => ReadFrom::Replica,
-            (false, false) => ReadFrom::Leader,
-        },
-    )
+    let attempt = &rpc.context?.attempt;
+    if !rpc.command.is_read() {
+        None
+    } else if attempt.stale_read {
+        Some(ReadFrom::Stale)
+    } else if attempt.replica_read {
+        Some(ReadFrom::Replica)
+    } else {
+        Some(ReadFrom::Leader)
+    }
 }
 
 fn server_stats(response: &Response, is_write: bool) -> ServerStats {
@@ -339,10 +347,11 @@ fn server_stats(response: &Response, is_write: bool) -> ServerStats {
     };
     let mut stats = ServerStats::from(details);
     if details.ru_v2.is_some() {
-        // TiKV leaves the requests themselves to be counted here.
-        let requests = match is_write {
-            true => &mut stats.units.write_requests,
-            false => &mut stats.units.read_requests,
+        // TiKV does not count the request itself, so the client does.
+        let requests = if is_write {
+            &mut stats.units.write_requests
+        } else {
+            &mut stats.units.read_requests
         };
         *requests = requests.saturating_add(1);
     }

@@ -9,7 +9,7 @@ use crate::driver::test_driver::{TestDriver, one_region};
 
 type Log = Arc<Mutex<Vec<String>>>;
 
-/// Writes down what it sees.
+/// Logs each request and response.
 struct Recorder {
     name: &'static str,
     log: Log,
@@ -39,14 +39,15 @@ impl Interceptor for Recorder {
     }
 }
 
-/// Refuses what it is told to.
+/// Refuses the requests with this name.
 struct Refuser(&'static str);
 
 impl Interceptor for Refuser {
     fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
-        match request.command == self.0 {
-            true => Err(Error::invalid_argument("refused")),
-            false => Ok(()),
+        if request.command == self.0 {
+            Err(Error::invalid_argument("refused"))
+        } else {
+            Ok(())
         }
     }
 }
@@ -54,7 +55,7 @@ impl Interceptor for Refuser {
 /// A client that knows the region already.
 fn connected(driver: &Arc<TestDriver>) -> TransactionClient {
     let mut config = ProtocolConfig::default();
-    // Each key travels alone.
+    // Each key gets its own request.
     config.txn.commit_batch_bytes = 1;
     let connecting = TransactionClient::connect_on(driver.clone(), "pd:1", config);
     let client = driver.block_on(connecting).unwrap();
@@ -96,7 +97,7 @@ fn the_first_interceptor_is_the_outermost() {
     let log = Log::default();
     let add = |client: TransactionClient, name| client.with_interceptor(Recorder::new(name, &log));
     let two = add(add(connected(&driver), "0"), "1");
-    // What is added to a clone is not added to the original.
+    // An interceptor that is added to a clone is not added to the original.
     let three = add(two.clone(), "2");
     for (client, names) in [(two, &["0", "1"][..]), (three, &["0", "1", "2"])] {
         let latest = client.snapshot_at(Timestamp::MAX);
@@ -124,13 +125,13 @@ fn a_refused_request_ends_its_call_and_is_not_sent() {
     assert_eq!(got, refused);
     assert_eq!(take(&log), ["1 Get", "1 Get failed"]);
     assert!(driver.sleeps().is_empty(), "nothing is tried again");
-    // That says nothing about the region and its store: they stay in use.
+    // A refusal does not invalidate the region or its store.
     take(&sent);
     let latest = client.snapshot_at(Timestamp::MAX);
     assert!(driver.block_on(latest.get("k")).unwrap().is_some());
     assert_eq!(take(&sent), ["Get"]);
     take(&log);
-    // Nobody can have committed it.
+    // A refused commit was not sent, so it is not undetermined.
     let committed = driver.block_on(async {
         let txn = client.with_interceptor(Refuser("Commit")).begin().await?;
         txn.put("k", "v").await?;
@@ -140,7 +141,7 @@ fn a_refused_request_ends_its_call_and_is_not_sent() {
 }
 
 #[test]
-fn background_work_is_shown_as_such() {
+fn the_commit_of_a_secondary_key_is_marked_as_background() {
     struct Background(Log);
     impl Interceptor for Background {
         fn on_request(&self, request: &mut RequestInfo) -> Result<()> {
@@ -251,7 +252,7 @@ fn statistics_sum_up_reads_and_commits() {
             .commands
             .iter()
             .map(|(name, sent)| (*name, sent.count));
-        // This store locks, but does not commit by locks: a commit needs one more timestamp then.
+        // This store declines async and one-phase commits, so each needs one more timestamp.
         let expected = [("Commit", 2), ("Prewrite", 2), ("Tso", 6)];
         assert_eq!(counts.collect::<Vec<_>>(), expected);
         assert_eq!((report.commit.keys, report.commit.bytes), (2, 12));

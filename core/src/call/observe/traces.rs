@@ -16,9 +16,10 @@ pub(super) fn are_wanted(io: &Io<'_>) -> bool {
 
 /// Reports that a request is sent.
 pub(super) fn on_sent(io: &Io<'_>, rpc: &Rpc<'_>, now: Instant) {
-    let (Some(store), region) = (rpc.to.store_id(), rpc.region().unwrap_or(0)) else {
+    let Some(store) = rpc.to.store_id() else {
         return;
     };
+    let region = rpc.region().unwrap_or(0);
     match rpc.command {
         Command::Prewrite(batch) => io.trace(TraceCategories::COMMIT, || TraceEvent::BatchSent {
             start_ts: batch.start_version.into(),
@@ -62,9 +63,10 @@ pub(super) fn on_ended(
     failure: Option<&'static str>,
     response: Option<&Response>,
 ) {
-    let (Some(store), region) = (rpc.to.store_id(), rpc.region().unwrap_or(0)) else {
+    let Some(store) = rpc.to.store_id() else {
         return;
     };
+    let region = rpc.region().unwrap_or(0);
     let command = rpc.command.label();
     io.trace(TraceCategories::REQUEST, || TraceEvent::RequestEnded {
         command,
@@ -106,7 +108,8 @@ pub(super) fn on_details(io: &Io<'_>, rpc: &Rpc<'_>, details: &kvrpcpb::ExecDeta
     if !io.traces(TraceCategories::EXECUTION) {
         return;
     }
-    let (command, store) = (rpc.command.label(), rpc.to.store_id().unwrap_or(0));
+    let command = rpc.command.label();
+    let store = rpc.to.store_id().unwrap_or(0);
     let mut report = |step: &TimedStep, parent, start, time| {
         io.trace(TraceCategories::EXECUTION, || TraceEvent::ServerStep {
             command,
@@ -149,13 +152,11 @@ impl TimedStep {
 
     fn of_request(details: &kvrpcpb::ExecDetailsV2) -> Option<Self> {
         let time = details.time_detail_v2.as_ref()?;
-        let (scan, write) = (
-            details.scan_detail_v2.as_ref(),
-            details.write_detail.as_ref(),
-        );
+        let scan = details.scan_detail_v2.as_ref();
+        let write = details.write_detail.as_ref();
         let snapshot = scan.map(|scan| step("tikv.GetSnapshot", scan.get_snapshot_nanos));
         // A write reads its blocks outside of its processing time.
-        let read = scan.filter(|_| write.is_none());
+        let read = if write.is_none() { scan } else { None };
         let read = read.map(|scan| step("tikv.RocksDBBlockRead", scan.rocksdb_block_read_nanos));
         let request = step("tikv.RPC", time.total_rpc_wall_time_ns).with([
             step("tikv.Wait", time.wait_wall_time_ns).with(snapshot),
@@ -197,7 +198,7 @@ impl TimedStep {
         ])
     }
 
-    /// The measured time, or else that of the parts that it waits for.
+    /// The measured time, or else the total time of the synchronous parts.
     fn time(&self) -> u64 {
         let awaited = self.parts.iter().filter(|part| !part.is_async);
         match self.measured {
@@ -223,9 +224,10 @@ impl TimedStep {
             next = part.lay_out(Some(self.name), next, report);
         }
         report(self, parent, start, time);
-        match self.is_async {
-            true => start,
-            false => start.saturating_add(time),
+        if self.is_async {
+            start
+        } else {
+            start.saturating_add(time)
         }
     }
 }
