@@ -30,10 +30,11 @@ pub(crate) struct Background {
 #[derive(Default)]
 struct BackgroundState {
     running: usize,
-    waiting: Vec<Waker>,
-    /// The tasks that wait for the client to close, by a number of their own.
-    until_closed: BTreeMap<u64, Waker>,
-    next_number: u64,
+    /// The tasks that wait until `running` is zero.
+    idle_waiters: Vec<Waker>,
+    /// The tasks that wait for the client to close, by waiter id.
+    close_waiters: BTreeMap<u64, Waker>,
+    last_waiter_id: u64,
 }
 
 /// Counts a task as running until it is dropped.
@@ -57,23 +58,24 @@ impl Background {
     /// Checks whether a transaction without locks may commit, lock or flush. Fails with
     /// `TooManyRequests` if the limit of tasks or of bytes is reached.
     pub(crate) fn admit_transaction(&self) -> Result<()> {
-        match self.running() >= self.tasks_max {
-            true => Err(limit::too_many_tasks(self.tasks_max)),
-            false => self.check_bytes(),
+        if self.running() >= self.tasks_max {
+            return Err(limit::too_many_tasks(self.tasks_max));
         }
+        self.check_bytes()
     }
 
     /// Counts the bytes of a new write that needs no background task. Fails with `TooManyRequests`
     /// if the limit of bytes is reached.
     pub(crate) fn admit_write(&self, bytes: usize) -> Result<Counted> {
-        self.check_bytes().map(|()| self.queue(bytes))
+        self.check_bytes()?;
+        Ok(self.queue(bytes))
     }
 
     fn check_bytes(&self) -> Result<()> {
-        match self.bytes.count() >= self.bytes_max {
-            true => Err(limit::too_many_bytes(self.bytes_max)),
-            false => Ok(()),
+        if self.bytes.count() >= self.bytes_max {
+            return Err(limit::too_many_bytes(self.bytes_max));
         }
+        Ok(())
     }
 
     /// Counts the bytes of a write until the result is dropped, also beyond the limit.
@@ -111,29 +113,30 @@ impl Background {
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         self.closed.store(true, Ordering::Release);
-        let waiting = std::mem::take(&mut state.until_closed);
+        let waiting = std::mem::take(&mut state.close_waiters);
         drop(state);
         waiting.into_values().for_each(Waker::wake);
     }
 
     /// Waits until the client is closed.
     pub(crate) async fn closed(&self) {
-        let number = {
+        let id = {
             let mut state = self.state.lock();
-            state.next_number += 1;
-            state.next_number
+            state.last_waiter_id += 1;
+            state.last_waiter_id
         };
         let _remove = OnDrop(|| {
             // The waker is dropped outside of the lock: it may own a task.
-            let _waker = self.state.lock().until_closed.remove(&number);
+            let _waker = self.state.lock().close_waiters.remove(&id);
         });
         poll_fn(|cx| {
             let mut state = self.state.lock();
             if self.is_closed() {
                 return Poll::Ready(());
             }
-            let replaced = state.until_closed.insert(number, cx.waker().clone());
-            drop((state, replaced));
+            let replaced = state.close_waiters.insert(id, cx.waker().clone());
+            drop(state);
+            drop(replaced);
             Poll::Pending
         })
         .await;
@@ -150,8 +153,9 @@ impl Background {
 
     /// Records that a task was stopped for lack of progress.
     pub(crate) fn on_stopped(&self) {
-        self.stopped
-            .fetch_add(self.is_closed().into(), Ordering::Relaxed);
+        if self.is_closed() {
+            self.stopped.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// The number of tasks that are running, or were stopped since the client was closed.
@@ -166,8 +170,8 @@ impl Background {
             if state.running == 0 {
                 return Poll::Ready(());
             }
-            if !state.waiting.iter().any(|it| it.will_wake(cx.waker())) {
-                state.waiting.push(cx.waker().clone());
+            if !state.idle_waiters.iter().any(|it| it.will_wake(cx.waker())) {
+                state.idle_waiters.push(cx.waker().clone());
             }
             Poll::Pending
         })
@@ -180,7 +184,7 @@ impl Drop for BackgroundTask {
         let mut state = self.0.lock();
         state.running -= 1;
         if state.running == 0 {
-            let waiting = std::mem::take(&mut state.waiting);
+            let waiting = std::mem::take(&mut state.idle_waiters);
             drop(state);
             waiting.into_iter().for_each(Waker::wake);
         }
@@ -193,10 +197,11 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn closing_waits_for_the_last_piece_of_work() {
+    fn idle_waits_for_the_last_task_and_close_refuses_new_tasks() {
         let background = Background::new(&ProtocolConfig::default());
         assert!(background.idle().now_or_never().is_some());
-        let (first, second) = (background.enter(), background.enter());
+        let first = background.enter();
+        let second = background.enter();
         drop(first);
         assert_eq!(background.running(), 1);
         assert!(background.idle().now_or_never().is_none());
@@ -208,10 +213,12 @@ mod tests {
     }
 
     quickcheck::quickcheck! {
-        fn writes_are_refused_from_the_limit_of_bytes_on(limit: u16, sizes: Vec<u8>) -> bool {
-            let (mut config, limit) = (ProtocolConfig::default(), usize::from(limit % 4096) + 1);
+        fn writes_are_refused_at_the_byte_limit(limit: u16, sizes: Vec<u8>) -> bool {
+            let mut config = ProtocolConfig::default();
+            let limit = usize::from(limit % 4096) + 1;
             config.requests.max_queued_bytes = limit;
-            let (background, mut sum) = (Background::new(&config), 0);
+            let background = Background::new(&config);
+            let mut sum = 0;
             let is_right = |sum| background.admit_write(0).is_err() == (sum >= limit);
             let mut queued = Vec::new();
             for size in sizes.into_iter().map(usize::from) {

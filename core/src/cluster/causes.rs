@@ -11,13 +11,14 @@ use crate::driver::awaited_tasks::AwaitedTasks;
 pub(crate) const OVERDUE: Duration = Duration::from_millis(1_250);
 
 impl Cluster {
-    /// Adds to a timeout what the oldest of these tasks waits for.
+    /// Sets the cause of `timeout` to the server or lock that the oldest of `tasks` waits for.
     pub(crate) fn explain(&self, timeout: Error, tasks: &AwaitedTasks, now: Instant) -> Error {
         let Some(task) = tasks.oldest() else {
             return timeout;
         };
         let request = task.requests.first();
-        let request = request.filter(|it| task.last_cause.is_none() || now.since(it.1) >= OVERDUE);
+        let request = request
+            .filter(|(_, sent_at)| task.last_cause.is_none() || now.since(*sent_at) >= OVERDUE);
         let store = request.and_then(|(id, _)| self.stores.table.get(*id));
         timeout.or_last(|| match (store, task.last_cause) {
             (Some(store), _) => store.timeout_error(),
@@ -26,7 +27,8 @@ impl Cluster {
         })
     }
 
-    /// The cause for work on a key that has had no response: its leader, or PD if that is unknown.
+    /// The cause of a timeout without any response. It names the store of the key's leader, or PD
+    /// if the region is not cached.
     pub(crate) fn no_response_at(&self, key: Option<LookupKey<'_>>) -> Error {
         match key.and_then(|key| self.regions.cached_at(key)) {
             Some(region) => region.leader_store().timeout_error(),

@@ -25,9 +25,10 @@ impl StoreMonitor {
     /// [`Error::Unsupported`](crate::Error::Unsupported); or a store may lack it, and PD did not
     /// list them.
     pub(crate) async fn require(self: &Arc<Self>, call: &Call<'_>, feature: Feature) -> Result<()> {
-        match self.may_lack(feature) {
-            true => self.list_and_require(call, feature).await,
-            false => Ok(()),
+        if self.may_lack(feature) {
+            self.list_and_require(call, feature).await
+        } else {
+            Ok(())
         }
     }
 
@@ -63,7 +64,8 @@ impl StoreMonitor {
         feature: Feature,
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
-            let (mut call, began) = (call.step(budget::LOCATE_MS), call.now());
+            let mut call = call.step(budget::LOCATE_MS);
+            let began = call.now();
             if self.table.is_outdated() {
                 self.renew_list(&call).await?;
                 if !self.table.missing().contains(feature) {
@@ -76,7 +78,7 @@ impl StoreMonitor {
                     Ok(requested_at) => match self.table.refusal(feature) {
                         None => return Ok(()),
                         Some(refusal) if requested_at >= began => return Err(refusal),
-                        // The request of another caller, which may predate the upgrade.
+                        // Another caller sent this request earlier, perhaps before the upgrade.
                         Some(_) => {}
                     },
                     Err(cause) if is_final(&cause) => return Err(cause),
@@ -87,7 +89,7 @@ impl StoreMonitor {
     }
 
     /// Lists the stores after the client has been idle. Calls in cached regions must not depend on
-    /// PD, so the old list applies if it does not respond at once.
+    /// PD, so the old list applies if PD does not respond at once.
     async fn renew_list(self: &Arc<Self>, call: &Call<'_>) -> Result<()> {
         let stores = self.clone();
         // Shared, so that a caller with less time neither shortens the wait nor begins it again.
@@ -102,14 +104,13 @@ impl StoreMonitor {
         Ok(renewed.map_err(|error| error.or_last(|| self.pd.loss()))??)
     }
 
-    /// Lists the stores with one request, which concurrent callers share. Returns when it was sent.
+    /// Lists the stores with one request, which concurrent callers share. Returns the time at which
+    /// it was sent.
     pub(crate) async fn list_once(self: &Arc<Self>, io: &Io<'_>) -> Result<Instant> {
         let stores = self.clone();
         let list = self.lists.join(io, "list_stores", (), async move |io| {
-            let (mut call, requested_at) = (
-                Call::new(&io, &stores.call_options, budget::UNLIMITED),
-                io.now(),
-            );
+            let mut call = Call::new(&io, &stores.call_options, budget::UNLIMITED);
+            let requested_at = io.now();
             let listed = stores.pd.stores_once(&mut call).await?;
             stores.resolve(&io, stores.table.update(&listed)).await;
             Ok(requested_at)

@@ -43,20 +43,21 @@ impl LockWaiters {
         holder: Timestamp,
         age_max: Duration,
     ) -> bool {
-        let known = self.lists.lock().get(&id).cloned();
-        let list = match known.filter(|list| call.now() < list.requested_at + age_max) {
+        let cached = self.lists.lock().get(&id).cloned();
+        let list = match cached.filter(|list| call.now() < list.requested_at + age_max) {
             Some(list) => Ok(Ok(list)),
             None => {
                 // The interceptors and statistics of the first caller see the request.
-                let (waiters, call_options) = (self.clone(), call.options().clone());
+                let waiters = self.clone();
+                let call_options = call.options().clone();
                 let request = move |io: Io<'static>| async move {
                     let mut call = Call::new(&io, &call_options, budget::PREWRITE_MS);
                     let list = Arc::new(request_list(&mut call, &store).await);
                     waiters.lists.lock().insert(id, list.clone());
                     list
                 };
-                let list = self.requests.join(call.io(), "lock_waiters", id, request);
-                call.wait(Why::Response, list).await
+                let response = self.requests.join(call.io(), "lock_waiters", id, request);
+                call.wait(Why::Response, response).await
             }
         };
         matches!(list, Ok(Ok(list)) if list.holders.contains(&holder.as_u64()))

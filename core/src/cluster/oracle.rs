@@ -15,9 +15,9 @@ use crate::telemetry::metrics::AdminMeasure;
 
 /// The largest regression of timestamps that calls wait out.
 const LAG_MS_MAX: u64 = 30_000;
-/// The retries after a larger one, which may be limited to a few responses.
+/// The most retries after a larger regression, which may affect only a few responses.
 const FAR_RETRIES_MAX: u32 = 10;
-/// The longest backoff before these.
+/// The longest backoff before each of these retries.
 const FAR_BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// The least age at which the low-resolution timestamp is refreshed before it expires.
 const EARLY_REFRESH_MIN: Duration = Duration::from_secs(1);
@@ -25,18 +25,25 @@ const EARLY_REFRESH_MIN: Duration = Duration::from_secs(1);
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
     pd: Arc<PdClient>,
-    /// The newest timestamp that PD granted, and its time of arrival.
-    granted: Mutex<(Timestamp, Instant)>,
-    /// The same timestamp, to be read without the lock.
+    granted: Mutex<NewestGrant>,
+    /// The timestamp of `granted`, to be read without the lock.
     newest: AtomicU64,
-    /// PD's clock minus the driver's at that time, in microseconds and wrapping.
+    /// PD's clock minus the driver's when that timestamp arrived, in microseconds and wrapping.
     clock_offset: AtomicU64,
     call_options: Arc<CallOptions>,
     refreshes: Arc<Flights<(), ()>>,
-    /// The start of the last one, in nanoseconds. It limits their rate while they fail.
+    /// The start of the last refresh, in nanoseconds. It limits the rate of refreshes while they
+    /// fail.
     refreshed_at: AtomicU64,
     /// For the application's use of the low-resolution timestamp.
     refresher: Arc<Refresher>,
+}
+
+/// The newest timestamp that PD has granted.
+#[derive(Clone, Copy, Default)]
+struct NewestGrant {
+    ts: Timestamp,
+    received_at: Instant,
 }
 
 impl TimestampSource {
@@ -49,7 +56,7 @@ impl TimestampSource {
             refresher: Arc::default(),
             newest: AtomicU64::new(0),
             clock_offset: AtomicU64::new(0),
-            granted: Mutex::new((Timestamp::ZERO, Instant::ZERO)),
+            granted: Mutex::default(),
         }
     }
 
@@ -71,30 +78,44 @@ impl TimestampSource {
             match self.pd.timestamp(call).await? {
                 ts if ts > before => break ts,
                 // Drivers compare only the timestamps of one server.
-                ts => boxed(back_off_from(&self.pd, call, ts, before, &mut far_retries)).await?,
+                ts => {
+                    boxed(back_off_after_regression(
+                        &self.pd,
+                        call,
+                        ts,
+                        before,
+                        &mut far_retries,
+                    ))
+                    .await?
+                }
             }
         };
-        // Another caller of the same batch may have recorded a newer one, and then the lock is not
-        // needed.
-        if ts > self.newest()
-            && let mut granted = self.granted.lock()
-            && ts > granted.0
-        {
-            *granted = (ts, call.ended_at());
-            let offset =
-                (ts.physical_ms() * 1_000).wrapping_sub(call.ended_at().as_nanos() / 1_000);
-            self.clock_offset.store(offset, Ordering::Relaxed);
-            self.newest.store(ts.as_u64(), Ordering::Release);
+        // Another caller of the same batch may have recorded a newer timestamp, and then the lock
+        // is not needed.
+        if ts > self.newest() {
+            self.record_grant(ts, call.ended_at());
         }
         Ok(ts)
+    }
+
+    fn record_grant(&self, ts: Timestamp, received_at: Instant) {
+        let mut granted = self.granted.lock();
+        if ts <= granted.ts {
+            return;
+        }
+        *granted = NewestGrant { ts, received_at };
+        let offset = (ts.physical_ms() * 1_000).wrapping_sub(received_at.as_nanos() / 1_000);
+        // The offset is stored first: `age_of` reads it as soon as `newest` is not zero.
+        self.clock_offset.store(offset, Ordering::Relaxed);
+        self.newest.store(ts.as_u64(), Ordering::Release);
     }
 
     /// A recent timestamp, for the age of locks. It lags, so a lock may be found expired late, but
     /// never early. (client-go: `GetLowResolutionTimestamp`)
     pub(crate) async fn low_resolution(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let (ts, at) = *self.granted.lock();
+        let NewestGrant { ts, received_at } = *self.granted.lock();
         let interval = call.config().oracle.low_resolution_interval;
-        if !ts.is_zero() && call.now().since(at) < interval {
+        if !ts.is_zero() && call.now().since(received_at) < interval {
             return Ok(ts);
         }
         self.timestamp(call).await
@@ -118,7 +139,8 @@ impl TimestampSource {
     /// Returns the time at which the next request may be due.
     pub(crate) fn refresh_at_lag(self: &Arc<Self>, io: &Io<'_>, lag: Duration) -> Instant {
         let refreshed_at = Instant::from_nanos(self.refreshed_at.load(Ordering::Relaxed));
-        let (now, due) = (io.now(), refreshed_at.max(self.granted.lock().1) + lag);
+        let now = io.now();
+        let due = refreshed_at.max(self.granted.lock().received_at) + lag;
         if now < due {
             return due;
         }
@@ -153,18 +175,18 @@ impl TimestampSource {
     ) -> Result<()> {
         call.note(AdminMeasure::ReadTimestampCheck);
         let now = self.timestamp(call).await?;
-        match version <= now {
-            true => Ok(()),
-            false => Err(Error::invalid_argument(format!(
+        if version > now {
+            return Err(Error::invalid_argument(format!(
                 "the timestamp {version} is in the future: PD's time is {now}"
-            ))),
+            )));
         }
+        Ok(())
     }
 
     /// The lag of the newest known timestamp behind PD's clock, if that runs as fast as the
     /// driver's.
     pub(crate) fn lag(&self, now: Instant) -> Duration {
-        now.since(self.granted.lock().1)
+        now.since(self.granted.lock().received_at)
     }
 
     /// The age of a version by an estimate of PD's clock; `Duration::MAX` before the first
@@ -181,17 +203,17 @@ impl TimestampSource {
     /// The age of a transaction that began in this client at `began`. Its start timestamp may be
     /// older.
     pub(crate) fn txn_age(&self, start_ts: Timestamp, began: Instant, now: Instant) -> Duration {
-        let here = now.since(began);
+        let local_age = now.since(began);
         match self.age_of(start_ts, now) {
-            Duration::MAX => here,
-            age => age.max(here),
+            Duration::MAX => local_age,
+            age => age.max(local_age),
         }
     }
 }
 
 impl Cluster {
-    /// Records that the application uses the low-resolution timestamp. While it does, that is
-    /// refreshed after half of its lifetime; if that is short, only when it expires.
+    /// Records that the application uses the low-resolution timestamp. While in use, the timestamp
+    /// is refreshed after half of its lifetime, or on expiry if the lifetime is short.
     pub(crate) fn keep_timestamp_current(self: &Arc<Self>, io: &Io<'_>) {
         let refresher = &self.oracle.refresher;
         if refresher.on_use(io.now()) {
@@ -204,9 +226,9 @@ impl Cluster {
     }
 }
 
-/// Backs off after PD has granted `ts` although it had granted `before`. Fails soon if it stays too
+/// Backs off after PD has granted `ts` although it had granted `before`. Fails soon if PD stays too
 /// far behind to wait for it.
-async fn back_off_from(
+async fn back_off_after_regression(
     pd: &PdClient,
     call: &mut Call<'_>,
     ts: Timestamp,
@@ -218,13 +240,13 @@ async fn back_off_from(
         "PD granted timestamp {ts} although it had granted {before} before; it is {lag_ms} ms behind"
     );
     let is_far = lag_ms > LAG_MS_MAX;
-    *far_retries += u32::from(is_far);
+    if is_far {
+        *far_retries += 1;
+    }
     if *far_retries > FAR_RETRIES_MAX {
         return Err(Error::protocol(message));
     }
-    let (cap, cause) = (
-        is_far.then_some(FAR_BACKOFF_MAX),
-        pd.reject_timestamp(call, message),
-    );
+    let cap = is_far.then_some(FAR_BACKOFF_MAX);
+    let cause = pd.reject_timestamp(call, message);
     call.back_off_at_most(cap, BackoffKind::PdRpc, cause).await
 }

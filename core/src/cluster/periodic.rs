@@ -58,10 +58,12 @@ impl ListSchedule {
         if was_used {
             self.used_at = now;
         }
-        let listing = match (now.since(self.used_at), now.since(self.listed_at)) {
-            (unused, _) if unused <= IDLE_AFTER => StoreListing::WithRetries,
-            (_, age) if age >= IDLE_INTERVAL => StoreListing::Once,
-            _ => return StoreListing::Skipped,
+        let listing = if now.since(self.used_at) <= IDLE_AFTER {
+            StoreListing::WithRetries
+        } else if now.since(self.listed_at) >= IDLE_INTERVAL {
+            StoreListing::Once
+        } else {
+            return StoreListing::Skipped;
         };
         self.listed_at = now;
         listing
@@ -82,13 +84,16 @@ impl Cluster {
     fn keep_stores_current(self: &Arc<Self>, io: &Io<'_>) {
         self.stores.measure(io, &self.background);
         let interval = self.call_options.config.stores.refresh_interval;
-        let (cluster, pd) = (Arc::downgrade(self), Arc::downgrade(&self.pd));
+        let cluster = Arc::downgrade(self);
+        let pd = Arc::downgrade(&self.pd);
         let client = self.pd.client_id();
         io.spawn("list_stores", move |io| async move {
-            // Keeps the id from being reused before the last reading.
+            // Keeps the client id from being reused before the last reading.
             let _pd = pd;
-            let (used_at, listed_at) = (io.now(), io.now());
-            let mut schedule = ListSchedule { used_at, listed_at };
+            let mut schedule = ListSchedule {
+                used_at: io.now(),
+                listed_at: io.now(),
+            };
             loop {
                 io.sleep_until(io.now() + interval, Why::StoreList).await;
                 let Some(cluster) = if_open(&cluster) else {
@@ -132,19 +137,21 @@ impl Cluster {
     fn keep_keyspace_current(self: &Arc<Self>, io: &Io<'_>) {
         let cluster = Arc::downgrade(self);
         io.spawn("check_keyspace", move |io| async move {
-            let (mut delay, mut had_response) = (KEYSPACE_INTERVAL, true);
+            let mut delay = KEYSPACE_INTERVAL;
+            let mut had_response = true;
             loop {
                 let until = io.now() + delay;
                 io.sleep_until(until, Why::StoreList).await;
-                // A timer that ends early means that the driver is closed.
-                let cluster = if_open(&cluster).filter(|_| io.now() >= until);
-                let Some(pd) = cluster.map(|it| it.pd.clone()) else {
-                    return;
+                let pd = match if_open(&cluster) {
+                    // A timer that ends early means that the driver is closed.
+                    Some(cluster) if io.now() >= until => cluster.pd.clone(),
+                    _ => return,
                 };
                 let has_response = pd.reload_keyspace(&io).await;
-                delay = match had_response && !has_response {
-                    true => KEYSPACE_RETRY_DELAY,
-                    false => KEYSPACE_INTERVAL,
+                delay = if had_response && !has_response {
+                    KEYSPACE_RETRY_DELAY
+                } else {
+                    KEYSPACE_INTERVAL
                 };
                 had_response = has_response;
             }
@@ -152,6 +159,7 @@ impl Cluster {
     }
 }
 
+/// Returns the cluster, unless its client is closed or dropped.
 pub(super) fn if_open(cluster: &Weak<Cluster>) -> Option<Arc<Cluster>> {
     cluster.upgrade().filter(|it| !it.background.is_closed())
 }
@@ -163,8 +171,10 @@ mod tests {
 
     #[test]
     fn an_idle_client_lists_the_stores_once_a_minute() {
-        let (used_at, listed_at) = (Instant::ZERO, Instant::ZERO);
-        let mut schedule = ListSchedule { used_at, listed_at };
+        let mut schedule = ListSchedule {
+            used_at: Instant::ZERO,
+            listed_at: Instant::ZERO,
+        };
         for (seconds, was_used, expected) in [
             (10, false, WithRetries),
             (120, false, WithRetries),

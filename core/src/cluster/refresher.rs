@@ -1,7 +1,7 @@
 //! Refreshes a cached value in the background while calls use it, so that they do not wait for it.
 //!
 //! client-go refreshes such values for as long as it runs. Here a single use sends nothing, and the
-//! requests end [`IN_USE_FOR`] after the last one.
+//! requests end [`IN_USE_FOR`] after the last use.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,12 +32,23 @@ pub(crate) struct Refresher {
 impl Refresher {
     /// Records a use. Returns whether the caller must [`start`](Self::start) the task.
     pub(crate) fn on_use(&self, now: Instant) -> bool {
-        self.extend(now).is_some_and(|until| now < until) && !self.is_running.swap(true, Relaxed)
+        match self.extend(now) {
+            Some(used_until) if now < used_until => self.claim_task(),
+            _ => false,
+        }
     }
 
     /// As [`on_use`](Self::on_use), if the caller knows that it is not a single use.
     pub(crate) fn on_repeated_use(&self, now: Instant) -> bool {
-        self.extend(now).is_some() && !self.is_running.swap(true, Relaxed)
+        match self.extend(now) {
+            Some(_) => self.claim_task(),
+            None => false,
+        }
+    }
+
+    /// Marks the task as running. Returns `false` if it was running already.
+    fn claim_task(&self) -> bool {
+        !self.is_running.swap(true, Relaxed)
     }
 
     /// Extends the use, unless that has just been done. Returns its former end.
@@ -56,7 +67,8 @@ impl Refresher {
     }
 
     /// Calls `refresh_if_due` until the value is unused, or the client is closed or dropped. That
-    /// function starts a refresh without waiting for it, and returns when the next one is due.
+    /// function starts a refresh without waiting for it, and returns the time at which the next one
+    /// is due.
     pub(crate) fn start(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -64,12 +76,14 @@ impl Refresher {
         cluster: &Arc<Cluster>,
         refresh_if_due: impl Fn(&Io<'_>, &Arc<Cluster>) -> Instant + Send + 'static,
     ) {
-        let (this, cluster) = (self.clone(), Arc::downgrade(cluster));
+        let this = self.clone();
+        let cluster = Arc::downgrade(cluster);
         io.spawn(label, move |io| async move {
             let _ended = OnDrop(|| this.is_running.store(false, Relaxed));
             while io.now().as_nanos() < this.used_until.load(Relaxed) {
-                let Some(due) = if_open(&cluster).map(|it| refresh_if_due(&io, &it)) else {
-                    return;
+                let due = match if_open(&cluster) {
+                    Some(cluster) => refresh_if_due(&io, &cluster),
+                    None => return,
                 };
                 let delay = due.since(io.now()).clamp(INTERVAL_MIN, IN_USE_FOR);
                 if sleep(&io, delay, Why::StoreList).await.is_err() {

@@ -13,7 +13,8 @@ use crate::routing::CachedRegion;
 
 /// The most keys whose regions are requested at once. Several may be in one region.
 const KEYS_PER_SCAN: usize = 1024;
-/// The most keys that are searched for those. Otherwise all would be searched after each load.
+/// The most keys that are searched for cache misses at once. Otherwise all keys would be searched
+/// after each load.
 const KEYS_PER_SEARCH: usize = 16 * KEYS_PER_SCAN;
 
 impl RegionLoader {
@@ -24,31 +25,34 @@ impl RegionLoader {
         keys: &[K],
     ) -> Result<SmallVec<[(Arc<CachedRegion>, Range<usize>); 1]>> {
         let mut groups = SmallVec::new();
-        // Before index `searched`, no region was missing.
-        let (mut done, mut searched) = (0, 0);
+        let mut done = 0;
+        // The keys before this index had no cache miss in the last search.
+        let mut searched = 0;
         loop {
             let cached = self.cache.group(&keys[done..], call.now());
             for (region, indexes) in cached.groups {
                 groups.push((region, indexes.start + done..indexes.end + done));
             }
-            let Some(missing) = cached.missing else {
+            let Some(first_miss) = cached.missing else {
                 return Ok(groups);
             };
-            done += missing;
+            done += first_miss;
+
             // The first missing region is a shared load; those of the other keys are loaded in one
             // batch.
             let key = Key::from(keys[done].as_ref());
             let region = self.locate(call, LookupKey::At(&key)).await?;
-            let held = keys[done..].iter();
-            let end = done + held.take_while(|key| region.contains(key.as_ref())).count();
+            let rest = keys[done..].iter();
+            let end = done + rest.take_while(|key| region.contains(key.as_ref())).count();
             groups.push((region, done..end));
             done = end;
+
             // A region that is due for a reload leads here, too, even if none is missing.
             if done >= searched {
-                let end = keys.len().min(done + KEYS_PER_SEARCH);
-                let missing = self.missing(&keys[done..end], call.now());
+                let search_end = keys.len().min(done + KEYS_PER_SEARCH);
+                let missing = self.missing_ranges(&keys[done..search_end], call.now());
                 if missing.is_empty() {
-                    searched = end;
+                    searched = search_end;
                 }
                 self.load_ranges(call, missing).await?;
             }
@@ -57,7 +61,7 @@ impl RegionLoader {
 
     /// One range for each key without a valid cached region, or for an even sample of
     /// [`KEYS_PER_SCAN`] of them.
-    fn missing<K: AsRef<[u8]>>(&self, keys: &[K], now: Instant) -> Vec<KeyRange> {
+    fn missing_ranges<K: AsRef<[u8]>>(&self, keys: &[K], now: Instant) -> Vec<KeyRange> {
         // A region that is due for a reload is used until then.
         let is_missing = |key: &&K| match self.cache.covering(key.as_ref()) {
             Some(region) => !region.is_valid(now),

@@ -11,10 +11,12 @@ use crate::base::{Instant, Key, KeyRange};
 use crate::call::Call;
 use crate::routing::CachedRegion;
 
-/// A scan that has ended fewer regions looks them up one by one.
+/// A scan that has finished fewer regions looks them up one by one.
 const REGIONS_BEFORE: u32 = 2;
-/// The number of regions that a scan ends after a failed request before it sends another.
+/// The number of regions that a scan finishes after a failed request before it sends another.
 const REGIONS_AFTER_FAILURE: u32 = 32;
+/// A forward scan requests this many regions for each one that it has finished.
+const GROWTH_FACTOR: usize = 4;
 /// The minimum limit of a request, in regions.
 const REGIONS_MIN: usize = 128;
 /// The maximum limit of a request, in regions.
@@ -41,11 +43,12 @@ impl RegionListing {
     /// The range and the limit of the next request.
     fn request(&self, rest: &KeyRange, reverse: bool) -> (KeyRange, usize) {
         if !reverse {
-            let limit = (self.ended as usize).saturating_mul(4);
+            let limit = (self.ended as usize).saturating_mul(GROWTH_FACTOR);
             return (rest.clone(), limit.clamp(REGIONS_MIN, REGIONS_MAX));
         }
         let end = rest.wire_end();
-        let start = Key::from(&end[..end.len().saturating_sub(1).min(self.prefix as usize)]);
+        let prefix_len = end.len().saturating_sub(1).min(self.prefix as usize);
+        let start = Key::from(&end[..prefix_len]);
         (rest.intersect(&KeyRange::new(start, None)), REGIONS_MAX)
     }
 
@@ -81,11 +84,13 @@ impl RegionLoader {
         reverse: bool,
     ) {
         let (range, limit) = listing.request(rest, reverse);
+        // Set before the request, so that it applies after each early return.
         listing.resumes_at = listing.ended.saturating_add(REGIONS_AFTER_FAILURE);
         let ranges = std::slice::from_ref(&range);
         let Ok(found) = self.pd.scan_regions(call, ranges, limit).await else {
             return;
         };
+
         let is_full = found.len() >= limit;
         let found: Vec<_> = found.into_iter().filter_map(|it| self.decode(it)).collect();
         let reached = found.last().and_then(|last| last.range.end());
@@ -108,8 +113,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reverse_scan_lists_ever_closer_to_its_position() {
-        let (mut listing, rest) = (RegionListing::default(), KeyRange::from("a".."r5432"));
+    fn a_reverse_scan_narrows_the_listed_range_to_its_position() {
+        let mut listing = RegionListing::default();
+        let rest = KeyRange::from("a".."r5432");
         assert_eq!(listing.request(&rest, false), (rest.clone(), 128));
         assert_eq!(listing.request(&rest, true), (rest.clone(), 1024));
         for (reached, start) in [("b", "r"), ("r1", "r5"), ("r5431", "r543")] {

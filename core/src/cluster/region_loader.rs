@@ -32,6 +32,8 @@ const RANGES_PER_SCAN: usize = 2048;
 const UNATTENDED_LOADS_MAX: usize = 32;
 /// The most concurrent reloads of regions that are still usable.
 const RELOADS_MAX: usize = 256;
+/// The number of cached regions that a periodic sweep visits.
+const PERIODIC_SWEEP_REGIONS: usize = 10 * GC_REGIONS;
 /// client-go's reason for a reload in the background.
 const RELOAD: &str = "Reload:Delayed";
 
@@ -42,15 +44,15 @@ pub(crate) struct RegionLoader {
     stores: Arc<StoreMonitor>,
     codec: KeyCodec,
     call_options: Arc<CallOptions>,
-    loads: Arc<Loads<LoadOf, Result<Arc<CachedRegion>>>>,
+    loads: Arc<Loads<RegionLoadId, Result<Arc<CachedRegion>>>>,
     reloads: Gauge,
     /// The cursor of the cache sweep.
-    swept: Mutex<Key>,
+    sweep_cursor: Mutex<Key>,
 }
 
 /// The identity of a load; concurrent equal ones are shared.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum LoadOf {
+enum RegionLoadId {
     /// Keys without a usable cached region.
     Part(RegionQuery),
     /// The region that replaced an expired or invalid one.
@@ -60,18 +62,18 @@ enum LoadOf {
 /// The region to load.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RegionQuery {
-    /// The one that holds a key.
+    /// The region that holds a key.
     Holding(Key),
-    /// The same, with its buckets.
+    /// The region that holds a key, with its buckets.
     WithBuckets(Key),
-    /// The one in which a range ends, `None` being the end of all keys.
+    /// The region in which a range ends; `None` is the end of all keys.
     Ending(Option<Key>),
 }
 
 /// The first part of a range.
 pub(crate) struct RangePart {
     pub(crate) range: KeyRange,
-    /// In how many regions it lies.
+    /// The number of regions that the range overlaps.
     pub(crate) regions: usize,
     /// The start keys of those regions, except the first.
     pub(crate) split_keys: Vec<Key>,
@@ -79,12 +81,12 @@ pub(crate) struct RangePart {
 
 /// One page of regions from PD.
 pub(super) struct RegionPage {
-    /// The usable ones.
+    /// The usable regions.
     regions: Vec<Arc<CachedRegion>>,
-    /// The number of all of them.
+    /// The number of regions, including unusable ones.
     count: usize,
     split_keys: Vec<Key>,
-    /// The end of the last one; `None` is the end of all keys.
+    /// The end of the last region; `None` is the end of all keys.
     end: Option<Key>,
 }
 
@@ -95,6 +97,30 @@ pub(crate) enum LookupKey<'a> {
     At(&'a Key),
     /// The last region of a range with this exclusive end; the last of all regions for `None`.
     Before(Option<&'a Key>),
+}
+
+impl LookupKey<'_> {
+    fn to_query(self) -> RegionQuery {
+        match self {
+            LookupKey::At(key) => RegionQuery::Holding(key.clone()),
+            LookupKey::Before(end) => RegionQuery::Ending(end.cloned()),
+        }
+    }
+
+    /// The kind of lookup in metrics.
+    fn label(self) -> &'static str {
+        match self {
+            LookupKey::At(_) => "ByKey",
+            LookupKey::Before(_) => "ByEndKey",
+        }
+    }
+
+    fn is_in(self, region: &CachedRegion) -> bool {
+        match self {
+            LookupKey::At(key) => region.contains(key),
+            LookupKey::Before(end) => region.contains_by_end(end.map(|end| &**end)),
+        }
+    }
 }
 
 impl RegionLoader {
@@ -117,7 +143,7 @@ impl RegionLoader {
             pd,
             stores,
             call_options,
-            swept: Mutex::new(Key::EMPTY),
+            sweep_cursor: Mutex::new(Key::EMPTY),
         }
     }
 
@@ -141,7 +167,7 @@ impl RegionLoader {
         match self.lookup(at, call.ended_at()) {
             Lookup::Hit(region) => Ok(region),
             // Rare, and its future is large: boxing keeps the callers' futures small.
-            found => boxed(self.locate_anew(call, at, found)).await,
+            found => boxed(self.locate_slow(call, at, found)).await,
         }
     }
 
@@ -152,42 +178,30 @@ impl RegionLoader {
         }
     }
 
-    async fn locate_anew(
+    /// Locates a region that is not cached, or is due for a reload.
+    async fn locate_slow(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         at: LookupKey<'_>,
         mut found: Lookup,
     ) -> Result<Arc<CachedRegion>> {
-        let wanted = match at {
-            LookupKey::At(key) => RegionQuery::Holding(key.clone()),
-            LookupKey::Before(end) => RegionQuery::Ending(end.cloned()),
-        };
-        let by = if matches!(at, LookupKey::At(_)) {
-            "ByKey"
-        } else {
-            "ByEndKey"
-        };
+        let query = at.to_query();
+        let by = at.label();
         loop {
             let region = match found {
                 Lookup::Hit(region) => return Ok(region),
                 Lookup::Reload(region) => {
                     call.note(RoutingMeasure::Load { by, reason: RELOAD });
-                    self.reload_later(call.io(), wanted.clone(), &region);
+                    self.reload_later(call.io(), query.clone(), &region);
                     region
                 }
                 Lookup::Miss(reason) => {
-                    let dead = match at {
-                        LookupKey::At(key) => self.cache.covering(key),
-                        LookupKey::Before(_) => None,
-                    };
-                    let of = match dead {
-                        Some(dead) => LoadOf::Successor(dead.ver_id()),
-                        None => LoadOf::Part(wanted.clone()),
-                    };
-                    let (timer, began) = (call.timer(), call.now());
+                    let id = self.shared_load_id(at, &query);
+                    let timer = call.timer();
+                    let began = call.now();
                     let reason = reason.label();
                     call.note(RoutingMeasure::Load { by, reason });
-                    let loaded = self.load(call, of, wanted.clone()).await;
+                    let loaded = self.load(call, id, query.clone()).await;
                     note_lookup(call, "get_region_when_miss", began, loaded.is_ok());
                     timer.stop(call, |time| Measure::RegionLoad { reason, time });
                     let region = loaded.as_ref().ok().map(|region| region.id());
@@ -195,49 +209,54 @@ impl RegionLoader {
                     loaded?
                 }
             };
+
             // After a split, a shared load may return a neighbour of the wanted region.
-            let is_there = match at {
-                LookupKey::At(key) => region.contains(key),
-                LookupKey::Before(end) => region.contains_by_end(end.map(|end| &**end)),
-            };
+            let contains_key = at.is_in(&region);
             // A region that is older than the cached one was not inserted. It is tried after a
             // backoff: the store rejects it, and may name the current one.
             let is_current = self.cache.get(region.ver_id()).is_some();
-            if is_there && is_current {
+            if contains_key && is_current {
                 return Ok(region);
             }
+
             let unusable = || {
                 let why = format!("{} is outdated or does not hold the key", region.ver_id());
                 Error::pd("BatchScanRegions", why)
             };
-            // It may have been invalidated since, because its store is lost.
+            // The region may have been invalidated since, because its store is lost.
             let cause = region.loss().unwrap_or_else(unusable);
             call.back_off(BackoffKind::RegionMiss, cause).await?;
             found = self.lookup(at, call.now());
-            if is_there && matches!(found, Lookup::Miss(_)) {
+            if contains_key && matches!(found, Lookup::Miss(_)) {
                 return Ok(region);
             }
         }
     }
 
+    /// Identifies the load after a cache miss. All keys of an outdated region share one load.
+    fn shared_load_id(&self, at: LookupKey<'_>, query: &RegionQuery) -> RegionLoadId {
+        if let LookupKey::At(key) = at
+            && let Some(outdated) = self.cache.covering(key)
+        {
+            return RegionLoadId::Successor(outdated.ver_id());
+        }
+        RegionLoadId::Part(query.clone())
+    }
+
     /// Reloads a region in the background. It stays in use until then, so no request waits for PD.
-    fn reload_later(
-        self: &Arc<Self>,
-        io: &Io<'_>,
-        wanted: RegionQuery,
-        region: &Arc<CachedRegion>,
-    ) {
+    fn reload_later(self: &Arc<Self>, io: &Io<'_>, query: RegionQuery, region: &Arc<CachedRegion>) {
         let Some(counted) = self.reloads.try_increment(RELOADS_MAX) else {
             // A later lookup tries again.
             return region.set_flag(Flag::DelayedReady);
         };
-        let (regions, old) = (self.clone(), region.clone());
+        let regions = self.clone();
+        let old = region.clone();
         io.spawn("reload_region", move |io| async move {
             let _counted = counted;
             let deadline = io.now() + grace_period(&regions.call_options.config);
             let call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
             let mut call = call.with_deadline(Some(deadline));
-            if regions.load_now(&mut call, &wanted, false).await.is_err() {
+            if regions.load_now(&mut call, &query, false).await.is_err() {
                 old.set_flag(Flag::DelayedPending);
             }
         });
@@ -253,17 +272,17 @@ impl RegionLoader {
     async fn load(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        of: LoadOf,
-        wanted: RegionQuery,
+        id: RegionLoadId,
+        query: RegionQuery,
     ) -> Result<Arc<CachedRegion>> {
         if !call.may_back_off() {
             // A shared load would retry.
-            return boxed(self.load_now(call, &wanted, true)).await;
+            return boxed(self.load_now(call, &query, true)).await;
         }
         let io = call.io();
         let join = || {
-            let load = self.start_load(io, of.clone(), wanted.clone());
-            let last = self.loads.last_cause(&of);
+            let load = self.start_load(io, id.clone(), query.clone());
+            let last = self.loads.last_cause(&id);
             let cause = move || last.get().unwrap_or_else(|| self.stores.load_failure());
             (async { load.await? }, cause)
         };
@@ -277,41 +296,41 @@ impl RegionLoader {
     fn start_load(
         self: &Arc<Self>,
         io: &Io<'_>,
-        of: LoadOf,
-        wanted: RegionQuery,
+        id: RegionLoadId,
+        query: RegionQuery,
     ) -> impl Future<Output = Result<Result<Arc<CachedRegion>>, Dropped>> + use<> {
         let regions = self.clone();
         // A follower could return the very region that a store has just rejected.
         let uses_follower =
-            self.call_options.config.pd.follower_reads && matches!(of, LoadOf::Part(_));
+            self.call_options.config.pd.follower_reads && matches!(id, RegionLoadId::Part(_));
         // Several callers wait for the load, so it has a budget of its own; the caller's deadline
         // bounds only the caller's wait.
         self.loads
-            .join(io, "load_region", of.clone(), async move |io| {
+            .join(io, "load_region", id.clone(), async move |io| {
                 let call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
-                let mut call = call.sharing_causes(regions.loads.last_cause(&of));
+                let mut call = call.sharing_causes(regions.loads.last_cause(&id));
                 if uses_follower
-                    && let RegionQuery::Holding(key) = &wanted
+                    && let RegionQuery::Holding(key) = &query
                     && let Some(region) = regions.load_from_follower(&call, key).await
                 {
                     return Ok(region);
                 }
-                regions.load_now(&mut call, &wanted, true).await
+                regions.load_now(&mut call, &query, true).await
             })
     }
 
     async fn load_now(
         self: &Arc<Self>,
         call: &mut Call<'_>,
-        wanted: &RegionQuery,
-        replace: bool,
+        query: &RegionQuery,
+        invalidate_old: bool,
     ) -> Result<Arc<CachedRegion>> {
         let mode = InsertMode {
-            invalidate_old: replace,
+            invalidate_old,
             from_pd_leader: true,
         };
         loop {
-            let found = match wanted {
+            let found = match query {
                 RegionQuery::Holding(key) => self.pd.region_by_key(call, key, false).await?,
                 RegionQuery::WithBuckets(key) => {
                     let mut found = self.pd.region_by_key(call, key, true).await?;
@@ -388,15 +407,15 @@ impl RegionLoader {
     pub(super) fn decode(&self, found: PdRegion) -> Option<RegionData> {
         let codec = self.codec;
         // In the cache, a slice would keep the whole response in memory.
-        let own = |key: &Bytes| Bytes::copy_from_slice(key);
+        let copy = |key: &Bytes| Bytes::copy_from_slice(key);
         let buckets = |buckets: metapb::Buckets| {
             let keys = buckets.keys.iter();
-            let keys = keys.filter_map(|key| codec.decode_bound(&own(key)));
+            let keys = keys.filter_map(|key| codec.decode_bound(&copy(key)));
             Arc::new(Buckets::new(buckets.version, keys.collect()))
         };
         Some(RegionData {
             range: codec
-                .decode_range(&own(&found.region.start_key), &own(&found.region.end_key))?,
+                .decode_range(&copy(&found.region.start_key), &copy(&found.region.end_key))?,
             meta: found.region,
             leader: found.leader,
             down: found.down,
@@ -430,13 +449,13 @@ impl RegionLoader {
         if latest <= known || self.cache.get(region.ver_id()).is_none() {
             return;
         }
-        let wanted = RegionQuery::WithBuckets(region.start().clone());
+        let query = RegionQuery::WithBuckets(region.start().clone());
         io.note(RoutingMeasure::Load {
             by: "ByID",
             reason: "UpdateBuckets",
         });
-        // Without them the region is used as a whole.
-        drop(self.start_load(io, LoadOf::Part(wanted.clone()), wanted));
+        // Until the buckets arrive, the region is used as a whole.
+        drop(self.start_load(io, RegionLoadId::Part(query.clone()), query));
     }
 
     /// The region that holds a key, with its buckets if PD knows any. Requests need none, so most
@@ -448,8 +467,8 @@ impl RegionLoader {
     ) -> Result<Arc<CachedRegion>> {
         let cached = self.cache.peek(key, call.now());
         if cached.is_none_or(|region| region.buckets().is_none()) {
-            let wanted = RegionQuery::WithBuckets(key.clone());
-            self.load(call, LoadOf::Part(wanted.clone()), wanted)
+            let query = RegionQuery::WithBuckets(key.clone());
+            self.load(call, RegionLoadId::Part(query.clone()), query)
                 .await?;
         }
         let region = self.locate(call, LookupKey::At(key)).await?;
@@ -472,8 +491,8 @@ impl RegionLoader {
                     by: "ByID",
                     reason: RELOAD,
                 });
-                let wanted = RegionQuery::Holding(region.start().clone());
-                self.reload_later(call.io(), wanted, &region);
+                let query = RegionQuery::Holding(region.start().clone());
+                self.reload_later(call.io(), query, &region);
                 return Ok(Some(region));
             }
             Lookup::Miss(reason) => call.note(RoutingMeasure::Load {
@@ -499,7 +518,7 @@ impl RegionLoader {
             .and_then(|found| self.decode(found))
             .filter(|found| !found.range.is_empty())
         else {
-            // It has been merged into another one.
+            // The region has been merged into another one.
             if let Lookup::Hit(gone) | Lookup::Reload(gone) = self.cache.lookup_id(id, call.now()) {
                 self.invalidate(gone.ver_id(), call.now());
             }
@@ -530,14 +549,14 @@ impl RegionLoader {
 
     /// Sweeps more regions than a load does. Called periodically, which advances pending reloads.
     pub(crate) fn sweep_many(&self, now: Instant) {
-        self.sweep(10 * GC_REGIONS, now);
+        self.sweep(PERIODIC_SWEEP_REGIONS, now);
     }
 
     /// Evicts the expired ones among the next `count` regions of the cache. Runs after each load.
     fn sweep(&self, count: usize, now: Instant) {
-        let mut swept = self.swept.lock();
-        let next = self.cache.collect(&swept, count, now);
-        *swept = next;
+        let mut sweep_cursor = self.sweep_cursor.lock();
+        let next = self.cache.collect(&sweep_cursor, count, now);
+        *sweep_cursor = next;
     }
 
     /// The regions of sorted, disjoint ranges, in order. (client-go: `BatchLocateKeyRanges`)
@@ -547,13 +566,12 @@ impl RegionLoader {
         ranges: &[KeyRange],
     ) -> Result<Vec<Arc<CachedRegion>>> {
         let cover = self.cache.cover(ranges, call.now());
-        let (ranges, cached, missing) = (ranges.len(), cover.regions.len(), cover.holes.len());
         trace(
             call,
             TraceEvent::RangesSearched {
-                ranges,
-                cached,
-                missing,
+                ranges: ranges.len(),
+                cached: cover.regions.len(),
+                missing: cover.holes.len(),
             },
         );
         let loaded = self.load_ranges(call, cover.holes).await?;
@@ -574,11 +592,9 @@ impl RegionLoader {
             let is_whole = |range: &KeyRange| {
                 let first =
                     regions.partition_point(|it| it.end().is_some_and(|end| end <= range.start()));
-                let held = regions[first..].iter().map(|region| region.range());
-                adjoin(
-                    range,
-                    held.take_while(|held| !held.intersect(range).is_empty()),
-                )
+                let following = regions[first..].iter().map(|region| region.range());
+                let overlapping = following.take_while(|it| !it.intersect(range).is_empty());
+                adjoin(range, overlapping)
             };
             if ranges.iter().all(is_whole) {
                 return Ok(regions);
@@ -605,15 +621,12 @@ impl RegionLoader {
             Some(rest) => KeyRange::new(range.start().clone(), Some(rest.start().clone())),
             None => range,
         };
-        let (regions, split_keys) = (page.count, page.split_keys);
-        Ok((
-            RangePart {
-                range,
-                regions,
-                split_keys,
-            },
-            rest,
-        ))
+        let part = RangePart {
+            range,
+            regions: page.count,
+            split_keys: page.split_keys,
+        };
+        Ok((part, rest))
     }
 
     /// Invalidates the cached region with this id and epoch. (client-go: `InvalidateCachedRegion`)
@@ -638,7 +651,8 @@ impl RegionLoader {
         ranges: Vec<KeyRange>,
     ) -> BoxFuture<'a, Result<Vec<Arc<CachedRegion>>>> {
         boxed(async move {
-            let (mut loaded, mut reached) = (Vec::new(), Key::EMPTY);
+            let mut loaded = Vec::new();
+            let mut reached = Key::EMPTY;
             for ranges in ranges.chunks(RANGES_PER_SCAN) {
                 let mut left = remaining(ranges, Some(&reached));
                 while !left.is_empty() {
@@ -678,14 +692,19 @@ impl RegionLoader {
         };
         let end = found.last().and_then(|data| data.range.end()).cloned();
         self.resolve_stores(call, &found).await?;
-        let (mut regions, mut split_keys, mut count) = (Vec::new(), Vec::new(), 0);
+        let mut regions = Vec::new();
+        let mut split_keys = Vec::new();
+        let mut count = 0;
         for data in found.into_iter().filter(|data| !data.range.is_empty()) {
-            split_keys.extend((count > 0).then(|| data.range.start().clone()));
+            if count > 0 {
+                split_keys.push(data.range.start().clone());
+            }
             count += 1;
             // A region that can't be built is loaded when it is needed.
-            let inserted = self.cache.load(data, &self.stores.table, mode, call.now());
-            let inserted = inserted.inspect(|inserted| note_inserted(call, inserted, None));
-            regions.extend(inserted.map(|inserted| inserted.region().clone()));
+            if let Ok(inserted) = self.cache.load(data, &self.stores.table, mode, call.now()) {
+                note_inserted(call, &inserted, None);
+                regions.push(inserted.region().clone());
+            }
         }
         self.sweep(GC_REGIONS.max(2 * count), call.now());
         Ok(RegionPage {

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::Cluster;
+use super::periodic::if_open;
 use super::region_loader::PAGE;
 use crate::backoff::budget;
 use crate::base::{Instant, KeyRange, Result, Why};
@@ -17,7 +18,11 @@ impl Cluster {
     /// Reloads the regions of a range, cached or not, and returns their number. Each page has a
     /// backoff budget of its own.
     pub(crate) async fn reload_regions(&self, call: &Call<'_>, range: KeyRange) -> Result<usize> {
-        let (mut count, mut rest) = (0, Some(range).filter(|range| !range.is_empty()));
+        if range.is_empty() {
+            return Ok(0);
+        }
+        let mut count = 0;
+        let mut rest = Some(range);
         while let Some(range) = rest {
             let mut call = call.step(budget::LOCATE_MS);
             let (part, after) = self.regions.first_part(&mut call, range, PAGE).await?;
@@ -51,8 +56,7 @@ impl Cluster {
                     let next_round = io.now() + interval;
                     io.sleep_until(next_round, Why::RegionRefresh).await;
                 }
-                let Some(cluster) = cluster.upgrade().filter(|it| !it.background.is_closed())
-                else {
+                let Some(cluster) = if_open(&cluster) else {
                     return;
                 };
                 let call = Call::new(&io, &cluster.call_options, budget::LOCATE_MS);

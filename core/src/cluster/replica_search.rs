@@ -1,8 +1,8 @@
 //! Reloads the regions whose reads prefer a replica that they lack.
 //!
 //! No error reports a new replica, because stores check only the version of a region for reads. And
-//! a region that is in use never expires. So the regions that were read in vain are collected, and
-//! requested from PD together.
+//! a region that is in use never expires. So the regions that lacked the preferred replica of a
+//! read are collected, and requested from PD together.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,11 @@ const INTERVAL: Duration = Duration::from_secs(20);
 /// are read while a round has room.
 const REGIONS_MAX: usize = 64 * PAGE;
 
-/// The regions of the next round. It is scheduled if there are any.
+/// The regions of the next round. The first region that is added schedules the round.
 #[derive(Default)]
-pub(super) struct ReplicaSearch(Mutex<Vec<Arc<CachedRegion>>>);
+pub(super) struct ReplicaSearch {
+    regions: Mutex<Vec<Arc<CachedRegion>>>,
+}
 
 impl Cluster {
     /// Adds a region to the next round.
@@ -34,7 +36,7 @@ impl Cluster {
         if region.has_flag(Flag::LacksReplica) {
             return;
         }
-        let mut regions = self.replica_search.0.lock();
+        let mut regions = self.replica_search.regions.lock();
         if regions.len() >= REGIONS_MAX {
             return;
         }
@@ -56,7 +58,7 @@ impl Cluster {
     }
 
     async fn reload_collected(&self, io: &Io<'_>) -> Result<()> {
-        let regions = std::mem::take(&mut *self.replica_search.0.lock());
+        let regions = std::mem::take(&mut *self.replica_search.regions.lock());
         for region in &regions {
             region.clear_flag(Flag::LacksReplica);
         }
@@ -81,7 +83,8 @@ impl Cluster {
         self.regions.cache_page(call, changed).await.map(drop)
     }
 
-    /// A peer that was down comes back without a new epoch.
+    /// Whether PD lists a usable peer that the cache lacks. Comparing epochs is not enough: a peer
+    /// that was down comes back without a new epoch.
     fn has_new_peers(&self, found: &RegionData) -> bool {
         let Some(cached) = self.regions.cache.get(RegionVerId::of(&found.meta)) else {
             return true;

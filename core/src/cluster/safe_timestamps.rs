@@ -38,7 +38,7 @@ pub(crate) struct SafeTimestamps {
     pd: Arc<PdClient>,
     stores: Arc<StoreMonitor>,
     call_options: Arc<CallOptions>,
-    known: Mutex<KnownSafeTimestamps>,
+    cache: Mutex<SafeTimestampCache>,
     refreshes: Arc<Loads<(), Result<()>>>,
     cluster_refreshes: Arc<Loads<(), ()>>,
     refresher: Arc<Refresher>,
@@ -49,20 +49,26 @@ pub(crate) struct SafeTimestamps {
 }
 
 #[derive(Default)]
-struct KnownSafeTimestamps {
-    /// The time of the last refresh.
-    at: Option<Instant>,
+struct SafeTimestampCache {
+    /// The time of the last refresh of `stores`.
+    refreshed_at: Option<Instant>,
     stores: BTreeMap<u64, StoreSafeTs>,
     /// The stores to query while PD is down.
     listed: Vec<metapb::Store>,
     /// The stores that have a request in flight.
-    queried: Vec<Arc<StoreEntry>>,
-    /// The time of the last request for PD's minimum of the cluster, and whether PD had one.
-    cluster_at: Option<(Instant, bool)>,
+    in_flight: Vec<Arc<StoreEntry>>,
+    last_cluster_query: Option<ClusterMinimumQuery>,
     /// The highest minimum of the cluster that PD has returned, or that a caller has got.
-    cluster: Option<Timestamp>,
+    cluster_minimum: Option<Timestamp>,
     /// The highest result that a caller has got while no stale reads were in use.
     returned: Timestamp,
+}
+
+/// A finished request for PD's minimum of the cluster.
+#[derive(Clone, Copy)]
+struct ClusterMinimumQuery {
+    ended_at: Instant,
+    has_minimum: bool,
 }
 
 /// The safe timestamp of one store.
@@ -80,7 +86,7 @@ impl SafeTimestamps {
         call_options: Arc<CallOptions>,
     ) -> Self {
         SafeTimestamps {
-            known: Mutex::default(),
+            cache: Mutex::default(),
             refreshes: Loads::new(&call_options.config, 1),
             cluster_refreshes: Loads::new(&call_options.config, 1),
             refresher: Arc::default(),
@@ -98,10 +104,10 @@ impl SafeTimestamps {
     /// # Errors
     ///
     /// One of them has never responded, or there is none.
-    async fn least(self: &Arc<Self>, call: &Call<'_>, zone: Option<&str>) -> Result<Timestamp> {
+    async fn minimum(self: &Arc<Self>, call: &Call<'_>, zone: Option<&str>) -> Result<Timestamp> {
         let mut call = call.step(budget::READ_MS);
         loop {
-            match self.least_once(&call, zone).await {
+            match self.minimum_once(&call, zone).await {
                 Err(cause @ Error::Transport(_))
                     if cause.is_temporary() && call.tries_until_deadline() =>
                 {
@@ -112,31 +118,32 @@ impl SafeTimestamps {
         }
     }
 
-    async fn least_once(
+    async fn minimum_once(
         self: &Arc<Self>,
         call: &Call<'_>,
         zone: Option<&str>,
     ) -> Result<Timestamp> {
         if zone.is_some() || !self.call_options.config.oracle.safe_timestamps_from_pd {
-            return self.least_of_stores(call, zone).await;
+            return self.minimum_of_stores(call, zone).await;
         }
-        let of_stores = match self.refresh_cluster(call).await {
-            true => Ok(Timestamp::ZERO),
-            false => self.least_of_stores(call, None).await,
+        let of_stores = if self.refresh_cluster(call).await {
+            Ok(Timestamp::ZERO)
+        } else {
+            self.minimum_of_stores(call, None).await
         };
         // A change of the source must not lower the result.
-        let mut known = self.known.lock();
-        let least = newest(known.cluster.map(Ok), of_stores)?;
-        known.cluster = Some(least);
-        Ok(least)
+        let mut cache = self.cache.lock();
+        let minimum = newest(cache.cluster_minimum.map(Ok), of_stores)?;
+        cache.cluster_minimum = Some(minimum);
+        Ok(minimum)
     }
 
     /// Requests PD's minimum of the cluster, unless that was done recently. Returns whether PD had
     /// one.
     async fn refresh_cluster(self: &Arc<Self>, call: &Call<'_>) -> bool {
-        let queried = self.known.lock().cluster_at;
+        let last_query = self.cache.lock().last_cluster_query;
         let is_old = |at| call.now().since(at) >= TTL && !self.cluster_refresher.is_running();
-        if queried.is_none_or(|(at, _)| is_old(at)) {
+        if last_query.is_none_or(|query| is_old(query.ended_at)) {
             // At the caller's deadline, the cached timestamps are used; the refresh goes on.
             let _ = call
                 .wait(Why::Response, self.start_cluster_refresh(call.io()))
@@ -146,7 +153,8 @@ impl SafeTimestamps {
     }
 
     fn has_minimum_from_pd(&self) -> bool {
-        matches!(self.known.lock().cluster_at, Some((_, true)))
+        let last_query = self.cache.lock().last_cluster_query;
+        last_query.is_some_and(|query| query.has_minimum)
     }
 
     fn start_cluster_refresh(
@@ -156,14 +164,17 @@ impl SafeTimestamps {
         let this = self.clone();
         let work = move |io: Arc<Io<'static>>| async move {
             let found = this.query_pd(&io, &[]).await.timestamp;
-            let mut known = this.known.lock();
+            let mut cache = this.cache.lock();
             io.note(AdminMeasure::SafeTimestamp {
                 store: PD_STORE_ID,
-                known: known.cluster,
+                known: cache.cluster_minimum,
                 reported: found,
             });
-            known.cluster = known.cluster.max(found);
-            known.cluster_at = Some((io.now(), found.is_some()));
+            cache.cluster_minimum = cache.cluster_minimum.max(found);
+            cache.last_cluster_query = Some(ClusterMinimumQuery {
+                ended_at: io.now(),
+                has_minimum: found.is_some(),
+            });
         };
         self.cluster_refreshes.join(io, "safe_timestamps", (), work)
     }
@@ -176,15 +187,16 @@ impl SafeTimestamps {
         found.unwrap_or_default()
     }
 
-    async fn least_of_stores(
+    async fn minimum_of_stores(
         self: &Arc<Self>,
         call: &Call<'_>,
         zone: Option<&str>,
     ) -> Result<Timestamp> {
-        let queried_at = self.known.lock().at;
-        if queried_at.is_none_or(|at| call.now().since(at) >= TTL && !self.refresher.is_running()) {
+        let refreshed_at = self.cache.lock().refreshed_at;
+        if refreshed_at.is_none_or(|at| call.now().since(at) >= TTL && !self.refresher.is_running())
+        {
             let cause = || {
-                let store = self.known.lock().queried.first().cloned();
+                let store = self.cache.lock().in_flight.first().cloned();
                 store.map_or_else(|| self.pd.loss(), |store| store.timeout_error())
             };
             let join = || {
@@ -193,11 +205,11 @@ impl SafeTimestamps {
             };
             let refreshed = call.wait_for_lookup(Why::Response, join).await;
             // A safe timestamp stays safe: if the refresh fails, the cached ones are used.
-            if queried_at.is_none() {
+            if refreshed_at.is_none() {
                 refreshed?;
             }
         }
-        least(self.known.lock().stores.values(), zone)
+        minimum(self.cache.lock().stores.values(), zone)
     }
 
     fn start_refresh(
@@ -211,7 +223,7 @@ impl SafeTimestamps {
 
     /// PD's list of the stores, or the last one if PD does not respond soon.
     async fn list_stores(self: &Arc<Self>, io: &Io<'_>) -> Result<Vec<metapb::Store>> {
-        if self.known.lock().at.is_none() {
+        if self.cache.lock().refreshed_at.is_none() {
             self.load_list(io, None).await?;
         } else {
             let this = self.clone();
@@ -221,20 +233,20 @@ impl SafeTimestamps {
             });
             let _ = until(io, Some(io.now() + TIMEOUT), Why::Response, list).await;
         }
-        Ok(self.known.lock().listed.clone())
+        Ok(self.cache.lock().listed.clone())
     }
 
     async fn load_list(&self, io: &Io<'_>, deadline: Option<Instant>) -> Result<()> {
         let call = Call::new(io, &self.call_options, budget::LOCATE_MS);
         let listed = self.stores.list(&mut call.with_deadline(deadline)).await?;
-        self.known.lock().listed = listed;
+        self.cache.lock().listed = listed;
         Ok(())
     }
 
     /// Queries all stores.
     async fn refresh(self: &Arc<Self>, io: &Io<'_>) -> Result<()> {
         let mut listed = self.list_stores(io).await?;
-        // These have no data.
+        // TiFlash's compute nodes have no data.
         listed.retain(|store| self.store(store).engine() != Engine::TiflashCompute);
         let mut from_pd = BTreeMap::new();
         if self.call_options.config.oracle.safe_timestamps_from_pd {
@@ -246,25 +258,34 @@ impl SafeTimestamps {
             None => Either::Right(self.query_briefly(io, store)),
         });
         let responses = join_all(queries).await;
+        self.cache_responses(io, &listed, responses);
+        Ok(())
+    }
 
-        let mut known = self.known.lock();
-        let mut before = std::mem::take(&mut known.stores);
+    /// Caches the response of each listed store, and removes the stores that are not listed.
+    fn cache_responses(
+        &self,
+        io: &Io<'_>,
+        listed: &[metapb::Store],
+        responses: Vec<Result<Timestamp>>,
+    ) {
+        let mut cache = self.cache.lock();
+        let mut before = std::mem::take(&mut cache.stores);
         for (store, response) in listed.iter().zip(responses) {
             let zone = store.labels.iter().find(|label| label.key == ZONE);
-            let known_ts = before.remove(&store.id).map(|known| known.safe_ts);
+            let previous_ts = before.remove(&store.id).map(|cached| cached.safe_ts);
             io.note(AdminMeasure::SafeTimestamp {
                 store: store.id,
-                known: known_ts.clone().and_then(Result::ok),
+                known: previous_ts.clone().and_then(Result::ok),
                 reported: response.clone().ok(),
             });
-            let progress = StoreSafeTs {
+            let updated = StoreSafeTs {
                 zone: zone.map(|label| label.value.clone()),
-                safe_ts: newest(known_ts, response),
+                safe_ts: newest(previous_ts, response),
             };
-            known.stores.insert(store.id, progress);
+            cache.stores.insert(store.id, updated);
         }
-        known.at = Some(io.now());
-        Ok(())
+        cache.refreshed_at = Some(io.now());
     }
 
     fn store(&self, listed: &metapb::Store) -> Arc<StoreEntry> {
@@ -278,8 +299,8 @@ impl SafeTimestamps {
         store: &metapb::Store,
     ) -> Result<Timestamp> {
         let entry = self.store(store);
-        self.known.lock().queried.push(entry);
-        let _ended = OnDrop(|| self.known.lock().queried.retain(|it| it.id() != store.id));
+        self.cache.lock().in_flight.push(entry);
+        let _ended = OnDrop(|| self.cache.lock().in_flight.retain(|it| it.id() != store.id));
         let response = self.query_store(io, store, TIMEOUT).await;
         if response.as_ref().is_err_and(Error::is_response_timeout) {
             let this = self.clone();
@@ -288,8 +309,8 @@ impl SafeTimestamps {
             let query = async move |io: Io<'static>| {
                 let timeout = this.call_options.config.requests.timeout;
                 let response = this.query_store(&io, &store, timeout).await;
-                if let Some(known) = this.known.lock().stores.get_mut(&id) {
-                    known.safe_ts = newest(Some(known.safe_ts.clone()), response);
+                if let Some(cached) = this.cache.lock().stores.get_mut(&id) {
+                    cached.safe_ts = newest(Some(cached.safe_ts.clone()), response);
                 }
             };
             drop(self.long_queries.join(io, "safe_timestamps", id, query));
@@ -303,9 +324,9 @@ impl SafeTimestamps {
         store: &metapb::Store,
         timeout: Duration,
     ) -> Result<Timestamp> {
-        let known = self.store(store);
-        let endpoint = match known.endpoint() {
-            Some(endpoint) if known.engine() == Engine::Tikv => endpoint,
+        let entry = self.store(store);
+        let endpoint = match entry.endpoint() {
+            Some(endpoint) if entry.engine() == Engine::Tikv => endpoint,
             // TiFlash serves this request at its Raft address.
             _ => Endpoint::store(store.id, store.peer_address.as_str()),
         };
@@ -324,7 +345,7 @@ impl SafeTimestamps {
                 store.id,
                 other.label()
             ))),
-            Err(error) if known.engine() == Engine::Tikv => Err(known.failure(error)),
+            Err(error) if entry.engine() == Engine::Tikv => Err(entry.failure(error)),
             Err(error) => {
                 let error = error.at(Some(store.id));
                 Err(error.advertised_by(|| Some(Advertiser::TiflashProxy)))
@@ -343,44 +364,54 @@ impl Cluster {
         call: &Call<'_>,
         zone: Option<&str>,
     ) -> Result<Timestamp> {
-        let least = self.safe_timestamps.least(call, zone).await?;
+        let minimum = self.safe_timestamps.minimum(call, zone).await?;
         let is_for_reads = self.stale_reads.is_running();
         if is_for_reads {
             self.keep_safe_timestamps_current(call.io(), zone);
         }
-        let mut known = self.safe_timestamps.known.lock();
+        let mut cache = self.safe_timestamps.cache.lock();
         if !is_for_reads {
-            known.returned = known.returned.max(least);
+            cache.returned = cache.returned.max(minimum);
         }
         // A read above the newest timestamp from PD would wait for another one.
-        Ok(least.min(self.oracle.newest().max(known.returned)))
+        Ok(minimum.min(self.oracle.newest().max(cache.returned)))
     }
 
     fn keep_safe_timestamps_current(self: &Arc<Self>, io: &Io<'_>, zone: Option<&str>) {
         let safe = &self.safe_timestamps;
-        let asks_pd = zone.is_none() && self.call_options.config.oracle.safe_timestamps_from_pd;
-        if asks_pd && safe.cluster_refresher.on_repeated_use(io.now()) {
+        let queries_pd = zone.is_none() && self.call_options.config.oracle.safe_timestamps_from_pd;
+        if queries_pd && safe.cluster_refresher.on_repeated_use(io.now()) {
             safe.cluster_refresher
-                .start(io, "safe_timestamps", self, |io, cluster| {
-                    let safe = &cluster.safe_timestamps;
-                    let at = safe.known.lock().cluster_at.map(|(at, _)| at);
-                    refresh_if_old(at, io.now(), || drop(safe.start_cluster_refresh(io)))
-                });
+                .start(io, "safe_timestamps", self, refresh_cluster_if_due);
         }
-        if !(asks_pd && safe.has_minimum_from_pd()) && safe.refresher.on_repeated_use(io.now()) {
+        let needs_stores = !queries_pd || !safe.has_minimum_from_pd();
+        if needs_stores && safe.refresher.on_repeated_use(io.now()) {
             safe.refresher
-                .start(io, "safe_timestamps", self, |io, cluster| {
-                    let safe = &cluster.safe_timestamps;
-                    let at = safe.known.lock().at;
-                    refresh_if_old(at, io.now(), || drop(safe.start_refresh(io)))
-                });
+                .start(io, "safe_timestamps", self, refresh_stores_if_due);
         }
     }
 }
 
-/// Calls `refresh` if the last one, which ended `at`, is old. Returns when the next may be due.
-fn refresh_if_old(at: Option<Instant>, now: Instant, refresh: impl FnOnce()) -> Instant {
-    match at {
+fn refresh_cluster_if_due(io: &Io<'_>, cluster: &Arc<Cluster>) -> Instant {
+    let timestamps = &cluster.safe_timestamps;
+    let last_query = timestamps.cache.lock().last_cluster_query;
+    let refreshed_at = last_query.map(|query| query.ended_at);
+    refresh_if_old(refreshed_at, io.now(), || {
+        drop(timestamps.start_cluster_refresh(io))
+    })
+}
+
+fn refresh_stores_if_due(io: &Io<'_>, cluster: &Arc<Cluster>) -> Instant {
+    let timestamps = &cluster.safe_timestamps;
+    let refreshed_at = timestamps.cache.lock().refreshed_at;
+    refresh_if_old(refreshed_at, io.now(), || {
+        drop(timestamps.start_refresh(io))
+    })
+}
+
+/// Calls `refresh` if the cached value has expired. Returns the time of its next expiry.
+fn refresh_if_old(refreshed_at: Option<Instant>, now: Instant, refresh: impl FnOnce()) -> Instant {
+    match refreshed_at {
         Some(at) if now < at + TTL => at + TTL,
         _ => {
             refresh();
@@ -390,17 +421,17 @@ fn refresh_if_old(at: Option<Instant>, now: Instant, refresh: impl FnOnce()) -> 
 }
 
 /// The safe timestamp of a store after a response. It never decreases.
-fn newest(known: Option<Result<Timestamp>>, response: Result<Timestamp>) -> Result<Timestamp> {
-    match (known, response) {
-        (Some(Ok(known)), Ok(response)) => Ok(known.max(response)),
-        (Some(Ok(known)), Err(_)) => Ok(known),
+fn newest(previous: Option<Result<Timestamp>>, response: Result<Timestamp>) -> Result<Timestamp> {
+    match (previous, response) {
+        (Some(Ok(previous)), Ok(response)) => Ok(previous.max(response)),
+        (Some(Ok(previous)), Err(_)) => Ok(previous),
         (Some(Err(_)) | None, response) => response,
     }
 }
 
 /// The minimum of the stores in a zone, or of all. Stores that report zero are ignored; if all do,
 /// the result is zero.
-fn least<'a>(
+fn minimum<'a>(
     stores: impl Iterator<Item = &'a StoreSafeTs>,
     zone: Option<&str>,
 ) -> Result<Timestamp> {
@@ -413,32 +444,32 @@ fn least<'a>(
             None => "the cluster has no store".into(),
         }));
     }
-    let mut least = None;
+    let mut minimum = None;
     for store in stores {
         let safe_ts = store.safe_ts.clone()?;
         if !safe_ts.is_zero() {
-            least = Some(least.map_or(safe_ts, |least: Timestamp| least.min(safe_ts)));
+            minimum = Some(minimum.map_or(safe_ts, |minimum: Timestamp| minimum.min(safe_ts)));
         }
     }
-    Ok(least.unwrap_or(Timestamp::ZERO))
+    Ok(minimum.unwrap_or(Timestamp::ZERO))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn progress(zone: &str, safe_ts: Result<Timestamp>) -> StoreSafeTs {
+    fn store_in(zone: &str, safe_ts: Result<Timestamp>) -> StoreSafeTs {
         StoreSafeTs {
             zone: Some(zone.to_owned()),
             safe_ts,
         }
     }
 
-    /// The least of two stores, in zones of their own.
+    /// The minimum of two stores, in zones of their own.
     fn of_two(first: u64, second: u64, zone: Option<&str>) -> Result<u64> {
         let stores = [("z1", first), ("z2", second)];
-        let stores = stores.map(|(zone, safe_ts)| progress(zone, Ok(safe_ts.into())));
-        least(stores.iter(), zone).map(Timestamp::as_u64)
+        let stores = stores.map(|(zone, safe_ts)| store_in(zone, Ok(safe_ts.into())));
+        minimum(stores.iter(), zone).map(Timestamp::as_u64)
     }
 
     #[test]
@@ -453,17 +484,17 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_never_answered_counts_only_where_it_is() {
+    fn a_store_that_never_responded_does_not_fail_other_zones() {
         let stores = [
-            progress("z1", Ok(7.into())),
-            progress("z2", Err(Error::Closed)),
+            store_in("z1", Ok(7.into())),
+            store_in("z2", Err(Error::Closed)),
         ];
-        assert_eq!(least(stores.iter(), Some("z1")), Ok(7.into()));
-        assert_eq!(least(stores.iter(), None), Err(Error::Closed));
+        assert_eq!(minimum(stores.iter(), Some("z1")), Ok(7.into()));
+        assert_eq!(minimum(stores.iter(), None), Err(Error::Closed));
     }
 
     #[test]
-    fn what_is_known_of_a_store_never_goes_back() {
+    fn the_safe_timestamp_of_a_store_never_decreases() {
         let ok = |ts: u64| Ok(Timestamp::from(ts));
         assert_eq!(newest(None, ok(5)), ok(5));
         assert_eq!(newest(Some(ok(5)), ok(4)), ok(5));

@@ -20,8 +20,8 @@ use crate::telemetry::metrics::{ClusterState, Measure, StoreReading};
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, Response};
 
-/// Returns the stores that still sent heartbeats at the time of the newest one; PD counts others as
-/// disconnected.
+/// Returns the stores that still sent heartbeats at the time of the newest heartbeat; PD counts
+/// others as disconnected.
 pub(crate) fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
     let newest = listed.iter().map(|store| store.last_heartbeat).max();
     let oldest = newest.unwrap_or(0).saturating_sub(DISCONNECTED_NANOS);
@@ -43,8 +43,8 @@ pub(crate) struct StoreMonitor {
     loads: Arc<Loads<u64, Result<()>>>,
     /// The probes in flight, by their store.
     pub(super) probes: Arc<Flights<(u64, ProbeKind), Liveness>>,
-    /// The last test of each store's reads, and the time at which it began.
-    pub(super) read_tests: Mutex<BTreeMap<u64, (ReadTest, Instant)>>,
+    /// The last test of each store's reads.
+    pub(super) read_tests: Mutex<BTreeMap<u64, StartedReadTest>>,
 }
 
 /// A store has at most one probe of each kind in flight.
@@ -70,12 +70,18 @@ impl ReadTest {
     pub(crate) const LIMIT_MAX: Duration = Duration::from_millis(500);
 }
 
+#[derive(Clone)]
+pub(super) struct StartedReadTest {
+    pub(super) test: ReadTest,
+    pub(super) began: Instant,
+}
+
 impl StoreMonitor {
     pub(crate) fn new(pd: Arc<PdClient>, call_options: Arc<CallOptions>) -> Self {
         StoreMonitor {
             table: StoreTable::new(),
             lists: Loads::new(&call_options.config, 1),
-            // There is at most one for each store.
+            // There is at most one load for each store.
             loads: Loads::new(&call_options.config, usize::MAX),
             pd,
             call_options,
@@ -85,7 +91,7 @@ impl StoreMonitor {
         }
     }
 
-    /// Resolves stores concurrently. Failures are left for the next time.
+    /// Resolves stores concurrently. Failures are ignored.
     pub(crate) async fn resolve(self: &Arc<Self>, io: &Io<'_>, ids: Vec<u64>) {
         join_all(ids.into_iter().map(|id| self.resolve_one(io, id))).await;
     }
@@ -110,8 +116,11 @@ impl StoreMonitor {
     /// Resolves a store, and waits for the result.
     pub(crate) async fn reload(self: &Arc<Self>, call: &Call<'_>, id: u64) -> Result<()> {
         let join = || {
-            let (load, last) = (self.resolve_one(call.io(), id), self.loads.last_cause(&id));
-            (load, move || last.get().unwrap_or_else(|| self.pd.loss()))
+            let load = self.resolve_one(call.io(), id);
+            let last_cause = self.loads.last_cause(&id);
+            (load, move || {
+                last_cause.get().unwrap_or_else(|| self.pd.loss())
+            })
         };
         call.wait_for_lookup(Why::Response, join).await
     }
@@ -213,7 +222,8 @@ impl StoreMonitor {
         rpc.context = context.as_ref();
         let responses = call.open(rpc).await?;
         to.on_reached();
-        let (codec, address) = (self.pd.codec(), to.address().clone());
+        let codec = self.pd.codec();
+        let address = to.address().clone();
         Ok(ResponseStream::new(responses.map(move |response| {
             let mut response = response?;
             response.remove_prefixes(codec, &address)?;
@@ -242,7 +252,7 @@ impl StoreMonitor {
         }
     }
 
-    /// Resolves the stores that may have moved again, in the background.
+    /// Resolves again, in the background, the stores whose address may have changed.
     pub(crate) fn recheck_later(self: &Arc<Self>, io: &Io<'_>) {
         let doubtful = self.table.need_check();
         self.resolve_later(io, doubtful.iter().map(|store| store.id()).collect());

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb::GetHealthFeedbackRequest;
 use tikv_proto::metapb;
 
-use super::store_monitor::{ProbeKind, ReadTest, StoreMonitor, with_heartbeat};
+use super::store_monitor::{ProbeKind, ReadTest, StartedReadTest, StoreMonitor, with_heartbeat};
 use crate::backoff::{Service, budget};
 use crate::base::{Instant, Result, TransportError, Why, boxed, earliest};
 use crate::call::Call;
@@ -39,7 +39,7 @@ const PROBE_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The least interval between the tests that late reads cause at one store.
 const READ_TEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a store has to meet the limit of the test that it has failed. That limit may
-/// come from one hasty caller, and be below the usual latency of the store.
+/// come from one caller with a short timeout, and be below the usual latency of the store.
 const SHORT_LIMIT_KEPT: Duration = Duration::from_secs(300);
 /// The timeout of a request for health feedback.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,11 +63,15 @@ impl StoreMonitor {
         };
         if due.after <= 2 * PROBE_DELAY_NEEDED {
             self.recheck(call.io(), store, due.number);
-            return drop(self.probe(call.io(), store));
+            drop(self.probe(call.io(), store));
+            return;
         }
-        let (stores, store, done) = (self.clone(), store.clone(), Arc::<Flight<()>>::default());
+
+        let stores = self.clone();
+        let store = store.clone();
+        let done = Arc::<Flight<()>>::default();
         done.spawn(call.io(), "find_store", async move |io| {
-            // It may have come back at another address.
+            // The store may have restarted at another address.
             let deadline = Some(io.now() + BRIEF_PD_TIMEOUT);
             let resolved = stores.resolve(&io, vec![store.id()]);
             let _ = until(&io, deadline, Why::Response, resolved).await;
@@ -91,18 +95,13 @@ impl StoreMonitor {
             && store.claim_probe(now, PROBE_DELAY_MIN).is_some()
         {
             let end = earliest(call.deadline(), Some(now + PROBE_DELAY_MIN));
-            let _ = until(
-                call.io(),
-                end,
-                Why::StoreProbe,
-                self.probe(call.io(), store),
-            )
-            .await;
+            let probe = self.probe(call.io(), store);
+            let _ = until(call.io(), end, Why::StoreProbe, probe).await;
         }
     }
 
     /// Compares the read latencies of the stores since the last call, and reports the changes that
-    /// these, slow scores and the passing of time have caused.
+    /// latencies, slow scores and the passing of time have caused.
     pub(super) fn compare_health(self: &Arc<Self>, io: &Io<'_>) {
         let stores = self.table.all();
         health::compare(stores.iter().map(|store| store.health()), io.now());
@@ -135,8 +134,8 @@ impl StoreMonitor {
         }
     }
 
-    /// Probes the stores that PD has lost. A store without leaders gets no requests, so the metrics
-    /// would not show its outage otherwise.
+    /// Probes the stores that PD counts as disconnected. A store without leaders gets no requests,
+    /// so the metrics would not show its outage otherwise.
     pub(super) async fn probe_disconnected(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -156,10 +155,16 @@ impl StoreMonitor {
         let began = io.now();
         match store.health().needed_probe(began) {
             None => {}
-            Some(NeededProbe::HealthCheck) => _ = self.probe(io, store).await,
+            Some(NeededProbe::HealthCheck) => {
+                self.probe(io, store).await;
+            }
             Some(NeededProbe::TestRead) => {
                 let failed = self.read_tests.lock().get(&store.id()).cloned();
-                let Some((mut test, failed_at)) = failed else {
+                let Some(StartedReadTest {
+                    mut test,
+                    began: failed_at,
+                }) = failed
+                else {
                     return;
                 };
                 if began.since(failed_at) >= SHORT_LIMIT_KEPT {
@@ -191,7 +196,7 @@ impl StoreMonitor {
         io: &Io<'_>,
         store: &Arc<StoreEntry>,
     ) -> BoxFuture<'static, Liveness> {
-        self.start_probe(io, store, ProbeKind::HealthCheck, |stores, io, store| async move {
+        let check = |stores: Arc<Self>, io: Io<'static>, store: Arc<StoreEntry>| async move {
             let usual = stores.call_options.config.stores.liveness_timeout;
             let timeout = store.health().check_timeout(usual, io.now());
             let signal = stores.check_health(&io, &store, timeout).await;
@@ -199,7 +204,8 @@ impl StoreMonitor {
                 stores.start_long_check(&io, &store);
             }
             stores.observe(&io, &store, signal);
-        })
+        };
+        self.start_probe(io, store, ProbeKind::HealthCheck, check)
     }
 
     /// As [`probe`](Self::probe), for a request that can go on without the result. It waits only
@@ -216,8 +222,8 @@ impl StoreMonitor {
         found.unwrap_or_else(|_| store.liveness())
     }
 
-    /// Starts a health check that tells a slow store from a dead one. The short checks go on beside
-    /// it, since they notice sooner that a store is back.
+    /// Starts a health check that distinguishes a slow store from a dead one. The short checks go
+    /// on beside it, since they notice sooner that a store is back.
     fn start_long_check(self: &Arc<Self>, io: &Io<'_>, store: &Arc<StoreEntry>) {
         let check = |stores: Arc<Self>, io: Io<'static>, store: Arc<StoreEntry>| async move {
             let usual = stores.call_options.config.stores.liveness_timeout;
@@ -241,31 +247,27 @@ impl StoreMonitor {
         test: ReadTest,
     ) -> BoxFuture<'static, Liveness> {
         let store = test.region.peers()[test.index].store.clone();
-        self.start_probe(
-            io,
-            &store,
-            ProbeKind::TestRead,
-            |stores, io, store| async move {
-                let last = stores
-                    .read_tests
-                    .lock()
-                    .get(&store.id())
-                    .map(|(_, began)| *began);
-                let due = last.map_or(Instant::ZERO, |began| began + READ_TEST_INTERVAL);
-                let slept = sleep(&io, due.since(io.now()), Why::StoreProbe).await;
-                if slept.is_err() || store.health().is_out_of_service() {
-                    return;
-                }
-                let started = (test.clone(), io.now());
-                stores.read_tests.lock().insert(store.id(), started);
-                if stores.fails_test(&io, &test).await {
-                    stores.observe(&io, &store, Signal::TestFailed);
-                }
-            },
-        )
+        let probe = |stores: Arc<Self>, io: Io<'static>, store: Arc<StoreEntry>| async move {
+            let last = stores.read_tests.lock().get(&store.id()).map(|it| it.began);
+            let due = last.map_or(Instant::ZERO, |began| began + READ_TEST_INTERVAL);
+            let slept = sleep(&io, due.since(io.now()), Why::StoreProbe).await;
+            if slept.is_err() || store.health().is_out_of_service() {
+                return;
+            }
+            let started = StartedReadTest {
+                test: test.clone(),
+                began: io.now(),
+            };
+            stores.read_tests.lock().insert(store.id(), started);
+            if stores.fails_test(&io, &test).await {
+                stores.observe(&io, &store, Signal::TestFailed);
+            }
+        };
+        self.start_probe(io, &store, ProbeKind::TestRead, probe)
     }
 
-    /// Starts a probe unless one of its kind is in flight. The future has the liveness after it.
+    /// Starts a probe unless one of its kind is in flight. The future returns the store's liveness
+    /// after the probe.
     fn start_probe<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -378,7 +380,8 @@ impl StoreMonitor {
                     });
                     io.note(RoutingMeasure::Invalidation(label));
                 }
-                // All requests leave before they fail, so none would find that the store is down.
+                // Requests move to other stores before they fail, so none would detect that this
+                // store is down.
                 if matches!(reason, AvoidReason::Unresponsive | AvoidReason::LeaderLeft) {
                     self.start_long_check(io, store);
                 }
@@ -404,15 +407,15 @@ fn watch(stores: Weak<StoreMonitor>, io: &Io<'_>, store: Arc<StoreEntry>) {
         let mut delay = PROBE_DELAY_MIN;
         loop {
             io.sleep_until(io.now() + delay, Why::StoreProbe).await;
-            // A later state has a task of its own.
-            let stores = stores
-                .upgrade()
-                .filter(|_| store.watched_since() == Some(since));
-            let Some(stores) = stores else {
+            let Some(stores) = stores.upgrade() else {
                 return;
             };
+            // A later state has a task of its own.
+            if store.watched_since() != Some(since) {
+                return;
+            }
             if let Some(due) = store.claim_probe(io.now(), delay) {
-                // Later, the list of stores has the new address soon enough.
+                // In a long outage, the periodic store list finds a new address soon enough.
                 if delay <= PROBE_DELAY_NEEDED {
                     stores.recheck(&io, &store, due.number);
                 }
@@ -428,7 +431,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probes_become_rare_as_an_outage_lasts() {
+    fn the_probe_delay_grows_with_the_length_of_the_outage() {
         for (last_ms, outage_s, expected_ms) in [
             (100, 0, 200),
             (800, 2, 1_000),

@@ -27,24 +27,24 @@ const SOURCE: &str = "route_check";
 /// Long enough for a slow new leader. A longer time than `grpc.keepalive_timeout` would delay the
 /// replacement of a dead stream, which waits for the deadlines of its requests.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of replicas that are asked at first, so that one of them may hang.
-const REPLICAS_ASKED: usize = 2;
+/// The number of replicas that are queried at first, so that one of them may hang.
+const REPLICAS_QUERIED: usize = 2;
 
 /// The leader of a region according to its replicas, from the least to the most certain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FoundLeader {
-    /// They have not responded, or are busy.
+    /// The replicas have not responded, or are busy.
     NoResponse,
-    /// They know no leader among the cached peers.
+    /// The replicas know no leader among the cached peers.
     Unknown,
-    /// They name the peer with this index.
+    /// The replicas name the peer with this index.
     Named(usize),
     /// The peer with this index has served a read as the leader.
     Confirmed(usize),
 }
 
 impl StoreMonitor {
-    /// Asks other replicas than that at the index `suspect` for their leader. The result is
+    /// Queries the replicas for their leader, except the peer at the index `suspect`. The result is
     /// [`FoundLeader::Named`] only for the suspect: any other peer has to confirm that it leads,
     /// since a replica that lags can name a former leader.
     pub(super) async fn find_leader(
@@ -59,19 +59,20 @@ impl StoreMonitor {
             *index != suspect && peers[*index].store.liveness() == Liveness::Reachable
         };
         let candidates = (first..peers.len()).chain(0..first).filter(is_candidate);
-        let mut asked: Vec<usize> = candidates.take(REPLICAS_ASKED).collect();
+        let mut queried: Vec<usize> = candidates.take(REPLICAS_QUERIED).collect();
         let mut responses = Unordered::new();
-        for index in &asked {
-            responses.push(self.ask_for_leader(io, region, *index));
+        for index in &queried {
+            responses.push(self.query_leader(io, region, *index));
         }
+
         let mut found = FoundLeader::NoResponse;
         while let Some(response) = responses.next().await {
             match response {
                 FoundLeader::Confirmed(_) => return response,
-                FoundLeader::Named(index) if asked.contains(&index) => {}
+                FoundLeader::Named(index) if queried.contains(&index) => {}
                 FoundLeader::Named(index) if index != suspect => {
-                    asked.push(index);
-                    responses.push(self.ask_for_leader(io, region, index));
+                    queried.push(index);
+                    responses.push(self.query_leader(io, region, index));
                 }
                 _ => found = found.max(response),
             }
@@ -80,7 +81,7 @@ impl StoreMonitor {
     }
 
     /// Sends a replica a read that only a leader serves.
-    pub(super) async fn ask_for_leader(
+    pub(super) async fn query_leader(
         &self,
         io: &Io<'_>,
         region: &CachedRegion,
@@ -103,11 +104,11 @@ impl StoreMonitor {
         let own = self.test_read(io, &test.region, test.index, true);
         let others_are_faster = async {
             sleep(io, test.limit, Why::StoreProbe).await.ok()?;
-            let asked_at = io.now();
+            let queried_at = io.now();
             if self.find_leader(io, &test.region, test.index).await <= FoundLeader::Unknown {
                 return None;
             }
-            let rest = io.now().since(asked_at).saturating_sub(test.limit);
+            let rest = io.now().since(queried_at).saturating_sub(test.limit);
             sleep(io, rest, Why::StoreProbe).await.ok()
         };
         matches!(

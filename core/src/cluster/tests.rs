@@ -1,4 +1,5 @@
-//! How regions are found and kept, also while PD, or a part of it, does not respond.
+//! Tests of region lookups and of the region cache, also while PD, or a part of it, does not
+//! respond.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,7 +50,8 @@ fn cluster_on(driver: Arc<TestDriver>) -> (Arc<TestDriver>, Cluster) {
 /// Locates the region of `key`, in a call of its own.
 fn locate(driver: &Arc<TestDriver>, cluster: &Cluster, key: &str) -> Arc<CachedRegion> {
     let on: Arc<dyn Driver> = driver.clone();
-    let (io, key) = (Io::new(&on, "test"), Key::from(key.as_bytes()));
+    let io = Io::new(&on, "test");
+    let key = Key::from(key.as_bytes());
     let mut call = Call::new(&io, &cluster.call_options, 1_000);
     let found = cluster.regions.locate(&mut call, LookupKey::At(&key));
     driver.block_on(found).unwrap()
@@ -82,7 +84,7 @@ fn region(
 }
 
 #[test]
-fn regions_that_are_due_for_a_reload_are_used_while_pd_is_away() {
+fn regions_that_are_due_for_a_reload_are_used_while_pd_does_not_respond() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
@@ -103,7 +105,8 @@ fn a_look_up_by_id_reloads_a_due_region_in_the_background() {
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
     let mut call = Call::new(&io, &cluster.call_options, 1_000);
-    let (region, regions) = (locate(&driver, &cluster, "a"), &cluster.regions);
+    let region = locate(&driver, &cluster, "a");
+    let regions = &cluster.regions;
     region.set_flag(Flag::DelayedReady);
     let found = regions.locate_id(&mut call, region.id()).now_or_never();
     assert_eq!(count(&log, "BatchScanRegions"), 1);
@@ -114,7 +117,7 @@ fn a_look_up_by_id_reloads_a_due_region_in_the_background() {
 }
 
 #[test]
-fn looking_up_stores_ends_with_the_callers_deadline() {
+fn a_store_lookup_fails_at_the_callers_deadline() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");
@@ -144,19 +147,21 @@ fn looking_up_stores_ends_with_the_callers_deadline() {
 
 #[test]
 fn batch_load_limit_ranges() {
-    let (most, sent) = (Arc::new(Mutex::new(0)), Arc::new(Mutex::new(0)));
-    let seen = (most.clone(), sent.clone());
+    let most = Arc::new(Mutex::new(0));
+    let sent = Arc::new(Mutex::new(0));
+    let most_in_driver = most.clone();
+    let sent_in_driver = sent.clone();
     let (driver, cluster) = cluster_on(TestDriver::new(move |command| {
         let Command::BatchScanRegions(request) = command else {
             return region_per_letter(command);
         };
-        let mut most = seen.0.lock();
+        let mut most = most_in_driver.lock();
         *most = request.ranges.len().max(*most);
-        *seen.1.lock() += 1;
+        *sent_in_driver.lock() += 1;
         // One region that ends with the last of the ranges.
         let start = request.ranges[0].start_key.clone();
         let end = request.ranges.last().unwrap().end_key.clone();
-        let (region, peer) = region(*seen.1.lock(), start, end, 0);
+        let (region, peer) = region(*sent_in_driver.lock(), start, end, 0);
         Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
             regions: vec![pdpb::Region {
                 region: Some(Box::new(region)),
@@ -179,7 +184,7 @@ fn batch_load_limit_ranges() {
     assert_eq!((found.len(), *most.lock(), *sent.lock()), (5, 2048, 5));
 }
 
-/// A cluster with one region that is split at `k` when this says so.
+/// A cluster with one region that is split at `k` once the returned flag is set.
 fn splitting_cluster() -> (Arc<TestDriver>, Cluster, Arc<AtomicBool>) {
     let is_split = Arc::new(AtomicBool::new(false));
     let split = is_split.clone();
@@ -188,10 +193,12 @@ fn splitting_cluster() -> (Arc<TestDriver>, Cluster, Arc<AtomicBool>) {
             return region_per_letter(command);
         };
         regions_found(request, |key| {
-            let (id, start, end, version) = match (split.load(Ordering::Relaxed), key) {
-                (false, _) => (1, "", "", 1),
-                (true, key) if key < b"k".as_slice() => (2, "", "k", 2),
-                (true, _) => (1, "k", "", 2),
+            let (id, start, end, version) = if !split.load(Ordering::Relaxed) {
+                (1, "", "", 1)
+            } else if key < b"k".as_slice() {
+                (2, "", "k", 2)
+            } else {
+                (1, "k", "", 2)
             };
             region(id, start.into(), end.into(), version)
         })
@@ -215,7 +222,7 @@ fn split_then_locate_key() {
         let whole = locate("k");
         is_split.store(true, Ordering::Relaxed);
         mark(&whole);
-        // One that is merely due for a reload is used once more, and loaded in the background.
+        // A region that is only due for a reload is used once more, and loaded in the background.
         locate("a");
         assert_eq!(locate("a").range(), &KeyRange::from(.."k"));
         assert_eq!(locate("k").range(), &KeyRange::from("k"..));
@@ -232,9 +239,12 @@ async fn settle() {
 /// Lets the background tasks run.
 async fn yield_once() {
     let mut is_second = false;
-    std::future::poll_fn(|_| match std::mem::replace(&mut is_second, true) {
-        true => std::task::Poll::Ready(()),
-        false => std::task::Poll::Pending,
+    std::future::poll_fn(|_| {
+        if std::mem::replace(&mut is_second, true) {
+            std::task::Poll::Ready(())
+        } else {
+            std::task::Poll::Pending
+        }
     })
     .await;
 }
@@ -256,7 +266,7 @@ fn a_granted_timestamp_becomes_the_cached_one() {
 }
 
 #[test]
-fn a_store_without_an_endpoint_is_not_blamed_on_a_timeout_of_pd() {
+fn a_failed_store_lookup_returns_the_error_of_pd() {
     let (driver, cluster) = cluster();
     let on: Arc<dyn Driver> = driver.clone();
     let io = Io::new(&on, "test");

@@ -93,7 +93,7 @@ impl Bucket {
 
     /// The current number of tokens.
     pub(super) fn available(&self, now: Instant) -> f64 {
-        let came_in = self.rate * now.since(self.counted_at).as_secs_f64();
+        let accrued = self.rate * now.since(self.counted_at).as_secs_f64();
         match self.capacity {
             Capacity::Unlimited => self.tokens,
             Capacity::Any => {
@@ -101,9 +101,9 @@ impl Bucket {
                 // them.
                 let granted_time = self.granted_until.since(self.counted_at);
                 let granted = self.tokens + self.rate * granted_time.as_secs_f64();
-                (self.tokens + came_in).min(granted.max(self.rate * PERIOD.as_secs_f64()))
+                (self.tokens + accrued).min(granted.max(self.rate * PERIOD.as_secs_f64()))
             }
-            Capacity::Limited(limit) => (self.tokens + came_in).min(limit),
+            Capacity::Limited(limit) => (self.tokens + accrued).min(limit),
         }
     }
 
@@ -125,9 +125,10 @@ impl Bucket {
         limit: Duration,
     ) -> Result<Duration, Duration> {
         let missing = tokens - self.available(now);
-        let wait = match missing > 0.0 && self.capacity != Capacity::Unlimited {
-            true => Duration::try_from_secs_f64(missing / self.rate).unwrap_or(Duration::MAX),
-            false => Duration::ZERO,
+        let wait = if missing > 0.0 && self.capacity != Capacity::Unlimited {
+            Duration::try_from_secs_f64(missing / self.rate).unwrap_or(Duration::MAX)
+        } else {
+            Duration::ZERO
         };
         if wait > limit {
             // Makes a request to PD due.
@@ -141,25 +142,25 @@ impl Bucket {
     /// The time from which the balance and the credit are enough for a request.
     pub(super) fn covered_at(&self, now: Instant, tokens: f64, credit: Credit) -> Option<Instant> {
         let from = now.max(credit.since);
-        let missing = tokens - self.available(from) - self.limit_of(credit, from);
+        let missing = tokens - self.available(from) - self.credit_limit(credit, from);
         let wait = Duration::try_from_secs_f64(missing.max(0.0) / credit.fill_rate).ok()?;
         Some(from + wait.min(PERIOD))
     }
 
     /// Cancels the debt that a credit has permitted, which would stall the group if it were repaid.
     pub(super) fn write_off(&mut self, now: Instant, credit: Credit) {
-        self.count(now);
-        self.tokens += self.limit_of(credit, now).min(-self.tokens).max(0.0);
+        self.accrue(now);
+        self.tokens += self.credit_limit(credit, now).min(-self.tokens).max(0.0);
     }
 
-    fn limit_of(&self, credit: Credit, now: Instant) -> f64 {
+    fn credit_limit(&self, credit: Credit, now: Instant) -> f64 {
         (credit.fill_rate - self.rate).max(0.0) * now.since(credit.since).as_secs_f64()
     }
 
     /// Takes tokens, even if the balance becomes negative. A negative number returns tokens.
     pub(super) fn charge(&mut self, now: Instant, tokens: f64) {
         if self.capacity != Capacity::Unlimited {
-            self.count(now);
+            self.accrue(now);
             self.tokens -= tokens;
         }
     }
@@ -168,35 +169,42 @@ impl Bucket {
     pub(super) fn refill(&mut self, now: Instant, grant: Grant, needed: f64) {
         let rest = self.rate * self.granted_until.since(now).as_secs_f64();
         let granted = grant.tokens + rest;
-        self.count(now);
-        (self.capacity, self.granted_until) = (grant.capacity, now + grant.over);
+        self.accrue(now);
+        self.capacity = grant.capacity;
+        self.granted_until = now + grant.over;
         if grant.capacity == Capacity::Unlimited {
-            (self.tokens, self.rate) = (0.0, 0.0);
+            self.tokens = 0.0;
+            self.rate = 0.0;
         } else if grant.over.is_zero() {
-            (self.tokens, self.rate) = (self.tokens + granted, 0.0);
+            self.tokens += granted;
+            self.rate = 0.0;
             // A request may need more than the limit at once, and PD has granted it.
             if let Capacity::Limited(limit) = grant.capacity {
                 self.capacity = Capacity::Limited(limit.max(self.tokens));
             }
-            (self.low, self.next_request_at) = (self.tokens.min(needed) * RESERVE, now);
+            self.low = self.tokens.min(needed) * RESERVE;
+            self.next_request_at = now;
         } else {
             self.rate = granted / grant.over.as_secs_f64();
             let delay = grant.over.saturating_sub(REQUEST_EARLY).max(grant.over / 2);
-            (self.low, self.next_request_at) = (1.0, now + delay);
+            self.low = 1.0;
+            self.next_request_at = now + delay;
         }
     }
 
     /// Refills a bucket that is low at this rate, because PD has granted nothing.
     pub(super) fn refill_without_pd(&mut self, now: Instant, fill_rate: f64) {
         if self.next_request_at(now).is_some() {
-            self.count(now);
-            (self.rate, self.capacity) = (fill_rate, Capacity::Limited(fill_rate));
-            (self.granted_until, self.next_request_at) = (now, now + RETRY_INTERVAL);
+            self.accrue(now);
+            self.rate = fill_rate;
+            self.capacity = Capacity::Limited(fill_rate);
+            self.granted_until = now;
+            self.next_request_at = now + RETRY_INTERVAL;
         }
     }
 
     /// Adds the accrued tokens.
-    fn count(&mut self, now: Instant) {
+    fn accrue(&mut self, now: Instant) {
         self.tokens = self.available(now);
         self.counted_at = self.counted_at.max(now);
     }
@@ -212,7 +220,7 @@ mod tests {
         Instant::from_millis(seconds * 1000)
     }
 
-    /// A bucket with some tokens into which more come in.
+    /// A bucket that starts with `tokens` and refills at `rate`.
     fn bucket(tokens: f64, rate: f64, capacity: Capacity) -> Bucket {
         Bucket {
             tokens,
@@ -231,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_wait_for_the_tokens_that_come_in() {
+    fn requests_wait_until_enough_tokens_have_accrued() {
         let mut bucket = bucket(2.0, 1.0, Capacity::Any);
         for (now, tokens, limit, expected) in [
             (0, 3.0, None, Ok(1)),
@@ -252,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_lags_behind_brings_no_tokens_twice() {
+    fn an_earlier_instant_does_not_accrue_tokens_twice() {
         let mut bucket = bucket(0.0, 100.0, Capacity::Any);
         bucket.granted_until = at(11);
         bucket.charge(at(10), 10.0);
@@ -261,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_back_does_not_exceed_the_capacity() {
+    fn returned_tokens_do_not_exceed_the_capacity() {
         for (capacity, expected) in [
             (Capacity::Any, 140.0),
             (Capacity::Limited(100.0), 100.0),
@@ -275,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn more_tokens_are_asked_for_before_the_last_one_is_used() {
+    fn tokens_are_requested_before_the_bucket_is_empty() {
         let mut bucket = Bucket::new(100.0, Capacity::Limited(100.0), at(0));
         assert_eq!(bucket.next_request_at(at(0)), Some(at(0)), "at first");
         // A tenth of what was granted, ...
@@ -291,18 +299,18 @@ mod tests {
     }
 
     #[test]
-    fn what_pd_grants_at_once_may_exceed_the_burst_limit() {
+    fn an_immediate_grant_may_exceed_the_burst_limit() {
         let mut bucket = bucket(100.0, 0.0, Capacity::Limited(100.0));
         bucket.refill(at(0), grant(80.0, 0, 100), 0.0);
         let taken = bucket.take(at(60), 180.0, Duration::ZERO);
         assert_eq!(taken, Ok(Duration::ZERO));
-        // What comes in later does not.
+        // A gradual grant does not exceed it.
         bucket.refill(at(60), grant(500.0, 5, 100), 0.0);
         assert_eq!(bucket.available(at(65)), 100.0);
     }
 
     #[test]
-    fn a_grant_over_time_comes_in_evenly_and_its_rest_is_not_lost() {
+    fn a_gradual_grant_accrues_evenly_and_its_remainder_carries_over() {
         let mut bucket = bucket(0.0, 0.0, Capacity::Any);
         bucket.refill(at(0), grant(500.0, 5, 1000), 0.0);
         assert_eq!(bucket.available(at(1)), 100.0);
@@ -331,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn without_pd_tokens_come_in_at_the_groups_own_rate() {
+    fn without_pd_tokens_accrue_at_the_fill_rate() {
         let mut bucket = Bucket::new(100.0, Capacity::Limited(100.0), at(0));
         let taken = bucket.take(at(0), 150.0, FOREVER);
         assert_eq!(taken, Err(Duration::MAX));
@@ -339,18 +347,19 @@ mod tests {
         let taken = bucket.take(at(0), 150.0, FOREVER);
         assert_eq!(taken, Ok(Duration::from_millis(500)));
         assert_eq!(bucket.available(at(9)), 100.0, "not more than a second's");
-        // PD is queried again, but not by each request, and ends it.
+        // PD is queried again, but not by each request. Its grant ends the local refill.
         assert_eq!(bucket.next_request_at(at(0)), Some(at(1)));
         bucket.refill(at(9), grant(10.0, 0, 0), 0.0);
         assert_eq!(bucket.available(at(19)), 110.0);
-        // One that has enough goes on as it is.
+        // A bucket with enough tokens is not refilled.
         bucket.refill_without_pd(at(19), 100.0);
         assert_eq!(bucket.available(at(20)), 110.0);
     }
 
     #[test]
     fn a_credit_raises_the_rate_to_that_of_the_group() {
-        let (since, fill_rate) = (at(1), 100.0);
+        let since = at(1);
+        let fill_rate = 100.0;
         let credit = Credit { since, fill_rate };
         let mut bucket = bucket(0.0, 20.0, Capacity::Any);
         for (now, tokens, expected) in [(0, 20.0, 1), (0, 120.0, 2), (2, 120.0, 2), (2, 220.0, 3)] {
@@ -365,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moderated_group_needs_tokens() {
+    fn only_a_burst_limit_of_minus_one_is_unlimited() {
         use Capacity::{Any, Limited, Unlimited};
         assert_eq!(
             [-2, -1, 0, 5].map(Capacity::from),

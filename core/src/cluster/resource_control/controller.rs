@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tikv_proto::resource_manager::{TokenBucketRequest, TokenBucketResponse, TokenBucketsRequest};
+use tikv_proto::resource_manager::{
+    ResourceGroup, TokenBucketRequest, TokenBucketResponse, TokenBucketsRequest,
+};
 
 use super::cost::predicted_bytes;
 use super::{Costs, GroupLimiter, PERIOD, RequestWork, Settings, Units};
@@ -55,7 +57,7 @@ impl ResourceGroups {
     }
 
     /// Waits until the resource group of a call has units for a request, which goes to a region
-    /// with so many replicas. `None`: it needs none.
+    /// with this number of replicas. Returns `None` if the request needs no units.
     ///
     /// # Errors
     ///
@@ -68,19 +70,24 @@ impl ResourceGroups {
         replicas: usize,
     ) -> Result<Option<Box<Units>>> {
         let call_options = call.options();
-        let of = call_options.resource_group.as_ref();
-        let Some(of) = of.filter(|_| call.config().resource_control) else {
+        let Some(context) = &call_options.resource_group else {
             return Ok(None);
         };
-        let name = &*of.resource_group_name;
+        if !call.config().resource_control {
+            return Ok(None);
+        }
+
+        let name = &*context.resource_group_name;
         let group = self.group(call, name).await?;
         let source = call_options.source.as_deref().unwrap_or_default();
         let is_exempt = is_exempt(source, command, call.config().next_gen);
-        // Also for free requests: it keeps the settings current.
-        self.report(call.io());
+        // Requests that need no units schedule a report too, because it reloads the settings of the
+        // groups.
+        self.schedule_report(call.io());
         if is_exempt || group.lock().settings.is_free(source) {
             return Ok(None);
         }
+
         let timer = call.timer();
         let taken = self.take(call, name, &group, command, replicas).await;
         timer.stop(call, Measure::RequestUnitsWait);
@@ -95,19 +102,22 @@ impl ResourceGroups {
         command: &Command,
         replicas: usize,
     ) -> Result<Units> {
-        let (io, began) = (call.io(), call.now());
+        let io = call.io();
+        let began = call.now();
         let work = RequestWork::of(command, replicas);
         let predicted = predicted_bytes(command, call.options().predicted_read_bytes);
         // While a commit waited, others would wait for its locks. The next requests of the group
         // wait instead.
         let may_wait = !command.ignores_limit();
-        let (mut has_requested, end) = (false, call.deadline().unwrap_or(began + WAIT_MAX));
+        let mut has_requested = false;
+        let retry_deadline = call.deadline().unwrap_or(began + WAIT_MAX);
         loop {
             let now = call.now();
-            let until = call.deadline().unwrap_or(now + WAIT_MAX);
-            let limit = match may_wait {
-                true => until.since(now),
-                false => Duration::MAX,
+            let wait_deadline = call.deadline().unwrap_or(now + WAIT_MAX);
+            let limit = if may_wait {
+                wait_deadline.since(now)
+            } else {
+                Duration::MAX
             };
             let refused = match Units::take(group, work, predicted, now, limit) {
                 Ok((units, wait)) => {
@@ -121,18 +131,19 @@ impl ResourceGroups {
                 }
                 Err(refused) => refused,
             };
-            // Other requests may have used up what was granted for this one.
+
+            // Other requests may have used up the tokens that PD granted for this one.
             let may_get_more =
-                group.lock().has_reserve() && now < end && refused.requested_at < now;
+                group.lock().has_reserve() && now < retry_deadline && refused.requested_at < now;
             // The first token request may have been sent before this request was counted.
-            if has_requested && refused.requested_at >= began && !may_get_more
-                || refused.next_request_at >= until
-            {
+            let pd_knows_demand = has_requested && refused.requested_at >= began;
+            if (pd_knows_demand && !may_get_more) || refused.next_request_at >= wait_deadline {
                 return Err(Error::Throttled {
                     resource_group: name.into(),
                     wait: Some(refused.wait).filter(|wait| *wait != Duration::MAX),
                 });
             }
+
             if refused.next_request_at > now {
                 io.sleep_until(refused.next_request_at, Why::RequestUnits)
                     .await;
@@ -143,8 +154,8 @@ impl ResourceGroups {
         }
     }
 
-    /// Requests tokens. Returns `true` once that has ended, or `false` once PD is so late that the
-    /// group's credit covers `tokens`.
+    /// Requests tokens. Returns `true` once the request has ended, or `false` once PD is so late
+    /// that the group's credit covers `tokens`.
     async fn wait_for_grant_or_credit(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -159,7 +170,8 @@ impl ResourceGroups {
             if covered_at == Some(now) {
                 return Ok(false);
             }
-            // Other requests compete for the credit. The checks become rarer, as they may be many.
+            // Other requests compete for the credit. There may be many waiters, so each checks less
+            // often as it waits.
             let earliest = now + CREDIT_CHECK_MIN.max(now.since(began) / 4);
             let check_at = covered_at.max(Some(earliest));
             match until(io, check_at, Why::RequestUnits, &mut request).await {
@@ -181,7 +193,8 @@ impl ResourceGroups {
                 return Ok(group);
             }
             let join = || {
-                let (list, last) = (self.list(call.io()), self.lists.last_cause(&()));
+                let list = self.list(call.io());
+                let last = self.lists.last_cause(&());
                 (list, move || last.get().unwrap_or_else(|| self.pd.loss()))
             };
             call.wait_for_lookup(Why::ResourceGroups, join).await?;
@@ -199,30 +212,36 @@ impl ResourceGroups {
             let mut costs = Costs::read(&groups.pd.metadata(&mut call, COSTS_KEY).await?);
             costs.counts_all_versions = call.config().next_gen;
             let listed = groups.pd.resource_groups(&mut call).await?;
-            // Its background job types apply to all groups without their own.
-            let default = listed.iter().find(|group| group.name == DEFAULT_GROUP);
-            let background = default.and_then(|group| group.background_settings.as_ref());
-            let background = background.map_or(&[][..], |settings| &settings.job_types);
-            let mut known = groups.groups.write();
-            for group in &listed {
-                let settings = Settings::new(group, background, costs);
-                match known.get(&group.name) {
-                    Some(group) => group.lock().settings = settings,
-                    None => {
-                        let new = GroupLimiter::new(settings, io.now());
-                        known.insert(group.name.clone(), Arc::new(Mutex::new(new)));
-                    }
-                }
-            }
+            groups.apply_settings(&io, &listed, costs);
             Ok(())
         };
         let listed = self.lists.join(io, "list_resource_groups", (), list);
         async { listed.await? }
     }
 
+    /// Updates the settings of the known groups, and adds the new groups.
+    fn apply_settings(&self, io: &Io<'_>, listed: &[ResourceGroup], costs: Costs) {
+        // The background job types of the default group apply to all groups without their own.
+        let default = listed.iter().find(|group| group.name == DEFAULT_GROUP);
+        let background = default.and_then(|group| group.background_settings.as_ref());
+        let job_types = background.map_or(&[][..], |settings| &settings.job_types);
+
+        let mut limiters = self.groups.write();
+        for group in listed {
+            let settings = Settings::new(group, job_types, costs);
+            match limiters.get(&group.name) {
+                Some(limiter) => limiter.lock().settings = settings,
+                None => {
+                    let limiter = GroupLimiter::new(settings, io.now());
+                    limiters.insert(group.name.clone(), Arc::new(Mutex::new(limiter)));
+                }
+            }
+        }
+    }
+
     /// Schedules a report to PD in five seconds, unless one is scheduled. It repeats until all
     /// consumption is reported, or PD fails.
-    fn report(self: &Arc<Self>, io: &Io<'_>) {
+    fn schedule_report(self: &Arc<Self>, io: &Io<'_>) {
         let is_reporting = &self.is_reporting;
         if is_reporting.load(Ordering::Acquire) || is_reporting.swap(true, Ordering::AcqRel) {
             return;
@@ -231,10 +250,13 @@ impl ResourceGroups {
         io.spawn("resource_groups", move |io| async move {
             let until = io.now() + PERIOD;
             io.sleep_until(until, Why::ResourceGroups).await;
-            // A timer that ends early means that the driver is closed.
-            let Some(groups) = groups.upgrade().filter(|_| io.now() >= until) else {
+            let Some(groups) = groups.upgrade() else {
                 return;
             };
+            // A timer that ends early means that the driver is closed.
+            if io.now() < until {
+                return;
+            }
             groups.is_reporting.store(false, Ordering::Release);
             // Without a response, the cached state is kept.
             if groups.request_tokens(&io).await != Ok(true) {
@@ -251,7 +273,7 @@ impl ResourceGroups {
     /// Schedules a report if any consumption has not been reported yet.
     pub(crate) fn report_if_used(self: &Arc<Self>, io: &Io<'_>) {
         if self.groups.read().values().any(|it| it.lock().is_used()) {
-            self.report(io);
+            self.schedule_report(io);
         }
     }
 
@@ -264,28 +286,35 @@ impl ResourceGroups {
         let groups = self.clone();
         self.token_requests
             .join(io, "acquire_token_buckets", (), move |io| async move {
-                let now = io.now();
-                let to_request = |(name, group): (&String, &Arc<Mutex<GroupLimiter>>)| {
-                    let mut request = group.lock().token_request(now)?;
-                    request.resource_group_name.clone_from(name);
-                    Some((group.clone(), request))
-                };
-                let requests: Vec<_> = groups.groups.read().iter().filter_map(to_request).collect();
-                if requests.is_empty() {
+                let parts = groups.begin_due_requests(io.now());
+                if parts.is_empty() {
                     return true;
                 }
                 let request = TokenBucketsRequest {
-                    requests: requests
-                        .iter()
-                        .map(|(_, request)| request.clone())
-                        .collect(),
+                    requests: parts.iter().map(|part| part.request.clone()).collect(),
                     target_request_period_ms: PERIOD.as_millis() as u64,
                     client_unique_id: *groups
                         .client_id
                         .get_or_init(|| groups.call_options.random().draw()),
                 };
-                groups.exchange(&io, request, requests).await
+                groups.exchange(&io, request, parts).await
             })
+    }
+
+    /// Begins a token request in each group for which one is due.
+    fn begin_due_requests(&self, now: Instant) -> Vec<GroupRequest> {
+        let mut parts = Vec::new();
+        for (name, group) in self.groups.read().iter() {
+            let Some(mut request) = group.lock().token_request(now) else {
+                continue;
+            };
+            request.resource_group_name.clone_from(name);
+            parts.push(GroupRequest {
+                group: group.clone(),
+                request,
+            });
+        }
+        parts
     }
 
     /// Sends a request for tokens, and applies the result to its groups. Returns whether PD has
@@ -296,21 +325,23 @@ impl ResourceGroups {
         request: TokenBucketsRequest,
         parts: Vec<GroupRequest>,
     ) -> bool {
-        let (groups, sent) = (self.clone(), Arc::<Flight<_>>::default());
+        let groups = self.clone();
+        let sent = Arc::<Flight<_>>::default();
         sent.spawn(io, "acquire_token_buckets", async move |io| {
             let deadline = io.now() + groups.call_options.config.pd.timeout;
             let call = Call::new(&io, &groups.call_options, budget::UNLIMITED);
             let mut call = call.with_deadline(Some(deadline));
             groups.pd.token_buckets(&mut call, request).await
         });
+
         let began = io.now();
         let end = parts
             .iter()
-            .map(|(group, _)| began + group.lock().response_timeout())
+            .map(|part| began + part.group.lock().response_timeout())
             .max();
         let Ok(Ok(responses)) = until(io, end, Why::RequestUnits, sent.wait()).await else {
-            for (group, _) in &parts {
-                group.lock().continue_without_pd(io.now());
+            for part in &parts {
+                part.group.lock().continue_without_pd(io.now());
             }
             io.spawn("acquire_token_buckets", async move |io| {
                 if let Ok(responses) = sent.wait().await {
@@ -319,7 +350,8 @@ impl ResourceGroups {
             });
             return false;
         };
-        for (group, request) in &parts {
+
+        for GroupRequest { group, request } in &parts {
             match &responses {
                 Ok(all) => group.lock().on_grant(io.now(), response_to(request, all)),
                 Err(_) => group.lock().on_request_failed(io.now(), request),
@@ -328,7 +360,8 @@ impl ResourceGroups {
         responses.is_ok()
     }
 
-    /// A PD that is always slow has still counted the consumption, and still divides the rate.
+    /// Applies a result that arrived after its timeout. A slow PD has still counted the
+    /// consumption, and its grant is still this client's share of the rate.
     fn on_late_result(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -337,14 +370,14 @@ impl ResourceGroups {
         responses: Result<Vec<TokenBucketResponse>>,
     ) {
         let Ok(responses) = responses else {
-            for (group, request) in parts {
+            for GroupRequest { group, request } in parts {
                 group
                     .lock()
                     .report(&request.consumption_since_last_request.unwrap_or_default());
             }
             return;
         };
-        for (group, request) in parts {
+        for GroupRequest { group, request } in parts {
             let response = response_to(request, &responses);
             if let Some(granted) = response.and_then(|it| it.granted_r_u_tokens.first()) {
                 group.lock().add_grant(io.now(), requested_at, granted);
@@ -356,7 +389,10 @@ impl ResourceGroups {
 }
 
 /// A group, and its part of a request for tokens.
-type GroupRequest = (Arc<Mutex<GroupLimiter>>, TokenBucketRequest);
+struct GroupRequest {
+    group: Arc<Mutex<GroupLimiter>>,
+    request: TokenBucketRequest,
+}
 
 fn response_to<'a>(
     request: &TokenBucketRequest,

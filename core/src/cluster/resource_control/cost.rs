@@ -11,7 +11,7 @@ use tikv_proto::resource_manager::Consumption;
 use crate::wire::{Command, Response};
 
 /// The average fraction of requests that count as batches.
-const BATCHES: f64 = 0.7;
+const BATCH_FRACTION: f64 = 0.7;
 
 /// The cost of each resource, in request units.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -61,7 +61,7 @@ impl RequestWork {
                 let bytes = request.pairs.iter().map(|it| it.key.len() + it.value.len());
                 bytes.sum()
             }
-            // The others write next to nothing.
+            // The size of other writes is negligible.
             _ => 0,
         };
         RequestWork::Write { bytes, replicas }
@@ -86,7 +86,7 @@ impl Default for Costs {
 }
 
 impl Costs {
-    /// Reads PD's document about resource control. What is missing or unreadable has PD's default.
+    /// Reads PD's document about resource control. A missing or invalid cost has PD's default.
     pub(crate) fn read(document: &[u8]) -> Self {
         let document: Value = serde_json::from_slice(document).unwrap_or_default();
         let cost = |name, default| {
@@ -105,7 +105,7 @@ impl Costs {
         }
     }
 
-    /// The request units for reading so many bytes.
+    /// The request units for reading this number of bytes.
     pub(super) fn of_bytes_read(&self, bytes: u64) -> f64 {
         self.read_byte * bytes as f64
     }
@@ -114,13 +114,13 @@ impl Costs {
     pub(super) fn of_request(&self, work: RequestWork) -> Consumption {
         match work {
             RequestWork::Read => Consumption {
-                r_r_u: self.read + self.read_batch * BATCHES,
+                r_r_u: self.read + self.read_batch * BATCH_FRACTION,
                 kv_read_rpc_count: 1.0,
                 ..Consumption::default()
             },
             RequestWork::Write { bytes, replicas } => {
                 let bytes = bytes as f64;
-                let each = self.write + self.write_batch * BATCHES + self.write_byte * bytes;
+                let each = self.write + self.write_batch * BATCH_FRACTION + self.write_byte * bytes;
                 Consumption {
                     w_r_u: each * replicas as f64,
                     write_bytes: bytes,
@@ -134,7 +134,7 @@ impl Costs {
     /// The additional consumption that the response shows.
     pub(super) fn of_response(&self, work: RequestWork, response: &Response) -> Consumption {
         let (bytes, cpu) = match work {
-            RequestWork::Read => read(response, self.counts_all_versions),
+            RequestWork::Read => read_usage(response, self.counts_all_versions),
             RequestWork::Write { .. } => (0, Duration::ZERO),
         };
         let cpu_ms = cpu.as_secs_f64() * 1000.0;
@@ -148,28 +148,31 @@ impl Costs {
 }
 
 /// The bytes that TiKV read for a response, and its processing time.
-fn read(response: &Response, all_versions: bool) -> (u64, Duration) {
-    let executed = |details, result_len| executed(details, result_len, all_versions);
+fn read_usage(response: &Response, all_versions: bool) -> (u64, Duration) {
+    let usage = |details, result_len| execution_usage(details, result_len, all_versions);
     match response {
-        Response::Get(response) => executed(&response.exec_details_v2, 0),
-        Response::BatchGet(response) => executed(&response.exec_details_v2, 0),
+        Response::Get(response) => usage(&response.exec_details_v2, 0),
+        Response::BatchGet(response) => usage(&response.exec_details_v2, 0),
         Response::Scan(_) | Response::ScanPage(_) => {
             (response.encoded_len() as u64, Duration::ZERO)
         }
         Response::Coprocessor(response) | Response::CoprocessorStream(response) => {
-            let own = executed(&response.exec_details_v2, response.data.len());
+            let (mut bytes, mut time) = usage(&response.exec_details_v2, response.data.len());
             // The top-level details do not include those of the batched regions.
-            response.batch_responses.iter().fold(own, |sum, part| {
-                let part = executed(&part.exec_details_v2, part.data.len());
-                (sum.0.saturating_add(part.0), sum.1.saturating_add(part.1))
-            })
+            for part in &response.batch_responses {
+                let (part_bytes, part_time) = usage(&part.exec_details_v2, part.data.len());
+                bytes = bytes.saturating_add(part_bytes);
+                time = time.saturating_add(part_time);
+            }
+            (bytes, time)
         }
         _ => (0, Duration::ZERO),
     }
 }
 
-/// As [`read`], from the details of one execution, or from the size of its result without them.
-fn executed(
+/// As [`read_usage`], from the details of one execution, or from the size of its result without
+/// them.
+fn execution_usage(
     details: &Option<Box<kvrpcpb::ExecDetailsV2>>,
     result_len: usize,
     all_versions: bool,
@@ -177,28 +180,26 @@ fn executed(
     let details = details.as_deref();
     let scan = details.and_then(|details| details.scan_detail_v2.as_ref());
     let time = details.and_then(|details| details.time_detail_v2.as_ref());
-    (
-        scan.map_or(result_len as u64, |scan| match all_versions {
-            true => scan.processed_versions_size.max(scan.total_versions_size),
-            false => scan.processed_versions_size,
-        }),
-        time.map_or(Duration::ZERO, |time| {
-            Duration::from_nanos(time.process_wall_time_ns)
-        }),
-    )
+    let bytes = match scan {
+        Some(scan) if all_versions => scan.processed_versions_size.max(scan.total_versions_size),
+        Some(scan) => scan.processed_versions_size,
+        None => result_len as u64,
+    };
+    let nanos = time.map_or(0, |time| time.process_wall_time_ns);
+    (bytes, Duration::from_nanos(nanos))
 }
 
 /// The traffic between zones that a request and its response of `bytes` cause. The other replicas
 /// of a write are taken to be in other zones.
 pub(super) fn cross_zone(work: RequestWork, is_cross_zone: bool, bytes: usize) -> Consumption {
-    let own = if is_cross_zone { bytes as u64 } else { 0 };
+    let direct = if is_cross_zone { bytes as u64 } else { 0 };
     match work {
         RequestWork::Read => Consumption {
-            read_cross_az_traffic_bytes: own,
+            read_cross_az_traffic_bytes: direct,
             ..Consumption::default()
         },
         RequestWork::Write { bytes, replicas } => Consumption {
-            write_cross_az_traffic_bytes: own + (bytes * replicas.saturating_sub(1)) as u64,
+            write_cross_az_traffic_bytes: direct + (bytes * replicas.saturating_sub(1)) as u64,
             ..Consumption::default()
         },
     }
@@ -357,11 +358,17 @@ mod tests {
                 ..Default::default()
             })
         };
-        assert_eq!(read(&response(details(80, 0)), false), (80, Duration::ZERO));
-        assert_eq!(read(&response(None), false), (4, Duration::ZERO));
+        assert_eq!(
+            read_usage(&response(details(80, 0)), false),
+            (80, Duration::ZERO)
+        );
+        assert_eq!(read_usage(&response(None), false), (4, Duration::ZERO));
         for (processed, total, expected) in [(80, 100, [80, 100]), (100, 80, [100, 100])] {
             let response = response(with_total(details(processed, 0), total));
-            assert_eq!([false, true].map(|all| read(&response, all).0), expected);
+            assert_eq!(
+                [false, true].map(|all| read_usage(&response, all).0),
+                expected
+            );
         }
     }
 
@@ -382,13 +389,13 @@ mod tests {
             ..Default::default()
         });
         let nanos = Duration::from_nanos(1000 + 100 + 200);
-        assert_eq!(read(&response, false), (80 + 10 + 20 + 8, nanos));
-        assert_eq!(read(&response, true), (100 + 15 + 25 + 8, nanos));
+        assert_eq!(read_usage(&response, false), (80 + 10 + 20 + 8, nanos));
+        assert_eq!(read_usage(&response, true), (100 + 15 + 25 + 8, nanos));
     }
 
     // PD's client: TestRequestAndResponseConsumption
     #[test]
-    fn reads_and_writes_cost_what_pd_says() {
+    fn reads_and_writes_are_charged_by_the_default_costs() {
         let costs = Costs::default();
         let get = Response::Get(kvrpcpb::GetResponse {
             exec_details_v2: details(64 * 1024, 6_000_000),
@@ -408,12 +415,12 @@ mod tests {
         let used = costs.of_request(write);
         let expected = ((1.0 + 0.7 + 1.0) * 3.0, 1024.0);
         assert_eq!((used.w_r_u, used.write_bytes), expected);
-        // How long a write takes is not charged.
+        // The duration of a write is not charged.
         assert_eq!(units(&costs.of_response(write, &get)), 0.0);
     }
 
     #[test]
-    fn pd_may_have_other_prices() {
+    fn valid_costs_from_pd_replace_the_defaults() {
         let document = br#"{"ltb-max-wait-duration":"30s","request-unit":{"read-base-cost":0.25,
             "write-base-cost":2,"read-cost-per-byte":-1,"read-cpu-ms-cost":"x"}}"#;
         let expected = Costs {
@@ -444,7 +451,7 @@ mod tests {
                 ..Default::default()
             }));
             assert_eq!(
-                [false, true].map(|all| executed(&details, 0, all).0),
+                [false, true].map(|all| execution_usage(&details, 0, all).0),
                 expected
             );
         }
@@ -460,6 +467,6 @@ mod tests {
             }],
             ..Default::default()
         });
-        assert_eq!(read(&response, false), (u64::MAX, Duration::ZERO));
+        assert_eq!(read_usage(&response, false), (u64::MAX, Duration::ZERO));
     }
 }

@@ -63,9 +63,9 @@ pub(crate) struct GroupLimiter {
     /// The consumption not yet reported to PD.
     unreported: Consumption,
     /// The demand for tokens since the last request to PD.
-    wanted: f64,
+    demand: f64,
     /// The average demand per second.
-    per_second: f64,
+    demand_per_second: f64,
     requested_at: Instant,
     /// `requested_at` of the last request to PD that has ended.
     completed_request_began: Instant,
@@ -75,17 +75,18 @@ pub(crate) struct GroupLimiter {
     latency: Duration,
     /// Set while a request to PD is awaited.
     credit: Option<Credit>,
-    /// Whether PD's last grant could be used at once, which means that it has more.
+    /// Whether PD's last grant could be used at once, which means that PD has more tokens.
     has_reserve: bool,
-    /// The total consumption of completed requests, and the part of it that each store knows.
+    /// The total consumption of completed requests.
     completed: Consumption,
-    known_to: BTreeMap<u64, Consumption>,
+    /// The part of `completed` that each store has served or received as a penalty.
+    accounted_by_store: BTreeMap<u64, Consumption>,
 }
 
-/// There are not enough tokens.
+/// The refusal of a request for which the bucket has too few tokens.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct OutOfTokens {
-    /// The time until there would be, if PD grants none.
+    /// The time until enough tokens have accrued, if PD grants none.
     pub(crate) wait: Duration,
     /// Start time of the last completed request to PD. A request in flight may still bring tokens.
     pub(crate) requested_at: Instant,
@@ -101,8 +102,8 @@ impl GroupLimiter {
             bucket: Bucket::new(settings.fill_rate, settings.capacity, now),
             settings,
             unreported: Consumption::default(),
-            wanted: 0.0,
-            per_second: 0.0,
+            demand: 0.0,
+            demand_per_second: 0.0,
             requested_at: now,
             completed_request_began: now,
             latency: Duration::ZERO,
@@ -110,7 +111,7 @@ impl GroupLimiter {
             is_limited: false,
             has_reserve: false,
             completed: Consumption::default(),
-            known_to: BTreeMap::new(),
+            accounted_by_store: BTreeMap::new(),
         }
     }
 
@@ -121,17 +122,17 @@ impl GroupLimiter {
         tokens: f64,
         limit: Duration,
     ) -> Result<Duration, OutOfTokens> {
-        self.wanted += tokens;
+        self.demand += tokens;
         if self.covered_at(now, tokens) == Some(now) {
             self.bucket.charge(now, tokens);
             return Ok(Duration::ZERO);
         }
         let taken = self.bucket.take(now, tokens, limit);
         // A request that is in flight is worth waiting for, whatever an earlier grant has planned.
-        let planned = self
-            .bucket
-            .next_request_at(now)
-            .filter(|_| self.credit.is_none());
+        let planned = match self.credit {
+            Some(_) => None,
+            None => self.bucket.next_request_at(now),
+        };
         taken.map_err(|wait| OutOfTokens {
             wait,
             tokens,
@@ -147,7 +148,7 @@ impl GroupLimiter {
 
     /// Takes tokens for work that is done already.
     pub(super) fn charge(&mut self, now: Instant, tokens: f64) {
-        self.wanted += tokens;
+        self.demand += tokens;
         self.bucket.charge(now, tokens);
     }
 
@@ -165,7 +166,7 @@ impl GroupLimiter {
     /// The consumption of completed requests on other stores since the last request to `store`,
     /// which uses it for scheduling.
     pub(super) fn penalty(&mut self, store: u64) -> Consumption {
-        let known = self.known_to.insert(store, self.completed);
+        let known = self.accounted_by_store.insert(store, self.completed);
         let known = known.unwrap_or(self.completed);
         combine(&self.completed, &known, |all, known| all - known)
     }
@@ -173,14 +174,14 @@ impl GroupLimiter {
     /// Records the total consumption of a request that `store` has completed.
     pub(super) fn on_response(&mut self, store: u64, used: &Consumption) {
         self.completed = sum(&self.completed, used);
-        if let Some(known) = self.known_to.get_mut(&store) {
+        if let Some(known) = self.accounted_by_store.get_mut(&store) {
             *known = sum(known, used);
         }
     }
 
     /// Whether there is demand or consumption to report to PD.
     pub(crate) fn is_used(&self) -> bool {
-        self.wanted > 0.0 || units(&self.unreported) > 0.0
+        self.demand > 0.0 || units(&self.unreported) > 0.0
     }
 
     /// Whether PD is likely to grant more tokens at once.
@@ -201,17 +202,26 @@ impl GroupLimiter {
         if !self.is_used() || !(self.is_low(now) || elapsed >= PERIOD) {
             return None;
         }
+
         // After a second or more, the latest demand has half the weight in the average.
         let elapsed = elapsed.as_secs_f64().max(1.0);
-        self.per_second = (self.per_second + self.wanted / elapsed) / 2.0;
-        let needed = (self.needed() * AMPLIFICATION).max(self.wanted);
-        (self.wanted, self.requested_at) = (0.0, now);
-        // The clients of a group that is at its limit would exceed that if PD's usual latency gave
-        // each of them credit.
+        self.demand_per_second = (self.demand_per_second + self.demand / elapsed) / 2.0;
+        let needed = (self.needed() * AMPLIFICATION).max(self.demand);
+        self.demand = 0.0;
+        self.requested_at = now;
+
+        // The clients of a group that is at its limit would exceed the limit if PD's usual latency
+        // gave each of them credit.
+        let late_after = if self.is_limited {
+            LATE_MIN.max(2 * self.latency)
+        } else {
+            LATE_MIN
+        };
         self.credit = Some(Credit {
-            since: now + LATE_MIN.max(2 * self.latency * u32::from(self.is_limited)),
+            since: now + late_after,
             fill_rate: self.settings.fill_rate,
         });
+
         let item = RequestUnitItem {
             value: (needed - self.bucket.available(now)).max(0.0),
             ..Default::default()
@@ -262,13 +272,13 @@ impl GroupLimiter {
         granted: &GrantedRuTokenBucket,
     ) {
         let tokens = granted.granted_tokens.unwrap_or_default();
-        let is_number = tokens.tokens.is_finite() && tokens.tokens > 0.0;
+        let has_tokens = tokens.tokens.is_finite() && tokens.tokens > 0.0;
         let grant = Grant {
-            tokens: if is_number { tokens.tokens } else { 0.0 },
+            tokens: if has_tokens { tokens.tokens } else { 0.0 },
             over: Duration::from_millis(granted.trickle_time_ms.try_into().unwrap_or(0)),
             capacity: tokens.settings.unwrap_or_default().burst_limit.into(),
         };
-        self.has_reserve = is_number && grant.over.is_zero();
+        self.has_reserve = has_tokens && grant.over.is_zero();
         self.is_limited = grant.over >= PERIOD;
         self.latency = now.since(requested_at);
         self.bucket.refill(now, grant, self.needed());
@@ -283,7 +293,7 @@ impl GroupLimiter {
 
     /// The expected consumption until the next request to PD.
     fn needed(&self) -> f64 {
-        self.per_second * PERIOD.as_secs_f64()
+        self.demand_per_second * PERIOD.as_secs_f64()
     }
 }
 
@@ -354,13 +364,13 @@ mod tests {
     }
 
     #[test]
-    fn pd_learns_every_five_seconds_what_was_used() {
+    fn consumption_is_reported_to_pd_every_five_seconds() {
         let mut group = group(1000);
         assert_eq!(group.token_request(at(9000)), None, "nothing was used");
         group.report(&read(10.0));
         let request = group.token_request(at(9000));
         assert_eq!(amounts(&request).unwrap().1, 10.0);
-        // What PD may not have received is reported again.
+        // Consumption that PD may not have received is reported again.
         group.report(&read(5.0));
         group.on_request_failed(at(9000), &request.unwrap());
         assert_eq!(group.token_request(at(9999)), None);
@@ -373,17 +383,17 @@ mod tests {
     }
 
     #[test]
-    fn tokens_for_five_seconds_are_asked_for() {
+    fn a_token_request_covers_five_seconds_of_demand() {
         let mut group = group(100);
         for (second, expected) in [(5, 20.0), (10, 30.0), (15, 35.0)] {
             group.charge(at(second * 1000), 200.0);
             let before = group.bucket.available(at(second * 1000));
             let (value, _) = amounts(&group.token_request(at(second * 1000))).unwrap();
-            assert_eq!(group.per_second, expected);
+            assert_eq!(group.demand_per_second, expected);
             assert!((value - (expected * 5.5).max(200.0) + before).abs() < 1e-9);
             group.on_grant(at(second * 1000), Some(&granted(value, 0)));
         }
-        // One that is refused needs its tokens, whatever was used before.
+        // The tokens of a refused request are requested in full, regardless of the average.
         let refused = group.take(at(15_000), 1000.0, PERIOD).unwrap_err();
         assert_eq!(
             (refused.wait, refused.requested_at),
@@ -427,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_learns_what_others_have_done_since() {
+    fn the_penalty_is_the_consumption_on_other_stores_since_the_last_request() {
         let mut group = group(100);
         assert_eq!(group.penalty(1), read(0.0));
         group.on_response(1, &read(1.0));
@@ -440,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_are_none_grant_nothing() {
+    fn a_negative_or_non_finite_grant_adds_no_tokens() {
         let mut group = group(100);
         for tokens in [f64::NAN, f64::INFINITY, -5.0] {
             for time in [0, -1, i64::MAX] {
@@ -452,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn work_in_the_background_is_free() {
+    fn background_jobs_need_no_request_units() {
         let jobs = |jobs: &[&str]| jobs.iter().map(|job| job.to_string()).collect::<Vec<_>>();
         let own = |job_types| ResourceGroup {
             background_settings: Some(BackgroundSettings {

@@ -4,7 +4,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `cost` | the request units of a request |
-//! | `bucket` | the time that it waits for them |
+//! | `bucket` | the time that a request waits for its units |
 //! | `group` | the tokens to request from PD |
 //! | `controller` | the requests to PD and the sleeps; the other files only decide |
 
@@ -30,7 +30,7 @@ pub(crate) use self::group::{GroupLimiter, OutOfTokens, Settings};
 pub(crate) struct Units {
     group: Arc<Mutex<GroupLimiter>>,
     work: RequestWork,
-    /// The consumption of sending it.
+    /// The consumption of sending the request.
     used: Consumption,
     /// The units taken for predicted reads, until the response shows the true amount. They are not
     /// reported as consumption.
@@ -70,15 +70,15 @@ impl Units {
     pub(crate) fn send(
         &mut self,
         store: u64,
-        of: &ResourceControlContext,
+        of_call: &ResourceControlContext,
     ) -> (ResourceControlContext, Consumption) {
         self.is_sent = true;
         let mut group = self.group.lock();
         group.report(&self.used);
         let context = ResourceControlContext {
-            resource_group_name: of.resource_group_name.clone(),
+            resource_group_name: of_call.resource_group_name.clone(),
             penalty: Some(group.penalty(store)),
-            override_priority: match of.override_priority {
+            override_priority: match of_call.override_priority {
                 0 => group.settings.priority.into(),
                 own => own,
             },

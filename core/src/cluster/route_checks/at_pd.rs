@@ -17,12 +17,17 @@ use crate::driver::Io;
 use crate::routing::{CachedRegion, InsertMode, Inserted, RegionVerId};
 use crate::task::join_all;
 
-/// A region, and the index of the peer that PD names as its leader.
-type LeaderHint = (Arc<CachedRegion>, usize);
+/// The leader of a cached region according to PD.
+struct LeaderHint {
+    region: Arc<CachedRegion>,
+    /// The index of the peer.
+    index: usize,
+}
 
 impl StoreChecks {
-    /// After a failure the cache is unchanged, and a later round tries again.
-    pub(super) async fn ask_pd(
+    /// Queries PD for the leaders of `regions`. After a failure the cache is unchanged, and a later
+    /// round tries again.
+    pub(super) async fn query_pd(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,
         io: &Io<'_>,
@@ -34,9 +39,10 @@ impl StoreChecks {
         let loader = &cluster.regions;
         let once = cluster.call_options.for_one_attempt();
         let mut call = Call::new(io, &once, budget::UNLIMITED);
-        // Some of the regions may have split.
         let ranges = disjoint_ranges(regions);
+        // The limit is doubled because some of the regions may have split.
         let found = cluster.pd.scan_regions(&mut call, &ranges, 2 * PAGE).await;
+
         let mut hints = Vec::new();
         for found in found.unwrap_or_default() {
             let Some(data) = loader.decode(found).filter(|data| !data.range.is_empty()) else {
@@ -48,6 +54,7 @@ impl StoreChecks {
             let Some(leader) = leader else {
                 continue;
             };
+
             let cached = loader.cache.get(RegionVerId::of(&data.meta));
             if cached
                 .as_ref()
@@ -56,10 +63,12 @@ impl StoreChecks {
                 continue;
             }
             let index = cached.as_ref().and_then(|it| it.index_of(&leader));
-            if let Some(hint) = cached.zip(index) {
-                hints.push(hint);
+            if let Some((region, index)) = cached.zip(index) {
+                hints.push(LeaderHint { region, index });
                 continue;
             }
+
+            // The cache lacks this version of the region, or its leader.
             let mode = InsertMode {
                 invalidate_old: true,
                 from_pd_leader: true,
@@ -96,15 +105,16 @@ impl StoreChecks {
         }
     }
 
-    /// Returns whether the hint is right.
+    /// Sends the peer a test read, and makes it the cached leader if it leads. Returns whether it
+    /// does.
     async fn follow_hint(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,
         io: &Io<'_>,
-        (region, index): LeaderHint,
+        LeaderHint { region, index }: LeaderHint,
     ) -> bool {
-        let is_right = cluster.stores.ask_for_leader(io, &region, index).await
-            == FoundLeader::Confirmed(index);
+        let is_right =
+            cluster.stores.query_leader(io, &region, index).await == FoundLeader::Confirmed(index);
         if is_right {
             self.switch_leader(cluster, io, &region, index);
         }

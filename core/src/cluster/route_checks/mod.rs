@@ -41,7 +41,7 @@ struct StoreChecks {
     state: Mutex<ChecksState>,
     /// The request to PD that the rounds have in flight.
     at_pd: Arc<Flights<(), ()>>,
-    /// The last time at which its address or its liveness was checked, in nanoseconds.
+    /// The last time at which the store's address or liveness was checked, in nanoseconds.
     link_checked_at: AtomicU64,
 }
 
@@ -50,11 +50,13 @@ struct ChecksState {
     schedule: CheckSchedule<RegionCheck>,
     /// The number of checks that wait for replicas.
     queries: usize,
-    /// The time that the last of them has taken; `None` if it has found no leader.
+    /// The duration of the last query to replicas; `None` if it has found no leader.
     query_time: Option<Duration>,
-    /// The number of rounds in which PD was not asked. A new leader counts as a full number.
+    /// The number of rounds without a request to PD. A new leader sets it to the maximum, so that
+    /// the next round queries PD.
     rounds_without_pd: u32,
-    /// The position in the region cache from which PD gets further regions of the store.
+    /// The position in the region cache from which further regions of the store are added to a
+    /// request to PD.
     cursor: Key,
 }
 
@@ -97,14 +99,15 @@ impl Cluster {
         let checks = self.route_checks.of(suspect);
         let now = io.now();
         let mut state = checks.state.lock();
-        let (stage, check) = state.schedule.request(region.id(), || RegionCheck {
+        let check = state.schedule.request(region.id(), || RegionCheck {
             region,
             end: CompletionGuard::default(),
         })?;
-        let is_deferred = *stage == CheckStage::Deferred;
-        let end = check.end.flight();
+        let is_deferred = check.stage == CheckStage::Deferred;
+        let end = check.data.end.flight();
         let is_first_round = state.schedule.begin_first_round(now);
         drop(state);
+
         if is_first_round {
             let cluster = self.clone();
             let checks = checks.clone();
@@ -113,10 +116,13 @@ impl Cluster {
             });
         }
         checks.start_queries(self, io);
+
         let state = checks.state.lock();
-        let expected_time = state
-            .query_time
-            .filter(|_| !is_deferred && state.queries > 0);
+        let expected_time = if !is_deferred && state.queries > 0 {
+            state.query_time
+        } else {
+            None
+        };
         Some(RequestedCheck { end, expected_time })
     }
 
@@ -152,7 +158,8 @@ impl RouteChecks {
 }
 
 impl StoreChecks {
-    /// Runs rounds until no check is left. The replicas get the first half of each, and PD the rest.
+    /// Runs rounds until no check is left. Each round queries the replicas in its first half, and
+    /// PD in its second half.
     async fn run_rounds(self: &Arc<Self>, cluster: &Arc<Cluster>, io: &Io<'_>) {
         while sleep(io, ROUND_INTERVAL / 2, Why::StoreProbe).await.is_ok() {
             let end = io.now() + ROUND_INTERVAL / 2;
@@ -167,7 +174,7 @@ impl StoreChecks {
     }
 
     /// Asks PD about the checks that have no result, and ends them by `end`. The request also has
-    /// other regions of the store, whose first calls may get no turn at the replicas.
+    /// other regions of the store, since the rate limit may prevent their checks at the replicas.
     async fn finish_at_pd(self: &Arc<Self>, cluster: &Arc<Cluster>, io: &Io<'_>, end: Instant) {
         let waiting: Vec<Arc<CachedRegion>> = {
             let mut state = self.state.lock();
@@ -180,6 +187,7 @@ impl StoreChecks {
             state.rounds_without_pd = 0;
             waiting
         };
+
         let checks = self.clone();
         let cluster = cluster.clone();
         let mut regions = waiting.clone();
@@ -188,7 +196,7 @@ impl StoreChecks {
             .join(io, "check_routes", (), move |io| async move {
                 io.never_report_slow();
                 regions.extend(checks.unchecked_regions(&cluster, PAGE - regions.len(), io.now()));
-                checks.ask_pd(&cluster, &io, regions).await;
+                checks.query_pd(&cluster, &io, regions).await;
             });
         // If PD hangs, the next round still asks the replicas.
         let _ = until(io, Some(end), Why::Response, asked).await;
@@ -224,12 +232,12 @@ impl StoreChecks {
             let cluster = cluster.clone();
             let checks = self.clone();
             io.spawn("find_leader", move |io| async move {
-                checks.ask_replicas(&cluster, &io, region).await;
+                checks.query_replicas(&cluster, &io, region).await;
             });
         }
     }
 
-    async fn ask_replicas(
+    async fn query_replicas(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,
         io: &Io<'_>,
@@ -243,9 +251,10 @@ impl StoreChecks {
         match found {
             FoundLeader::Confirmed(leader) => self.switch_leader(cluster, io, &region, leader),
             // The region may have new peers.
-            FoundLeader::Unknown => self.ask_pd(cluster, io, vec![region]).await,
+            FoundLeader::Unknown => self.query_pd(cluster, io, vec![region]).await,
             FoundLeader::Named(_) | FoundLeader::NoResponse => {}
         }
+
         let has_result = found != FoundLeader::NoResponse;
         let time = has_result.then(|| io.now().since(io.began()));
         {
@@ -275,6 +284,7 @@ impl StoreChecks {
         self.on_moved(cluster, io, region.id());
     }
 
+    /// Ends the check of a region whose leader has left the store, and starts further checks.
     fn on_moved(self: &Arc<Self>, cluster: &Arc<Cluster>, io: &Io<'_>, region: u64) {
         {
             let mut state = self.state.lock();
@@ -291,6 +301,7 @@ impl StoreChecks {
     }
 
     fn end(&self, region: u64) {
+        // Dropping the check wakes its waiters, so the lock is released first.
         let ended = self.state.lock().schedule.end(region);
         drop(ended);
     }

@@ -2,7 +2,7 @@
 //!
 //! A check that finds nothing only adds load to a cluster that may be overloaded. So each round
 //! allows one check, and a check that finds a new leader allows two more. A region is checked at
-//! most once in a round. Those that get no turn go to PD, all in one request.
+//! most once in a round. The regions beyond that limit are checked at PD, all in one request.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::base::Instant;
 
 /// The length of a round.
 pub(crate) const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// The most checks that rounds without any can save up.
+/// The largest allowance that accumulates over rounds without checks.
 const SAVED_MAX: usize = 4;
 /// The most checks that start at once.
 pub(super) const ALLOWANCE_MAX: usize = 32;
@@ -21,11 +21,12 @@ const CHECKS_MAX: usize = 1_024;
 /// The checks of one store. `T` is the data of a check.
 pub(super) struct CheckSchedule<T> {
     /// By the id of their region.
-    checks: BTreeMap<u64, (CheckStage, T)>,
+    checks: BTreeMap<u64, ScheduledCheck<T>>,
     /// The queued checks, in order. One that has ended meanwhile is skipped.
     queue: VecDeque<u64>,
     /// The regions whose check has started in this round.
     started: BTreeSet<u64>,
+    /// The number of checks that may start now.
     allowance: usize,
     /// The start of the last round.
     round_at: Instant,
@@ -33,9 +34,14 @@ pub(super) struct CheckSchedule<T> {
     has_rounds: bool,
 }
 
+pub(super) struct ScheduledCheck<T> {
+    pub(super) stage: CheckStage,
+    pub(super) data: T,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CheckStage {
-    /// It waits for the next round, since its region was checked in this one.
+    /// The check waits for the next round, since its region was checked in this one.
     Deferred,
     Queued,
     Running,
@@ -55,12 +61,12 @@ impl<T> Default for CheckSchedule<T> {
 }
 
 impl<T> CheckSchedule<T> {
-    /// Adds the check of a region unless it has one, and returns that. `None` at the limit.
+    /// Returns the check of a region, and adds one if there is none. `None` at the limit.
     pub(super) fn request(
         &mut self,
         region: u64,
         new: impl FnOnce() -> T,
-    ) -> Option<&(CheckStage, T)> {
+    ) -> Option<&ScheduledCheck<T>> {
         if !self.checks.contains_key(&region) && self.checks.len() < CHECKS_MAX {
             let stage = if self.started.contains(&region) {
                 CheckStage::Deferred
@@ -68,7 +74,8 @@ impl<T> CheckSchedule<T> {
                 self.queue.push_back(region);
                 CheckStage::Queued
             };
-            self.checks.insert(region, (stage, new()));
+            self.checks
+                .insert(region, ScheduledCheck { stage, data: new() });
         }
         self.checks.get(&region)
     }
@@ -76,7 +83,10 @@ impl<T> CheckSchedule<T> {
     /// Begins the first round, unless rounds are running. If it returns `true`, the caller must
     /// begin the next ones.
     pub(super) fn begin_first_round(&mut self, now: Instant) -> bool {
-        !self.has_rounds && self.begin_round(now)
+        if self.has_rounds {
+            return false;
+        }
+        self.begin_round(now)
     }
 
     /// Begins a round. Returns `false` if no check is left, which ends the rounds.
@@ -90,9 +100,9 @@ impl<T> CheckSchedule<T> {
         let saved = (self.allowance as u128 + rounds).min(SAVED_MAX as u128);
         self.allowance = self.allowance.max(saved as usize);
         self.round_at = now;
-        for (region, (stage, _)) in &mut self.checks {
-            if *stage == CheckStage::Deferred {
-                *stage = CheckStage::Queued;
+        for (region, check) in &mut self.checks {
+            if check.stage == CheckStage::Deferred {
+                check.stage = CheckStage::Queued;
                 self.queue.push_back(*region);
             }
         }
@@ -107,7 +117,7 @@ impl<T> CheckSchedule<T> {
         let region = self.dequeue()?;
         self.allowance -= 1;
         self.started.insert(region);
-        self.checks.get(&region).map(|(_, check)| check)
+        self.checks.get(&region).map(|check| &check.data)
     }
 
     /// Starts up to `limit` checks at PD: those that have no result yet, and then queued ones.
@@ -115,19 +125,21 @@ impl<T> CheckSchedule<T> {
         let running = self
             .checks
             .iter()
-            .filter(|(_, (stage, _))| *stage == CheckStage::Running);
+            .filter(|(_, check)| check.stage == CheckStage::Running);
         let mut regions: Vec<u64> = running.map(|(region, _)| *region).take(limit).collect();
         let free = limit - regions.len();
         regions.extend(std::iter::from_fn(|| self.dequeue()).take(free));
         let checks = regions.iter().filter_map(|region| self.checks.get(region));
-        checks.map(|(_, check)| check).collect()
+        checks.map(|check| &check.data).collect()
     }
 
     fn dequeue(&mut self) -> Option<u64> {
         loop {
             let region = self.queue.pop_front()?;
-            if let Some((stage @ CheckStage::Queued, _)) = self.checks.get_mut(&region) {
-                *stage = CheckStage::Running;
+            if let Some(check) = self.checks.get_mut(&region)
+                && check.stage == CheckStage::Queued
+            {
+                check.stage = CheckStage::Running;
                 return Some(region);
             }
         }
@@ -145,7 +157,7 @@ impl<T> CheckSchedule<T> {
 
     /// Removes the check of a region.
     pub(super) fn end(&mut self, region: u64) -> Option<T> {
-        self.checks.remove(&region).map(|(_, check)| check)
+        self.checks.remove(&region).map(|check| check.data)
     }
 }
 
@@ -169,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn vain_checks_take_turns_at_one_in_each_round() {
+    fn without_a_new_leader_each_round_checks_one_region_in_order() {
         let schedule = &mut CheckSchedule::default();
         let rounds: [&[u64]; 5] = [&[0, 1, 2, 3], &[4], &[5], &[0], &[1]];
         for (round, expected) in (0..).zip(rounds) {
@@ -204,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn pd_gets_the_checks_without_a_result_and_the_number_of_checks_has_a_limit() {
+    fn unfinished_checks_go_to_pd_and_a_full_schedule_refuses_new_checks() {
         let schedule = &mut CheckSchedule::default();
         request(schedule, 0..CHECKS_MAX as u64);
         assert!(schedule.request(9_999, || 0).is_none());
