@@ -19,7 +19,7 @@ pub enum AdminMeasure {
     SafeTimestamp {
         /// The store id; 0 for PD's minimum of the cluster.
         store: u64,
-        /// The one that was known before.
+        /// The cached safe timestamp before the request.
         known: Option<Timestamp>,
         /// The response; `None` after a failure.
         reported: Option<Timestamp>,

@@ -80,16 +80,17 @@ impl CallResult {
     /// a timeout of its own, which alerts must see.
     pub(crate) fn of_dropped(call: &str, time: Duration, expects_wait: bool) -> Self {
         let slow_after = match call {
-            // They run the application's code, or take long in a healthy cluster.
+            // These calls run the application's code, or take long in a healthy cluster.
             "transact" | "for_each" | "resolve_locks" | "split" | "gc_run" | "close" => {
                 Duration::MAX
             }
             "lock_keys" | "shared_lock_keys" | "scan_for_update" => SLOW_CALL + SILENT_LOCK_WAIT,
             _ => SLOW_CALL,
         };
-        match time >= slow_after && !expects_wait {
-            true => CallResult::Timeout,
-            false => CallResult::Dropped,
+        if time >= slow_after && !expects_wait {
+            CallResult::Timeout
+        } else {
+            CallResult::Dropped
         }
     }
 
@@ -164,7 +165,8 @@ mod tests {
             Error::Unavailable(gave_up.into())
         };
         let unknown = Undetermined::new(1.into(), 2.into(), down());
-        let (start_ts, safe_point) = (1.into(), 2.into());
+        let start_ts = 1.into();
+        let safe_point = 2.into();
         let table = [
             (Error::KeyExists { key: "k".into() }, "conflict"),
             (lost(), "conflict"),

@@ -52,7 +52,8 @@ impl StatsReport {
     }
 
     fn add_request(&mut self, ended: &EndedRequest<'_>) {
-        let (request, time) = (ended.request, ended.time);
+        let request = ended.request;
+        let time = ended.time;
         self.commands
             .entry(request.command)
             .or_default()

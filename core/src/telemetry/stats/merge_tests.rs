@@ -161,7 +161,9 @@ fn commit_reports() -> [StatsReport; 2] {
 fn commit_details_merge() {
     let [a, b] = commit_reports();
     let sum = merged(a, &b);
-    let (commit, prewrite, primary) = (sum.commit, &sum.prewrite, &sum.commit_primary);
+    let commit = sum.commit;
+    let prewrite = &sum.prewrite;
+    let primary = &sum.commit_primary;
     let times = [
         commit.get_commit_ts,
         commit.get_latest_ts,

@@ -196,6 +196,17 @@ pub struct ReadStats {
     pub stale: u64,
 }
 
+impl ReadStats {
+    fn entries(&self) -> impl Iterator<Item = (&'static str, ReportValue)> {
+        [
+            ("leader", self.leader.into()),
+            ("replica", self.replica.into()),
+            ("stale", self.stale.into()),
+        ]
+        .into_iter()
+    }
+}
+
 /// The statistics of commits (client-go: `util.CommitDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -233,7 +244,8 @@ impl CommitStats {
     pub(crate) fn note_lag(&mut self, ts: Timestamp, wanted: Timestamp) {
         self.commit_ts_lag_backoffs += 1;
         if self.wait_until_ts != Some(wanted) {
-            (self.first_lag_ts, self.wait_until_ts) = (Some(ts), Some(wanted));
+            self.first_lag_ts = Some(ts);
+            self.wait_until_ts = Some(wanted);
         }
     }
 
@@ -251,6 +263,20 @@ impl CommitStats {
         self.wait_until_ts = other.wait_until_ts.or(self.wait_until_ts);
         self.retries += other.retries;
     }
+
+    fn entries(&self) -> impl Iterator<Item = (&'static str, ReportValue)> {
+        [
+            ("prewrite", self.prewrite.into()),
+            ("get_commit_ts", self.get_commit_ts.into()),
+            ("commit_ts_lag", self.commit_ts_lag.into()),
+            ("commit", self.commit.into()),
+            ("local_latch", self.local_latch.into()),
+            ("write_keys", self.keys.into()),
+            ("write_byte", self.bytes.into()),
+            ("txn_retry", self.retries.into()),
+        ]
+        .into_iter()
+    }
 }
 
 /// Network traffic (client-go: `util.TrafficDetails`).
@@ -265,6 +291,20 @@ pub struct Traffic {
     pub kv: ZoneTraffic,
     /// The part that was exchanged with TiFlash. The rest was exchanged with PD.
     pub mpp: ZoneTraffic,
+}
+
+impl Traffic {
+    fn entries(&self) -> impl Iterator<Item = (&'static str, ReportValue)> {
+        let sent_cross_zone = self.kv.sent_cross_zone + self.mpp.sent_cross_zone;
+        let received_cross_zone = self.kv.received_cross_zone + self.mpp.received_cross_zone;
+        [
+            ("sent", self.sent.into()),
+            ("received", self.received.into()),
+            ("sent_cross_zone", sent_cross_zone.into()),
+            ("received_cross_zone", received_cross_zone.into()),
+        ]
+        .into_iter()
+    }
 }
 
 /// The traffic with one kind of stores. It is cross-zone if the `zone` label of a store differs
@@ -328,15 +368,15 @@ impl ServerStats {
 
 impl From<&kvrpcpb::ExecDetailsV2> for ServerStats {
     fn from(details: &kvrpcpb::ExecDetailsV2) -> Self {
-        fn sent<W, T: for<'a> From<&'a W> + Default>(part: Option<&W>) -> T {
+        fn convert<W, T: for<'a> From<&'a W> + Default>(part: Option<&W>) -> T {
             part.map(T::from).unwrap_or_default()
         }
         ServerStats {
-            time: sent(details.time_detail_v2.as_ref()),
-            scan: sent(details.scan_detail_v2.as_ref()),
-            write: sent(details.write_detail.as_ref()),
-            read_pool: sent(details.read_pool_task_details.as_ref()),
-            units: sent(details.ru_v2.as_ref()),
+            time: convert(details.time_detail_v2.as_ref()),
+            scan: convert(details.scan_detail_v2.as_ref()),
+            write: convert(details.write_detail.as_ref()),
+            read_pool: convert(details.read_pool_task_details.as_ref()),
+            units: convert(details.ru_v2.as_ref()),
         }
     }
 }
@@ -575,26 +615,9 @@ impl fmt::Display for StatsReport {
         for (kind, backoff) in &self.backoffs {
             line.group(format_args!("{kind}_backoff"), tally(*backoff))?;
         }
-        let ReadStats {
-            leader,
-            replica,
-            stale,
-        } = self.reads;
-        let reads = [("leader", leader), ("replica", replica), ("stale", stale)];
-        line.group("reads", reads.map(|(name, count)| (name, count.into())))?;
+        line.group("reads", self.reads.entries())?;
         line.group("resolve_lock", tally(self.resolved_locks))?;
-        let commit = &self.commit;
-        let commit = [
-            ("prewrite", commit.prewrite.into()),
-            ("get_commit_ts", commit.get_commit_ts.into()),
-            ("commit_ts_lag", commit.commit_ts_lag.into()),
-            ("commit", commit.commit.into()),
-            ("local_latch", commit.local_latch.into()),
-            ("write_keys", commit.keys.into()),
-            ("write_byte", commit.bytes.into()),
-            ("txn_retry", commit.retries.into()),
-        ];
-        line.group("commit", commit)?;
+        line.group("commit", self.commit.entries())?;
         line.group("prewrite", self.prewrite.entries())?;
         line.group("commit_primary", self.commit_primary.entries())?;
         line.group("lock_keys", self.locking.entries())?;
@@ -604,23 +627,7 @@ impl fmt::Display for StatsReport {
         line.group("write_detail", self.server.write.entries())?;
         line.group("read_pool", self.server.read_pool.entries())?;
         line.group("ru_v2", self.server.units.entries())?;
-        let Traffic {
-            sent,
-            received,
-            kv,
-            mpp,
-        } = self.traffic;
-        let traffic = [
-            ("sent", sent),
-            ("received", received),
-            ("sent_cross_zone", kv.sent_cross_zone + mpp.sent_cross_zone),
-            (
-                "received_cross_zone",
-                kv.received_cross_zone + mpp.received_cross_zone,
-            ),
-        ];
-        let traffic = traffic.map(|(name, bytes)| (name, bytes.into()));
-        line.group("traffic", traffic)?;
+        line.group("traffic", self.traffic.entries())?;
         line.group("request_units", self.request_units.entries())?;
         let Some(slowest) = &self.slowest else {
             return Ok(());

@@ -282,7 +282,8 @@ mod tests {
     #[test]
     fn pool_task_details_merge_minimum_presence() {
         let minima = |one, other| {
-            let (both, mut of_sums) = (sum(&[one, other]), sum(&[one]));
+            let both = sum(&[one, other]);
+            let mut of_sums = sum(&[one]);
             of_sums.add(&sum(&[other]));
             assert_eq!(both, of_sums);
             let times = [both.queue_wait, both.wake_wait, both.cpu, both.wall];
@@ -321,7 +322,7 @@ mod tests {
         assert_eq!(minima(with_zeros, second), ([0; 4], 0));
     }
 
-    /// The text of a report that has only these figures.
+    /// The text of a report that has only these statistics.
     fn text(read_pool: ReadPoolStats) -> String {
         let mut report = super::super::StatsReport::default();
         report.server.read_pool = read_pool;
@@ -451,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_of_extreme_figures_saturate() {
+    fn sums_saturate_instead_of_overflowing() {
         let extreme = kvrpcpb::PoolTaskDetails {
             poll_count: u64::MAX,
             ..first()

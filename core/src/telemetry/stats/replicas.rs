@@ -36,9 +36,10 @@ pub struct FailedAttempt {
 
 impl ReplicaFailures {
     pub(crate) fn add(&mut self, attempt: FailedAttempt) {
-        match self.first.len() < LISTED_MAX {
-            true => self.first.push(attempt),
-            false => self.count((attempt.peer, attempt.error), 1),
+        if self.first.len() < LISTED_MAX {
+            self.first.push(attempt);
+        } else {
+            self.count((attempt.peer, attempt.error), 1);
         }
     }
 
@@ -49,7 +50,9 @@ impl ReplicaFailures {
     }
 
     pub(super) fn merge(&mut self, other: &ReplicaFailures) {
-        other.first.iter().for_each(|attempt| self.add(*attempt));
+        for attempt in &other.first {
+            self.add(*attempt);
+        }
         for (pair, count) in &other.later {
             self.count(*pair, *count);
         }
@@ -61,12 +64,16 @@ impl fmt::Display for ReplicaFailures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, attempt) in self.first.iter().enumerate() {
             let comma = if index == 0 { "" } else { ", " };
-            let kind = match (attempt.is_stale_read, attempt.is_replica_read) {
-                (true, _) => "stale_read, ",
-                (false, true) => "replica_read, ",
-                (false, false) => "",
+            let kind = if attempt.is_stale_read {
+                "stale_read, "
+            } else if attempt.is_replica_read {
+                "replica_read, "
+            } else {
+                ""
             };
-            let (peer, store, error) = (attempt.peer, attempt.store, attempt.error);
+            let FailedAttempt {
+                peer, store, error, ..
+            } = attempt;
             write!(
                 f,
                 "{comma}{{{kind}peer:{peer}, store:{store}, err:{error}}}"

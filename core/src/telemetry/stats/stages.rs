@@ -29,7 +29,8 @@ impl StageStats {
     /// Keeps a request if it is the slowest. In a tie, the first one stays.
     pub(crate) fn note_request(&mut self, request: SlowestRequest, server: ServerStats) {
         if self.slowest.is_none_or(|known| request.time > known.time) {
-            (self.slowest, self.slowest_server) = (Some(request), server);
+            self.slowest = Some(request);
+            self.slowest_server = server;
         }
     }
 
@@ -46,7 +47,9 @@ impl StageStats {
     /// The count and time of the backoffs of all kinds.
     pub fn backoff(&self) -> Tally {
         let mut sum = Tally::default();
-        self.backoffs.values().for_each(|tally| sum.merge(*tally));
+        for tally in self.backoffs.values() {
+            sum.merge(*tally);
+        }
         sum
     }
 

@@ -1,7 +1,7 @@
 use super::*;
 use crate::telemetry::metrics::{EndedRequest, Measure, RequestInfo, ResponseInfo};
 
-/// Adds a request that has taken so long. PD is store 0.
+/// Adds a request that has taken `ms` milliseconds. PD is store 0.
 fn add_get(stats: &Stats, store: u64, ms: u64, server: ServerStats) {
     let request = RequestInfo {
         command: "Get",
@@ -105,7 +105,7 @@ fn snapshot_runtime_stats() {
 }
 
 #[test]
-fn the_slowest_request_is_the_first_of_the_longest() {
+fn in_a_tie_the_first_request_stays_the_slowest() {
     let stats = Stats::new();
     let add = |store, ms| {
         add_get(&stats, store, ms, ServerStats::default());
