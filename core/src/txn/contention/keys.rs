@@ -3,8 +3,11 @@
 use super::lock_plan::LockPlan;
 use super::queue::TurnKeys;
 use super::tuning::TURN_KEYS_MAX;
-use super::turns::Lane;
+use super::turns::{CallKind, Lane};
 use crate::base::Key;
+
+/// The most busy keys that an attempt looks for. A second one shows that it has several.
+const BUSY_KEYS_MAX: usize = 2;
 
 /// The keys of a call's last attempt. The next one probably has the same.
 #[derive(Debug, Default)]
@@ -43,10 +46,74 @@ impl ContendedKeys {
     }
 }
 
+/// The turn that an attempt with several keys needs for its commit, if it has not waited.
+pub(crate) struct BusyClaim {
+    pub(crate) lane: Lane,
+    /// The attempt's first keys that have a queue in this lane, at most [`BUSY_KEYS_MAX`].
+    pub(crate) busy: TurnKeys,
+    /// The keys of the turn. `None` if no key is busy, so that the attempt needs no turn.
+    pub(crate) turn_keys: Option<TurnKeys>,
+}
+
+impl BusyClaim {
+    /// Chooses the lane and the keys of the turn from the attempt's sorted `keys`. `find_busy`
+    /// returns up to a given number of the keys that have a queue in a lane.
+    pub(crate) fn new(
+        kind: CallKind,
+        keys: Vec<Key>,
+        spans_regions: bool,
+        find_busy: impl FnOnce(Lane, &[Key], usize) -> TurnKeys,
+    ) -> Self {
+        let lane = kind.lane(spans_regions);
+        let busy = find_busy(lane, &keys, BUSY_KEYS_MAX);
+        let turn_keys = busy.first().map(|first_busy| {
+            let contended = ContendedKeys {
+                all: keys,
+                busy: Some(first_busy.clone()),
+                has_several_busy: false,
+            };
+            contended.of_turn(lane)
+        });
+        BusyClaim {
+            lane,
+            busy,
+            turn_keys,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::turns::CallKind;
     use super::*;
+
+    /// One key for each letter.
+    fn letters(text: &str) -> Vec<Key> {
+        text.bytes().map(|byte| Key::from([byte])).collect()
+    }
+
+    #[test]
+    fn an_attempt_claims_a_turn_only_if_one_of_its_keys_has_a_queue() {
+        let many = "abcdefghijklmnopq";
+        for (all, spans_regions, queued, lane, busy, turn_keys) in [
+            ("abc", false, "z", Lane::Shared, "", None),
+            ("abc", false, "b", Lane::Shared, "b", Some("abc")),
+            ("abc", true, "abc", Lane::Exclusive, "ab", Some("abc")),
+            (many, false, "cd", Lane::Shared, "cd", Some("c")),
+        ] {
+            let find_busy = |searched_lane, keys: &[Key], count| {
+                assert_eq!(searched_lane, lane);
+                let found = keys.iter().filter(|key| letters(queued).contains(key));
+                found.take(count).cloned().collect()
+            };
+            let claim = BusyClaim::new(CallKind::Blind, letters(all), spans_regions, find_busy);
+            assert_eq!(claim.lane, lane);
+            assert_eq!(claim.busy[..], letters(busy));
+            assert_eq!(
+                claim.turn_keys.as_deref(),
+                turn_keys.map(letters).as_deref()
+            );
+        }
+    }
 
     #[test]
     fn a_turn_has_all_keys_of_a_small_attempt_and_otherwise_the_busy_one() {
@@ -59,7 +126,6 @@ mod tests {
             ("abc", "b", false, lock_request, "b"),
             ("abc", "b", true, lock_request, "a"),
         ] {
-            let letters = |text: &str| Vec::from_iter(text.bytes().map(|byte| Key::from([byte])));
             let keys = ContendedKeys {
                 all: letters(all),
                 busy: Some(busy.into()),

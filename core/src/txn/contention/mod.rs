@@ -43,7 +43,7 @@ pub(crate) mod tuning;
 mod turns;
 mod waiting;
 
-pub(crate) use keys::ContendedKeys;
+pub(crate) use keys::BusyClaim;
 pub(crate) use lock_plan::{LockPlan, key_of_range};
 pub(crate) use machine::{
     AttemptEvent, AttemptLoss, AttemptMachine, AttemptStart, AttemptStep, AttemptWrites,

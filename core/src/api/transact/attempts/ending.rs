@@ -9,7 +9,7 @@ use crate::commit::Purpose;
 use crate::plant;
 use crate::task::sleep;
 use crate::txn::contention::{
-    AttemptEvent, AttemptLoss, AttemptStep, AttemptWrites, CommitLocks, ContendedKeys, Lane,
+    AttemptEvent, AttemptLoss, AttemptStep, AttemptWrites, BusyClaim, CommitLocks, Lane,
     LossReason, LostAttempt, PreparedAttempt, TurnClaim, TurnKeys, key_of_range,
 };
 
@@ -97,6 +97,7 @@ impl TxnAttempts<'_> {
         }
     }
 
+    /// Joins the queues of `claim` without waiting. The attempt is lost unless it gets the turn.
     fn try_turn(&mut self, txn: &Transaction, claim: TurnClaim) -> AttemptEvent {
         let mut busy = None;
         let mut range_key = None;
@@ -111,16 +112,22 @@ impl TxnAttempts<'_> {
             }
             // None of its keys has a queue, so it need not copy them.
             TurnClaim::BusyKeys if self.client.shared.key_turns.is_idle() => true,
-            TurnClaim::BusyKeys => self.enter_if_busy(txn.touched_keys(), &mut busy),
+            TurnClaim::BusyKeys => {
+                let needed = self.busy_claim(txn.touched_keys());
+                busy = Some(Box::new(needed.busy));
+                needed
+                    .turn_keys
+                    .is_none_or(|keys| self.enter(needed.lane, keys))
+            }
             TurnClaim::Range => {
                 range_key = self.range_key();
                 self.enter(Lane::Exclusive, range_key.iter().cloned().collect())
             }
         };
-        let busy = busy.map(Box::new);
         if has_turn {
             return AttemptEvent::TurnTaken { busy };
         }
+
         self.arrival = Some(txn.for_update_timestamp());
         let loss = self.lose_at(txn, AttemptLoss::new(LossReason::Yielded), range_key);
         AttemptEvent::Yielded { busy, loss }
@@ -134,21 +141,13 @@ impl TxnAttempts<'_> {
         busy.into_iter().chain(keys).next()
     }
 
-    /// Carries out [`TurnClaim::BusyKeys`], and stores the first two of those in `busy`. Returns
-    /// whether the attempt may commit.
-    fn enter_if_busy(&mut self, keys: Vec<Key>, busy: &mut Option<TurnKeys>) -> bool {
-        let lane = self
-            .machine
-            .retries()
-            .kind()
-            .lane(self.spans_regions(&keys));
-        let busy = busy.insert(self.client.shared.key_turns.busy_keys(lane, &keys, 2));
-        let keys = ContendedKeys {
-            all: keys,
-            busy: busy.first().cloned(),
-            has_several_busy: false,
-        };
-        busy.is_empty() || self.enter(lane, keys.of_turn(lane))
+    /// The lane and the keys for [`TurnClaim::BusyKeys`].
+    fn busy_claim(&self, keys: Vec<Key>) -> BusyClaim {
+        let kind = self.machine.retries().kind();
+        let spans_regions = self.spans_regions(&keys);
+        BusyClaim::new(kind, keys, spans_regions, |lane, keys, count| {
+            self.client.shared.key_turns.busy_keys(lane, keys, count)
+        })
     }
 
     fn enter(&mut self, lane: Lane, keys: TurnKeys) -> bool {
@@ -174,10 +173,12 @@ impl TxnAttempts<'_> {
     /// Rolls back an attempt that is to be repeated, and adds its properties to the loss.
     fn lose(&mut self, txn: &Transaction, loss: Box<AttemptLoss>) -> Box<AttemptLoss> {
         // Calls that only read a range do not make each other fail, and need not take turns.
-        let changed = loss
-            .key()
-            .filter(|_| loss.reason == LossReason::ReadChanged);
-        let range = changed.and_then(|key| self.ranges.iter().find(|range| range.contains(key)));
+        let range = match loss.key() {
+            Some(key) if loss.reason == LossReason::ReadChanged => {
+                self.ranges.iter().find(|range| range.contains(key))
+            }
+            _ => None,
+        };
         self.lose_at(txn, loss, range.map(key_of_range))
     }
 
@@ -192,6 +193,7 @@ impl TxnAttempts<'_> {
             members.on_lost(loss.error.as_ref());
         }
         txn.abandon();
+
         let mut attempt = LostAttempt {
             uses_start_ts: txn.is_start_ts_read(),
             ..LostAttempt::default()
@@ -206,6 +208,7 @@ impl TxnAttempts<'_> {
         } else {
             attempt.keys.extend(loss.key().cloned());
         }
+
         loss.attempt = Some(attempt);
         loss.have_locks_expired = self.have_locks_expired();
         self.reservation = None;
@@ -230,14 +233,15 @@ async fn roll_back(txn: &Transaction, now: Instant) -> Result<Option<Error>> {
         txn.abandon();
         return Ok(cause);
     }
+
     let is_outage = txn.errors().is_in_outage();
     let until = is_outage.then(|| now + CHECK_IN_OUTAGE_MAX);
     let checked = txn.end(Purpose::CheckLocks, until, Contention::Wait).await;
     after_lock_check(checked, is_outage)
 }
 
-/// Decides from the result of that check: `None` if the closure's error stands, or the cause for a
-/// retry. `is_outage`: the last call of the closure has failed with a temporary error.
+/// Decides from the result of the lock check: `None` if the closure's error stands, or the cause
+/// for a retry. `is_outage`: the last call of the closure has failed with a temporary error.
 fn after_lock_check(checked: Result<Committed>, is_outage: bool) -> Result<Option<Error>> {
     match checked {
         Ok(_) => Ok(None),
