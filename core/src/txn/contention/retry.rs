@@ -92,6 +92,35 @@ impl BackoffWindow {
     }
 }
 
+/// The growth of a backoff with the losses of its call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BackoffCurve {
+    /// Grows by its base with each loss, up to a small multiple.
+    Linear,
+    /// Is constant for many losses, and then doubles with every second one.
+    Slow,
+    /// Is constant for a few losses, and then grows exponentially.
+    DelayedExponential,
+    /// Grows exponentially from the first loss on.
+    Exponential,
+}
+
+impl BackoffCurve {
+    /// The longest backoff after this number of losses.
+    fn length(self, base: Duration, losses: u32) -> Duration {
+        let exponential = |exponent| base.saturating_mul(BACKOFF_GROWTH.saturating_pow(exponent));
+        match self {
+            Self::Linear => base * losses.min(BLIND_BACKOFF_FACTOR_MAX),
+            Self::Slow => {
+                let doublings = losses.saturating_sub(SLOW_CONSTANT_BACKOFFS) / 2;
+                base.min(SLOW_BASE_MAX) * (1 << doublings.min(SLOW_DOUBLINGS_MAX))
+            }
+            Self::DelayedExponential => exponential(losses.saturating_sub(CONSTANT_BACKOFFS)),
+            Self::Exponential => exponential(losses),
+        }
+    }
+}
+
 /// The attempts that a call has made.
 #[derive(Debug)]
 pub(crate) struct Retries {
@@ -277,37 +306,71 @@ impl Retries {
         took: Duration,
         now: Instant,
     ) -> Option<Duration> {
-        use Approach::{Locking, Racing};
-        use LossReason::{Conflict, Locked, Other, ReadChanged, Stalled, Yielded};
+        let next = self.approach(now);
+        let curve = if last.takes_locks() {
+            self.curve_after_locks(loss, next)?
+        } else {
+            self.curve_before(next, loss)?
+        };
         let base = took.clamp(BACKOFF_BASE_MIN, BACKOFF_BASE_MAX);
-        let growing = |constant_backoffs| {
-            let exponent = self.losses.saturating_sub(constant_backoffs);
-            base.saturating_mul(BACKOFF_GROWTH.saturating_pow(exponent))
-        };
-        let doublings = self.losses.saturating_sub(SLOW_CONSTANT_BACKOFFS) / 2;
-        let slowly_growing = base.min(SLOW_BASE_MAX) * (1 << doublings.min(SLOW_DOUBLINGS_MAX));
-        // After a second loss with locks, the wait in TiKV replaces no backoff, since there may be
-        // none: the call's own limit may be zero, and TiKV does not wait for the last millisecond
-        // of a limit.
-        let has_lost_twice = plant!(LockAgainAtOnce => false, else self.locking_losses > 1);
-        let window = match (loss, last, self.approach(now)) {
-            (Locked | Stalled, Locking(_), _) if has_lost_twice => slowly_growing,
-            (Yielded | Stalled, ..) => return None,
-            (Other, ..) | (Conflict, Locking(_), _) => slowly_growing,
-            (ReadChanged, Locking(_), _) => growing(CONSTANT_BACKOFFS),
-            (_, _, Locking(_)) => return None,
-            // No queue limits the number of these attempts, and their locks block each other.
-            (ReadChanged, ..) => growing(0),
-            _ if self.kind == CallKind::SelfLocking => slowly_growing,
-            (_, _, Racing(Lane::Shared)) if self.contention != ContentionLevel::Starving => {
-                base * self.losses.min(BLIND_BACKOFF_FACTOR_MAX)
-            }
-            _ => growing(CONSTANT_BACKOFFS),
-        };
+        let window = curve.length(base, self.losses);
+
         let left = self.schedule.time_left(now);
         // A run that does not fit has probably waited for a lock, and the next one will be shorter.
         let room = left.checked_sub(self.schedule.run()).unwrap_or(left);
         Some(window.min(BACKOFF_MAX).min(room / 2).max(BACKOFF_BASE_MIN))
+    }
+
+    /// The curve after the loss of an attempt that locks; `None` for no backoff.
+    fn curve_after_locks(&self, loss: LossReason, next: Approach) -> Option<BackoffCurve> {
+        let has_lost_twice = plant!(LockAgainAtOnce => false, else self.locking_losses > 1);
+        match loss {
+            // The wait in TiKV can't replace the backoff again, since there may be no such wait:
+            // the call's own limit may be zero, and TiKV does not wait for the last millisecond of
+            // a limit.
+            LossReason::Locked | LossReason::Stalled if has_lost_twice => Some(BackoffCurve::Slow),
+            // Locks have not ended the losses, so a steep curve would starve the call.
+            LossReason::Conflict => Some(BackoffCurve::Slow),
+            // The locks do not protect this read, so the call still races with its writers.
+            LossReason::ReadChanged => Some(BackoffCurve::DelayedExponential),
+            // For any other loss, the locks make no difference.
+            _ => self.curve_before(next, loss),
+        }
+    }
+
+    /// The usual curve before the `next` attempt; `None` for no backoff.
+    fn curve_before(&self, next: Approach, loss: LossReason) -> Option<BackoffCurve> {
+        use LossReason::{Conflict, Locked, Other, ReadChanged, Stalled, Yielded};
+        match loss {
+            // No commit was sent, and the next attempt waits for its turn.
+            Yielded => None,
+            // The stall has already delayed the call.
+            Stalled => None,
+            // Locks do not end such losses, so a steep curve would starve the call.
+            Other => Some(BackoffCurve::Slow),
+            // The wait for the locks in TiKV replaces the backoff.
+            Conflict | Locked | ReadChanged if next.takes_locks() => None,
+            // No queue limits the number of these attempts, and their prewrites block each other.
+            ReadChanged => Some(BackoffCurve::Exponential),
+            // The call competes for the same key again.
+            Conflict | Locked => Some(self.racing_curve(next)),
+        }
+    }
+
+    /// The curve of a call that has lost a key, and does not lock it before the `next` attempt.
+    fn racing_curve(&self, next: Approach) -> BackoffCurve {
+        let shares_turn = next == Approach::Racing(Lane::Shared);
+        if self.kind == CallKind::SelfLocking {
+            // The call has no further locks to resort to, so a steep curve would starve it.
+            BackoffCurve::Slow
+        } else if shares_turn && self.contention != ContentionLevel::Starving {
+            // A blind write soon succeeds, and holds a share of the turn during its backoff.
+            BackoffCurve::Linear
+        } else {
+            // Short backoffs keep the key in use among few clients, and long ones save the store's
+            // CPU time among many.
+            BackoffCurve::DelayedExponential
+        }
     }
 }
 
@@ -344,8 +407,8 @@ mod tests {
 
     #[test]
     fn a_call_locks_only_as_a_last_resort() {
-        let [locks, put_locks] =
-            [CallKind::Optimistic, CallKind::Blind].map(|kind| Locking(LockRequest(kind)));
+        let locks = Locking(LockRequest(CallKind::Optimistic));
+        let put_locks = Locking(LockRequest(CallKind::Blind));
         for (call, losses, now_ms, expected) in [
             ("transact", &[][..], 5_000, First),
             ("transact", &[ReadChanged, Other], 5_000, First),
