@@ -85,10 +85,10 @@ pub(super) const SLOW_DOUBLINGS_MAX: u32 = 6;
 pub(super) const BLIND_LOSSES_MAX: u32 = 4;
 /// The most times its base to which its backoff grows. It holds a share of the turn meanwhile.
 pub(super) const BLIND_BACKOFF_FACTOR_MAX: u32 = 4;
-/// The share of its timeout after which one loss to a lock shows that. It never gets a key for
-/// which others wait in TiKV.
+/// The share of its timeout after which one loss to a lock counts as starvation. A blind write
+/// never gets a key for which others wait in TiKV.
 pub(super) const BLIND_LOCKED_DIVISOR: u32 = 10;
-/// The share after which conflicts show it. It is large, since a retry soon succeeds after those.
+/// The share after which conflicts count as starvation. It is large, since a retry soon succeeds.
 pub(super) const BLIND_CONFLICTS_DIVISOR: u32 = 2;
 /// The time after its first loss from which it is starving, which bounds a call without a timeout.
 pub(super) const BLIND_TIME_LOST_MAX: Duration = Duration::from_secs(2);
@@ -114,7 +114,7 @@ pub(crate) const FIRST_LOCK_CHECK: Duration = Duration::from_millis(50);
 pub(super) const PRIORITY_TIME: Duration = Duration::from_millis(100);
 /// An older timestamp of a call's arrival is not used for its locks, since GC might pass it.
 pub(super) const ARRIVAL_AGE_MAX: Duration = Duration::from_secs(60);
-/// Nor is one that has used this share of the age up to which a transaction may write.
+/// The share of `txn.max_age` after which the timestamp of a call's arrival is not used either.
 pub(super) const ARRIVAL_AGE_DIVISOR: u32 = 2;
 /// The longest delay of a call after a commit under locks: enough for others to begin first.
 pub(super) const DELAY_AFTER_LOCKS_MAX: Duration = Duration::from_millis(20);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::queue::Position;
+use super::queue::{CurrentTurn, Position};
 use super::tuning::{CHECK_DIVISOR, HOLD_MIN};
 use crate::base::Instant;
 
@@ -17,7 +17,7 @@ pub(crate) enum Rejoin {
     Enter,
 }
 
-/// A call's position at that moment.
+/// A call's position when it joins its lane again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeldPosition {
     pub(crate) position: Position,
@@ -49,20 +49,15 @@ pub(super) struct TurnWait {
 
 impl TurnWait {
     /// The time at which the call looks at the queues again, or `None` if it stops waiting now.
-    /// `current` is the start of the latest turn of its keys, and the end of the next hold.
     ///
     /// It stops if one turn blocks it for much longer than its lock timeout. It also stops if it
     /// has waited for the least hold and finds its keys free. A call before it then waits for
     /// another key, and no hold of its own keys would end that wait.
-    pub(super) fn next_check(
-        self,
-        current: Option<(Instant, Instant)>,
-        now: Instant,
-    ) -> Option<Instant> {
+    pub(super) fn next_check(self, current: Option<CurrentTurn>, now: Instant) -> Option<Instant> {
         let blocked_from = match current {
-            Some((began, _)) => self
+            Some(turn) => self
                 .lock_timeout
-                .map(|timeout| began.max(self.entered) + timeout),
+                .map(|timeout| turn.began.max(self.entered) + timeout),
             None => Some(self.entered),
         };
         if blocked_from.is_some_and(|blocked_from| now >= blocked_from + HOLD_MIN) {
@@ -70,8 +65,8 @@ impl TurnWait {
         }
         // The next turn may have an earlier limit.
         let mut check = now + HOLD_MIN;
-        if let Some((_, limit)) = current {
-            check = check.min(limit);
+        if let Some(turn) = current {
+            check = check.min(turn.limit);
         }
         Some(check.max(now + now.since(self.entered) / CHECK_DIVISOR))
     }
@@ -83,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_keeps_a_position_that_is_still_of_use() {
+    fn a_call_keeps_its_position_unless_it_was_released_or_its_keys_or_rank_changed() {
         for (position, covers_keys, has_new_rank, expected) in [
             (InTurn, true, false, Rejoin::Stay),
             (Waiting, true, false, Rejoin::Stay),
@@ -116,7 +111,10 @@ mod tests {
                 entered: at(0),
                 lock_timeout: lock_timeout.map(Duration::from_millis),
             };
-            let turn = current.map(|(began, limit)| (at(began), at(limit)));
+            let turn = current.map(|(began, limit)| CurrentTurn {
+                began: at(began),
+                limit: at(limit),
+            });
             assert_eq!(
                 wait.next_check(turn, at(now)),
                 expected.map(at),

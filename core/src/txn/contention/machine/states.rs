@@ -105,12 +105,12 @@ pub(crate) enum AttemptStep {
 /// The queues that an attempt joins for its commit, if it has not waited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TurnClaim {
-    /// That of its only key, in this lane.
+    /// The queue of its only key, in this lane.
     OnlyKey(Lane),
-    /// Those of its keys, but only if one of them has a queue. Most transactions never meet
+    /// The queues of all its keys, but only if one of them exists. Most transactions never meet
     /// another, and a queue for each key would cost them time.
     BusyKeys,
-    /// The exclusive one of a range that it writes: of one that has a queue, or else of the first.
+    /// The exclusive queue of a range that it writes: of a busy range, or else of the first.
     Range,
 }
 
@@ -127,11 +127,11 @@ pub(crate) enum AttemptWrites {
 /// The transaction in which the closure runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttemptStart {
-    /// A new one.
+    /// A new transaction.
     Plain,
-    /// One that reads the newest values of the locked keys, and commits with their locks.
+    /// A transaction that reads the newest values of the locked keys, and commits with their locks.
     UnderLocks,
-    /// A new one. The lock of the range's key only keeps other calls waiting.
+    /// A new transaction. The lock of the range's key only keeps other calls waiting.
     UnderRangeLock,
 }
 

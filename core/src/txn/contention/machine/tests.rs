@@ -12,9 +12,9 @@ use crate::txn::lock::locked;
 
 /// The events up to the backoff after a first conflict.
 const CONFLICT: &str = "prepared taken conflict";
-/// Those up to the wait for the turn of a young call.
+/// The events up to the wait for the turn of a young call.
 const WAITING: &str = "prepared yielded backed-off queued";
-/// Those up to the request for the locks of an old call.
+/// The events up to the request for the locks of an old call.
 const LOCKING: &str = "prepared taken conflict 1000 backed-off joined";
 /// The same for a serializable call whose range has changed.
 const LOCKING_RANGE: &str = "prepared taken range-changed backed-off joined";

@@ -14,8 +14,8 @@ impl TurnQueues {
         for (key, queue) in &self.queues {
             self.check_queue(key, queue);
         }
-        for (id, (claim, _)) in &self.waiters {
-            self.check_waiter(*id, claim);
+        for (id, waiter) in &self.waiters {
+            self.check_waiter(*id, &waiter.claim);
         }
     }
 
@@ -29,7 +29,7 @@ impl TurnQueues {
             "a free key has room for a call"
         );
         for (rank, id) in &queue.waiting {
-            let claim = self.waiters.get(id).map(|(claim, _)| claim);
+            let claim = self.waiters.get(id).map(|waiter| &waiter.claim);
             debug_assert!(
                 claim.is_some_and(|claim| claim.rank == *rank && claim.keys.contains(key)),
                 "call {id} waits in a queue without a claim for it"

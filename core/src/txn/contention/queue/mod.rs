@@ -51,13 +51,22 @@ pub(crate) enum Position {
     Released,
 }
 
+/// The times of the turns that calls have on some keys.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CurrentTurn {
+    /// The start of the latest turn.
+    pub(super) began: Instant,
+    /// The earliest end of a hold.
+    pub(super) limit: Instant,
+}
+
 /// The calls of one lane. A key has a queue only while a call has its turn or waits for it.
 pub(super) struct TurnQueues {
     /// The most calls that share the turn of a key.
     width: usize,
     last_id: u64,
     queues: HashMap<Key, KeyQueue, FixedState>,
-    waiters: BTreeMap<u64, (Claim, Option<Waker>)>,
+    waiters: BTreeMap<u64, TurnWaiter>,
     /// The calls whose wait has ended. The owner wakes them.
     pub(super) woken: Vec<Waker>,
     checks: CheckInterval,
@@ -75,6 +84,12 @@ struct KeyQueue {
     priority_until: Instant,
     /// The cause of the last timeout, unless a call has succeeded since.
     cause: Option<Box<Error>>,
+}
+
+struct TurnWaiter {
+    claim: Claim,
+    /// `None` until the call polls its position.
+    waker: Option<Waker>,
 }
 
 struct Holder {
@@ -132,15 +147,19 @@ impl TurnQueues {
             queue.holders.retain(|holder| holder.id != id);
             queue.waiting.insert((claim.rank, id));
         }
-        self.waiters.insert(id, (claim.clone(), None));
+        let waiter = TurnWaiter {
+            claim: claim.clone(),
+            waker: None,
+        };
+        self.waiters.insert(id, waiter);
         claim.keys.iter().for_each(|key| self.advance(key, now));
         self.after_change();
     }
 
     /// Returns the position of a call. If it is waiting, a change wakes `waker`.
     pub(super) fn position(&mut self, id: u64, keys: &[Key], waker: &Waker) -> Position {
-        if let Some((_, stored)) = self.waiters.get_mut(&id) {
-            *stored = Some(waker.clone());
+        if let Some(waiter) = self.waiters.get_mut(&id) {
+            waiter.waker = Some(waker.clone());
             return Position::Waiting;
         }
         if self.holders(keys).any(|holder| holder.id == id) {
@@ -150,11 +169,12 @@ impl TurnQueues {
         }
     }
 
-    /// The start of the latest turn of these keys, and the time at which the next one exceeds its
-    /// limit.
-    pub(super) fn current_turn(&self, keys: &[Key]) -> Option<(Instant, Instant)> {
-        let began = self.holders(keys).map(|holder| holder.began).max();
-        began.zip(self.holders(keys).map(|holder| holder.limit).min())
+    /// The times of the turns of these keys; `None` if all keys are free.
+    pub(super) fn current_turn(&self, keys: &[Key]) -> Option<CurrentTurn> {
+        Some(CurrentTurn {
+            began: self.holders(keys).map(|holder| holder.began).max()?,
+            limit: self.holders(keys).map(|holder| holder.limit).min()?,
+        })
     }
 
     /// Moves the limit of a call's turn of one key. Returns `false` if it does not have that turn.
@@ -297,7 +317,7 @@ impl TurnQueues {
             .waiters
             .get(&id)
             .into_iter()
-            .flat_map(|(claim, _)| &claim.keys);
+            .flat_map(|waiter| &waiter.claim.keys);
         keys.filter_map(|key| self.queues.get(key))
     }
 
@@ -318,19 +338,19 @@ impl TurnQueues {
     }
 
     fn wake(&mut self, id: u64) -> Option<Claim> {
-        let (claim, waker) = self.remove_waiter(id)?;
+        let TurnWaiter { claim, waker } = self.remove_waiter(id)?;
         self.woken.extend(waker);
         Some(claim)
     }
 
-    fn remove_waiter(&mut self, id: u64) -> Option<(Claim, Option<Waker>)> {
-        let (claim, waker) = self.waiters.remove(&id)?;
-        for key in &claim.keys {
+    fn remove_waiter(&mut self, id: u64) -> Option<TurnWaiter> {
+        let waiter = self.waiters.remove(&id)?;
+        for key in &waiter.claim.keys {
             if let Some(queue) = self.queues.get_mut(key) {
-                queue.waiting.remove(&(claim.rank, id));
+                queue.waiting.remove(&(waiter.claim.rank, id));
             }
         }
-        Some((claim, waker))
+        Some(waiter)
     }
 }
 

@@ -19,7 +19,10 @@ fn claim(keys: &str, rank: Rank) -> Claim {
 }
 
 /// Calls that have entered at time zero. The first has the id 1.
-struct Calls(TurnQueues, Vec<Claim>);
+struct Calls {
+    queues: TurnQueues,
+    claims: Vec<Claim>,
+}
 
 impl Calls {
     fn new(width: usize, claims: Vec<Claim>) -> Self {
@@ -27,7 +30,7 @@ impl Calls {
         for claim in &claims {
             queues.enter(claim, at(0));
         }
-        Calls(queues, claims)
+        Calls { queues, claims }
     }
 
     fn of_keys(width: usize, keys: &str) -> Self {
@@ -40,22 +43,23 @@ impl Calls {
     }
 
     fn at(&mut self, position: Position) -> Vec<u64> {
-        let all = (1..).zip(&self.1);
-        let found =
-            all.filter(|(id, claim)| self.0.position(*id, &claim.keys, Waker::noop()) == position);
+        let all = (1..).zip(&self.claims);
+        let found = all.filter(|(id, claim)| {
+            self.queues.position(*id, &claim.keys, Waker::noop()) == position
+        });
         found.map(|(id, _)| id).collect()
     }
 
     fn leave(&mut self, id: u64, now: u64) {
-        let keys = &self.1[id as usize - 1].keys;
+        let keys = &self.claims[id as usize - 1].keys;
         let timeout = Duration::from_millis(1_600);
-        self.0.leave(id, keys, true, timeout, at(now));
+        self.queues.leave(id, keys, true, timeout, at(now));
     }
 
     /// The calls that run together, in order.
     fn order(mut self) -> Vec<Vec<u64>> {
         let mut turns = Vec::new();
-        while !self.0.is_empty() {
+        while !self.queues.is_empty() {
             let ids = self.at(Position::InTurn);
             assert!(!ids.is_empty(), "all calls are waiting");
             ids.iter().for_each(|id| self.leave(*id, 0));
@@ -86,7 +90,7 @@ fn a_blocked_call_is_overtaken_unless_it_is_first_for_all_its_keys() {
 }
 
 #[test]
-fn a_write_that_has_queued_for_long_is_not_replaced() {
+fn a_slow_blind_write_reduces_the_number_of_calls_that_share_the_turn() {
     let mut calls = Calls::of_keys(16, &"k ".repeat(40));
     for (id, now, sharing) in [
         (1, 10, 16),
@@ -101,7 +105,7 @@ fn a_write_that_has_queued_for_long_is_not_replaced() {
 }
 
 #[test]
-fn a_late_write_does_not_join_others() {
+fn a_write_near_its_deadline_does_not_join_a_shared_turn() {
     let ranks = [
         Rank::InTime(at(0)),
         Rank::Late(Reverse(at(9))),
@@ -112,14 +116,14 @@ fn a_late_write_does_not_join_others() {
 }
 
 #[test]
-fn a_long_wait_for_the_lock_gives_a_brief_priority() {
+fn a_slow_lock_request_gives_later_requests_priority_for_a_limited_time() {
     for (waited, now, expected) in [(99, 0, false), (100, 99, true), (9_000, 100, false)] {
         let mut calls = Calls::of_keys(1, "k k");
         let key = [Key::from("k")];
         calls
-            .0
+            .queues
             .note_lock_wait(&key, Duration::from_millis(waited), at(0));
-        assert_eq!(calls.0.has_priority(&key, at(now)), expected);
+        assert_eq!(calls.queues.has_priority(&key, at(now)), expected);
     }
 }
 
@@ -127,12 +131,12 @@ fn a_long_wait_for_the_lock_gives_a_brief_priority() {
 fn a_turn_over_its_limit_ends_all_waits_for_its_key() {
     let mut calls = Calls::of_keys(1, "k kl k l");
     let key = [Key::from("k")];
-    assert!(calls.0.renew(1, &key[0], at(2_000)));
-    assert!(!calls.0.renew(2, &key[0], at(9_000)));
-    calls.0.expire(&key, at(1_999));
+    assert!(calls.queues.renew(1, &key[0], at(2_000)));
+    assert!(!calls.queues.renew(2, &key[0], at(9_000)));
+    calls.queues.expire(&key, at(1_999));
     assert_eq!(calls.at(Position::Waiting), [2, 3, 4]);
-    calls.0.expire(&key, at(2_000));
-    assert_eq!(calls.0.woken.len(), 3);
+    calls.queues.expire(&key, at(2_000));
+    assert_eq!(calls.queues.woken.len(), 3);
     assert_eq!(calls.at(Position::Released), [1, 2, 3]);
 }
 
@@ -281,7 +285,7 @@ proptest! {
     }
 
     #[test]
-    fn each_call_gets_its_keys_alone_whatever_the_others_do(
+    fn turns_on_overlapping_keys_are_exclusive_and_never_deadlock(
         operations in operations("ab?c?|bc?d?|cd?|d"),
     ) {
         let mut model = ModelledQueues::new();
