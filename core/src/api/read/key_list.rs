@@ -37,7 +37,7 @@ struct SortedKey {
     /// more.
     head: u64,
     /// Its index in the list.
-    at: usize,
+    index: usize,
 }
 
 impl KeyList {
@@ -57,34 +57,35 @@ impl KeyList {
     pub(crate) fn into_distinct(self) -> (Vec<Key>, Vec<usize>) {
         let mut indexes = vec![0; self.keys.len()];
         let mut distinct = Vec::with_capacity(self.keys.len());
-        let is_same =
-            |a: &SortedKey, b: &SortedKey| a.head == b.head && self.key(a.at) == self.key(b.at);
+        let is_same = |a: &SortedKey, b: &SortedKey| {
+            a.head == b.head && self.key(a.index) == self.key(b.index)
+        };
         for same in self.sorted().chunk_by(is_same) {
             for entry in same {
-                indexes[entry.at] = distinct.len();
+                indexes[entry.index] = distinct.len();
             }
-            distinct.push(self.bytes.slice(self.keys[same[0].at].clone()).into());
+            distinct.push(self.bytes.slice(self.keys[same[0].index].clone()).into());
         }
         (distinct, indexes)
     }
 
     fn sorted(&self) -> Vec<SortedKey> {
-        let keys = (0..self.keys.len()).map(|at| self.key(at));
+        let keys = (0..self.keys.len()).map(|index| self.key(index));
         let prefix = keys.reduce(|a, b| &a[..common_prefix_len(a, b)]);
-        let entry = |at| SortedKey {
-            head: head_of(&self.key(at)[prefix.map_or(0, <[u8]>::len)..]),
-            at,
+        let entry = |index| SortedKey {
+            head: head_of(&self.key(index)[prefix.map_or(0, <[u8]>::len)..]),
+            index,
         };
         let mut entries: Vec<SortedKey> = (0..self.keys.len()).map(entry).collect();
         entries.sort_unstable_by_key(|entry| entry.head);
         for same_head in entries.chunk_by_mut(|a, b| a.head == b.head) {
-            same_head.sort_unstable_by_key(|entry| self.key(entry.at));
+            same_head.sort_unstable_by_key(|entry| self.key(entry.index));
         }
         entries
     }
 
-    fn key(&self, at: usize) -> &[u8] {
-        &self.bytes[self.keys[at].clone()]
+    fn key(&self, index: usize) -> &[u8] {
+        &self.bytes[self.keys[index].clone()]
     }
 }
 
@@ -95,9 +96,12 @@ pub(crate) fn in_caller_order<T: Clone>(
     indexes: Vec<usize>,
 ) -> Vec<Option<T>> {
     let has_duplicates = values.len() < indexes.len();
-    let value = |index: usize| match has_duplicates {
-        true => values[index].clone(),
-        false => values[index].take(),
+    let value = |index: usize| {
+        if has_duplicates {
+            values[index].clone()
+        } else {
+            values[index].take()
+        }
     };
     indexes.into_iter().map(value).collect()
 }
@@ -123,7 +127,7 @@ mod tests {
         /// Suffix bytes are 0 or 1, which produces duplicates, equal heads, and keys that differ
         /// only by trailing zeros.
         #[test]
-        fn keys_are_sorted_and_found_again(prefix in vec(any::<u8>(), 0..20), tails in vec(vec(0..2u8, 0..12), 0..60)) {
+        fn each_input_key_has_its_index_among_the_sorted_distinct_keys(prefix in vec(any::<u8>(), 0..20), tails in vec(vec(0..2u8, 0..12), 0..60)) {
             let keys: Vec<Key> = tails.iter().map(|tail| [&prefix[..], tail].concat().into()).collect();
             let (distinct, indexes) = KeyList::from_iter(&keys).into_distinct();
             prop_assert!(distinct.iter().eq(BTreeSet::from_iter(&keys)));

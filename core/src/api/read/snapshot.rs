@@ -265,7 +265,7 @@ mod tests {
     use crate::replica::Isolation;
 
     #[test]
-    fn options_go_along_with_each_request() {
+    fn the_read_options_of_a_snapshot_are_set_in_the_request_context() {
         let driver = TestDriver::with_one_region();
         let client = connect(&driver);
         let snapshot = client.snapshot_at(Timestamp::MAX);

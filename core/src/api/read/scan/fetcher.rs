@@ -70,38 +70,47 @@ impl Fetcher {
         deadline: Option<Instant>,
         is_prefetch: bool,
     ) {
-        let is_next = |part: &Part| !part.keys.is_past(cursor);
-        let count = usize::from(self.parts.front().is_some_and(is_next));
-        let part = self.parts.drain(..count).next().map(Box::new);
-        let (driver, call_options) = (self.driver.clone(), self.call_options.clone());
-        let (source, cursor) = (self.source.clone(), cursor.clone());
+        let part = self.take_part_at(cursor);
+        let driver = self.driver.clone();
+        let call_options = self.call_options.clone();
+        let source = self.source.clone();
+        let cursor = cursor.clone();
         let is_raw = matches!(source, ScanSource::Raw(..));
         let label = if is_raw { "raw_scan" } else { "scan" };
         let waiter = Arc::<FetchWaiter>::default();
         waiter.has_waited.store(!is_prefetch, Relaxed);
-        let (calls, earlier) = (waiter.clone(), self.unreturned_error.clone());
+        let shared_waiter = waiter.clone();
+        let earlier_error = self.unreturned_error.clone();
+
         let result = boxed(counted!(driver, label, |io| {
             call_options.apply_to(io);
             io.set_variant(cursor.reverse);
             let mut call = Call::new(io, &call_options, budget::READ_MS).with_deadline(deadline);
             let dropped = OnDrop(|| {
-                if !calls.has_waited.load(Relaxed) {
+                if !shared_waiter.has_waited.load(Relaxed) {
                     io.expect_wait(true);
                 }
             });
             let fetched = source.page(&mut call, cursor, part, requests).await;
             std::mem::forget(dropped);
+
             // No call receives these errors.
-            let is_late = matches!(fetched, Err(Error::DeadlineExceeded(_)));
-            if is_prefetch && fetched.is_err() || is_late && calls.is_abandoned.load(Relaxed) {
+            let is_timeout = matches!(fetched, Err(Error::DeadlineExceeded(_)));
+            if is_prefetch && fetched.is_err()
+                || is_timeout && shared_waiter.is_abandoned.load(Relaxed)
+            {
                 io.mark_step();
                 return fetched;
             }
+
             // If the earlier request has left no time for this one, its error is the cause.
             let is_brief = || io.now().since(io.began()) <= UNPOLLED;
-            let is_cut = matches!(&fetched, Err(Error::DeadlineExceeded(it)) if it.last.is_none());
-            let cause = earlier.filter(|_| is_cut || is_late && is_brief());
-            cause.map_or(fetched, |cause| Err(*cause))
+            let lacks_cause =
+                matches!(&fetched, Err(Error::DeadlineExceeded(it)) if it.last.is_none());
+            match earlier_error {
+                Some(cause) if lacks_cause || (is_timeout && is_brief()) => Err(*cause),
+                _ => fetched,
+            }
         }));
         self.fetch = Some(Fetch {
             is_prefetch,
@@ -110,7 +119,15 @@ impl Fetcher {
         });
     }
 
-    /// Polls the page request. `None`: the page has to be fetched again. So it is after a failed
+    /// Removes the first part, if the scan has reached its keys.
+    fn take_part_at(&mut self, cursor: &ScanCursor) -> Option<Box<Part>> {
+        if self.parts.front()?.keys.is_past(cursor) {
+            return None;
+        }
+        self.parts.pop_front().map(Box::new)
+    }
+
+    /// Polls the page request. Returns `None` if the page must be fetched again, as after a failed
     /// prefetch: its error may be outdated, and its deadline is earlier than the caller's.
     pub(super) fn poll(
         &mut self,
@@ -131,8 +148,8 @@ impl Fetcher {
             self.fetch = Some(fetch);
             return Poll::Pending;
         };
-        let is_late = matches!(fetched, Err(Error::DeadlineExceeded(_)));
-        if fetch.is_prefetch || is_late && fetch.waiter.is_abandoned.load(Relaxed) {
+        let is_timeout = matches!(fetched, Err(Error::DeadlineExceeded(_)));
+        if fetch.is_prefetch || is_timeout && fetch.waiter.is_abandoned.load(Relaxed) {
             self.unreturned_error = fetched.as_ref().err().cloned().map(Box::new);
             return Poll::Ready(Ok(fetched.ok()));
         }
@@ -141,41 +158,68 @@ impl Fetcher {
     }
 
     /// Drops the parts that the scan has passed, and starts as many more as are requested.
-    pub(super) fn look_ahead(&mut self, at: &ScanCursor, of: Requests, deadline: Option<Instant>) {
+    pub(super) fn look_ahead(
+        &mut self,
+        cursor: &ScanCursor,
+        requests: Requests,
+        deadline: Option<Instant>,
+    ) {
         // Regions have merged, or the scan has skipped deleted rows.
-        self.parts.retain(|part| !at.is_past(&part.keys));
-        let Some(cluster) = self.source.cluster().filter(|_| of.parts > 0) else {
+        self.parts.retain(|part| !cursor.is_past(&part.keys));
+        if requests.parts == 0 {
+            return;
+        }
+        let Some(cluster) = self.source.cluster() else {
             return;
         };
-        let (mut next, limit) = (at.clone(), of.part_rows);
+
+        let mut next = cursor.clone();
+        let limit = requests.part_rows;
         if let Some(last) = self.parts.back() {
             next.advance(&last.keys.rest, None, false);
         }
-        let once = Arc::new(self.source.options_of_parts(&self.call_options));
-        while self.parts.len() < of.parts as usize
-            && self.parts.iter().map(|part| part.limit).sum::<u32>() + limit <= of.budget
+        let options = Arc::new(self.source.options_of_parts(&self.call_options));
+        while self.parts.len() < requests.parts as usize
+            && self.parts.iter().map(|part| part.limit).sum::<u32>() + limit <= requests.budget
             && let Some(rest) = next.cached_part(cluster, self.driver.now())
         {
             next.advance(&rest, None, false);
-            let mut keys = ScanCursor { rest, ..at.clone() };
-            keys.keys_only |= of.keys_first;
-            let (driver, source) = (self.driver.clone(), self.source.clone());
-            let arrived_at = Arc::<OnceLock<_>>::default();
-            let (options, mut cursor, arrival) = (once.clone(), keys.clone(), arrived_at.clone());
-            let result = boxed(Runtime::new(driver.clone()).spawn_scoped(async move {
-                let io = Io::unmeasured(&driver, "scan");
-                let mut call = Call::new(&io, &options, budget::READ_MS).with_deadline(deadline);
-                let page = source.read(&mut call, &mut cursor, limit).await?;
-                arrival.get_or_init(|| io.now());
-                Ok((page, cursor))
-            }));
-            self.parts.push_back(Part {
-                keys,
-                limit,
-                deadline,
-                arrived_at,
-                result: Mutex::new(result),
-            });
+            let mut keys = ScanCursor {
+                rest,
+                ..cursor.clone()
+            };
+            keys.keys_only |= requests.keys_first;
+            let part = self.spawn_part(keys, limit, options.clone(), deadline);
+            self.parts.push_back(part);
+        }
+    }
+
+    /// Starts a task that reads up to `limit` rows of `keys`.
+    fn spawn_part(
+        &self,
+        keys: ScanCursor,
+        limit: u32,
+        options: Arc<CallOptions>,
+        deadline: Option<Instant>,
+    ) -> Part {
+        let driver = self.driver.clone();
+        let source = self.source.clone();
+        let arrived_at = Arc::<OnceLock<_>>::default();
+        let arrival = arrived_at.clone();
+        let mut cursor = keys.clone();
+        let result = boxed(Runtime::new(driver.clone()).spawn_scoped(async move {
+            let io = Io::unmeasured(&driver, "scan");
+            let mut call = Call::new(&io, &options, budget::READ_MS).with_deadline(deadline);
+            let page = source.read(&mut call, &mut cursor, limit).await?;
+            arrival.get_or_init(|| io.now());
+            Ok((page, cursor))
+        }));
+        Part {
+            keys,
+            limit,
+            deadline,
+            arrived_at,
+            result: Mutex::new(result),
         }
     }
 }

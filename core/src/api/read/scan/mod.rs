@@ -93,16 +93,18 @@ pub struct Scan {
 }
 
 /// A call of [`Scan::try_next`] or [`Scan::next_page`], until it returns or is dropped.
-struct ScanCall<'a>(&'a mut Scan);
+struct ScanCall<'a> {
+    scan: &'a mut Scan,
+}
 
 impl Drop for ScanCall<'_> {
     #[inline]
     fn drop(&mut self) {
-        let is_slow = self.0.timer.on_drop(|| self.0.fetcher.driver.now());
-        if let Some(fetch) = &self.0.fetcher.fetch {
+        let is_slow = self.scan.timer.on_drop(|| self.scan.fetcher.driver.now());
+        if let Some(fetch) = &self.scan.fetcher.fetch {
             fetch.waiter.has_waited.store(is_slow, Relaxed);
         }
-        self.0.pending = None;
+        self.scan.pending = None;
     }
 }
 
@@ -136,16 +138,11 @@ impl Scan {
 
     /// Adds the rows that it returns to the read set of its transaction, if that is serializable.
     pub(crate) fn recorded(mut self) -> Self {
-        if let Some(read_set) = self
-            .fetcher
-            .source
-            .txn()
-            .and_then(|txn| txn.read_set.clone())
+        if let Some(txn) = self.fetcher.source.txn()
+            && let Some(read_set) = &txn.read_set
         {
-            self.recording = Some(Box::new(ScanRecording::new(
-                read_set,
-                self.cursor.rest.clone(),
-            )));
+            let recording = ScanRecording::new(read_set.clone(), self.cursor.rest.clone());
+            self.recording = Some(Box::new(recording));
         }
         self
     }
@@ -201,7 +198,8 @@ impl Scan {
 
     /// Fetches only the keys. The values of the rows are empty.
     pub fn keys_only(mut self) -> Self {
-        (self.cursor.keys_only, self.plan.keys_only) = (true, true);
+        self.cursor.keys_only = true;
+        self.plan.keys_only = true;
         self
     }
 
@@ -291,15 +289,17 @@ impl Scan {
     /// that long for the row: a loop around `select!` still detects an outage.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
         self.begin_call();
-        let call = ScanCall(self);
-        poll_fn(|cx| call.0.poll_take(cx, ScanRows::take_row)).await
+        let call = ScanCall { scan: self };
+        poll_fn(|cx| call.scan.poll_take(cx, ScanRows::take_row)).await
     }
 
     /// Starts a new timeout, even if the last call was dropped.
     #[inline]
     fn begin_call(&mut self) {
         let is_retried = self.timer.on_call(self.fetcher.call_options.timeout);
-        if let Some((fetch, is_retried)) = self.fetcher.fetch.as_mut().zip(is_retried) {
+        if let Some(is_retried) = is_retried
+            && let Some(fetch) = &self.fetcher.fetch
+        {
             fetch.waiter.is_abandoned.store(is_retried, Relaxed);
         }
     }
@@ -324,8 +324,8 @@ impl Scan {
         if !self.plan.is_one_call {
             self.begin_call();
         }
-        let call = ScanCall(self);
-        poll_fn(|cx| call.0.poll_take(cx, ScanRows::take_page)).await
+        let call = ScanCall { scan: self };
+        poll_fn(|cx| call.scan.poll_take(cx, ScanRows::take_page)).await
     }
 
     /// As [`next_page`](Self::next_page), as part of a call that has this deadline.
@@ -357,9 +357,10 @@ impl Scan {
         self = self.in_one_call();
         let mut rows = Vec::new();
         while let Some(page) = self.next_page().await? {
-            match rows.is_empty() {
-                true => rows = page.into_vec(),
-                false => rows.append(&mut page.into_vec()),
+            if rows.is_empty() {
+                rows = page.into_vec();
+            } else {
+                rows.append(&mut page.into_vec());
             }
         }
         Ok(rows)
@@ -410,8 +411,9 @@ impl Scan {
             if self.rows.buffered > 0 || self.cursor.done {
                 break;
             }
-            if self.timer.on_wait(|| self.fetcher.driver.now()) {
-                self.fetcher.parts.retain(|_| self.plan.keeps_parts());
+            let is_first_wait = self.timer.on_wait(|| self.fetcher.driver.now());
+            if is_first_wait && !self.plan.keeps_parts() {
+                self.fetcher.parts.clear();
             }
             self.pending = self.fetcher.call_options.enter();
             ready!(self.poll_fetch(cx, false))?;
@@ -419,12 +421,16 @@ impl Scan {
         if !self.plan.is_one_call {
             self.timer.on_result();
         }
+
         let taken = take(&mut self.rows);
         if self.recording.is_some() {
             self.record(taken.as_ref().map(T::to_page))?;
         }
-        // A finished scan stays finished.
-        self.rows.rewind.take_if(|_| taken.is_none());
+        if taken.is_none() {
+            // A finished scan stays finished.
+            self.rows.rewind = None;
+        }
+
         let wants_more = self.plan.wants_prefetch(self.rows.buffered, self.rows.left);
         if wants_more && !self.cursor.done && self.fetcher.unreturned_error.is_none() {
             // A prefetch returns no error, so the rows just taken are not lost.
@@ -444,19 +450,21 @@ impl Scan {
         }
         let rows = rows.unwrap_or_else(|| Page::owned(Vec::new()));
         let recorded = recording.add_rows(&rows, &self.cursor, self.rows.left);
-        recorded.inspect_err(|error| {
+        if let Err(error) = &recorded {
             // Otherwise the next call could report the end of a limited scan, instead of the error.
             self.rows.left += rows.len();
             self.fetcher.count_failure(error, self.cursor.reverse);
-        })
+        }
+        recorded
     }
 
     /// The range that is not returned yet, if the transaction has undone writes that were merged
     /// into the fetched rows.
     fn undone_range(&self) -> Option<KeyRange> {
-        let ((mark, position), txn) = self.rows.rewind.as_deref().zip(self.fetcher.source.txn())?;
-        let is_undone = txn.buffer.lock().is_undone(*mark);
-        is_undone.then(|| position.rest(self.cursor.reverse))
+        let rewind = self.rows.rewind.as_deref()?;
+        let txn = self.fetcher.source.txn()?;
+        let is_undone = txn.buffer.lock().is_undone(rewind.mark);
+        is_undone.then(|| rewind.position.rest(self.cursor.reverse))
     }
 
     fn rewind_if_undone(&mut self) {
@@ -473,14 +481,18 @@ impl Scan {
         if let Some(recording) = &mut self.recording {
             recording.own_rows.clear();
         }
-        (self.fetcher.fetch, self.fetcher.parts) = (None, [].into());
-        (self.cursor.done, self.cursor.rest) = (rest.is_empty(), rest);
+        self.fetcher.fetch = None;
+        self.fetcher.parts = [].into();
+        self.cursor.done = rest.is_empty();
+        self.cursor.rest = rest;
     }
 
     /// Moves the scan past keys whose rows depend on the writes of `mark`.
     fn advance(&mut self, to: ScanCursor, mark: Option<UndoMark>) {
         // An undo that came first is still to be handled.
-        if let Some(mark) = mark.filter(|_| self.undone_range().is_none()) {
+        if let Some(mark) = mark
+            && self.undone_range().is_none()
+        {
             self.rows.depend_on(mark, &self.cursor);
         }
         self.cursor = to;
@@ -488,27 +500,18 @@ impl Scan {
 
     /// Fetches a page, or passes keys that need no request.
     fn poll_fetch(&mut self, cx: &mut Context<'_>, is_prefetch: bool) -> Poll<Result<()>> {
-        let (fetcher, missing) = (&mut self.fetcher, self.rows.missing());
-        let is_new = fetcher.fetch.is_none();
+        let missing = self.rows.missing();
+        let is_new = self.fetcher.fetch.is_none();
         if is_new {
-            let txn = fetcher.source.txn();
+            let txn = self.fetcher.source.txn();
             if let Some((after, mark)) = txn.and_then(|txn| txn.skip_emptied(&self.cursor)) {
                 self.advance(after, Some(mark));
                 return Poll::Ready(Ok(()));
             }
-            let (options, now) = (&fetcher.call_options, fetcher.driver.now());
-            let deadline = self.timer.on_request(options, now);
-            let mut requests = self.plan.next(missing);
-            match self.share.as_ref().map(|share| share.load(Relaxed)) {
-                Some(0 | 1) => requests.parts = 0,
-                Some(share) => requests.parts = requests.parts.min(share),
-                None => {}
-            }
-            // Later calls may take the parts, so each has a whole timeout.
-            let of_parts = options.deadline(now).filter(|_| !self.plan.is_one_call);
-            fetcher.look_ahead(&self.cursor, requests, of_parts.or(deadline));
-            fetcher.start(&self.cursor, requests, deadline, is_prefetch);
+            self.start_fetch(missing, is_prefetch);
         }
+
+        let fetcher = &mut self.fetcher;
         let fetched = ready!(fetcher.poll(cx, is_new));
         if let Some(txn) = fetcher.source.txn()
             && !matches!(fetched, Ok(None))
@@ -518,7 +521,11 @@ impl Scan {
         if fetched.is_err() || fetcher.unreturned_error.is_some() {
             self.plan.page_size.on_error();
         }
-        if let Some(fetched) = fetched.inspect_err(|_| self.timer.on_result())? {
+        if fetched.is_err() {
+            self.timer.on_result();
+        }
+
+        if let Some(fetched) = fetched? {
             self.advance(fetched.cursor, fetched.mark);
             self.plan.on_page(fetched.facts, missing);
             if let Some(recording) = &mut self.recording {
@@ -527,6 +534,28 @@ impl Scan {
             self.rows.push(fetched.page);
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Creates the request for the next page, and starts those for the regions ahead.
+    fn start_fetch(&mut self, missing: usize, is_prefetch: bool) {
+        let fetcher = &mut self.fetcher;
+        let now = fetcher.driver.now();
+        let deadline = self.timer.on_request(&fetcher.call_options, now);
+        let parts_deadline = if self.plan.is_one_call {
+            deadline
+        } else {
+            // Later calls may take the parts, so each has a whole timeout.
+            fetcher.call_options.deadline(now).or(deadline)
+        };
+
+        let mut requests = self.plan.next(missing);
+        match self.share.as_ref().map(|share| share.load(Relaxed)) {
+            Some(0 | 1) => requests.parts = 0,
+            Some(share) => requests.parts = requests.parts.min(share),
+            None => {}
+        }
+        fetcher.look_ahead(&self.cursor, requests, parts_deadline);
+        fetcher.start(&self.cursor, requests, deadline, is_prefetch);
     }
 }
 
@@ -538,17 +567,23 @@ impl Stream for Scan {
         if scan.has_failed {
             return Poll::Ready(None);
         }
-        let (now, parts) = (|| scan.fetcher.driver.now(), &mut scan.fetcher.parts);
+
+        let now = || scan.fetcher.driver.now();
+        let parts = &mut scan.fetcher.parts;
         let mut arrivals = parts.iter().filter_map(|part| part.arrived_at.get());
         if !scan.plan.keeps_parts() && arrivals.any(|at| now().since(*at) > UNPOLLED) {
-            // A slow store has the same effect, and would have it again.
-            (*parts, scan.plan.pages_ahead) = ([].into(), Some(0));
+            // These parts may miss recent writes. A slow store also makes parts this old, and would
+            // do so again, so the scan stops reading ahead.
+            *parts = [].into();
+            scan.plan.pages_ahead = Some(0);
         }
         if scan.timer.on_poll(now) {
             scan.begin_call();
         }
+
         let row = ready!(scan.poll_take(cx, ScanRows::take_row)).transpose();
-        (scan.timer.is_resumed, scan.pending) = (false, None);
+        scan.timer.is_resumed = false;
+        scan.pending = None;
         scan.has_failed = matches!(&row, Some(Err(error)) if !error.is_temporary());
         Poll::Ready(row)
     }

@@ -17,6 +17,11 @@ use crate::txn::snapshot::{LockedRows, SnapshotReader};
 
 /// Fewer deleted rows than this are read like any others.
 const SKIPPED_ROWS_MIN: usize = 8;
+/// The most sampled scans for one page. The first shows which deletions are distant, and the second
+/// leaves them out.
+const SAMPLES_MAX: usize = 2;
+/// The rows of a sample: the first deleted row, and the row that follows the deletions.
+const SAMPLE_ROWS: u32 = 2;
 
 /// A snapshot, merged with the writes of a transaction.
 pub(crate) struct TxnSource {
@@ -31,7 +36,7 @@ pub(crate) struct TxnSource {
     pub(crate) is_exact: bool,
 }
 
-/// A page, while it is read and after that.
+/// The result of a page request. The steps of the request fill it in.
 pub(super) struct Fetched {
     pub(super) page: Page,
     /// The position after the page.
@@ -41,6 +46,13 @@ pub(super) struct Fetched {
     pub(super) mark: Option<UndoMark>,
     /// The rows that are writes of the transaction, if that is serializable.
     pub(super) own_rows: Vec<Key>,
+}
+
+/// A sequence of stored rows that the transaction has locked and deleted.
+struct LockedDeletions {
+    first: Key,
+    last: Key,
+    count: usize,
 }
 
 impl TxnSource {
@@ -54,11 +66,13 @@ impl TxnSource {
     pub(super) fn merge(
         &self,
         before: &ScanCursor,
-        to: &mut Fetched,
+        fetched: &mut Fetched,
         requests: &Requests,
         now: Instant,
     ) -> Vec<Key> {
-        let (mut buffer, page, facts) = (self.buffer.lock(), &mut to.page, &mut to.facts);
+        let mut buffer = self.buffer.lock();
+        let page = &mut fetched.page;
+        let facts = &mut fetched.facts;
         if buffer.has_deletions()
             && let Some(last) = page.last_key()
         {
@@ -67,30 +81,35 @@ impl TxnSource {
         if let Some(read_set) = &self.read_set {
             record_hidden(read_set, &buffer, page);
         }
-        let merged = overlay(&buffer, before, &mut to.cursor, page, requests.wanted);
+
+        let merged = overlay(&buffer, before, &mut fetched.cursor, page, requests.wanted);
         if self.read_set.is_some() {
-            to.own_rows = written_keys(&buffer, page);
+            fetched.own_rows = written_keys(&buffer, page);
         }
         // An undo since rows were skipped must still be noticed.
-        if to.mark.is_some_and(|mark| buffer.is_undone(mark)) {
+        if fetched.mark.is_some_and(|mark| buffer.is_undone(mark)) {
             return Vec::new();
         }
-        to.mark = merged;
+        fetched.mark = merged;
+
         if self.is_reusable() && buffer.has_deletions() {
-            let gap = first_gap(before, &to.cursor, page);
+            let gap = first_gap(before, &fetched.cursor, page);
             let has_writes = buffer.iter(gap.clone()).next().is_some();
             buffer.add_emptied(self.reads.version(), &gap, has_writes);
         }
         if page.is_empty() && facts.stored > 0 {
-            let region = to.cursor.cached_part(self.reads.cluster(), now);
-            let next = region.unwrap_or_else(|| to.cursor.rest.clone());
+            let region = fetched.cursor.cached_part(self.reads.cluster(), now);
+            let next = region.unwrap_or_else(|| fetched.cursor.rest.clone());
             let ahead = in_order(buffer.iter(next), before.reverse);
             let ahead = ahead.take(writes_ahead(facts.stored));
             facts.deletions_ahead = Some(ahead.filter(Entry::is_delete).count());
         }
-        let rows = page.len() * usize::from(requests.keys_first);
+
+        if !requests.keys_first {
+            return Vec::new();
+        }
         let is_stored = |key: &Key| buffer.lookup(key) == Ok(Overlay::Unknown);
-        let keys = (0..rows).filter_map(|index| page.key(index));
+        let keys = (0..page.len()).filter_map(|index| page.key(index));
         keys.filter(is_stored).collect()
     }
 
@@ -98,32 +117,43 @@ impl TxnSource {
     /// version that it has not scanned yet. They stay in TiKV until the commit, and other
     /// transactions may have added rows between them. A scan whose `sample_step` is the number of
     /// deletions checks for such rows. Returns whether there are none, and the cursor has advanced.
-    pub(super) async fn skip_deleted(&self, call: &mut Call<'_>, to: &mut Fetched) -> Result<bool> {
+    pub(super) async fn skip_deleted(
+        &self,
+        call: &mut Call<'_>,
+        fetched: &mut Fetched,
+    ) -> Result<bool> {
         // The rows are certain only while they are locked. If a lock was lost unnoticed and its row
         // deleted, this passes one row too many; the commit then fails.
-        let (reads, now, reverse) = (&self.reads, call.now(), to.cursor.reverse);
-        let has_rows =
-            |it: &TxnLocks| it.for_update_ts() <= reads.version() && !it.have_expired(now);
-        let has_rows = self.is_exact && self.locks.as_deref().is_some_and(has_rows);
-        let mut part = to.cursor.cached_part(reads.cluster(), now);
-        // The first sample shows which deletions are distant, and the second leaves them out.
-        for _ in 0..2 {
+        let reads = &self.reads;
+        let now = call.now();
+        let reverse = fetched.cursor.reverse;
+        let protect_rows =
+            |locks: &TxnLocks| locks.for_update_ts() <= reads.version() && !locks.have_expired(now);
+        let are_rows_certain = self.is_exact && self.locks.as_deref().is_some_and(protect_rows);
+
+        let mut part = fetched.cursor.cached_part(reads.cluster(), now);
+        for _ in 0..SAMPLES_MAX {
             let mark = any_write(&self.buffer.lock());
             let deleted = part.and_then(|it| locked_deletions(&self.buffer.lock(), it, reverse));
-            let Some((first, last, count)) = deleted.filter(|_| has_rows) else {
-                break;
+            let LockedDeletions { first, last, count } = match deleted {
+                Some(deleted) if are_rows_certain => deleted,
+                _ => break,
             };
-            let mut after = to.cursor.clone();
+
+            let mut after = fetched.cursor.clone();
             after.sample_step = saturate(count);
-            let sample = reads.scan_page(call, &mut after, 2, self.locked_rows);
+            let sample = reads.scan_page(call, &mut after, SAMPLE_ROWS, self.locked_rows);
             let page = sample.await?;
-            let covered = after.covered_since(&to.cursor);
+
+            let covered = after.covered_since(&fetched.cursor);
             let is_passed = covered.contains(&last);
             let is_complete = is_passed && page.key(0) == Some(first) && page.key(1) != Some(last);
-            to.facts.has_skipped = Some(is_complete);
+            fetched.facts.has_skipped = Some(is_complete);
             if is_complete {
                 after.sample_step = 0;
-                (to.page, to.cursor, to.mark) = (page, after, Some(mark));
+                fetched.page = page;
+                fetched.cursor = after;
+                fetched.mark = Some(mark);
                 return Ok(true);
             }
             part = (!is_passed).then_some(covered);
@@ -134,14 +164,21 @@ impl TxnSource {
     /// The cursor after the keys that earlier scans of the transaction have found deleted, if it is
     /// at such keys. Also returns the writes that this depends on.
     pub(super) fn skip_emptied(&self, cursor: &ScanCursor) -> Option<(ScanCursor, UndoMark)> {
-        let buffer = self.is_reusable().then(|| self.buffer.lock())?;
-        let is_next = |part: &KeyRange| match cursor.reverse {
-            true => part.end() == cursor.rest.end(),
-            false => part.start() == cursor.rest.start(),
+        if !self.is_reusable() {
+            return None;
+        }
+        let buffer = self.buffer.lock();
+        let is_next = |part: &KeyRange| {
+            if cursor.reverse {
+                part.end() == cursor.rest.end()
+            } else {
+                part.start() == cursor.rest.start()
+            }
         };
         let emptied = buffer.emptied(self.reads.version()).iter();
         let mut parts = emptied.map(|range| cursor.part(range));
         let part = parts.find(|part| !part.is_empty() && is_next(part))?;
+
         let mut after = cursor.clone();
         after.advance(&part, None, false);
         // No region has ended.
@@ -167,7 +204,11 @@ fn overlay(
     let has_writes = buffer.iter(covered.clone()).next().is_some();
     if has_writes {
         let written = in_order(buffer.iter(covered.clone()), before.reverse);
-        let direction = [Direction::Forward, Direction::Reverse][usize::from(before.reverse)];
+        let direction = if before.reverse {
+            Direction::Reverse
+        } else {
+            Direction::Forward
+        };
         let stored = std::mem::replace(page, Page::owned(Vec::new()));
         let merged = merge_writes(written.filter_map(Entry::to_write), stored, direction);
         *page = Page::owned(merged.take(wanted).collect());
@@ -183,22 +224,27 @@ fn overlay(
 
 /// The keys that a merged page covered before its first row.
 fn first_gap(before: &ScanCursor, after: &ScanCursor, page: &Page) -> KeyRange {
-    match (page.key(0), before.reverse) {
-        (None, _) => after.covered_since(before),
-        (Some(first), false) => KeyRange::new(before.rest.start(), Some(first)),
-        (Some(first), true) => KeyRange::new(first.next(), before.rest.end().cloned()),
+    match page.key(0) {
+        None => after.covered_since(before),
+        Some(first) if before.reverse => KeyRange::new(first.next(), before.rest.end().cloned()),
+        Some(first) => KeyRange::new(before.rest.start(), Some(first)),
     }
 }
 
 /// The entries in the order of the scan.
 fn in_order(mut entries: Iter<'_>, reverse: bool) -> impl Iterator<Item = Entry<'_>> {
-    let next = [Iter::next, Iter::next_back][usize::from(reverse)];
-    std::iter::from_fn(move || next(&mut entries))
+    std::iter::from_fn(move || {
+        if reverse {
+            entries.next_back()
+        } else {
+            entries.next()
+        }
+    })
 }
 
 /// The stored rows at the start of `part` that the transaction has locked and deleted, if there are
-/// many: the first key, the last, and their number.
-fn locked_deletions(own: &MemBuffer, part: KeyRange, reverse: bool) -> Option<(Key, Key, usize)> {
+/// at least [`SKIPPED_ROWS_MIN`].
+fn locked_deletions(own: &MemBuffer, part: KeyRange, reverse: bool) -> Option<LockedDeletions> {
     let is_stored = |it: &Entry<'_>| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS);
     let ahead = in_order(own.iter_with_flags(part), reverse);
     let rows = ahead.filter(|it| is_stored(it) || it.to_write().is_some());
@@ -206,7 +252,11 @@ fn locked_deletions(own: &MemBuffer, part: KeyRange, reverse: bool) -> Option<(K
     let mut stored = deleted.filter(is_stored);
     let first = stored.next()?;
     let (last, count) = stored.fold((first, 1), |(_, count), entry| (entry, count + 1));
-    (count >= SKIPPED_ROWS_MIN).then(|| (first.to_key(), last.to_key(), count))
+    (count >= SKIPPED_ROWS_MIN).then(|| LockedDeletions {
+        first: first.to_key(),
+        last: last.to_key(),
+        count,
+    })
 }
 
 #[cfg(test)]
@@ -214,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_covers_what_it_took_off_the_rest() {
+    fn a_page_covers_the_range_between_the_cursors_before_and_after_it() {
         let before = |reverse| ScanCursor::new(KeyRange::from("b".."y"), reverse, false);
         for (reverse, rest, done, expected) in [
             (false, "m".."y", false, "b".."m"),
@@ -222,7 +272,8 @@ mod tests {
             (false, "y".."y", true, "b".."y"),
         ] {
             let mut after = before(reverse);
-            (after.rest, after.done) = (rest.into(), done);
+            after.rest = rest.into();
+            after.done = done;
             assert_eq!(after.covered_since(&before(reverse)), expected.into());
         }
     }

@@ -23,6 +23,10 @@ const PREDICTED_PER_ROW: usize = 16;
 const GROWTH_ROWS_MAX: usize = 480;
 /// After a page of deleted rows, each of them lets the next request step over this many more.
 const SKIPPED_PER_ROW: usize = 128;
+/// Among deleted rows, a scan requests values for up to this many times its small limit.
+const VALUES_PER_LIMIT: usize = 4;
+/// It may request this many values however small its limit is.
+const VALUES_MIN: usize = 256;
 /// TiKV allocates memory for the whole row limit of a request.
 const PAGE_ROWS_MAX: u32 = 65_536;
 /// One request reads a limit of up to this many first pages.
@@ -34,6 +38,7 @@ const GROWING_PAGE_BYTES: usize = 512 * 1024;
 /// After a larger page, the next one has as few rows as the first.
 const LARGE_PAGE_BYTES: usize = 4 * GROWING_PAGE_BYTES;
 
+/// The sizing rule of one scan, and the statistics of its pages so far.
 pub(super) struct PageSize {
     /// Never `Auto`.
     sizing: PageSizing,
@@ -79,7 +84,8 @@ impl PageSize {
     }
 
     pub(super) fn set(&mut self, rows: u32) {
-        (self.sizing, self.first) = (PageSizing::Fixed, rows.max(1));
+        self.sizing = PageSizing::Fixed;
+        self.first = rows.max(1);
     }
 
     pub(super) fn set_limit(&mut self, rows: usize) {
@@ -120,27 +126,34 @@ impl PageSize {
     /// Whether a request for `limit` rows with their values would be out of proportion to a small
     /// limit of the scan, because the transaction has deleted rows.
     pub(super) fn wastes_values(&self, limit: u32, left: usize) -> bool {
-        let is_large = || self.requested + limit as usize + left > 4 * self.limit.max(64);
-        self.has_small_limit() && self.hidden > 0 && is_large()
+        if !self.has_small_limit() || self.hidden == 0 {
+            return false;
+        }
+        let values_max = (VALUES_PER_LIMIT * self.limit).max(VALUES_MIN);
+        self.requested + limit as usize + left > values_max
     }
 
     /// The limit of the next request, if `left` more rows are wanted.
     pub(super) fn limit(&self, left: usize, is_collected: bool, keys_only: bool) -> u32 {
-        let (left, rows) = (saturate(left), self.rows(keys_only));
+        let left = saturate(left);
+        let rows = self.rows(keys_only);
         if let Some(deletions) = self.deletions.map(saturate) {
-            let most = match self.sizing == PageSizing::ByBytes {
-                true => self.most_rows(),
-                false => rows,
+            let most = if self.sizing == PageSizing::ByBytes {
+                self.most_rows()
+            } else {
+                rows
             };
             return left.min(rows).saturating_add(deletions).min(most);
         }
+
         // A caller that collects a few pages keeps all their rows anyway, and saves round trips.
         let few = self.first.saturating_mul(PAGES_AT_ONCE).min(PAGE_ROWS_MAX);
         let fits = !self.had_large_page || self.sizing == PageSizing::ByBytes && self.seen > 0;
-        match is_collected && self.hidden == 0 && !self.is_fixed() && fits && left <= few {
-            true => left,
+        if is_collected && self.hidden == 0 && !self.is_fixed() && fits && left <= few {
+            left
+        } else {
             // Adds the hidden rows, so that requests double while deleted rows are skipped.
-            false => left.saturating_add(saturate(self.hidden)).min(rows),
+            left.saturating_add(saturate(self.hidden)).min(rows)
         }
     }
 
@@ -161,12 +174,15 @@ impl PageSize {
 
     /// Records the hidden rows of a page, and the deletions that follow if it had no others.
     pub(super) fn on_hidden(&mut self, rows: usize, deletions: Option<usize>) {
-        (self.hidden, self.deletions) = (self.hidden.saturating_add(rows), deletions);
+        self.hidden = self.hidden.saturating_add(rows);
+        self.deletions = deletions;
     }
 
     /// Resets the size: the rows may have become too large for one response.
     pub(super) fn on_error(&mut self) {
-        (self.doublings, self.seen, self.deletions) = (0, 0, None);
+        self.doublings = 0;
+        self.seen = 0;
+        self.deletions = None;
     }
 }
 

@@ -16,6 +16,8 @@ use crate::dispatch::PARTS_MAX;
 const PART_ROWS_MIN: u32 = 8;
 /// A scan with a small limit reads ahead once it has passed this many regions.
 const SPARSE_REGIONS: u32 = 8;
+/// The parts of a scan may take `stores.max_in_flight` divided by this.
+const SLOTS_DIVISOR: u32 = 4;
 
 /// The sizes of the regions that a scan has passed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,15 +35,15 @@ struct RegionSizes {
 impl RegionSizes {
     /// Records a page. `budget` is the number of rows that all parts together may request.
     fn on_page(&mut self, rows: usize, ends_region: bool, budget: u32) {
-        let rows = u32::try_from(rows).unwrap_or(u32::MAX);
-        self.current = self.current.saturating_add(rows);
+        self.current = self.current.saturating_add(saturate(rows));
         if ends_region {
             self.passed = self.passed.saturating_add(1);
             let earlier = self.recent.min(budget / 4) * 3 / 4;
             self.recent = std::mem::take(&mut self.current).max(earlier);
-            self.small = match self.part_rows(budget) <= budget / 2 {
-                true => PARTS_MAX.min(self.small + 1),
-                false => 0,
+            self.small = if self.part_rows(budget) <= budget / 2 {
+                PARTS_MAX.min(self.small + 1)
+            } else {
+                0
             };
         }
     }
@@ -128,7 +130,10 @@ impl ScanPlan {
             is_one_call: false,
             expected: 0,
             is_repeatable,
-            slots: config.stores.max_in_flight.map(|slots| slots.get() / 4),
+            slots: config
+                .stores
+                .max_in_flight
+                .map(|slots| slots.get() / SLOTS_DIVISOR),
             regions: RegionSizes::default(),
             last: PageFacts::default(),
             has_mixed_rows: false,
@@ -136,9 +141,15 @@ impl ScanPlan {
     }
 
     pub(super) fn next(&self, left: usize) -> Requests {
-        let (size, regions, budget) = (&self.page_size, &self.regions, self.budget(left));
-        let expected = Some(self.expected).filter(|rows| (1..DEFAULT_ROWS as usize).contains(rows));
-        let rows = left.min(expected.unwrap_or(left));
+        let size = &self.page_size;
+        let regions = &self.regions;
+        let budget = self.budget(left);
+        let expects_few = (1..DEFAULT_ROWS as usize).contains(&self.expected);
+        let rows = if expects_few {
+            left.min(self.expected)
+        } else {
+            left
+        };
         let limit = size.limit(rows, self.is_one_call, self.keys_only);
         let parts = regions.parts(budget).min(self.slots.unwrap_or(u32::MAX));
         let is_due = parts > 1 && regions.current == 0;
@@ -166,7 +177,7 @@ impl ScanPlan {
             _ if is_empty => rows,
             // Its last rows may be in the next region, so further requests would be wasted.
             _ if size.has_small_limit() && self.regions.passed < SPARSE_REGIONS => 0,
-            // They would return deleted rows that the scan can step over.
+            // Parts would return deleted rows that the scan can step over.
             _ if self.last.has_skipped == Some(true) => 0,
             (None, _) if size.is_fixed() || !self.keeps_parts() => 0,
             _ => rows.min(saturate(left)),
@@ -188,7 +199,8 @@ impl ScanPlan {
     }
 
     pub(super) fn on_page(&mut self, page: PageFacts, left: usize) {
-        (self.last, self.expected) = (page, self.expected.saturating_sub(page.visible));
+        self.last = page;
+        self.expected = self.expected.saturating_sub(page.visible);
         self.has_mixed_rows |= page.has_skipped == Some(false);
         self.page_size.requested += page.requested as usize;
         let hidden = page.stored.saturating_sub(page.visible);
@@ -218,7 +230,9 @@ mod tests {
             (&[0; 20], 0, 0, 1),
         ] {
             let mut sizes = RegionSizes::default();
-            (regions.iter()).for_each(|rows| sizes.on_page(*rows, true, budget));
+            for &rows in regions {
+                sizes.on_page(rows, true, budget);
+            }
             let found = (sizes.parts(budget), sizes.part_rows(budget));
             assert_eq!(found, (parts, rows), "{regions:?}");
         }
@@ -226,7 +240,8 @@ mod tests {
 
     /// The requests of a scan with this limit, after it has passed regions of these sizes.
     fn after(regions: &[usize], limit: usize, change: impl FnOnce(&mut ScanPlan)) -> Requests {
-        let (mut plan, mut left) = (ScanPlan::new(&ProtocolConfig::default(), true), limit);
+        let mut plan = ScanPlan::new(&ProtocolConfig::default(), true);
+        let mut left = limit;
         plan.page_size.set_limit(limit);
         change(&mut plan);
         for &stored in regions {
@@ -243,8 +258,9 @@ mod tests {
     }
 
     #[test]
-    fn any_scan_reads_ahead_after_empty_regions_unless_it_is_told_not_to() {
-        let (empty, small) = (&[0; 20][..], &[1; 20][..]);
+    fn a_scan_reads_ahead_after_empty_regions_unless_an_option_prevents_it() {
+        let empty = &[0; 20][..];
+        let small = &[1; 20][..];
         let changes: [(fn(&mut ScanPlan), _); 6] = [
             (|_| (), [16, 16]),
             (|plan| plan.page_size.set_limit(100), [16, 12]),

@@ -17,19 +17,19 @@ impl ScanPosition {
 
     /// The part of the range through the last key.
     pub(super) fn passed(&self, reverse: bool) -> KeyRange {
-        match (&self.last, reverse) {
-            (None, _) => KeyRange::empty(),
-            (Some(last), true) => KeyRange::new(last, self.range.end().cloned()),
-            (Some(last), false) => KeyRange::new(self.range.start(), Some(last.next())),
+        match &self.last {
+            None => KeyRange::empty(),
+            Some(last) if reverse => KeyRange::new(last, self.range.end().cloned()),
+            Some(last) => KeyRange::new(self.range.start(), Some(last.next())),
         }
     }
 
     /// The part of the range that is still to be returned.
     pub(crate) fn rest(&self, reverse: bool) -> KeyRange {
-        match (&self.last, reverse) {
-            (None, _) => self.range.clone(),
-            (Some(last), true) => KeyRange::new(self.range.start(), Some(last.clone())),
-            (Some(last), false) => KeyRange::new(last.next(), self.range.end().cloned()),
+        match &self.last {
+            None => self.range.clone(),
+            Some(last) if reverse => KeyRange::new(self.range.start(), Some(last.clone())),
+            Some(last) => KeyRange::new(last.next(), self.range.end().cloned()),
         }
     }
 }

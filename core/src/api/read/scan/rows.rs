@@ -15,9 +15,15 @@ pub(super) struct ScanRows {
     pub(super) buffered: usize,
     /// The number of rows until the limit.
     pub(super) left: usize,
-    /// Set once a page had writes of the transaction: those writes, and the position from which to
-    /// scan again if they are undone.
-    pub(super) rewind: Option<Box<(UndoMark, ScanPosition)>>,
+    /// Set once a page had writes of the transaction.
+    pub(super) rewind: Option<Box<RewindPoint>>,
+}
+
+/// The position from which a scan reads again if writes of its transaction are undone.
+pub(super) struct RewindPoint {
+    /// The writes that the fetched rows depend on.
+    pub(super) mark: UndoMark,
+    pub(super) position: ScanPosition,
 }
 
 impl ScanRows {
@@ -28,7 +34,9 @@ impl ScanRows {
 
     pub(super) fn push(&mut self, page: Page) {
         self.buffered += page.len();
-        self.pages.extend((!page.is_empty()).then_some(page));
+        if !page.is_empty() {
+            self.pages.push_back(page);
+        }
     }
 
     #[inline]
@@ -58,18 +66,18 @@ impl ScanRows {
         self.buffered -= rows;
         self.left -= rows;
         if let Some(rewind) = &mut self.rewind {
-            rewind.1.last = last();
+            rewind.position.last = last();
         }
     }
 
-    /// The range from the first of the rows on, which `cursor` follows.
+    /// The range that is not returned yet. `cursor` is the position after the fetched rows.
     pub(super) fn remaining(&self, cursor: &ScanCursor) -> KeyRange {
         let next = self.pages.front().and_then(|page| page.key(0));
-        match (next, cursor.reverse) {
-            (Some(next), false) => KeyRange::new(next, cursor.rest.end().cloned()),
-            (Some(next), true) => KeyRange::new(cursor.rest.start(), Some(next.next())),
-            (None, _) if cursor.done => KeyRange::new(Key::EMPTY, Some(Key::EMPTY)),
-            (None, _) => cursor.rest.clone(),
+        match next {
+            Some(next) if cursor.reverse => KeyRange::new(cursor.rest.start(), Some(next.next())),
+            Some(next) => KeyRange::new(next, cursor.rest.end().cloned()),
+            None if cursor.done => KeyRange::new(Key::EMPTY, Some(Key::EMPTY)),
+            None => cursor.rest.clone(),
         }
     }
 
@@ -77,8 +85,11 @@ impl ScanRows {
     /// may have been undone.
     pub(super) fn depend_on(&mut self, mark: UndoMark, cursor: &ScanCursor) {
         match &mut self.rewind {
-            Some(rewind) => rewind.0 = rewind.0.and(mark),
-            None => self.rewind = Some(Box::new((mark, ScanPosition::new(self.remaining(cursor))))),
+            Some(rewind) => rewind.mark = rewind.mark.and(mark),
+            None => {
+                let position = ScanPosition::new(self.remaining(cursor));
+                self.rewind = Some(Box::new(RewindPoint { mark, position }));
+            }
         }
     }
 

@@ -65,10 +65,11 @@ impl ScanSource {
     }
 
     /// A part fails at a lock, unless its scan passes locks without a wait.
-    pub(super) fn options_of_parts(&self, of_scan: &CallOptions) -> CallOptions {
-        let mut options = of_scan.for_one_attempt();
-        let passes = matches!(self.txn(), Some(it) if it.locked_rows == LockedRows::ReturnKeys);
-        options.fails_on_locks = of_scan.fails_on_locks || !passes;
+    pub(super) fn options_of_parts(&self, scan_options: &CallOptions) -> CallOptions {
+        let mut options = scan_options.for_one_attempt();
+        let passes_locks =
+            matches!(self.txn(), Some(it) if it.locked_rows == LockedRows::ReturnKeys);
+        options.fails_on_locks = scan_options.fails_on_locks || !passes_locks;
         options
     }
 
@@ -80,62 +81,69 @@ impl ScanSource {
         part: Option<Box<Part>>,
         mut requests: Requests,
     ) -> Result<Fetched> {
-        let (ended, keys_only) = (cursor.listing.ended, cursor.keys_only);
+        let regions_before = cursor.listing.ended;
+        let keys_only = cursor.keys_only;
         let before = self.txn().map(|txn| (txn, cursor.clone()));
-        let mut to = Fetched {
+        let mut fetched = Fetched {
             page: Page::owned(Vec::new()),
             cursor,
             facts: PageFacts::default(),
             mark: None,
             own_rows: Vec::new(),
         };
+
         requests.keys_first |= !keys_only && part.as_ref().is_some_and(|it| it.keys.keys_only);
-        to.cursor.keys_only |= requests.keys_first;
-        if part.is_some() || to.cursor.listing.is_due() || requests.skips_deletions {
-            boxed(self.later_page(call, &mut to, part, &requests)).await?;
+        fetched.cursor.keys_only |= requests.keys_first;
+        if part.is_some() || fetched.cursor.listing.is_due() || requests.skips_deletions {
+            boxed(self.later_page(call, &mut fetched, part, &requests)).await?;
         } else {
-            to.page = self.read(call, &mut to.cursor, requests.limit).await?;
+            fetched.page = self.read(call, &mut fetched.cursor, requests.limit).await?;
         }
-        (to.cursor.keys_only, to.facts.requested) = (keys_only, requests.limit);
-        (to.facts.stored, to.facts.bytes) = (to.page.len(), to.page.size());
+        fetched.cursor.keys_only = keys_only;
+        fetched.facts.requested = requests.limit;
+        fetched.facts.stored = fetched.page.len();
+        fetched.facts.bytes = fetched.page.size();
+
         if let Some((txn, before)) = before
-            && let keys = txn.merge(&before, &mut to, &requests, call.now())
+            && let keys = txn.merge(&before, &mut fetched, &requests, call.now())
             && !keys.is_empty()
         {
-            to.page = boxed(txn.reads.read_values(call, to.page, keys)).await?;
+            fetched.page = boxed(txn.reads.read_values(call, fetched.page, keys)).await?;
         }
         if keys_only {
-            to.page.clear_values();
+            fetched.page.clear_values();
         }
-        (to.facts.visible, to.facts.ends_region) = (to.page.len(), to.cursor.listing.ended > ended);
-        Ok(to)
+        fetched.facts.visible = fetched.page.len();
+        fetched.facts.ends_region = fetched.cursor.listing.ended > regions_before;
+        Ok(fetched)
     }
 
     /// Reads the stored rows for a scan that has passed some regions or deletions.
     async fn later_page(
         &self,
         call: &mut Call<'_>,
-        to: &mut Fetched,
+        fetched: &mut Fetched,
         part: Option<Box<Part>>,
         requests: &Requests,
     ) -> Result<()> {
         let mut limit = requests.limit;
         if let Some(part) = part {
-            let result = match part.deadline == call.deadline() {
-                // Its own error names the cause.
-                true => part.result.into_inner().await,
-                false => {
-                    let waited = call.wait(Why::Response, part.result.into_inner()).await;
-                    waited.map_err(|error| match self.cluster() {
-                        Some(it) => error.or_last(|| it.no_response_at(part.keys.lookup_key())),
-                        None => error,
-                    })?
-                }
+            let result = if part.deadline == call.deadline() {
+                // The part times out by itself, and its error names the cause.
+                part.result.into_inner().await
+            } else {
+                let waited = call.wait(Why::Response, part.result.into_inner()).await;
+                waited.map_err(|error| match self.cluster() {
+                    Some(cluster) => {
+                        error.or_last(|| cluster.no_response_at(part.keys.lookup_key()))
+                    }
+                    None => error,
+                })?
             };
             match result {
                 Ok((page, after)) => {
-                    pass_part(&mut to.cursor, &part.keys, &after, &page);
-                    to.page = page;
+                    pass_part(&mut fetched.cursor, &part.keys, &after, &page);
+                    fetched.page = page;
                     return Ok(());
                 }
                 Err(error) if call.check(&error).is_ok() => limit = limit.min(part.limit),
@@ -143,15 +151,16 @@ impl ScanSource {
                 Err(error) => call.check(&error)?,
             }
         } else if let Some(cluster) = self.cluster() {
-            to.cursor.list_ahead(cluster, call).await;
-            if let Some(txn) = self.txn().filter(|_| requests.skips_deletions)
+            fetched.cursor.list_ahead(cluster, call).await;
+            if requests.skips_deletions
+                && let Some(txn) = self.txn()
                 && txn.locked_rows == LockedRows::ReturnKeys
-                && txn.skip_deleted(call, to).await?
+                && txn.skip_deleted(call, fetched).await?
             {
                 return Ok(());
             }
         }
-        to.page = self.read(call, &mut to.cursor, limit).await?;
+        fetched.page = self.read(call, &mut fetched.cursor, limit).await?;
         Ok(())
     }
 

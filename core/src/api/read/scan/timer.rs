@@ -65,7 +65,10 @@ impl ScanTimer {
 
     /// Returns the deadline of a new request.
     pub(super) fn on_request(&mut self, options: &CallOptions, now: Instant) -> Option<Instant> {
-        let began = self.began.filter(|_| !self.is_by_request).unwrap_or(now);
+        let began = match self.began {
+            Some(began) if !self.is_by_request => began,
+            _ => now,
+        };
         self.requested_until = self.until.or_else(|| options.deadline(began));
         self.requested_until
     }

@@ -21,7 +21,7 @@ use crate::txn::read_set::{Observed, ReadRecorder, ReadSet};
 /// The part of a scan that is in the read set.
 pub(crate) struct ScanRecording {
     recorder: Arc<Mutex<ReadRecorder>>,
-    /// The keys that are not in it yet.
+    /// The keys that are not in the read set yet.
     pub(super) rest: KeyRange,
     /// The fetched rows that are writes of the transaction, and say nothing about stored ones.
     pub(super) own_rows: BTreeSet<Bytes>,
@@ -37,8 +37,8 @@ impl ScanRecording {
     }
 
     /// Notes a page that was fetched, with those of its rows that the transaction has written.
-    pub(super) fn on_fetched(&mut self, page: &Page, own_rows: Vec<Key>, of: &ScanCursor) {
-        plant!(planted::on_fetched(self, page, &own_rows, of));
+    pub(super) fn on_fetched(&mut self, page: &Page, own_rows: Vec<Key>, cursor: &ScanCursor) {
+        plant!(planted::on_fetched(self, page, &own_rows, cursor));
         self.own_rows
             .extend(own_rows.into_iter().map(Key::into_bytes));
     }
@@ -47,23 +47,29 @@ impl ScanRecording {
     pub(super) fn add_rows(
         &mut self,
         rows: &Page,
-        of: &ScanCursor,
+        cursor: &ScanCursor,
         rows_left: usize,
     ) -> Result<()> {
-        plant!(planted::add_rows(self, rows, of, rows_left));
-        self.add_page(rows, of)
+        plant!(planted::add_rows(self, rows, cursor, rows_left));
+        self.add_page(rows, cursor)
     }
 
-    fn add_page(&mut self, rows: &Page, of: &ScanCursor) -> Result<()> {
-        let mut own_rows = std::mem::take(&mut self.own_rows);
-        let stored = Vec::from_iter(rows.iter().filter(|(key, _)| !own_rows.remove(*key)));
-        self.own_rows = own_rows;
-        self.advance(rows.last_key(), of.reverse, |set| {
+    fn add_page(&mut self, rows: &Page, cursor: &ScanCursor) -> Result<()> {
+        let mut stored = Vec::new();
+        for (key, value) in rows.iter() {
+            let is_own = self.own_rows.remove(key);
+            if !is_own {
+                stored.push((key, value));
+            }
+        }
+
+        self.advance(rows.last_key(), cursor.reverse, |set| {
             for (key, value) in stored {
                 // Rows from before `keys_only` was set have their values.
-                match of.keys_only && value.is_empty() {
-                    true => set.add_row(key, Observed::Present),
-                    false => set.add_row(key, Observed::of_value(value)),
+                if cursor.keys_only && value.is_empty() {
+                    set.add_row(key, Observed::Present);
+                } else {
+                    set.add_row(key, Observed::of_value(value));
                 }
             }
         })
@@ -96,8 +102,10 @@ impl ScanRecording {
 
 /// The keys of a page that the transaction has written or deleted.
 pub(super) fn written_keys(buffer: &MemBuffer, page: &Page) -> Vec<Key> {
-    let rows = if buffer.is_empty() { 0 } else { page.len() };
-    let keys = (0..rows).filter_map(|index| page.key(index));
+    if buffer.is_empty() {
+        return Vec::new();
+    }
+    let keys = (0..page.len()).filter_map(|index| page.key(index));
     keys.filter(|key| buffer.lookup(key) != Ok(Overlay::Unknown))
         .collect()
 }
@@ -109,7 +117,8 @@ pub(super) fn record_hidden(recorder: &Mutex<ReadRecorder>, buffer: &MemBuffer, 
     let keys = written_keys(buffer, stored);
     // If the commit has begun, the scan fails when it returns its next row.
     let _ = recorder.lock().record(|set| {
-        keys.iter()
-            .for_each(|key| set.add_row(key, Observed::Hidden));
+        for key in &keys {
+            set.add_row(key, Observed::Hidden);
+        }
     });
 }
