@@ -27,7 +27,8 @@ impl TxnCall<'_> {
 macro_rules! txn_call {
     ($txn:expr, $label:expr, |$call:ident| $body:expr) => {
         $crate::call::counted!($txn.inner.driver, $label, |io| {
-            let (txn, options) = (&$txn, $txn.options());
+            let txn = &$txn;
+            let options = $txn.options();
             let _pending = options.apply_to(io);
             let $call = &mut $crate::api::transaction::call::TxnCall {
                 txn,

@@ -12,7 +12,7 @@ use crate::txn::snapshot::{LockedRows, SnapshotReader};
 
 /// The keys of a range that may have a row, and have not been tried yet.
 pub(super) struct Candidates {
-    /// Those that were scanned, in the order of the scan.
+    /// The keys that were scanned, in the order of the scan.
     pub(super) keys: VecDeque<Key>,
     pub(super) reverse: bool,
     /// The last key that was scanned.
@@ -39,11 +39,11 @@ impl Candidates {
     /// Starts again at the first of the keys, at a new version.
     pub(super) fn renew(&mut self) {
         let range = &self.position.range;
-        let rest = match (self.keys.front(), self.reverse) {
-            (None, _) if self.has_ended => return,
-            (None, _) => self.position.rest(self.reverse),
-            (Some(key), true) => KeyRange::new(range.start(), Some(key.next())),
-            (Some(key), false) => KeyRange::new(key, range.end().cloned()),
+        let rest = match self.keys.front() {
+            None if self.has_ended => return,
+            None => self.position.rest(self.reverse),
+            Some(key) if self.reverse => KeyRange::new(range.start(), Some(key.next())),
+            Some(key) => KeyRange::new(key, range.end().cloned()),
         };
         self.restart(rest);
     }
@@ -54,11 +54,13 @@ impl Candidates {
 
     /// The part of `rest`, the end of the range, that was scanned.
     pub(super) fn scanned(&self, rest: KeyRange) -> KeyRange {
-        let last = self.position.last.as_ref().filter(|_| !self.has_ended);
-        match (last, self.reverse) {
-            (None, _) => rest,
-            (Some(key), true) => KeyRange::new(key, rest.end().cloned()),
-            (Some(key), false) => KeyRange::new(rest.start(), Some(key.next())),
+        if self.has_ended {
+            return rest;
+        }
+        match &self.position.last {
+            None => rest,
+            Some(key) if self.reverse => KeyRange::new(key, rest.end().cloned()),
+            Some(key) => KeyRange::new(rest.start(), Some(key.next())),
         }
     }
 
@@ -103,7 +105,7 @@ impl Candidates {
         if let Some(page) = page {
             self.position.last = page.last_key();
             self.keys
-                .extend(page.into_iter().map(|it| it.into_parts().0));
+                .extend(page.into_iter().map(|row| row.into_parts().0));
         }
     }
 }
@@ -115,7 +117,8 @@ pub(super) async fn open(
     reads: Arc<SnapshotReader>,
     range: KeyRange,
 ) -> Result<Scan> {
-    let (txn, mut options) = (call.txn, call.options.clone());
+    let txn = call.txn;
+    let mut options = call.options.clone();
     Arc::make_mut(&mut options).is_step = true;
     let Some(locks) = txn.inner.written.locks() else {
         return Ok(txn.scan_of(reads, options, range, LockedRows::Wait));

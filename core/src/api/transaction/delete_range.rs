@@ -63,9 +63,9 @@ impl Transaction {
     /// No row is deleted. Rows may stay locked until the transaction ends.
     pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<u64> {
         let range = range.into();
-        let delete = txn_call!(self, "txn_delete_range", |call| call
-            .delete_range(range)
-            .await);
+        let delete = txn_call!(self, "txn_delete_range", |call| {
+            call.delete_range(range).await
+        });
         boxed(delete).await
     }
 }
@@ -80,13 +80,16 @@ impl TxnCall<'_> {
                  delete the keys that a scan of `snapshot()` returns",
             ));
         }
-        let deletions = match txn.for_update_timestamp() > txn.read_timestamp() {
-            true => boxed(self.newest_deletions(range)).await?,
-            false => self.scan_deletions(self.visible_rows(range)).await?,
+
+        let deletions = if txn.for_update_timestamp() > txn.read_timestamp() {
+            boxed(self.newest_deletions(range)).await?
+        } else {
+            self.scan_deletions(self.visible_rows(range)).await?
         };
-        let rows = match txn.is_pessimistic() {
-            true => self.lock_and_count(&deletions).await?,
-            false => deletions.len(),
+        let rows = if txn.is_pessimistic() {
+            self.lock_and_count(&deletions).await?
+        } else {
+            deletions.len()
         };
         store(&mut txn.buffer(), &deletions, None)?;
         txn.check_memory().map(|()| rows as u64)
@@ -102,26 +105,30 @@ impl TxnCall<'_> {
             Err(Error::WriteConflict(_)) => {}
             listed => return listed,
         }
+
         let mut deletions = self
             .scan_deletions(self.visible_rows(range.clone()))
             .await?;
         let newest = open(self, self.txn.reader(), range).await?;
         deletions.extend(self.scan_deletions(newest).await?);
-        deletions.sort_by(|one, other| one.0.cmp(&other.0));
+        deletions.sort_by(|(one, _), (other, _)| one.cmp(other));
         deletions.dedup();
         Ok(deletions)
     }
 
     /// The rows at the read timestamp.
     fn visible_rows(&self, range: KeyRange) -> Scan {
-        let (txn, options) = (self.txn, Arc::new(self.options_of_steps()));
+        let txn = self.txn;
+        let options = Arc::new(self.options_of_steps());
         txn.scan_of(txn.reader(), options, range, LockedRows::Wait)
             .recorded()
     }
 
-    /// The same rows, or a write conflict if the range has a newer version or is being written.
+    /// The rows at the read timestamp. The scan fails with a write conflict if the range has a
+    /// newer version or is being written.
     fn unchanged_rows(&self, range: KeyRange) -> Scan {
-        let (txn, mut options) = (self.txn, self.options_of_steps());
+        let txn = self.txn;
+        let mut options = self.options_of_steps();
         options.set_reads(|reads| reads.isolation = Isolation::ReadCommittedCheck);
         // The transaction's reader would bypass the locks of later commits that it has met.
         let reads = Arc::new(txn.inner.shared.reads(txn.read_timestamp()));
@@ -137,12 +144,12 @@ impl TxnCall<'_> {
 
     /// A deletion for each row of a scan. Stops as soon as they alone are too large.
     async fn scan_deletions(&self, scan: Scan) -> Result<Vec<KeyWrite>> {
-        let (txn, mut scan) = (self.txn, scan.keys_only());
-        let (deadline, limit) = (
-            self.options.deadline(self.io.began()),
-            txn.lock().total_limit(),
-        );
-        let (mut deletions, mut size) = (Vec::new(), 0);
+        let mut scan = scan.keys_only();
+        let deadline = self.options.deadline(self.io.began());
+        let limit = self.txn.lock().total_limit();
+
+        let mut deletions = Vec::new();
+        let mut size = 0;
         while let Some(page) = scan.next_page_until(deadline).await? {
             size += page.iter().map(|(key, _)| key.len()).sum::<usize>();
             if size > limit {

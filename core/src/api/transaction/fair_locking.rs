@@ -142,8 +142,8 @@ impl FairLocking {
 impl Drop for FairLocking {
     fn drop(&mut self) {
         if !self.is_finished {
-            let (driver, call_options) = (&self.txn.inner.driver, self.txn.options());
-            self.locks.drop_statement(driver, call_options);
+            self.locks
+                .drop_statement(&self.txn.inner.driver, self.txn.options());
         }
     }
 }

@@ -194,7 +194,9 @@ impl LockKeys {
     }
 
     async fn run(self) -> Result<LockedKeys> {
-        let (txn, keys, options) = (&self.txn, &self.keys, self.options);
+        let txn = &self.txn;
+        let keys = &self.keys;
+        let options = self.options;
         if !txn.is_pessimistic() {
             if let Some(name) = self.needs_pessimistic {
                 let message = format!("`{name}` applies to pessimistic transactions only");
@@ -203,6 +205,7 @@ impl LockKeys {
             txn.protect(ReadPurpose::ForUpdate, keys)?;
             return Ok(LockedKeys::default());
         }
+
         let lock = txn_call!(txn, "lock_keys", |call| {
             call.io.set_variant(options.shared);
             if options.shared && options.only_if_exists {

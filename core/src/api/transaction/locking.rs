@@ -82,6 +82,7 @@ impl TxnCall<'_> {
         if fails_early && txn.locks_expired() {
             return Err(lost_locks());
         }
+
         options.follows_bypass =
             locks.conflict_check.get().is_some() && txn.reader().has_ignored_lock();
         let locked = match self.deadline_of_first_lock(locks) {
@@ -136,8 +137,10 @@ impl TxnCall<'_> {
         if keys.is_empty() {
             return Ok(());
         }
+
         let keys = sorted_keys(keys);
-        let (inner, mut call) = (&self.txn.inner, self.step(budget::READ_MS));
+        let inner = &self.txn.inner;
+        let mut call = self.step(budget::READ_MS);
         let read = async {
             let mut version = self.txn.for_update_timestamp();
             if let Some(locks) = inner.written.locks()
@@ -149,6 +152,7 @@ impl TxnCall<'_> {
             reads.batch_get(&mut call, &keys, ValueRequest::Value).await
         };
         let found = boxed(read).await;
+
         // The end of the transaction takes precedence over an error of the read.
         self.txn.check_open()?;
         for (key, found) in keys.iter().zip(found?) {

@@ -35,12 +35,11 @@ impl Transaction {
     /// Keys may stay locked until the transaction ends.
     pub async fn get_for_update(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
         let key = key.into();
-        match self.is_pessimistic() {
-            true => Ok(self.lock_and_read(vec![key]).await?.pop().flatten()),
-            false => {
-                let found = self.read(key, ReadPurpose::ForUpdate, ValueRequest::Value);
-                Ok(found.await?.map(value))
-            }
+        if self.is_pessimistic() {
+            Ok(self.lock_and_read(vec![key]).await?.pop().flatten())
+        } else {
+            let found = self.read(key, ReadPurpose::ForUpdate, ValueRequest::Value);
+            Ok(found.await?.map(value))
         }
     }
 
@@ -70,12 +69,11 @@ impl Transaction {
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Bytes>>> {
         let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
-        match self.is_pessimistic() {
-            true => self.lock_and_read(keys).await,
-            false => {
-                self.read_many(keys, ReadPurpose::ForUpdate, ValueRequest::Value, value)
-                    .await
-            }
+        if self.is_pessimistic() {
+            self.lock_and_read(keys).await
+        } else {
+            self.read_many(keys, ReadPurpose::ForUpdate, ValueRequest::Value, value)
+                .await
         }
     }
 

@@ -65,7 +65,8 @@ use self::written::WrittenState;
 use super::call_errors::CallErrors;
 use super::shared::Shared;
 use crate::base::{
-    CommitToken, Error, Instant, Key, KeyRange, Mutex, MutexGuard, Result, Timestamp,
+    CommitToken, Error, Instant, Key, KeyRange, Mutex, MutexGuard, ProtocolConfig, Result,
+    Timestamp,
 };
 use crate::call::CallOptions;
 use crate::commit::CommitAfter;
@@ -211,27 +212,21 @@ impl Transaction {
         start_ts: Timestamp,
         options: TransactionOptions,
     ) -> Self {
-        let (driver, mut call_options) = (client.driver.clone(), client.call_options.clone());
+        let driver = client.driver.clone();
+        let mut call_options = client.call_options.clone();
         options.set_context(&mut call_options);
         options.set_lock_options(&mut call_options);
-        let mut buffer = MemBuffer::new();
+
         let config = &call_options.config;
-        let max_bytes = match options.mode {
-            Mode::Pipelined => usize::MAX,
-            Mode::Optimistic | Mode::Pessimistic => config.txn.max_bytes,
-        };
-        buffer.set_limits(config.txn.max_entry_bytes, max_bytes);
-        if options.mode == Mode::Pipelined {
-            buffer.refuse_empty_values();
-        }
-        let codec = shared.cluster.regions.codec();
-        buffer.set_key_limit(codec.key_len_max(config.requests.max_key_bytes));
-        let (reads, began) = (shared.reads(start_ts), driver.now());
+        let buffer = new_buffer(&shared, config, options.mode);
+        let reads = shared.reads(start_ts);
+        let began = driver.now();
         let buffer = Arc::new(Mutex::new(buffer));
         let removals = Removals::new(options.keeps_driver.then(|| driver.clone()));
         let written =
             WrittenState::begin(&shared, &options, &reads, &buffer, removals.clone(), began);
         let read_set = || Arc::new(Mutex::new(ReadRecorder::new(config.txn.read_set_max_bytes)));
+
         let inner = TransactionInner {
             read_set: options.is_serializable.then(read_set),
             token: OnceLock::new(),
@@ -339,11 +334,27 @@ impl Transaction {
     }
 
     fn check_open(&self) -> Result<()> {
-        match self.has_ended() {
-            true => Err(Error::TransactionEnded),
-            false => Ok(()),
+        if self.has_ended() {
+            return Err(Error::TransactionEnded);
         }
+        Ok(())
     }
+}
+
+/// Creates the write buffer of a transaction, with the limits of its mode.
+fn new_buffer(shared: &Shared, config: &ProtocolConfig, mode: Mode) -> MemBuffer {
+    let mut buffer = MemBuffer::new();
+    let max_bytes = match mode {
+        Mode::Pipelined => usize::MAX,
+        Mode::Optimistic | Mode::Pessimistic => config.txn.max_bytes,
+    };
+    buffer.set_limits(config.txn.max_entry_bytes, max_bytes);
+    if mode == Mode::Pipelined {
+        buffer.refuse_empty_values();
+    }
+    let codec = shared.cluster.regions.codec();
+    buffer.set_key_limit(codec.key_len_max(config.requests.max_key_bytes));
+    buffer
 }
 
 impl Drop for TransactionInner {

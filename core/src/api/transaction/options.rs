@@ -395,9 +395,11 @@ impl TransactionOptions {
     /// ```
     /// # use tikv_core::{Error, Timestamp, TransactionOptions};
     /// # fn example(lease_until: Timestamp) -> TransactionOptions {
-    /// TransactionOptions::optimistic().commit_check(move |ts| match ts < lease_until {
-    ///     true => Ok(()),
-    ///     false => Err(Error::Restart { message: "the lease has ended".into() }),
+    /// TransactionOptions::optimistic().commit_check(move |ts| {
+    ///     if ts >= lease_until {
+    ///         return Err(Error::Restart { message: "the lease has ended".into() });
+    ///     }
+    ///     Ok(())
     /// })
     /// # }
     /// ```
@@ -466,7 +468,8 @@ impl TransactionOptions {
 
     /// Checks that the options are valid and compatible.
     pub(crate) fn check(&self) -> Result<()> {
-        let (mode, pipeline) = (self.mode, self.pipeline);
+        let mode = self.mode;
+        let pipeline = self.pipeline;
         let problem = if self.start_ts == Some(Timestamp::ZERO) {
             "`start_ts` is zero: pass a timestamp from PD"
         } else if mode != Mode::Pessimistic && self.lock_timeout.is_some() {

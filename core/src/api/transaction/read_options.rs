@@ -59,7 +59,7 @@ fn may_miss_commits(reads: &ReadOptions) -> bool {
     reads.stale_read || reads.isolation == Isolation::ReadCommitted
 }
 
-/// The error for writes that may depend on such a read.
+/// The error for writes that may depend on an [inexact read](may_miss_commits).
 pub(super) fn writes_after_inexact_reads() -> Error {
     Error::invalid_argument(
         "only a pessimistic transaction can combine writes with stale reads or \
@@ -68,7 +68,7 @@ pub(super) fn writes_after_inexact_reads() -> Error {
     )
 }
 
-/// The error message for such a read in a serializable transaction.
+/// The error message for an inexact read in a serializable transaction.
 pub(super) const INEXACT_IN_SERIALIZABLE: &str = "a serializable transaction can't make stale reads \
     or use Isolation::ReadCommitted, since they may miss a commit; for values that nothing depends \
     on, set these options on `snapshot()`";
@@ -149,7 +149,8 @@ impl Transaction {
             if let Some(pipeline) = self.inner.written.pipeline() {
                 reader.ignore_locks_of(start_ts, &pipeline.is_committing);
             }
-            (state.reader, state.has_moved) = (Arc::new(reader), true);
+            state.reader = Arc::new(reader);
+            state.has_moved = true;
         }
         Ok(())
     }

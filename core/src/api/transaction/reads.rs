@@ -237,14 +237,14 @@ impl Transaction {
         range: KeyRange,
         locked_rows: LockedRows,
     ) -> Scan {
-        let of = &call_options.reads;
+        let read_options = &call_options.reads;
         let source = match self.mode() {
             Mode::Pipelined => ScanSource::Refused(
                 "a pipelined transaction cannot scan its own writes; `snapshot()` scans the data \
                  without them",
             ),
             _ => ScanSource::Transaction(Arc::new(TxnSource {
-                is_exact: of.isolation == Isolation::Snapshot && !of.stale_read,
+                is_exact: read_options.isolation == Isolation::Snapshot && !read_options.stale_read,
                 reads,
                 buffer: self.inner.buffer.clone(),
                 locks: self.inner.written.locks().cloned(),
@@ -275,20 +275,20 @@ impl TxnCall<'_> {
         let txn = self.txn;
         txn.check_purpose(purpose, keys)?;
         let own = self.own_writes(keys, FlushedRead::FillCache).await?;
-        let unknown = keys.iter().zip(&own).filter(|it| *it.1 == Overlay::Unknown);
         let has_unknown = own.contains(&Overlay::Unknown);
         let reads = match reads {
             None if has_unknown => txn.begin_read(purpose, &mut self.options)?,
             // Without a read of stored values, none can restrict the commit.
             given => given.unwrap_or_else(|| txn.reader()),
         };
-        let unknown: KeyList = unknown.map(|(key, _)| key).collect();
+
+        let unknown: KeyList = keys_to_read(keys, &own).collect();
         let step = &mut self.step(budget::READ_MS);
         let read = unknown.read(&reads, step, wanted).await?;
-        let stored = keys.iter().zip(&own).filter(|it| *it.1 == Overlay::Unknown);
-        txn.record_reads(stored.map(|(key, _)| key).zip(&read), wanted)?;
-        let mut read = read.into_iter();
+        txn.record_reads(keys_to_read(keys, &own).zip(&read), wanted)?;
         txn.protect(purpose, keys)?;
+
+        let mut read = read.into_iter();
         let visible = |own| match own {
             Overlay::Value(value) => Some(uncommitted(value)),
             Overlay::Deleted => None,
@@ -319,6 +319,14 @@ impl TxnCall<'_> {
         let merge = |(buffered, flushed)| Overlay::or(buffered, overlay_of_flushed(flushed));
         Ok(buffered.into_iter().zip(flushed).map(merge).collect())
     }
+}
+
+/// The keys that must be read from TiKV, since `own` has no write of the transaction for them.
+fn keys_to_read<'a>(keys: &'a [Key], own: &[Overlay]) -> impl Iterator<Item = &'a Key> {
+    keys.iter()
+        .zip(own)
+        .filter(|(_, write)| **write == Overlay::Unknown)
+        .map(|(key, _)| key)
 }
 
 pub(super) fn value(found: ReadValue) -> Bytes {

@@ -39,15 +39,21 @@ const PD_TICKS: Duration = Duration::from_millis(100);
 /// The locks of one attempt. Dropping it removes them, unless a commit has taken them over.
 pub(crate) struct Reservation {
     holder: Transaction,
-    /// The time at which the locks are removed, and the task that does so. The attempt itself may
-    /// not be polled then.
-    expiry: Option<(Instant, AbortOnDrop)>,
+    /// Set once the first key is locked.
+    expiry: Option<ReservationExpiry>,
     /// Whether the next lock call waits for other transactions.
     may_wait: bool,
     /// The time at which a call with a timeout stops waiting for them.
     end_of_wait: Option<Instant>,
     /// The values of keys at the snapshot, as far as the lock requests have returned them.
     values: LockResults,
+}
+
+/// The removal of a reservation's locks at the end of their hold.
+struct ReservationExpiry {
+    at: Instant,
+    /// A task removes the locks, since the attempt itself may not be polled at that time.
+    _task: AbortOnDrop,
 }
 
 impl Reservation {
@@ -67,6 +73,7 @@ impl Reservation {
         if let Some(locks) = holder.inner.written.locks() {
             locks.raise_to(now);
         }
+
         if let Some(mut last) = last.cloned() {
             // A timeout that the closure has set is for one call, and not for all attempts.
             if last.timeout != client.call_options.timeout {
@@ -115,8 +122,12 @@ impl Reservation {
             let _expiry = self.spawn_expiry(io, hold);
             self.request(io, first, options).await?
         };
-        self.expiry = Some((io.now() + hold, self.spawn_expiry(io, hold)));
+        self.expiry = Some(ReservationExpiry {
+            at: io.now() + hold,
+            _task: self.spawn_expiry(io, hold),
+        });
         self.may_wait = plan.waits_for_all;
+
         let version = self.holder.for_update_timestamp();
         // A closure that reads only the locked value needs no timestamp from PD. Its other reads
         // make the check themselves.
@@ -127,6 +138,7 @@ impl Reservation {
         for keys in others {
             values.extend(self.request(io, keys, options).await?);
         }
+
         // If the snapshot has moved, a lock may have been lost and its key written in between.
         if self.holder.for_update_timestamp() == version && options.return_values {
             self.values = values;
@@ -145,7 +157,9 @@ impl Reservation {
                     let has_locks = holder.key_count() > 0;
                     if sleep(&io, hold, Why::Application).await.is_err() || has_locks {
                         // A commit that has taken the locks over is slow, but not stuck.
-                        if let Some(key) = holder.primary_lock().filter(|_| !holder.has_ended()) {
+                        if let Some(key) = holder.primary_lock()
+                            && !holder.has_ended()
+                        {
                             holder.inner.shared.key_turns.release(&key, io.now());
                         }
                         return holder.abandon();
@@ -182,7 +196,7 @@ impl Reservation {
 
     /// Whether the time for which the locks may block others is over.
     pub(crate) fn has_expired(&self, now: Instant) -> bool {
-        matches!(self.expiry, Some((at, _)) if now >= at)
+        self.expiry.as_ref().is_some_and(|expiry| now >= expiry.at)
     }
 
     /// Begins the transaction for the closure, once the keys are locked.
@@ -227,6 +241,7 @@ impl Reservation {
             };
             self.request(io, &keys, options).await?;
         }
+
         let holder = &self.holder.inner;
         let locks = self.locks()?;
         input.mutations = input.mutations.under_locks(&self.holder.lock())?;
@@ -236,6 +251,7 @@ impl Reservation {
         if holder.ended.swap(true, Ordering::AcqRel) {
             return Err(expired());
         }
+
         input.take_locks(locks.hand_over());
         input.start_ts = holder.start_ts;
         input.began = holder.began;
@@ -249,7 +265,7 @@ impl Reservation {
         keys: &[Key],
         options: LockOptions,
     ) -> Result<LockResults> {
-        let expiry = self.expiry.as_ref().map(|(at, _)| *at);
+        let expiry = self.expiry.as_ref().map(|expiry| expiry.at);
         let locked = until(
             io,
             expiry,
@@ -274,13 +290,14 @@ impl Reservation {
         options.is_unpushable = self.holder.is_serializable();
         let began = io.now();
         let start_ts = self.holder.inner.start_ts;
-        let gives_way = if self.may_wait {
+        let conflicts_at = if self.may_wait {
             self.end_of_wait
         } else {
             Some(began)
         };
-        let fails = self.wait_limit(io).map(|limit| began + limit);
-        let end = earliest(gives_way, fails).unwrap_or(Instant::FAR_FUTURE);
+        let fails_at = self.wait_limit(io).map(|limit| began + limit);
+        let end = earliest(conflicts_at, fails_at).unwrap_or(Instant::FAR_FUTURE);
+
         let has_locks = self.expiry.is_some();
         loop {
             options.timeout = end.since(io.now());
@@ -294,10 +311,11 @@ impl Reservation {
                 Err(Error::Locked(lock)) => lock,
                 ended => return ended,
             };
+
             // A younger optimistic commit may be waiting for the holder. That of another library
             // does not give up, and TiKV does not detect the deadlock.
             let may_be_cycle = has_locks && lock.for_update_ts.is_none() && lock.held_by > start_ts;
-            if is_last && Some(end) != gives_way {
+            if is_last && Some(end) != conflicts_at {
                 return Err(Error::Locked(lock).after_waiting(io.now().since(began)));
             } else if is_last || may_be_cycle {
                 return Err(Error::WriteConflict(Box::new(WriteConflict {

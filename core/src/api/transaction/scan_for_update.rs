@@ -18,6 +18,11 @@ use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{MemBuffer, UndoMark};
 use crate::txn::snapshot::ValueRequest;
 
+/// The most rows that `into_vec` locks at once, which bounds the values in one response.
+const COLLECTED_ROWS_PER_LOCK: usize = 256;
+/// The most rows that `try_next` locks at once. A caller that stops early holds few unneeded locks.
+const STREAMED_ROWS_PER_LOCK: usize = 32;
+
 /// A scan that locks the rows that it returns, from [`Transaction::scan_for_update`].
 ///
 /// A pessimistic transaction locks each row before it returns it, with the newest value. An
@@ -55,12 +60,13 @@ use crate::txn::snapshot::ValueRequest;
 pub struct ScanForUpdate {
     txn: Transaction,
     position: ScanPosition,
+    /// The number of rows until the limit.
     left: usize,
     skip_locked: bool,
-    found: Candidates,
+    candidates: Candidates,
     /// Locked rows that have not been returned yet.
     locked: VecDeque<KvPair>,
-    /// The transaction's writes that `found` and `locked` depend on.
+    /// The transaction's writes that `candidates` and `locked` depend on.
     mark: Option<UndoMark>,
     /// Records only the interval in the read set, since its rows are locked.
     recording: Option<ScanRecording>,
@@ -68,13 +74,14 @@ pub struct ScanForUpdate {
 
 impl ScanForUpdate {
     pub(super) fn new(txn: &Transaction, range: KeyRange) -> Self {
+        let read_set = txn.inner.read_set.clone();
         ScanForUpdate {
             txn: txn.clone(),
-            recording: (txn.inner.read_set.clone()).map(|it| ScanRecording::new(it, range.clone())),
+            recording: read_set.map(|read_set| ScanRecording::new(read_set, range.clone())),
             position: ScanPosition::new(range.clone()),
             left: usize::MAX,
             skip_locked: false,
-            found: Candidates::new(range, false, txn.reader()),
+            candidates: Candidates::new(range, false, txn.reader()),
             locked: VecDeque::new(),
             mark: None,
         }
@@ -89,13 +96,13 @@ impl ScanForUpdate {
 
     /// Returns the rows in descending order.
     pub fn reverse(mut self) -> Self {
-        if self.recording.is_some() && !self.found.reverse {
+        if self.recording.is_some() && !self.candidates.reverse {
             // The read set needs the rows in order, also those that are already found.
             self.position = ScanPosition::new(self.rest());
-            self.found.restart(self.rest());
+            self.candidates.restart(self.rest());
             self.locked.clear();
         }
-        self.found.reverse = true;
+        self.candidates.reverse = true;
         self
     }
 
@@ -157,11 +164,14 @@ impl ScanForUpdate {
     fn take(&mut self, all: bool) -> BoxFuture<'_, Result<Vec<KvPair>>> {
         let txn = self.txn.clone();
         boxed(txn_call!(txn, "scan_for_update", |call| {
-            let (mut rows, mut is_exhausted) = (Vec::new(), false);
+            let mut rows = Vec::new();
+            let mut is_exhausted = false;
             let mut skipping = Skipping::default();
             while self.left > 0 && (all || rows.is_empty()) {
                 txn.check_may_lock()?;
-                is_exhausted &= !self.restart_if_undone();
+                if self.restart_if_undone() {
+                    is_exhausted = false;
+                }
                 if let Some(row) = self.take_locked()? {
                     self.record_through(Some(row.key()))?;
                     rows.push(row);
@@ -171,8 +181,8 @@ impl ScanForUpdate {
                     self.left = 0;
                 } else {
                     // Concurrent calls may write the rows that are read, and undo those writes.
-                    let now = txn.buffer().undo_mark(&KeyRange::empty());
-                    self.mark = Some(now.with_later_writes());
+                    let mark = txn.buffer().undo_mark(&KeyRange::empty());
+                    self.mark = Some(mark.with_later_writes());
                     is_exhausted = !self.lock_more(call, &mut skipping, all).await?;
                 }
             }
@@ -183,7 +193,7 @@ impl ScanForUpdate {
     /// Extends the interval in the read set through `last`, or to the end of the range.
     fn record_through(&mut self, last: Option<&Key>) -> Result<()> {
         match &mut self.recording {
-            Some(recording) => recording.advance(last.cloned(), self.found.reverse, |_| ()),
+            Some(recording) => recording.advance(last.cloned(), self.candidates.reverse, |_| ()),
             None => Ok(()),
         }
     }
@@ -197,19 +207,19 @@ impl ScanForUpdate {
         let buffer = self.txn.buffer();
         if is_outdated(&buffer, mark) {
             self.mark = None;
-            self.found.restart(self.rest());
+            self.candidates.restart(self.rest());
             self.locked.clear();
             return true;
         }
         if mark.has_later_writes() {
-            self.mark = Some(buffer.undo_mark(&self.found.scanned(self.rest())));
+            self.mark = Some(buffer.undo_mark(&self.candidates.scanned(self.rest())));
         }
         false
     }
 
     /// The part of the range that is not returned yet.
     fn rest(&self) -> KeyRange {
-        self.position.rest(self.found.reverse)
+        self.position.rest(self.candidates.reverse)
     }
 
     /// Takes the next row that is already locked.
@@ -243,17 +253,23 @@ impl ScanForUpdate {
                  use `begin_pessimistic`, or `transact_with(TransactionOptions::pessimistic(), ..)`",
             ));
         }
+
         let wanted = self.left.min(rows_per_lock(all, self.skip_locked));
         let skips = self.skip_locked && !call.options.fails_on_locks;
-        let expected = skips.then_some(wanted + SPARE_KEYS);
-        let (found, expected) = (&mut self.found, expected.unwrap_or(self.left));
-        found.fill(call, wanted, expected).await?;
-        if found.keys.is_empty() {
+        let expected = if skips {
+            wanted + SPARE_KEYS
+        } else {
+            self.left
+        };
+        let candidates = &mut self.candidates;
+        candidates.fill(call, wanted, expected).await?;
+        if candidates.keys.is_empty() {
             return Ok(false);
         }
-        let rows = match locks.filter(|_| skips) {
-            Some(locks) => skipping.round(call, locks, found, wanted).await?,
-            None => lock_first(call, found, wanted).await?,
+
+        let rows = match locks {
+            Some(locks) if skips => skipping.round(call, locks, candidates, wanted).await?,
+            _ => lock_first(call, candidates, wanted).await?,
         };
         self.locked.extend(rows);
         Ok(true)
@@ -262,34 +278,33 @@ impl ScanForUpdate {
 
 /// The most rows that are locked at once.
 fn rows_per_lock(collects: bool, skip_locked: bool) -> usize {
-    match (collects, skip_locked) {
-        // Bounds the values in one response.
-        (true, _) => 256,
-        // A caller that stops early holds few unneeded locks.
-        (false, false) => 32,
+    if collects {
+        COLLECTED_ROWS_PER_LOCK
+    } else if skip_locked {
         // Other workers would skip a row that this caller never takes.
-        (false, true) => 1,
+        1
+    } else {
+        STREAMED_ROWS_PER_LOCK
     }
 }
 
 /// Locks the first `count` keys and removes them. Returns those that have a row.
 async fn lock_first(
     call: &mut TxnCall<'_>,
-    found: &mut Candidates,
+    candidates: &mut Candidates,
     count: usize,
 ) -> Result<Vec<KvPair>> {
-    let keys: Vec<Key> = found.keys.iter().take(count).cloned().collect();
+    let keys: Vec<Key> = candidates.keys.iter().take(count).cloned().collect();
     let txn = call.txn;
-    let values = match txn.is_pessimistic() {
-        true => call.lock_and_read(&keys, txn.permanent_locks()).await?,
-        false => {
-            let (reads, purpose) = (Some(found.reads.clone()), ReadPurpose::ForUpdate);
-            let read = call.read_many(&keys, purpose, reads, ValueRequest::Value);
-            Vec::from_iter(read.await?.into_iter().map(|it| Some(it?.value)))
-        }
+    let values = if txn.is_pessimistic() {
+        call.lock_and_read(&keys, txn.permanent_locks()).await?
+    } else {
+        let reads = Some(candidates.reads.clone());
+        let read = call.read_many(&keys, ReadPurpose::ForUpdate, reads, ValueRequest::Value);
+        Vec::from_iter(read.await?.into_iter().map(|it| Some(it?.value)))
     };
     let row = |(key, value): (Key, Option<Bytes>)| Some(KvPair::new(key, value?));
-    let rows = found.keys.drain(..values.len()).zip(values);
+    let rows = candidates.keys.drain(..values.len()).zip(values);
     Ok(rows.filter_map(row).collect())
 }
 
@@ -304,7 +319,7 @@ impl fmt::Debug for ScanForUpdate {
         f.debug_struct("ScanForUpdate")
             .field("range", &self.rest())
             .field("limit", &self.left)
-            .field("reverse", &self.found.reverse)
+            .field("reverse", &self.candidates.reverse)
             .field("skip_locked", &self.skip_locked)
             .finish_non_exhaustive()
     }

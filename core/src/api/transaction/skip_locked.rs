@@ -67,6 +67,7 @@ impl Skipping {
         if self.is_contended {
             candidates.add_arrived(call, LISTED_KEYS)?;
         }
+
         // It must be certain that the primary exists before other locks name it.
         let count = if locks.primary().is_some() { wanted } else { 1 };
         let (keys, passed) = choose(&candidates.keys, &self.held, count);
@@ -84,6 +85,7 @@ impl Skipping {
         if !keys.is_empty() {
             self.is_contended = tried.iter().any(|it| matches!(it, Tried::Refused));
         }
+
         let mut rows = Vec::new();
         for (key, tried) in keys.into_iter().zip(tried) {
             match tried {
@@ -114,7 +116,10 @@ impl Skipping {
         if following.is_empty() || !is_due {
             return try_each(call, keys).await;
         }
-        let (io, began, held) = (call.io, call.io.now(), Mutex::default());
+
+        let io = call.io;
+        let began = call.io.now();
+        let held = Mutex::default();
         let mut step = call.step(budget::READ_MS);
         let listing = pin!(locks.list_held(&mut step, &following, &held));
         let tried = match select(pin!(try_each(call, keys)), listing).await {
@@ -130,6 +135,7 @@ impl Skipping {
                 tried
             }
         };
+
         self.held = std::mem::take(&mut held.lock());
         if !self.held.is_empty() {
             self.rounds_without_held = 0;
@@ -141,13 +147,16 @@ impl Skipping {
 /// Chooses the first `count` keys that are not `held`. Also returns the number of keys up to the
 /// last of them, or of all keys if there are too few.
 fn choose(keys: &VecDeque<Key>, held: &BTreeSet<Key>, count: usize) -> (Vec<Key>, usize) {
-    let (mut chosen, mut passed) = (Vec::new(), 0);
+    let mut chosen = Vec::new();
+    let mut passed = 0;
     for key in keys {
         if chosen.len() == count {
             break;
         }
         passed += 1;
-        chosen.extend((!held.contains(key)).then(|| key.clone()));
+        if !held.contains(key) {
+            chosen.push(key.clone());
+        }
     }
     (chosen, passed)
 }
@@ -194,9 +203,12 @@ async fn try_one(call: &TxnCall<'_>, key: &Key) -> Result<Tried> {
         if !waits || !call.options.retries {
             return Ok(Tried::Refused);
         }
-        let (cap, kind) = (Some(FRESH_COMMIT_BACKOFF), BackoffKind::TxnLockFast);
-        step.back_off_at_most(cap, kind, Error::Locked(lock))
-            .await?;
+        step.back_off_at_most(
+            Some(FRESH_COMMIT_BACKOFF),
+            BackoffKind::TxnLockFast,
+            Error::Locked(lock),
+        )
+        .await?;
     }
 }
 
@@ -214,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn held_keys_are_passed_only_up_to_the_last_chosen_one() {
+    fn locked_keys_are_skipped_only_up_to_the_last_chosen_key() {
         let keys = |letters: &'static str| letters.bytes().map(|letter| Key::from([letter]));
         for (held, count, chosen, passed) in [
             ("", 2, "ab", 2),

@@ -52,11 +52,8 @@ impl Transaction {
                  the token from an `Undetermined` error, or use `begin`",
             ));
         }
-        if self
-            .inner
-            .written
-            .locks()
-            .is_some_and(|it| it.has_statement())
+        if let Some(locks) = self.inner.written.locks()
+            && locks.has_statement()
         {
             return Err(Error::invalid_argument(
                 "a statement can release the primary lock: finish it before `commit_token`",
@@ -65,6 +62,7 @@ impl Transaction {
         if let Some(token) = self.inner.token.get() {
             return Ok(token.as_deref().cloned());
         }
+
         let mut primary = self.primary_lock();
         if primary.is_none() {
             buffer.seal();
@@ -74,6 +72,7 @@ impl Transaction {
         if primary.is_some() {
             self.check_writable()?;
         }
+
         buffer.freeze();
         let token =
             primary.map(|key| token_of(&self.inner.shared.cluster, self.inner.start_ts, &key));
@@ -84,20 +83,21 @@ impl Transaction {
     /// Checks that the transaction is open and has no token, without locking its buffer.
     pub(super) fn check_may_lock(&self) -> Result<()> {
         self.check_open()?;
-        self.inner
-            .token
-            .get()
-            .map_or(Ok(()), |_| Err(MemBuffer::frozen()))
+        if self.inner.token.get().is_some() {
+            return Err(MemBuffer::frozen());
+        }
+        Ok(())
     }
 }
 
 /// Checks that the result of `commit_token` describes the commit of these mutations.
 pub(super) fn check_primary(token: Option<&CommitToken>, mutations: &Mutations) -> Result<()> {
-    match token.map(|it| &it.primary) == mutations.committed_primary().as_ref() {
-        true => Ok(()),
-        false => Err(Error::invalid_argument(
+    if token.map(|it| &it.primary) == mutations.committed_primary().as_ref() {
+        Ok(())
+    } else {
+        Err(Error::invalid_argument(
             "the primary key has changed since `commit_token`, so the token would not find this \
              commit: take it after all writes and lock calls have ended",
-        )),
+        ))
     }
 }

@@ -131,7 +131,10 @@ impl Transaction {
 
     fn send_write<'a>(&'a self, writes: &'a [KeyWrite], insert: bool) -> BoxFuture<'a, Result<()>> {
         let pipeline = self.inner.written.pipeline();
-        let label = pipeline.map_or("lock_keys", |_| "pipelined_write");
+        let label = match pipeline {
+            Some(_) => "pipelined_write",
+            None => "lock_keys",
+        };
         boxed(txn_call!(self, label, |call| {
             self.check_open()?;
             match pipeline {
@@ -162,10 +165,12 @@ impl TxnCall<'_> {
             buffer.check_writes(writes)?;
             is_insert && is_unwritten(&buffer, writes, Overlay::Unknown)?
         };
+
         let keys: Vec<Key> = writes.iter().map(|(key, _)| key.clone()).collect();
         let mut options = self.txn.permanent_locks();
         options.must_not_exist = must_not_exist;
         self.lock(&keys, options).await?;
+
         // The lock has shown that the key has no stored value, or the transaction has deleted it.
         let below = is_insert.then_some(Overlay::Deleted);
         store(&mut self.txn.buffer(), writes, below)
@@ -186,7 +191,8 @@ impl TxnCall<'_> {
                 _ => Overlay::Unknown,
             };
             let mut buffer = self.txn.buffer();
-            // Otherwise concurrent writes may have been flushed.
+            // After a flush, an insertion looks again: a concurrent write of its key may have left
+            // the buffer.
             if !is_insert || pipeline.generation() == generation {
                 return store(&mut buffer, writes, is_insert.then_some(flushed));
             }
@@ -201,17 +207,22 @@ pub(super) fn store(
     below: Option<Overlay>,
 ) -> Result<()> {
     buffer.check_open()?;
-    match below.map_or(Ok(false), |below| is_unwritten(buffer, writes, below))? {
-        // TiKV checks that when it receives the write.
-        true => buffer.write_all(writes, &[FlagOp::SetPresumeKeyNotExists]),
-        false => buffer.write_all(writes, &[]),
+    let must_not_exist = match below {
+        Some(below) => is_unwritten(buffer, writes, below)?,
+        None => false,
+    };
+    if must_not_exist {
+        // TiKV checks that the key has no value when it receives the write.
+        buffer.write_all(writes, &[FlagOp::SetPresumeKeyNotExists])
+    } else {
+        buffer.write_all(writes, &[])
     }
 }
 
 /// Whether a stored value would refuse an insertion. It doesn't if the transaction has deleted it.
 /// Fails if the transaction has written a value.
 fn is_unwritten(buffer: &MemBuffer, insertion: &[KeyWrite], below: Overlay) -> Result<bool> {
-    let key = &insertion[0].0;
+    let (key, _) = &insertion[0];
     match buffer.lookup(key)?.or(below) {
         Overlay::Value(_) => Err(Error::KeyExists { key: key.clone() }),
         own => Ok(own == Overlay::Unknown),

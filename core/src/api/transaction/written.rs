@@ -39,7 +39,6 @@ impl WrittenState {
         removals: Arc<Removals>,
         began: Instant,
     ) -> Self {
-        let (cluster, resolver) = (&shared.cluster, &shared.read_services.resolver);
         let start_ts = reads.version();
         match options.mode {
             Mode::Optimistic => WrittenState::Nothing,
@@ -52,8 +51,8 @@ impl WrittenState {
                 let is_committing = Arc::<AtomicBool>::default();
                 reads.ignore_locks_of(start_ts, &is_committing);
                 WrittenState::Pipeline(Arc::new(Pipeline {
-                    cluster: cluster.clone(),
-                    resolver: resolver.clone(),
+                    cluster: shared.cluster.clone(),
+                    resolver: shared.read_services.resolver.clone(),
                     removals,
                     buffer: buffer.clone(),
                     start_ts,

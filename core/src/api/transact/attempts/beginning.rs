@@ -50,6 +50,7 @@ impl TxnAttempts<'_> {
                 after_closure => return Err(unexpected(&after_closure)),
             };
         };
+
         // With locks, the attempt has its snapshot already. That may be too old for a new member.
         if let Some(members) = self.members
             && start == AttemptStart::Plain
@@ -86,6 +87,7 @@ impl TxnAttempts<'_> {
             self.conflicts.add(self.io, cause);
             call_options.update_stats(|stats| stats.commit.retries += 1);
         }
+
         let backoff = retry.backoff.draw(call_options.random());
         self.turns.renew(backoff, self.machine.retries());
         if !backoff.is_zero() {
@@ -136,11 +138,13 @@ impl TxnAttempts<'_> {
             self.options,
             self.call_options.as_deref(),
         )));
+
         let requested_at = io.now();
         let position = {
             let locked = pin!(reservation.lock(io, &plan, hold, end_of_wait));
             self.turns.keep_until(locked, &plan, &self.machine).await?
         };
+
         let now = io.now();
         let waited = now.since(requested_at);
         if start_ts == current_ts {

@@ -55,6 +55,7 @@ impl<'a> CallTurns<'a> {
             }
             Lane::Exclusive | Lane::Shared => self.lock_turn = None,
         }
+
         // A closure may write other keys beside the busy one in each attempt.
         let needed = match &machine.keys().busy {
             Some(busy) if keys.contains(busy) => slice::from_ref(busy),

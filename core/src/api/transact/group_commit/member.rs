@@ -79,6 +79,7 @@ impl<'a> GroupedCall<'a> {
                     self.registration = located;
                 }
             }
+
             let Some(queue) = &self.registration.queue else {
                 return Ok(None);
             };
@@ -140,14 +141,20 @@ impl QueuedCall<'_> {
         let mut begins_read = false;
         let step = self.change(|queue| {
             let step = queue.poll_member(self.id, cx.waker(), now);
-            begins_read = step.is_pending() && queue.begin_own_read(self.id);
+            if step.is_pending() {
+                begins_read = queue.begin_own_read(self.id);
+            }
             step
         });
         if begins_read {
             *own_read = Some(self.read());
         }
-        let Some(read) = own_read.as_mut().filter(|_| step.is_pending()) else {
+        if step.is_ready() {
             return step;
+        }
+
+        let Some(read) = own_read else {
+            return Poll::Pending;
         };
         let value = ready!(read.as_mut().poll(cx));
         *own_read = None;
@@ -180,14 +187,19 @@ impl QueuedCall<'_> {
     fn explain(&self, error: Error) -> Error {
         let now = self.io.now();
         let wait = self.change(|queue| queue.describe_wait(self.id, now));
-        let (Error::DeadlineExceeded(_), Some((mut facts, commit))) = (&error, wait) else {
+        if !matches!(error, Error::DeadlineExceeded(_)) {
+            return error;
+        }
+        let Some((mut facts, commit)) = wait else {
             return error;
         };
+
         let cluster = &self.client.shared.cluster;
         let region = cluster.regions.cached(self.key);
         let lost_leader = region.and_then(|region| region.leader_loss());
         facts.lost_server = lost_leader.or_else(|| cluster.pd.is_lost().then(|| cluster.pd.loss()));
         facts.turn_cause = self.client.shared.key_turns.last_cause(self.key);
+
         match facts.cause() {
             TimeoutCause::Key(conflict) => {
                 Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(Why::Turn, 0, conflict)))
