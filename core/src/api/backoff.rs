@@ -15,8 +15,8 @@ use crate::task::sleep;
 
 /// The shortest delay. Without one, a loop could run for ever within its budget.
 const DELAY_MIN: Duration = Duration::from_millis(1);
-/// The number of pairs of delays whose waits are counted.
-const PAIRS_MAX: usize = 16;
+/// The most sequences of delays that a backoff keeps.
+const SEQUENCES_MAX: usize = 16;
 
 /// Growing delays with jitter and a budget, for a retry loop of the application (client-go:
 /// `retry.Backoffer`).
@@ -51,9 +51,17 @@ pub struct Backoff {
     waited: Duration,
     jitter: Jitter,
     /// The number of waits of each kind.
-    of_kind: [u8; BackoffKind::COUNT],
-    /// The sequences of the latest pairs of the application's own delays.
-    of_delays: VecDeque<([Duration; 2], Delays)>,
+    waits_by_kind: [u8; BackoffKind::COUNT],
+    /// The sequences of `wait_between`, the most recently used first.
+    sequences: VecDeque<DelaySequence>,
+}
+
+/// The delays of [`Backoff::wait_between`] for one pair of arguments.
+#[derive(Clone)]
+struct DelaySequence {
+    first: Duration,
+    longest: Duration,
+    delays: Delays,
 }
 
 impl Backoff {
@@ -63,8 +71,8 @@ impl Backoff {
             budget,
             waited: Duration::ZERO,
             jitter: Jitter::default(),
-            of_kind: [0; BackoffKind::COUNT],
-            of_delays: VecDeque::new(),
+            waits_by_kind: [0; BackoffKind::COUNT],
+            sequences: VecDeque::new(),
         }
     }
 
@@ -102,7 +110,7 @@ impl Backoff {
         let options = &self.handle.call_options;
         let lock_base = options.config.txn.lock_backoff.as_millis();
         let lock_base = u16::try_from(lock_base).unwrap_or(u16::MAX);
-        let waits = &mut self.of_kind[kind as usize];
+        let waits = &mut self.waits_by_kind[kind as usize];
         let earlier = std::mem::replace(waits, waits.saturating_add(1));
         let delay = Duration::from_millis(draw_ms(kind, earlier, lock_base, options.random()));
         self.sleep(delay, cause).await
@@ -119,7 +127,8 @@ impl Backoff {
     /// # let upload = async || std::io::Result::Ok(());
     /// let mut backoff = client.backoff(Duration::from_secs(60));
     /// while let Err(error) = upload().await {
-    ///     let (first, longest) = (Duration::from_millis(50), Duration::from_secs(5));
+    ///     let first = Duration::from_millis(50);
+    ///     let longest = Duration::from_secs(5);
     ///     backoff.wait_between(first, longest, error).await?;
     /// }
     /// # Ok(())
@@ -140,13 +149,16 @@ impl Backoff {
         longest: Duration,
         cause: E,
     ) -> Result<(), E> {
-        let pair = [first, longest];
-        let known = self.of_delays.iter().position(|it| it.0 == pair);
-        let known = known.and_then(|index| self.of_delays.remove(index));
-        let mut delays = known.map_or(Delays::new(first.max(DELAY_MIN), longest), |it| it.1);
+        let mut delays = self
+            .take_delays(first, longest)
+            .unwrap_or_else(|| Delays::new(first.max(DELAY_MIN), longest));
         let delay = delays.draw(self.jitter, self.handle.call_options.random());
-        self.of_delays.push_front((pair, delays));
-        self.of_delays.truncate(PAIRS_MAX);
+        self.sequences.push_front(DelaySequence {
+            first,
+            longest,
+            delays,
+        });
+        self.sequences.truncate(SEQUENCES_MAX);
         self.sleep(delay, cause).await
     }
 
@@ -159,6 +171,15 @@ impl Backoff {
     /// stays.
     pub fn reset(&mut self) {
         *self = Backoff::new(self.handle.clone(), self.budget).with_jitter(self.jitter);
+    }
+
+    /// Removes the sequence of delays with these bounds, if there is one.
+    fn take_delays(&mut self, first: Duration, longest: Duration) -> Option<Delays> {
+        let index = self
+            .sequences
+            .iter()
+            .position(|sequence| sequence.first == first && sequence.longest == longest)?;
+        Some(self.sequences.remove(index)?.delays)
     }
 
     async fn sleep<E>(&mut self, delay: Duration, cause: E) -> Result<(), E> {

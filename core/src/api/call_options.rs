@@ -219,7 +219,7 @@ mod tests {
     use crate::{Priority, ProtocolConfig, RequestSource, Result, Timestamp, TraceContext};
 
     #[test]
-    fn each_handle_sends_its_options_along() {
+    fn the_call_options_of_each_handle_are_set_in_the_request_context() {
         let driver = TestDriver::with_one_region();
         let client = connect(&driver);
         let last = || driver.last_context().unwrap().to_message();
@@ -294,8 +294,8 @@ mod tests {
     #[test]
     fn resource_group_name() {
         for context in contexts_of_reads(|txn| txn.set_resource_group("test")) {
-            let of = context.resource_control_context.unwrap();
-            assert_eq!(of.resource_group_name, "test");
+            let control = context.resource_control_context.unwrap();
+            assert_eq!(control.resource_group_name, "test");
         }
     }
 
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn the_context_of_a_message_comes_before_the_options_of_its_request() {
+    fn the_context_of_a_message_overrides_the_options_of_its_request() {
         let driver = TestDriver::with_one_region();
         let client = connect(&driver);
         let message = kvrpcpb::GetRequest {

@@ -25,13 +25,13 @@ use crate::task::{try_join_all, until};
 /// Connects to PD, enters the keyspace, and starts refreshing the list of stores.
 pub(super) fn connect(
     driver: Arc<dyn Driver>,
-    pd: Endpoints,
+    endpoints: Endpoints,
     mode: KeyMode,
     mut config: ProtocolConfig,
 ) -> BoxFuture<'static, Result<ClientHandle>> {
     boxed(counted!(driver, "connect", |io| {
-        let tls = pd.tls;
-        let (urls, keyspace) = pd.parse()?;
+        let tls = endpoints.tls;
+        let (urls, keyspace) = endpoints.parse()?;
         config.keyspace = one_of(config.keyspace, keyspace)?;
         config.validate()?;
         let mut call_options = CallOptions::new(config, driver.seed());
@@ -39,30 +39,33 @@ pub(super) fn connect(
             call_options.set_observers(Observers::measure);
         }
         let mut call_options = Arc::new(call_options);
+
         let pd = Arc::new(PdClient::new(urls, tls, mode, call_options.clone())?);
-        let until = io.now() + call_options.config.connect_timeout;
-        let found = boxed(find_leader(io, &pd, &call_options, until)).await;
+        let deadline = io.now() + call_options.config.connect_timeout;
+        let found = boxed(find_leader(io, &pd, &call_options, deadline)).await;
         let round_trip = found.map_err(|error| with_tls_hint(error, tls))?;
-        boxed(pd.check_endpoints(io, round_trip, until)).await?;
+        boxed(pd.check_endpoints(io, round_trip, deadline)).await?;
         if let Some(keyspace) = &call_options.config.keyspace {
             let mut call =
-                Call::new(io, &call_options, budget::UNLIMITED).with_deadline(Some(until));
+                Call::new(io, &call_options, budget::UNLIMITED).with_deadline(Some(deadline));
             let entered = boxed(pd.enter_keyspace(&mut call, keyspace)).await;
             call_options = Arc::new(in_keyspace(&call_options, pd.codec(), entered?));
         }
+
         // Not before the keyspace is known, which decides the allocator of timestamps.
         pd.warm_up(io);
         let cluster = Arc::new(Cluster::new(pd, call_options));
-        boxed(check_versions(io, &cluster, until)).await?;
+        boxed(check_versions(io, &cluster, deadline)).await?;
         cluster.keep_current(io);
-        boxed(cluster.preload_regions(io, until)).await;
+        boxed(cluster.preload_regions(io, deadline)).await;
         cluster.keep_regions_current(io);
+
         let mut handle = ClientHandle {
             driver: driver.clone(),
             call_options: cluster.call_options.clone(),
             cluster,
         };
-        // The cluster's own options stay without it, for work that callers share.
+        // The cluster's own options get no timeout, since they are for work that callers share.
         if let Some(timeout) = handle.call_options.config.timeout {
             handle.options_mut().timeout = Some(timeout);
         }
@@ -104,13 +107,14 @@ async fn find_leader(
     io: &Io<'_>,
     pd: &Arc<PdClient>,
     call_options: &CallOptions,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<Duration> {
-    let mut call = Call::new(io, call_options, budget::UNLIMITED).with_deadline(Some(until));
+    let mut call = Call::new(io, call_options, budget::UNLIMITED).with_deadline(Some(deadline));
     let mut last = None;
     loop {
         call.count_attempt();
-        let (refresh, began) = (pd.refresh(io), io.now());
+        let refresh = pd.refresh(io);
+        let began = io.now();
         match call.wait(Why::Connect, refresh).await {
             Ok(Ok(())) => return Ok(io.now().since(began)),
             Ok(Err(error @ (Error::ClusterIdMismatch { .. } | Error::Closed))) => {
@@ -148,9 +152,10 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
             ..
         } = &mut failure.error
     {
-        let hint = match tls {
-            true => "PD may require a valid client certificate (Tls::identity_files)",
-            false => "PD may require TLS (Config::with_tls)",
+        let hint = if tls {
+            "PD may require a valid client certificate (Tls::identity_files)"
+        } else {
+            "PD may require TLS (Config::with_tls)"
         };
         *message = format!("{message}; {hint}").into();
     }
@@ -159,10 +164,9 @@ fn with_tls_hint(mut error: Error, tls: bool) -> Error {
 
 /// Waits until PD returns timestamps and every store that sends heartbeats to PD responds.
 pub(super) fn ready(handle: &ClientHandle, timeout: Duration) -> BoxFuture<'_, Result<()>> {
-    boxed(counted!(handle.driver, "ready", |io| probe_until_ready(
-        io, handle, timeout
-    )
-    .await))
+    boxed(counted!(handle.driver, "ready", |io| {
+        probe_until_ready(io, handle, timeout).await
+    }))
 }
 
 async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration) -> Result<()> {
@@ -178,11 +182,13 @@ async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration
             .filter_map(|id| cluster.stores.table.get(id))
             .filter(|store| store.engine() == Engine::Tikv)
             .collect();
+
         let probes = stores.iter().map(|store| {
             let probed = call.wait(Why::Readiness, cluster.stores.probe(io, store));
             probed.map_err(|error| error.or_last(|| store.timeout_error()))
         });
         let found: Vec<Liveness> = try_join_all(probes).await?;
+
         let unreachable = found.iter().position(|found| *found != Liveness::Reachable);
         let cause = match unreachable {
             Some(index) => stores[index].loss(),

@@ -142,9 +142,13 @@ impl BatchedDeletion {
 /// The number of deletions that fit into a batch, but at least one.
 fn batch_len(deletions: &[KeyWrite], max_bytes: usize) -> usize {
     let mut bytes = 0;
-    let fitting = deletions.iter().take_while(|(key, _)| {
+    let mut count = 0;
+    for (key, _) in deletions {
         bytes += key.len();
-        bytes <= max_bytes
-    });
-    fitting.count().max(1)
+        if bytes > max_bytes {
+            break;
+        }
+        count += 1;
+    }
+    count.max(1)
 }

@@ -17,11 +17,13 @@ const INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// The time that each barrier of the client adds to that interval. PD 8.5 reads all barriers for
 /// each move.
 const INTERVAL_PER_BARRIER: Duration = Duration::from_millis(200);
+/// The bound of the percentage by which a feed shortens its intervals.
+const JITTER_PERCENT_MAX: u64 = 50;
 
 /// The barrier of a feed. It is left in PD when this is dropped.
 pub(super) struct FeedBarrier {
     gc: Gc,
-    all: Arc<Barriers>,
+    client_barriers: Arc<Barriers>,
     name: String,
     ttl: Duration,
     /// Shortens its intervals, so that feeds that have started together do not move together.
@@ -41,8 +43,8 @@ impl FeedBarrier {
         Ok(FeedBarrier {
             barrier: Some(gc.barrier(&name, at, ttl).await?),
             gc: gc.for_feed(BarrierOwner::RunningFeed, None),
-            all: client.shared.barriers.clone(),
-            jitter_percent: 100 - call.options().random().below(50) as u32,
+            client_barriers: client.shared.barriers.clone(),
+            jitter_percent: 100 - call.options().random().below(JITTER_PERCENT_MAX) as u32,
             name,
             ttl,
         })
@@ -63,13 +65,13 @@ impl FeedBarrier {
 
     async fn wait(&self, io: &Io<'_>) -> Result<()> {
         sleep(io, INTERVAL_MIN, Why::ChangeFeed).await?;
-        // Only now, since more feeds may have started meanwhile.
+        // The barriers are counted after the sleep, since more feeds may have started meanwhile.
         let rest = self.interval().saturating_sub(INTERVAL_MIN);
         sleep(io, rest, Why::ChangeFeed).await
     }
 
     fn interval(&self) -> Duration {
-        let count = u32::try_from(self.all.count()).unwrap_or(u32::MAX);
+        let count = u32::try_from(self.client_barriers.count()).unwrap_or(u32::MAX);
         // A move replaces the renewal that is due after a third of the time to live.
         (INTERVAL_PER_BARRIER * count * self.jitter_percent / 100).min(self.ttl / 4)
     }
@@ -77,6 +79,8 @@ impl FeedBarrier {
 
 impl Drop for FeedBarrier {
     fn drop(&mut self) {
-        self.barrier.take().into_iter().for_each(Barrier::leave);
+        if let Some(barrier) = self.barrier.take() {
+            barrier.leave();
+        }
     }
 }

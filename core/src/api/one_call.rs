@@ -171,7 +171,8 @@ impl TransactionClient {
     ) -> Result<Committed> {
         let write = |(key, value): (K, V)| (key.into(), Some(value.into()));
         let writes = collect_batch(pairs.into_iter().map(write), |writes| {
-            let (mut empty, limits) = (MemBuffer::new(), &self.handle.call_options.config.txn);
+            let mut empty = MemBuffer::new();
+            let limits = &self.handle.call_options.config.txn;
             empty.set_limits(limits.max_entry_bytes, limits.max_bytes);
             empty.check_batch_start(writes)
         });

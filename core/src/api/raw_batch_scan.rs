@@ -76,24 +76,30 @@ impl RawClient {
         keys_only: bool,
     ) -> BoxFuture<'_, Result<Vec<Vec<KvPair>>>> {
         boxed(counted!(self.handle, "raw_batch_scan", UNLIMITED, |_| {
-            let (client, config) = (self.for_steps(), &self.handle.call_options.config);
+            let client = self.for_steps();
+            let config = &self.handle.call_options.config;
             let mut found = vec![Vec::new(); ranges.len()];
+
             // The unfinished scans share the concurrency, so that it bounds all their requests.
-            let (concurrency, mut left) = (RawWork::Scans.concurrency(config), ranges.len());
-            let share_of =
-                |left: usize| u32::try_from(concurrency / left.max(1)).unwrap_or(u32::MAX);
-            let share = Arc::new(AtomicU32::new(share_of(left)));
-            let of_scans = share.clone();
+            let concurrency = RawWork::Scans.concurrency(config);
+            let mut unfinished = ranges.len();
+            let share_of = |unfinished: usize| {
+                u32::try_from(concurrency / unfinished.max(1)).unwrap_or(u32::MAX)
+            };
+            let share = Arc::new(AtomicU32::new(share_of(unfinished)));
+            let scan_share = share.clone();
             let scan = move |(index, range): (usize, KeyRange)| {
-                let scan = client.scan(range).limit(limit).sharing(of_scans.clone());
+                let scan = client.scan(range).limit(limit).sharing(scan_share.clone());
                 let scan = if keys_only { scan.keys_only() } else { scan };
                 scan.into_vec().map_ok(move |rows| (index, rows))
             };
+
             let ranges = stream::iter(ranges.into_iter().enumerate().map(Ok));
             let mut scans = run_parts(config, concurrency, ranges, scan).boxed();
             while let Some((index, rows)) = scans.try_next().await? {
-                (found[index], left) = (rows, left - 1);
-                share.store(share_of(left), Relaxed);
+                found[index] = rows;
+                unfinished -= 1;
+                share.store(share_of(unfinished), Relaxed);
             }
             Ok(found)
         }))

@@ -378,7 +378,8 @@ impl RawClient {
         previous: Option<V>,
         value: V,
     ) -> Result<Swap> {
-        let (previous, value) = (previous.map(Into::into), Some(value.into()));
+        let previous = previous.map(Into::into);
+        let value = Some(value.into());
         self.swap(key.into(), previous, value, None).await
     }
 
@@ -393,7 +394,8 @@ impl RawClient {
     ///
     /// ```
     /// # async fn example(raw: tikv_core::RawClient) -> tikv_core::Result<()> {
-    /// let (raw, ttl) = (raw.with_atomic(), std::time::Duration::from_secs(30));
+    /// let raw = raw.with_atomic();
+    /// let ttl = std::time::Duration::from_secs(30);
     /// if raw.compare_and_swap_with_ttl("leader", None, "me", ttl).await?.swapped {
     ///     // Renews the lease, unless it has expired.
     ///     raw.compare_and_swap_with_ttl("leader", Some("me"), "me", ttl).await?;
@@ -417,7 +419,8 @@ impl RawClient {
         value: V,
         ttl: Duration,
     ) -> Result<Swap> {
-        let (previous, value) = (previous.map(Into::into), Some(value.into()));
+        let previous = previous.map(Into::into);
+        let value = Some(value.into());
         self.swap(key.into(), previous, value, Some(ttl)).await
     }
 
@@ -560,8 +563,7 @@ impl RawClient {
 
     /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
-        let handle = self.handle.clone();
-        Regions::new(handle)
+        Regions::new(self.handle.clone())
     }
 
     /// Returns the API of PD, which manages the cluster.
@@ -647,7 +649,7 @@ impl RawClient {
         }))
     }
 
-    /// Writes a value that expires after `ttl_secs`, or never if that is zero.
+    /// Writes a value that expires after `ttl`, or never if that is `None`.
     fn put_for(&self, key: Key, value: Value, ttl: Option<Duration>) -> BoxFuture<'_, Result<()>> {
         boxed(counted!(self.handle, "raw_put", RAW_MS, |call| {
             let ttl_secs = ttl.map_or(Ok(0), whole_seconds)?;
@@ -739,7 +741,10 @@ impl RawClient {
     /// Returns a clone whose calls are steps of one call, which begins now.
     pub(super) fn for_steps(&self) -> Self {
         let until = self.handle.call_options.deadline(self.handle.driver.now());
-        self.with(|it| (it.until, it.is_step) = (until, true))
+        self.with(|options| {
+            options.until = until;
+            options.is_step = true;
+        })
     }
 
     /// Sends a request to each region of a range.

@@ -22,7 +22,8 @@ use crate::task::AbortOnDrop;
 /// # use tikv_core::{Error, TransactionClient};
 /// /// Counts up once a minute, in the background.
 /// fn count_minutes(client: &TransactionClient) {
-///     let (runtime, client) = (client.runtime(), client.clone());
+///     let runtime = client.runtime();
+///     let client = client.clone();
 ///     client.runtime().spawn(async move {
 ///         for minute in 1_u64.. {
 ///             runtime.sleep(Duration::from_secs(60)).await;
@@ -64,7 +65,7 @@ impl Runtime {
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
         let slot = Arc::new(Mutex::new(JoinSlot::Running(None)));
-        let end = End {
+        let end = TaskEndGuard {
             slot: slot.clone(),
             _driver: self.driver.clone(),
         };
@@ -87,7 +88,8 @@ impl Runtime {
         F: Future<Output = Result<T>> + Send + 'static,
     {
         let (task, handle) = abortable(task);
-        let (task, guard) = (self.spawn(task), AbortOnDrop(handle));
+        let task = self.spawn(task);
+        let guard = AbortOnDrop(handle);
         async move {
             let _guard = guard;
             task.await?.unwrap_or(Err(Error::Closed))
@@ -110,13 +112,13 @@ enum JoinSlot<T> {
 }
 
 /// Held by a task until it ends, however that happens.
-struct End<T> {
+struct TaskEndGuard<T> {
     slot: Arc<Mutex<JoinSlot<T>>>,
     /// Background work ends with the last client of a driver; a task of the application continues.
     _driver: Arc<dyn Driver>,
 }
 
-impl<T> End<T> {
+impl<T> TaskEndGuard<T> {
     fn set(&self, end: JoinSlot<T>) {
         let mut slot = self.slot.lock();
         if let JoinSlot::Running(waker) = &mut *slot {
@@ -128,7 +130,7 @@ impl<T> End<T> {
     }
 }
 
-impl<T> Drop for End<T> {
+impl<T> Drop for TaskEndGuard<T> {
     fn drop(&mut self) {
         self.set(JoinSlot::Gone);
     }

@@ -63,7 +63,8 @@ impl TransactionClient {
     ///
     /// The transaction may have been aborted. The call can be repeated.
     pub async fn settle(&self, token: &CommitToken) -> Result<Outcome> {
-        let (cluster, services) = (&self.handle.cluster, &self.shared.read_services);
+        let cluster = &self.handle.cluster;
+        let services = &self.shared.read_services;
         let settle = counted!(self.handle, "settle", CLEANUP_MS, |call| {
             token.check_origin(cluster.pd.cluster_id(), cluster.regions.codec().keyspace())?;
             // A rollback record in the future would make all writes of its key conflict until then.

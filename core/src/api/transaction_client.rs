@@ -114,9 +114,10 @@ impl TransactionClient {
 
     /// A clone for calls that only delete, which are needed to free space.
     pub(super) fn for_deletions(&self) -> Self {
-        match self.handle.call_options.has_disk_policy {
-            true => self.clone(),
-            false => self.with_disk_full(super::DiskFullPolicy::AllowedOnAlmostFull),
+        if self.handle.call_options.has_disk_policy {
+            self.clone()
+        } else {
+            self.with_disk_full(super::DiskFullPolicy::AllowedOnAlmostFull)
         }
     }
 
@@ -200,7 +201,9 @@ impl TransactionClient {
     pub async fn begin_with(&self, options: TransactionOptions) -> Result<Transaction> {
         let is_plain = options.start_ts.is_none() && options.mode != Mode::Pipelined;
         let label = if is_plain { "timestamp" } else { "begin" };
-        let (cluster, wanted) = (&self.handle.cluster, &options);
+        let cluster = &self.handle.cluster;
+        // The future borrows the options, since the transaction takes them afterwards.
+        let wanted = &options;
         let start_ts = counted!(self.handle, label, TSO_MS, |call| {
             wanted.check()?;
             if wanted.mode == Mode::Pipelined {
@@ -217,7 +220,8 @@ impl TransactionClient {
                 }
             }
         });
-        let (start_ts, shared) = (start_ts.await?, self.shared.clone());
+        let start_ts = start_ts.await?;
+        let shared = self.shared.clone();
         Ok(Transaction::new(&self.handle, shared, start_ts, options))
     }
 
@@ -266,13 +270,13 @@ impl TransactionClient {
     ///
     /// This call waits for PD only if the client has had no timestamp within the last `age`. While
     /// stale reads are less than 20 s apart, the client refreshes that timestamp and the GC safe
-    /// point in the background (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`). The time since
-    /// that timestamp is measured locally, so the first snapshots after this machine was suspended
-    /// can be older than `age`.
+    /// point in the background (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`). The time
+    /// since that timestamp is measured locally, so the first snapshots after this machine was
+    /// suspended can be older than `age`.
     ///
     /// Choose an `age` a few seconds above TiKV's `resolved-ts.advance-ts-interval`, which is 20 s
-    /// by default. A replica may lack the data of a younger snapshot, and the leader then serves the
-    /// read.
+    /// by default. A replica may lack the data of a younger snapshot, and the leader then serves
+    /// the read.
     ///
     /// If the snapshot is newer than a replica's safe timestamp, a replica that has just become
     /// leader can miss an async commit that is in progress and whose commit timestamp is below the
@@ -325,8 +329,7 @@ impl TransactionClient {
 
     /// Returns the API for the cluster's regions and stores.
     pub fn regions(&self) -> Regions {
-        let handle = self.handle.clone();
-        Regions::new(handle)
+        Regions::new(self.handle.clone())
     }
 
     /// Returns the timestamp oracle, for low-resolution, safe and external timestamps.
@@ -343,8 +346,10 @@ impl TransactionClient {
 
     /// Returns the API that scans and resolves the locks in the cluster.
     pub fn locks(&self) -> Locks {
-        let (handle, services) = (self.handle.clone(), self.shared.read_services.clone());
-        Locks { handle, services }
+        Locks {
+            handle: self.handle.clone(),
+            services: self.shared.read_services.clone(),
+        }
     }
 
     /// Prepares an arbitrary request to TiKV or TiFlash, such as a coprocessor request. See
@@ -385,8 +390,8 @@ impl TransactionClient {
     /// Closes this client and all its clones: later reads and commits that need the cluster fail
     /// with [`Error::Closed`](crate::Error::Closed), also those of open transactions and snapshots.
     /// Waits up to `grace` for the commits, lock calls and rollbacks that are still running, and
-    /// returns how many had not finished. A running [`transact`](Self::transact) fails, and so does a
-    /// write that waits for its [group](Self::with_group_commit). So wait for those calls first.
+    /// returns how many had not finished. A running [`transact`](Self::transact) fails, and so does
+    /// a write that waits for its [group](Self::with_group_commit). So wait for those calls first.
     ///
     /// Open transactions are neither rolled back nor counted. Their heartbeats stop, so their locks
     /// expire within [`lock_ttl`](crate::config::TxnConfig::lock_ttl); [`Transaction::rollback`]

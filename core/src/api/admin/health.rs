@@ -15,7 +15,7 @@ const DISCONNECTED_AFTER: Duration = Duration::from_secs(20);
 /// The default of PD's `schedule.max-store-down-time`.
 const DOWN_AFTER: Duration = Duration::from_secs(30 * 60);
 /// The maximum number of regions in one response.
-const PAGE: usize = 1024;
+const PAGE_REGIONS: usize = 1024;
 
 /// The state of a store by PD's rules, as `pd-ctl store` shows it. From [`Store::state`].
 ///
@@ -47,14 +47,15 @@ impl Store {
     /// # }
     /// ```
     pub fn state(&self, now: SystemTime) -> StoreState {
-        let silence = self.last_heartbeat;
-        let silence = silence.map(|at| now.duration_since(at).unwrap_or_default());
-        state_after(silence, self.is_offline)
+        let heartbeat_age = self
+            .last_heartbeat
+            .map(|at| now.duration_since(at).unwrap_or_default());
+        state_after(heartbeat_age, self.is_offline)
     }
 }
 
-fn state_after(silence: Option<Duration>, is_offline: bool) -> StoreState {
-    match silence {
+fn state_after(heartbeat_age: Option<Duration>, is_offline: bool) -> StoreState {
+    match heartbeat_age {
         _ if is_offline => StoreState::Offline,
         Some(time) if time <= DISCONNECTED_AFTER => StoreState::Up,
         Some(time) if time <= DOWN_AFTER => StoreState::Disconnected,
@@ -120,12 +121,15 @@ impl Regions {
     /// Has no type parameters, so it is compiled once.
     fn scan_pd(&self, range: KeyRange) -> BoxFuture<'_, Result<Vec<Region>>> {
         boxed(counted!(self.handle, "locate_range", LOCATE_MS, |call| {
-            let (loader, stores) = (&self.handle.cluster.regions, &self.handle.cluster.stores);
+            let loader = &self.handle.cluster.regions;
+            let stores = &self.handle.cluster.stores;
             stores.list(call).await?;
-            let (mut regions, mut left) = (Vec::new(), vec![range]);
+
+            let mut regions = Vec::new();
+            let mut left = vec![range];
             left.retain(|range| !range.is_empty());
             while !left.is_empty() {
-                let page = loader.scan_page(call, &left, PAGE).await?;
+                let page = loader.scan_page(call, &left, PAGE_REGIONS).await?;
                 left = remaining(&left, page.last().and_then(|it| it.range.end()));
                 let page = page.into_iter().filter(|it| !it.range.is_empty());
                 regions.extend(page.map(|it| Region::reported(it, &stores.table)));
@@ -171,9 +175,9 @@ mod tests {
             (Some(1801), StoreState::Down),
             (None, StoreState::Down),
         ] {
-            let silence = seconds.map(Duration::from_secs);
-            assert_eq!(state_after(silence, false), expected, "{seconds:?}");
-            assert_eq!(state_after(silence, true), StoreState::Offline);
+            let heartbeat_age = seconds.map(Duration::from_secs);
+            assert_eq!(state_after(heartbeat_age, false), expected, "{seconds:?}");
+            assert_eq!(state_after(heartbeat_age, true), StoreState::Offline);
         }
     }
 }

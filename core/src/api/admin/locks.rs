@@ -189,7 +189,8 @@ impl Locks {
     /// ```
     /// # fn example(client: tikv_core::TransactionClient) {
     /// for wait in client.locks().resolving() {
-    ///     let (key, held_by) = (wait.lock.key(), wait.lock.held_by());
+    ///     let key = wait.lock.key();
+    ///     let held_by = wait.lock.held_by();
     ///     println!("{} waits for {held_by}, which has locked {key}", wait.waiting);
     /// }
     /// # }
@@ -221,7 +222,8 @@ impl Locks {
     ///
     /// Expired locks may still be removed.
     pub async fn status(&self, lock: &Lock) -> Result<TxnStatus> {
-        Ok(self.status_of(&lock.0).await?.0)
+        let (status, _ttl) = self.status_of(&lock.0).await?;
+        Ok(status)
     }
 
     /// Returns the [`status`](Self::status) of a transaction, and its time to live if it still has

@@ -15,6 +15,13 @@ use crate::dispatch::ClientHandle;
 use crate::pd::keyspace_id;
 use crate::wire::{Command, PdRequest, Response};
 
+/// PD's `burst_limit` for [`Burstable::Unlimited`].
+const BURST_UNLIMITED: i64 = -1;
+/// PD's `burst_limit` for [`Burstable::Moderated`].
+const BURST_MODERATED: i64 = -2;
+/// The default of [`ResourceGroup::priority`].
+const DEFAULT_PRIORITY: u32 = 8;
+
 /// A handle to PD, the cluster manager, for operators and database builders. From `pd()` of a
 /// client (client-go: `GetPDClient`).
 ///
@@ -141,7 +148,7 @@ impl ResourceGroup {
             name: name.into(),
             fill_rate,
             burstable: Burstable::Off,
-            priority: 8,
+            priority: DEFAULT_PRIORITY,
             background: Vec::new(),
             wire: resource_manager::ResourceGroup {
                 mode: GroupMode::RuMode.into(),
@@ -159,8 +166,8 @@ impl ResourceGroup {
             name: wire.name.clone(),
             fill_rate: limits.fill_rate,
             burstable: match limits.burst_limit {
-                -1 => Burstable::Unlimited,
-                -2 => Burstable::Moderated,
+                BURST_UNLIMITED => Burstable::Unlimited,
+                BURST_MODERATED => Burstable::Moderated,
                 _ => Burstable::Off,
             },
             priority: wire.priority,
@@ -169,25 +176,36 @@ impl ResourceGroup {
         }
     }
 
-    fn into_wire(self) -> resource_manager::ResourceGroup {
+    /// The settings of the token bucket. Those from PD are kept unless the rate or the burst mode
+    /// has changed, since the public fields can't express every burst limit.
+    fn token_limits(&self) -> TokenLimitSettings {
         let before = ResourceGroup::from_wire(self.wire.clone());
-        let is_same = (before.fill_rate, before.burstable) == (self.fill_rate, self.burstable);
-        let kept = self.wire.r_u_settings.and_then(|it| it.r_u?.settings);
-        let limits = TokenLimitSettings {
+        if before.fill_rate == self.fill_rate
+            && before.burstable == self.burstable
+            && let Some(limits) = self.wire.r_u_settings.and_then(|units| units.r_u?.settings)
+        {
+            return limits;
+        }
+        TokenLimitSettings {
             fill_rate: self.fill_rate,
             burst_limit: match self.burstable {
                 Burstable::Off => self.fill_rate.try_into().unwrap_or(i64::MAX),
-                Burstable::Moderated => -2,
-                Burstable::Unlimited => -1,
+                Burstable::Moderated => BURST_MODERATED,
+                Burstable::Unlimited => BURST_UNLIMITED,
             },
             ..Default::default()
-        };
+        }
+    }
+
+    fn into_wire(self) -> resource_manager::ResourceGroup {
+        let limits = self.token_limits();
         let mut wire = self.wire;
-        (wire.name, wire.priority) = (self.name, self.priority);
+        wire.name = self.name;
+        wire.priority = self.priority;
         // PD adds these tokens to the group's current tokens.
         wire.r_u_settings = Some(GroupRequestUnitSettings {
             r_u: Some(TokenBucket {
-                settings: kept.filter(|_| is_same).or(Some(limits)),
+                settings: Some(limits),
                 tokens: 0.0,
             }),
         });
@@ -215,7 +233,8 @@ impl Pd {
     ///     let key = format!("/shop/nodes/{address}").into();
     ///     pd.send(PutRequest { key, value: "up".into(), ..Default::default() }).await?;
     ///     // All keys from `/shop/nodes/` to the first one that begins otherwise.
-    ///     let (key, range_end) = ("/shop/nodes/".into(), "/shop/nodes0".into());
+    ///     let key = "/shop/nodes/".into();
+    ///     let range_end = "/shop/nodes0".into();
     ///     let nodes = pd.send(GetRequest { key, range_end, ..Default::default() }).await?;
     ///     Ok(nodes.kvs.len())
     /// }
@@ -366,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_changed_stays_as_pd_has_it() {
+    fn changing_a_resource_group_preserves_its_other_settings() {
         let mut new = ResourceGroup::new("batch", 100);
         new.background.push("br".into());
         let mut wire = new.into_wire();
@@ -378,7 +397,8 @@ mod tests {
             let mut group = ResourceGroup::from_wire(wire.clone());
             assert_eq!((group.fill_rate, group.burstable), (100, Burstable::Off));
             assert_eq!(group.clone().into_wire(), wire);
-            (group.priority, group.burstable) = (16, burstable);
+            group.priority = 16;
+            group.burstable = burstable;
             let changed = group.into_wire();
             assert_eq!(changed.priority, 16);
             assert_eq!(changed.runaway_settings, wire.runaway_settings);

@@ -11,6 +11,9 @@ use crate::dispatch::{
     ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, RangeTimeout, for_each_part,
 };
 
+/// The default of [`RangeTask::concurrency`].
+const DEFAULT_CONCURRENCY: usize = 8;
+
 /// Runs a task on each part of a range, from [`Regions::for_each`]. It begins when it is awaited,
 /// and returns the number of regions processed. (client-go: `rangetask.Runner`)
 ///
@@ -75,8 +78,13 @@ impl Regions {
         Fut: Future<Output = Result<()>> + Send + 't,
     {
         let task: PartTask<'t> = Box::new(move |part, _| boxed(task(part)));
-        let kind = ("for_each", RangeTimeout::DropsTasks);
-        RangeTask::new(self.handle.clone(), kind, range.into(), task)
+        RangeTask::new(
+            self.handle.clone(),
+            "for_each",
+            RangeTimeout::DropsTasks,
+            range.into(),
+            task,
+        )
     }
 }
 
@@ -128,7 +136,8 @@ impl<'t> RangeTask<'t> {
     /// Creates a range task with the default options, and this name in metrics.
     pub(crate) fn new(
         handle: ClientHandle,
-        (name, timeout): (&'static str, RangeTimeout),
+        name: &'static str,
+        timeout: RangeTimeout,
         range: KeyRange,
         task: PartTask<'t>,
     ) -> Self {
@@ -137,7 +146,7 @@ impl<'t> RangeTask<'t> {
             range,
             task,
             on_progress: Box::new(|_| ()),
-            concurrency: 8,
+            concurrency: DEFAULT_CONCURRENCY,
             regions_per_task: REGIONS_PER_PART,
             name,
             timeout,
@@ -145,15 +154,13 @@ impl<'t> RangeTask<'t> {
     }
 
     async fn run(self) -> Result<usize> {
-        let (handle, range, task) = (&self.handle, self.range, self.task);
-        let (concurrency, regions) = (self.concurrency, self.regions_per_task);
         for_each_part(
-            handle,
+            &self.handle,
             (self.name, self.timeout),
-            range,
-            concurrency,
-            regions,
-            task,
+            self.range,
+            self.concurrency,
+            self.regions_per_task,
+            self.task,
             self.on_progress,
         )
         .await

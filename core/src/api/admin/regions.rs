@@ -424,13 +424,17 @@ impl Regions {
     /// ```
     pub fn tiflash_peers(&self, region: &Region, filter: impl Fn(&Store) -> bool) -> Vec<Peer> {
         let random = self.handle.call_options.random();
-        let ranked = region.peers.iter().filter_map(|peer| {
-            let store = self.cached_store(peer.store)?;
-            let is_lost = store.liveness == Liveness::Unreachable;
-            (store.engine == Engine::Tiflash && filter(&store))
-                .then(|| ((is_lost, store.is_slow, random.draw()), *peer))
-        });
-        let mut ranked: Vec<_> = ranked.collect();
+        let mut ranked = Vec::new();
+        for peer in &region.peers {
+            if let Some(store) = self.cached_store(peer.store)
+                && store.engine == Engine::Tiflash
+                && filter(&store)
+            {
+                let is_unreachable = store.liveness == Liveness::Unreachable;
+                let rank = (is_unreachable, store.is_slow, random.draw());
+                ranked.push((rank, *peer));
+            }
+        }
         ranked.sort_unstable_by_key(|(rank, _)| *rank);
         ranked.into_iter().map(|(_, peer)| peer).collect()
     }
@@ -481,8 +485,8 @@ impl Regions {
                 let message = "the range is empty, so no region holds its last keys";
                 return Err(Error::invalid_argument(message));
             }
-            let (regions, end) = (&self.handle.cluster.regions, LookupKey::Before(range.end()));
-            let region = regions.locate(call, end).await?;
+            let regions = &self.handle.cluster.regions;
+            let region = regions.locate(call, LookupKey::Before(range.end())).await?;
             Ok(Region::of(&region))
         }))
     }
@@ -493,7 +497,7 @@ impl Regions {
             let groups = self.handle.cluster.regions.group(call, &keys).await?;
             let groups = groups
                 .into_iter()
-                .map(|(it, at)| (Region::of(&it), keys[at].to_vec()));
+                .map(|(region, indexes)| (Region::of(&region), keys[indexes].to_vec()));
             Ok(groups.collect())
         }))
     }
@@ -506,7 +510,8 @@ impl Regions {
 
     fn locate_all(&self, ranges: Vec<KeyRange>) -> BoxFuture<'_, Result<Vec<Region>>> {
         boxed(counted!(self.handle, "locate_range", LOCATE_MS, |call| {
-            let (regions, ranges) = (&self.handle.cluster.regions, in_order(ranges)?);
+            let regions = &self.handle.cluster.regions;
+            let ranges = in_order(ranges)?;
             let mut found = regions.locate_ranges(call, &ranges).await?;
             if self.with_buckets {
                 self.load_buckets(call, &found).await?;
@@ -517,12 +522,17 @@ impl Regions {
         }))
     }
 
-    async fn load_buckets(&self, call: &Call<'_>, of: &[Arc<routing::CachedRegion>]) -> Result<()> {
+    async fn load_buckets(
+        &self,
+        call: &Call<'_>,
+        located: &[Arc<routing::CachedRegion>],
+    ) -> Result<()> {
         let regions = &self.handle.cluster.regions;
-        for chunk in of.chunks(BUCKET_LOOKUPS) {
+        for chunk in located.chunks(BUCKET_LOOKUPS) {
             let mut lookups = Vec::new();
             for region in chunk {
-                let (mut part, start) = (call.split(), region.start());
+                let mut part = call.split();
+                let start = region.start();
                 lookups.push(async move { regions.locate_with_buckets(&mut part, start).await });
             }
             try_join_all(lookups).await?;
@@ -541,10 +551,14 @@ impl Regions {
 impl Region {
     pub(crate) fn of(region: &routing::CachedRegion) -> Self {
         let RegionVerId { id, conf_ver, ver } = region.ver_id();
-        let leads = region.has_leader().then(|| region.leader_index());
-        let leader = leads.and_then(|index| region.peers().get(index));
+        let leader = if region.has_leader() {
+            region.peers().get(region.leader_index())
+        } else {
+            None
+        };
         let peers = region.peers().iter().map(|peer| &peer.peer);
-        let (range, buckets) = (region.range().clone(), region.buckets());
+        let range = region.range().clone();
+        let buckets = region.buckets();
         Region {
             id,
             epoch: RegionEpoch {
@@ -575,9 +589,10 @@ impl Region {
 
 impl Peer {
     pub(crate) fn to_wire(self) -> metapb::Peer {
-        let role = match self.is_learner {
-            true => metapb::PeerRole::Learner,
-            false => metapb::PeerRole::Voter,
+        let role = if self.is_learner {
+            metapb::PeerRole::Learner
+        } else {
+            metapb::PeerRole::Voter
         };
         metapb::Peer {
             id: self.id,

@@ -103,6 +103,7 @@ impl Split {
         if self.keys.is_empty() {
             return Ok(Vec::new());
         }
+
         // A split key becomes a region boundary, which range requests send as a key, so it must fit
         // the size limit. A raw client's limit excludes the prefix already.
         let codec = self.handle.cluster.regions.codec();
@@ -115,6 +116,7 @@ impl Split {
             let size = key.len();
             return Err(Error::KeyTooLarge { size, limit });
         }
+
         let group = self.scatter.then_some(&*self.group);
         split_and_scatter(&self.handle.cluster, call, &self.keys, group, self.wait).await
     }
@@ -126,9 +128,9 @@ impl IntoFuture for Split {
 
     fn into_future(self) -> Self::IntoFuture {
         let handle = self.handle.clone();
-        boxed(counted!(handle, "split", UNLIMITED, |call| self
-            .run(call)
-            .await))
+        boxed(counted!(handle, "split", UNLIMITED, |call| {
+            self.run(call).await
+        }))
     }
 }
 

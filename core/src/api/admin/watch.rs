@@ -120,9 +120,10 @@ impl Pd {
         path: &str,
         from: Option<i64>,
     ) -> Result<Watch<MetadataChange>> {
-        let path = match path.is_empty() {
-            true => GLOBAL_CONFIG_PATH,
-            false => path,
+        let path = if path.is_empty() {
+            GLOBAL_CONFIG_PATH
+        } else {
+            path
         };
         let request = LoadGlobalConfigRequest {
             config_path: path.into(),
@@ -158,7 +159,8 @@ impl Pd {
     /// Harmless.
     pub async fn watch_gc_safe_points(&self, from: Option<i64>) -> Result<Watch<SafePointChange>> {
         let watch = counted!(self.handle, LABEL, LOCATE_MS, |call| {
-            let (pd, from) = (&self.handle.cluster.pd, check_revision(from)?);
+            let pd = &self.handle.cluster.pd;
+            let from = check_revision(from)?;
             Ok(self.watch(pd.safe_points_position(call, from).await?, Some))
         });
         boxed(watch).await
@@ -176,7 +178,8 @@ impl Pd {
             if range.is_empty() || range.end().is_some_and(|end| **end == [0]) {
                 return Err(Error::invalid_argument("the range to watch is empty"));
             }
-            let (pd, from) = (&self.handle.cluster.pd, check_revision(from)?);
+            let pd = &self.handle.cluster.pd;
+            let from = check_revision(from)?;
             if let Some(load) = load {
                 pd.send_checked(call, load.into()).await?;
             }
@@ -189,7 +192,8 @@ impl Pd {
         position: P,
         convert: fn(P::Change) -> Option<T>,
     ) -> Watch<T> {
-        let (driver, cluster) = (self.handle.driver.clone(), self.handle.cluster.clone());
+        let driver = self.handle.driver.clone();
+        let cluster = self.handle.cluster.clone();
         let call_options = self.handle.call_options.clone();
         let watcher = Watcher::new(driver, cluster.pd.clone(), call_options, position);
         let batches = stream::unfold(Some((watcher, cluster)), move |state| async move {

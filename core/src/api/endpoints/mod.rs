@@ -203,6 +203,7 @@ mod tests {
         let pd = Endpoints::from(["pd0:2379", "pd1:2379, HTTPS://pd2:2379"]);
         let error = pd.clone().parse().unwrap_err().to_string();
         assert!(error.contains("https://pd2:2379\" asks for TLS"), "{error}");
-        assert_eq!(pd.with_tls(true).parse().unwrap().0.len(), 3);
+        let (addresses, _) = pd.with_tls(true).parse().unwrap();
+        assert_eq!(addresses.len(), 3);
     }
 }

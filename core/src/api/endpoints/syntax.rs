@@ -23,12 +23,9 @@ pub(super) fn parse(texts: &[String]) -> Result<AddressList> {
     let text = texts.join(",");
     // Before the text is split, since a password can contain any separator.
     if let Some(at) = end_of_user(&text) {
-        return Err(Error::invalid_argument(match text[..at].contains('?') {
-            true => format!("a PD endpoint has `@` in a parameter, or after a password; remove it: {KNOWN}"),
-            false => "a PD endpoint has a user name or password before `@`; remove them, since PD identifies clients by \
-                      TLS certificates (Config::with_tls)".into(),
-        }));
+        return Err(Error::invalid_argument(user_problem(&text[..at])));
     }
+
     let mut list = AddressList::default();
     // Editors on Windows put a byte order mark at the start of a file.
     let entries = text.trim_start_matches('\u{feff}').split(',');
@@ -39,40 +36,47 @@ pub(super) fn parse(texts: &[String]) -> Result<AddressList> {
         entries.into_iter().map(move |entry| (entry, may_name_host))
     });
     for (index, (entry, may_name_host)) in entries.enumerate() {
-        let (entry, fragment) = split(entry, '#');
-        let (text, query) = split(entry, '?');
-        let (address, path) = match text.is_empty() && index > 0 {
-            // The parameters follow a trailing comma.
-            true => (Ok(None), None),
-            false => {
-                let (address, path) = address(text.trim(), may_name_host);
-                (address.map(Some), path)
-            }
-        };
-        let keyspaces = keyspaces(query.unwrap_or_default());
-        let problems = [
-            address.as_ref().err().cloned(),
-            path.map(path_problem),
-            keyspaces.as_ref().err().cloned(),
-            fragment.map(|_| "has a fragment; remove `#` and the text after it".to_owned()),
-        ];
-        let problems: Vec<String> = problems.into_iter().flatten().collect();
-        if !problems.is_empty() {
-            let name = match &address {
-                Ok(Some(address)) => format!("{address:?}"),
-                _ => format!("number {}", index + 1),
-            };
-            let problems = problems.join(". It also ");
-            return Err(Error::invalid_argument(format!(
-                "PD endpoint {name} {problems}"
-            )));
-        }
-        list.addresses.extend(address.unwrap_or_default());
-        for keyspace in keyspaces.unwrap_or_default() {
-            list.keyspace = one_of(list.keyspace, Some(keyspace))?;
-        }
+        add_entry(&mut list, index, entry, may_name_host)?;
     }
     Ok(list)
+}
+
+/// Adds the address and the keyspace of one entry. The error names all problems of the entry.
+fn add_entry(list: &mut AddressList, index: usize, entry: &str, may_name_host: bool) -> Result<()> {
+    let (entry, fragment) = split(entry, '#');
+    let (text, query) = split(entry, '?');
+    let (address, path) = if text.is_empty() && index > 0 {
+        // The parameters follow a trailing comma.
+        (Ok(None), None)
+    } else {
+        let (address, path) = address(text.trim(), may_name_host);
+        (address.map(Some), path)
+    };
+    let keyspaces = keyspaces(query.unwrap_or_default());
+
+    let problems = [
+        address.as_ref().err().cloned(),
+        path.map(path_problem),
+        keyspaces.as_ref().err().cloned(),
+        fragment.map(|_| "has a fragment; remove `#` and the text after it".to_owned()),
+    ];
+    let problems: Vec<String> = problems.into_iter().flatten().collect();
+    if !problems.is_empty() {
+        let name = match &address {
+            Ok(Some(address)) => format!("{address:?}"),
+            _ => format!("number {}", index + 1),
+        };
+        let problems = problems.join(". It also ");
+        return Err(Error::invalid_argument(format!(
+            "PD endpoint {name} {problems}"
+        )));
+    }
+
+    list.addresses.extend(address.unwrap_or_default());
+    for keyspace in keyspaces.unwrap_or_default() {
+        list.keyspace = one_of(list.keyspace.take(), Some(keyspace))?;
+    }
+    Ok(())
 }
 
 fn split(text: &str, separator: char) -> (&str, Option<&str>) {
@@ -96,11 +100,15 @@ fn end_of_user(text: &str) -> Option<usize> {
 fn split_at_spaces(text: &str) -> Vec<&str> {
     let is_address = |text: &str| {
         let text = text.split(['?', '#']).next().unwrap_or_default();
-        address(text.trim(), false).0.is_ok()
+        let (parsed, _path) = address(text.trim(), false);
+        parsed.is_ok()
     };
-    let (text, mut entries, mut start) = (text.trim(), Vec::new(), 0);
+    let text = text.trim();
+    let mut entries = Vec::new();
+    let mut start = 0;
     for (at, _) in text.match_indices(char::is_whitespace) {
-        let (before, after) = (text[start..at].trim(), text[at..].trim_start());
+        let before = text[start..at].trim();
+        let after = text[at..].trim_start();
         let word = after.split_whitespace().next().unwrap_or_default();
         let is_within = before.is_empty()
             || before.ends_with(['?', '&', '=']) && !is_address(word)
@@ -111,7 +119,10 @@ fn split_at_spaces(text: &str) -> Vec<&str> {
             start = at;
         }
     }
-    entries.extend(Some(text[start..].trim()).filter(|last| !last.is_empty()));
+    let last = text[start..].trim();
+    if !last.is_empty() {
+        entries.push(last);
+    }
     entries
 }
 
@@ -135,12 +146,14 @@ fn without_scheme(text: &str) -> Result<(&'static str, &str), String> {
         let is_scheme = ["tikv", "http", "https"].contains(&&*first.to_ascii_lowercase());
         // `tikv:2379` is a host and a port.
         let has_host = rest.starts_with("//") || rest.matches(':').count() > 1;
-        return match is_scheme && has_host {
-            true => Err(format!("lacks `://` after its scheme; write {first}://")),
-            false => Ok(("", text)),
+        return if is_scheme && has_host {
+            Err(format!("lacks `://` after its scheme; write {first}://"))
+        } else {
+            Ok(("", text))
         };
     };
-    let (scheme, rest) = (scheme.trim(), rest.trim_start());
+    let scheme = scheme.trim();
+    let rest = rest.trim_start();
     match &*scheme.to_ascii_lowercase() {
         "tikv" if rest.contains("://") && !rest.to_ascii_lowercase().starts_with("tikv://") => {
             without_scheme(rest)
@@ -160,11 +173,15 @@ fn without_scheme(text: &str) -> Result<(&'static str, &str), String> {
 }
 
 fn check_authority(authority: &str, may_name_host: bool) -> Result<(), String> {
-    let ipv6 = |host: &str| split(host, '%').0.parse::<Ipv6Addr>().is_ok();
+    let is_ipv6 = |host: &str| {
+        let (address, _zone) = split(host, '%');
+        address.parse::<Ipv6Addr>().is_ok()
+    };
     let is_allowed = |c: char| is_plain(c) || ":[]%".contains(c);
     if let Some(other) = authority.chars().find(|c| !is_allowed(*c)) {
         return Err(character_problem(other));
     }
+
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !authority.ends_with(']') => (host, port),
         _ => (authority, ""),
@@ -172,9 +189,9 @@ fn check_authority(authority: &str, may_name_host: bool) -> Result<(), String> {
     let inside = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
     let problem = if host.is_empty() {
         "has no host; write host:port, as in 127.0.0.1:2379".into()
-    } else if ipv6(authority) || ipv6(host) {
+    } else if is_ipv6(authority) || is_ipv6(host) {
         "is an IPv6 address without brackets; write [address]:port, as in [::1]:2379".into()
-    } else if host.contains(['[', ']']) && !inside.is_some_and(ipv6) {
+    } else if host.contains(['[', ']']) && !inside.is_some_and(is_ipv6) {
         "has brackets around something other than an IPv6 address; write host:port,host:port".into()
     } else if inside.is_none() && host.contains(':') {
         "has more than one colon; write host:port,host:port".into()
@@ -192,6 +209,17 @@ fn check_authority(authority: &str, may_name_host: bool) -> Result<(), String> {
     Err(problem)
 }
 
+/// The error message for an `@` that follows the text `before`.
+fn user_problem(before: &str) -> String {
+    if before.contains('?') {
+        format!("a PD endpoint has `@` in a parameter, or after a password; remove it: {KNOWN}")
+    } else {
+        "a PD endpoint has a user name or password before `@`; remove them, since PD identifies \
+         clients by TLS certificates (Config::with_tls)"
+            .into()
+    }
+}
+
 fn character_problem(character: char) -> String {
     let next_step = match character {
         '"' | '\'' | '`' | '“' | '”' | '‘' | '’' => "remove the quotes",
@@ -203,9 +231,10 @@ fn character_problem(character: char) -> String {
 }
 
 fn path_problem(path: &str) -> String {
-    let path = match path.chars().all(|c| is_plain(c) || c == '/') {
-        true => format!("the path \"/{path}\""),
-        false => "a path".into(),
+    let path = if path.chars().all(|c| is_plain(c) || c == '/') {
+        format!("the path \"/{path}\"")
+    } else {
+        "a path".into()
     };
     format!(
         "has {path} after the port; remove it, and separate applications with `?keyspace=name` or with key prefixes"
@@ -217,7 +246,8 @@ fn keyspaces(query: &str) -> Result<Vec<Keyspace>, String> {
     let mut keyspaces = Vec::new();
     for parameter in query.split('&').filter(|it| !it.trim().is_empty()) {
         let (name, given) = split(parameter, '=');
-        let (name, value) = (name.trim(), given.unwrap_or_default().trim());
+        let name = name.trim();
+        let value = given.unwrap_or_default().trim();
         match name {
             // For client-go, this means no keyspace.
             "keyspaceName" if value.is_empty() => {}
@@ -280,8 +310,11 @@ fn decode(value: &str) -> Option<String> {
     let mut bytes = Vec::from(parts.next()?);
     for part in parts {
         let (hex, rest) = part.split_at_checked(2)?;
-        let is_hex = hex.bytes().all(|digit| digit.is_ascii_hexdigit());
-        bytes.push(u8::from_str_radix(hex, 16).ok().filter(|_| is_hex)?);
+        // `from_str_radix` would accept a leading `+`.
+        if !hex.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return None;
+        }
+        bytes.push(u8::from_str_radix(hex, 16).ok()?);
         bytes.extend(rest.bytes());
     }
     String::from_utf8(bytes).ok()
@@ -300,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_accepted_as_people_write_them() {
+    fn schemes_separators_and_whitespace_are_normalized() {
         for (text, addresses) in [
             ("", ""),
             (" , ", ""),

@@ -14,7 +14,7 @@ use crate::txn::gc::Collector;
 use crate::txn::gc::barriers::renewal_interval;
 
 /// The delay after a failed renewal.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A GC barrier, which protects the versions that a long-lived snapshot needs, such as that of a
 /// backup. From [`Gc::barrier`](super::Gc::barrier). (client-go: `SetGCBarrier`)
@@ -81,25 +81,29 @@ impl Barrier {
     ) -> Result<Self> {
         // Restores the barrier that a failed or dropped request may have replaced.
         let restore = OnDrop(|| {
-            let (gc, name) = (gc.clone().without_deadline(), name.to_owned());
-            // If it fails, the next renewal does it.
+            let gc = gc.clone().without_deadline();
+            let name = name.to_owned();
+            // If this request fails, the next renewal restores the barrier.
             Runtime::new(gc.handle.driver.clone())
                 .spawn(async move { gc.restore_barrier(&name).await });
         });
         let permit = gc.set_barrier(name, at, ttl).await?;
         std::mem::forget(restore);
+
         let (renewals, registration) = AbortHandle::new_pair();
         let guard = gc.barriers.register(name, renewals.clone(), at, ttl);
         let gc = gc.without_deadline();
         let runtime = Runtime::new(gc.handle.driver.clone());
         if let Some(guard) = guard {
-            let (gc, running) = (gc.clone(), gc.handle.cluster.background.enter());
+            let gc = gc.clone();
+            let running = gc.handle.cluster.background.enter();
             runtime.spawn(async move {
                 let _held = (permit, running);
-                // If it fails, the guard expires.
+                // If the removal fails, the barrier at the old timestamp expires.
                 let _ = gc.delete_barrier(&guard).await;
             });
         }
+
         let (held, until_left) = AbortHandle::new_pair();
         let renew = Abortable::new(renew(gc.clone(), name.to_owned(), at, ttl), until_left);
         runtime.spawn(Abortable::new(renew, registration));
@@ -126,7 +130,8 @@ impl Barrier {
     /// ```
     /// # use std::time::Duration;
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-    /// let (at, ttl) = (client.current_timestamp().await?, Duration::from_secs(3600));
+    /// let at = client.current_timestamp().await?;
+    /// let ttl = Duration::from_secs(3600);
     /// // Another process has an hour to set a barrier with this name and continue.
     /// client.gc().barrier("export/7", at, ttl).await?.leave();
     /// # Ok(())
@@ -140,8 +145,10 @@ impl Barrier {
 
 impl Drop for Barrier {
     fn drop(&mut self) {
-        let (gc, name) = (self.gc.clone(), std::mem::take(&mut self.name));
-        let (renewals, is_left) = (self.renewals.clone(), self.held.is_aborted());
+        let gc = self.gc.clone();
+        let name = std::mem::take(&mut self.name);
+        let renewals = self.renewals.clone();
+        let is_left = self.held.is_aborted();
         // Closing the client waits for this.
         let running = gc.handle.cluster.background.enter();
         Runtime::new(self.gc.handle.driver.clone()).spawn(async move {
@@ -172,7 +179,7 @@ async fn renew(mut gc: Collector, name: String, at: Timestamp, ttl: Duration) {
                     let event = Event::BarrierLost { name, cause };
                     return gc.handle.driver.report(&event);
                 }
-                interval.min(RETRY)
+                interval.min(RETRY_INTERVAL)
             }
         };
     }

@@ -158,7 +158,8 @@ impl Gc {
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
     /// // Protects a long transaction until it has ended.
     /// let txn = client.begin().await?;
-    /// let (at, ttl) = (txn.start_timestamp(), Duration::from_secs(600));
+    /// let at = txn.start_timestamp();
+    /// let ttl = Duration::from_secs(600);
     /// let barrier = client.gc().barrier(&format!("report at {at}"), at, ttl).await?;
     /// let orders = txn.scan("order/".."order0").count().await?;
     /// txn.put("report/orders", orders.to_string()).await?;
@@ -188,9 +189,8 @@ impl Gc {
                 && let Ok(safe_point) = gc.state().await.map(|state| state.txn_safe_point)
                 && safe_point > at
             {
-                let start_ts = at;
                 return Err(Error::SnapshotTooOld {
-                    start_ts,
+                    start_ts: at,
                     safe_point,
                 });
             }
@@ -218,7 +218,8 @@ impl Gc {
     /// # }
     /// ```
     pub fn delete_range<'t>(&self, range: impl Into<KeyRange>) -> RangeTask<'t> {
-        let (gc, handle) = (self.collector.for_steps(), self.collector.handle.clone());
+        let gc = self.collector.for_steps();
+        let handle = self.collector.handle.clone();
         let task: PartTask<'t> = Box::new(move |part, deadline| {
             let mut handle = gc.handle.clone();
             handle.options_mut().until = deadline;
@@ -234,7 +235,8 @@ impl Gc {
         });
         RangeTask::new(
             handle,
-            ("delete-range", RangeTimeout::EndsTasks),
+            "delete-range",
+            RangeTimeout::EndsTasks,
             range.into(),
             task,
         )
@@ -281,39 +283,43 @@ impl Gc {
     /// Has no type parameters, so it is compiled once.
     fn destroy(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         let handle = &self.collector.handle;
-        boxed(counted!(
-            handle,
-            "unsafe_destroy_range",
-            UNLIMITED,
-            |call| {
-                // TiKV crashes if one of the two bounds is empty. In a keyspace none is.
-                let range = match self.collector.handle.cluster.pd.codec().keyspace() {
-                    Some(_) => range,
-                    None => range.intersect(&("\0"..).into()),
-                };
-                if range.is_empty() {
-                    return Ok(());
-                }
-                let mut gc = self.collector.for_steps().with_one_deadline();
-                let handle = gc.handle.clone();
-                let driver = handle.driver.clone();
-                let failed = |step| driver.measure(&AdminMeasure::DestroyRangeFailed(step).into());
-                let stores = Regions::new(handle).stores().await;
-                let stores = stores.inspect_err(|_| failed("get_stores"))?;
-                let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
-                let config = &mut gc.handle.options_mut().config;
-                Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
-                let destroyed = stores.map(|store| destroy_on(&gc, call, store.id, &range));
-                let ended = join_all(destroyed).await;
-                let errors = ended.iter().filter(|it| it.is_err());
-                errors.for_each(|_| failed("send"));
-                ended.into_iter().collect()
+        let label = "unsafe_destroy_range";
+        boxed(counted!(handle, label, UNLIMITED, |call| {
+            self.destroy_on_all_stores(call, range).await
+        }))
+    }
+
+    async fn destroy_on_all_stores(&self, call: &Call<'_>, range: KeyRange) -> Result<()> {
+        // TiKV crashes if one of the two bounds is empty. In a keyspace none is.
+        let range = match self.collector.handle.cluster.pd.codec().keyspace() {
+            Some(_) => range,
+            None => range.intersect(&("\0"..).into()),
+        };
+        if range.is_empty() {
+            return Ok(());
+        }
+
+        let mut gc = self.collector.for_steps().with_one_deadline();
+        let driver = gc.handle.driver.clone();
+        let count_failure = |step| driver.measure(&AdminMeasure::DestroyRangeFailed(step).into());
+        let stores = Regions::new(gc.handle.clone()).stores().await;
+        let stores = stores.inspect_err(|_| count_failure("get_stores"))?;
+        let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
+
+        let config = &mut gc.handle.options_mut().config;
+        Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
+        let requests = stores.map(|store| destroy_on(&gc, call, store.id, &range));
+        let results = join_all(requests).await;
+        for result in &results {
+            if result.is_err() {
+                count_failure("send");
             }
-        ))
+        }
+        results.into_iter().collect()
     }
 }
 
-/// Destroys a range on one store. That is safe to repeat, which a call with a timeout does.
+/// Destroys a range on one store. The request is idempotent, so a call with a timeout retries it.
 async fn destroy_on(gc: &Collector, call: &Call<'_>, store: u64, range: &KeyRange) -> Result<()> {
     let mut call = call.step(budget::READ_MS);
     loop {

@@ -15,6 +15,9 @@ use crate::dispatch::{OnProgress, Progress};
 use crate::txn::gc::GcReport;
 use crate::txn::timestamps::before;
 
+/// The default of [`GcRun::concurrency`].
+const DEFAULT_CONCURRENCY: usize = 8;
+
 impl Gc {
     /// Collects garbage once, which takes at least 100 s. See [`GcRun`].
     ///
@@ -43,7 +46,7 @@ impl Gc {
         GcRun {
             gc: self.clone(),
             target,
-            concurrency: 8,
+            concurrency: DEFAULT_CONCURRENCY,
             in_all_keyspaces: false,
             on_progress: Box::new(|_| ()),
         }
@@ -58,7 +61,9 @@ impl Gc {
         let from = urls.join(",").into();
         let pd = Endpoints::from(urls).with_tls(has_tls);
         let mut client = TransactionClient::connect_on(handle.driver.clone(), pd, config).await?;
-        let (expected, got) = (handle.cluster.pd.cluster_id(), client.cluster_id());
+
+        let expected = handle.cluster.pd.cluster_id();
+        let got = client.cluster_id();
         if got != expected {
             return Err(Error::ClusterIdMismatch {
                 expected,
@@ -163,6 +168,7 @@ impl GcRun {
         if !(self.in_all_keyspaces && cluster.pd.is_in_shared_keyspace()) {
             return self.collect().await;
         }
+
         let round = async {
             self.gc = self.gc.without_keyspace().await?;
             self.collect().await
@@ -184,9 +190,11 @@ impl GcRun {
                 return Err(Error::invalid_argument(message));
             }
         };
+
         let ranges = gc.ranges().await?;
         let advanced = gc.advance(target).await;
-        if let (Err(Error::Pd { .. }), Target::At(start_ts)) = (&advanced, self.target)
+        if let Err(Error::Pd { .. }) = &advanced
+            && let Target::At(start_ts) = self.target
             && let safe_point = gc.state().await?.txn_safe_point
             && safe_point > start_ts
         {

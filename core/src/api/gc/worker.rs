@@ -13,7 +13,7 @@ use crate::telemetry::metrics::AdminMeasure;
 use crate::txn::gc::schedule::{INTERVAL, run_if_due};
 
 /// The retry interval after a failed round.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Collects garbage every ten minutes until it is dropped, from [`Gc::worker`]: versions older than
 /// `keep` are removed, as by [`GcRun`](super::GcRun).
@@ -51,7 +51,8 @@ impl Gc {
         let gc = self.collector.for_steps().without_deadline();
         let runtime = Runtime::new(gc.handle.driver.clone());
         let work = async move {
-            let (driver, mut unfinished) = (&gc.handle.driver, None);
+            let driver = &gc.handle.driver;
+            let mut unfinished = None;
             let gauge = |is_running| driver.measure(&AdminMeasure::GcWorker { is_running }.into());
             gauge(true);
             let _running = OnDrop(|| gauge(false));
@@ -62,7 +63,7 @@ impl Gc {
                     Err(Error::Closed) => return,
                     Err(cause) => {
                         driver.report(&Event::GcFailed { cause });
-                        RETRY
+                        RETRY_INTERVAL
                     }
                 };
                 gc.handle.sleep(began + delay - driver.now()).await;
