@@ -104,7 +104,7 @@ pub struct IterAt<'a> {
 }
 
 impl<'a> IterAt<'a> {
-    fn show(&self, id: EntryId) -> Option<(&'a [u8], &'a [u8])> {
+    fn visible_pair(&self, id: EntryId) -> Option<(&'a [u8], &'a [u8])> {
         let record = self.buffer.record_at(id, self.position)?;
         Some((self.buffer.table.key(id), self.buffer.log.value(record)?))
     }
@@ -116,7 +116,7 @@ impl<'a> Iterator for IterAt<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let id = self.range.next()?;
-            if let Some(pair) = self.show(id) {
+            if let Some(pair) = self.visible_pair(id) {
                 return Some(pair);
             }
         }
@@ -127,7 +127,7 @@ impl DoubleEndedIterator for IterAt<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         loop {
             let id = self.range.next_back()?;
-            if let Some(pair) = self.show(id) {
+            if let Some(pair) = self.visible_pair(id) {
                 return Some(pair);
             }
         }

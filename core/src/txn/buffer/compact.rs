@@ -26,7 +26,8 @@ impl MemBuffer {
     /// Frees all values that no stage or checkpoint needs.
     #[cfg(test)]
     pub(super) fn compact(&mut self) {
-        self.keep_records(&needed_records(&self.log, &self.boundaries()).0);
+        let (is_needed, _) = needed_records(&self.log, &self.boundaries());
+        self.keep_records(&is_needed);
     }
 
     fn boundaries(&self) -> Vec<RecordIndex> {
@@ -68,8 +69,10 @@ impl MemBuffer {
 
 /// Returns for each record whether it is needed, and the bytes of the others. `boundaries` ascend.
 fn needed_records(log: &ValueLog, boundaries: &[RecordIndex]) -> (Vec<bool>, usize) {
-    let (mut is_needed, mut unneeded_bytes) = (vec![true; log.end() as usize], 0);
-    let (mut boundaries, mut last_boundary) = (boundaries.iter().peekable(), 0);
+    let mut is_needed = vec![true; log.end() as usize];
+    let mut unneeded_bytes = 0;
+    let mut boundaries = boundaries.iter().peekable();
+    let mut last_boundary = 0;
     for at in 0..log.end() {
         while let Some(boundary) = boundaries.next_if(|boundary| **boundary <= at) {
             last_boundary = *boundary;

@@ -4,7 +4,7 @@ use super::MemBuffer;
 use crate::base::{Key, KeyRange, Timestamp};
 use crate::plant;
 
-/// The most ranges. Each put is compared with all of them.
+/// The maximum number of ranges. Each put is compared with all of them.
 const RANGES_MAX: usize = 16;
 
 /// Ranges without a row in the union of the buffer and one version.
@@ -16,12 +16,13 @@ pub(super) struct EmptiedRanges {
 
 impl EmptiedRanges {
     fn add(&mut self, range: &KeyRange, only_extends: bool) {
-        if range.is_empty() || only_extends && !self.ranges.iter().any(|it| touch(it, range)) {
+        if range.is_empty() || (only_extends && !self.ranges.iter().any(|it| touch(it, range))) {
             return;
         }
         // A key of a page would keep the whole response in memory.
         let copy = |key: &Key| Key::from(&key[..]);
-        let (mut start, mut end) = (copy(range.start()), range.end().map(copy));
+        let mut start = copy(range.start());
+        let mut end = range.end().map(copy);
         for other in self.ranges.extract_if(.., |other| touch(other, range)) {
             start = start.min(other.start().clone());
             end = end.zip(other.end().cloned()).map(|(a, b)| a.max(b));
@@ -29,23 +30,26 @@ impl EmptiedRanges {
         self.push(KeyRange::new(start, end));
     }
 
-    /// Takes out a key that may have a row now.
+    /// Excludes a key that may have a row now.
     pub(super) fn remove(&mut self, key: &[u8]) {
         if let Some(index) = self.ranges.iter().position(|range| range.contains(key)) {
-            let (range, key) = (self.ranges.remove(index), Key::from(key));
+            let range = self.ranges.remove(index);
+            let key = Key::from(key);
             self.push(KeyRange::new(key.next(), range.end().cloned()));
             self.push(KeyRange::new(range.start(), Some(key)));
         }
     }
 
-    /// Takes out a key whose write was undone.
+    /// Excludes a key whose write was undone.
     pub(super) fn undo(&mut self, key: &[u8]) {
         plant!(SkipUndoneDeletions => return);
         self.remove(key);
     }
 
     fn push(&mut self, range: KeyRange) {
-        self.ranges.extend((!range.is_empty()).then_some(range));
+        if !range.is_empty() {
+            self.ranges.push(range);
+        }
         if self.ranges.len() > RANGES_MAX {
             self.ranges.remove(0);
         }
@@ -85,7 +89,8 @@ mod tests {
 
     #[test]
     fn ranges_join_and_are_split_by_puts_and_undos() {
-        let (mut buffer, version) = (MemBuffer::new(), Timestamp::ZERO);
+        let mut buffer = MemBuffer::new();
+        let version = Timestamp::ZERO;
         let checkpoint = buffer.checkpoint();
         buffer.delete(b"e").unwrap();
         for (range, has_writes) in [("d".."f", true), ("x".."y", false), ("a".."d", false)] {

@@ -55,6 +55,9 @@ impl KeyFlags {
         .union(Self::NEED_CONSTRAINT_CHECK_IN_PREWRITE)
         .union(Self::LOCKED_IN_SHARE_MODE);
 
+    /// The bits of all flags.
+    const DEFINED_BITS: u16 = 0x3FFF;
+
     /// The bits. Bits 14 and 15 are never set.
     pub const fn bits(self) -> u16 {
         self.0
@@ -62,7 +65,7 @@ impl KeyFlags {
 
     /// The flags with these bits; undefined bits are dropped.
     pub const fn from_bits(bits: u16) -> Self {
-        KeyFlags(bits & 0x3FFF)
+        KeyFlags(bits & Self::DEFINED_BITS)
     }
 
     /// Whether all of `flags` are set.
@@ -111,14 +114,16 @@ impl KeyFlags {
 
     /// The transaction's assertion about the key.
     pub const fn assertion(self) -> Assertion {
-        match (
-            self.contains(Self::ASSERT_EXIST),
-            self.contains(Self::ASSERT_NOT_EXIST),
-        ) {
-            (false, false) => Assertion::None,
-            (true, false) => Assertion::Exists,
-            (false, true) => Assertion::NotExists,
-            (true, true) => Assertion::Unknown,
+        let exists = self.contains(Self::ASSERT_EXIST);
+        let not_exists = self.contains(Self::ASSERT_NOT_EXIST);
+        if exists && not_exists {
+            Assertion::Unknown
+        } else if exists {
+            Assertion::Exists
+        } else if not_exists {
+            Assertion::NotExists
+        } else {
+            Assertion::None
         }
     }
 
@@ -228,7 +233,7 @@ pub enum FlagOp {
 }
 
 impl FlagOp {
-    /// The bits it clears, then the bits it sets.
+    /// Returns the flags that the operation clears, and the flags that it sets.
     const fn effect(self) -> (KeyFlags, KeyFlags) {
         use KeyFlags as F;
         const PRESUME: KeyFlags = F::PRESUME_NOT_EXISTS.union(F::NEED_CHECK_EXISTS);
@@ -338,21 +343,24 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn derived_reads() {
+    fn the_accessors_reflect_the_applied_operations() {
         // The reads are: presumed absent, locked, locked in share mode.
         let check = |ops: &[FlagOp], assertion, reads: [bool; 3]| {
             let flags = KeyFlags::EMPTY.apply(ops);
             assert_eq!(flags.assertion(), assertion, "{ops:?}");
             let is_asserted = assertion != Assertion::None;
             assert_eq!(flags.has_assertion(), is_asserted, "{ops:?}");
-            let (locked, shared) = (flags.is_locked(), flags.is_locked_in_share_mode());
+            let locked = flags.is_locked();
+            let shared = flags.is_locked_in_share_mode();
             assert_eq!(
                 [flags.presumes_not_exists(), locked, shared],
                 reads,
                 "{ops:?}"
             );
         };
-        let (none, nothing, presumed) = (Assertion::None, [false; 3], [true, false, false]);
+        let none = Assertion::None;
+        let nothing = [false; 3];
+        let presumed = [true, false, false];
         check(&[], none, nothing);
         check(&[SetAssertExist], Assertion::Exists, nothing);
         check(&[SetAssertNotExist], Assertion::NotExists, nothing);

@@ -1,4 +1,4 @@
-//! Iteration in key order: iterators that borrow it, cursors that do not.
+//! Iteration in key order: iterators, which borrow the buffer, and cursors, which do not.
 //!
 //! The borrow checker keeps an [`Iter`] from outliving a write. An application that waits between
 //! two pages can't hold a borrow: its [`Cursor`] stores its position, and detects that the buffer
@@ -30,9 +30,10 @@ impl MemBuffer {
     fn iter_entries(&self, range: &KeyRange, flags_only: bool) -> Iter<'_> {
         Iter {
             buffer: self,
-            range: match flags_only {
-                true => self.index.range(&self.table, range),
-                false => self.index.range_of_values(&self.table, range),
+            range: if flags_only {
+                self.index.range(&self.table, range)
+            } else {
+                self.index.range_of_values(&self.table, range)
             },
             flags_only,
         }
@@ -86,6 +87,7 @@ impl MemBuffer {
         if cursor.finished {
             return Ok(Vec::new());
         }
+
         let mut ids = self.index.range_of_values(&self.table, &cursor.rest);
         let mut page = Vec::new();
         let mut last = None;
@@ -103,11 +105,13 @@ impl MemBuffer {
                 Some(position) => self.record_at(id, position),
             };
             if let Some(at) = head {
-                let (key, value) = (self.key_of(id), self.log.written(at));
+                let key = self.key_of(id);
+                let value = self.log.written(at);
                 page.push(Write { key, value });
                 last = Some(id);
             }
         }
+
         if let Some(id) = last {
             cursor.move_past(self.table.key(id));
         }
@@ -244,7 +248,7 @@ pub struct Iter<'a> {
 }
 
 impl<'a> Iter<'a> {
-    fn show(&self, id: EntryId) -> Option<Entry<'a>> {
+    fn visible_entry(&self, id: EntryId) -> Option<Entry<'a>> {
         let slot = self.buffer.table.slot(id);
         let shown = slot.head().is_some() || (self.flags_only && !slot.is_dead());
         shown.then_some(Entry {
@@ -260,7 +264,7 @@ impl<'a> Iterator for Iter<'a> {
     fn next(&mut self) -> Option<Entry<'a>> {
         loop {
             let id = self.range.next()?;
-            if let Some(entry) = self.show(id) {
+            if let Some(entry) = self.visible_entry(id) {
                 return Some(entry);
             }
         }
@@ -271,7 +275,7 @@ impl DoubleEndedIterator for Iter<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         loop {
             let id = self.range.next_back()?;
-            if let Some(entry) = self.show(id) {
+            if let Some(entry) = self.visible_entry(id) {
                 return Some(entry);
             }
         }

@@ -109,29 +109,29 @@ impl ValueLog {
     /// The value at `at`, empty for a deletion; `None` once the values are discarded.
     pub(super) fn value(&self, at: RecordIndex) -> Option<&[u8]> {
         let record = self.record(at);
-        match (self.discarded, record.value_len()) {
-            (true, _) => None,
-            (false, 0) => Some(&[]),
-            (false, len) => Some(self.values.slice(record.offset, len)),
+        match record.value_len() {
+            _ if self.discarded => None,
+            0 => Some(&[]),
+            len => Some(self.values.slice(record.offset, len)),
         }
     }
 
     /// As [`ValueLog::value`], but returns an owned value.
     pub(super) fn value_bytes(&self, at: RecordIndex) -> Option<Bytes> {
         let record = self.record(at);
-        match (self.discarded, record.value_len()) {
-            (true, _) => None,
-            (false, 0) => Some(Bytes::new()),
-            (false, len) => Some(self.values.bytes(record.offset, len)),
+        match record.value_len() {
+            _ if self.discarded => None,
+            0 => Some(Bytes::new()),
+            len => Some(self.values.bytes(record.offset, len)),
         }
     }
 
     /// The value at `at`, `None` for a deletion. The values must not be discarded.
     pub(super) fn written(&self, at: RecordIndex) -> Option<Bytes> {
-        match self.record(at).is_deletion() {
-            true => None,
-            false => self.value_bytes(at),
+        if self.record(at).is_deletion() {
+            return None;
         }
+        self.value_bytes(at)
     }
 
     /// As [`ValueLog::written`], to be pushed to another log.

@@ -42,11 +42,16 @@ pub fn overlay_batch(keys: &[Key], buffered: Vec<Option<Bytes>>) -> (Vec<Overlay
 /// The keys that the transaction has not written, each once, in the order given.
 pub(crate) fn unwritten(keys: &[Key], verdicts: &[Overlay]) -> Vec<Key> {
     let mut seen = BTreeSet::new();
-    keys.iter()
-        .zip(verdicts)
-        .filter(|(key, verdict)| **verdict == Overlay::Unknown && seen.insert(*key))
-        .map(|(key, _)| key.clone())
-        .collect()
+    let mut unwritten = Vec::new();
+    for (key, verdict) in keys.iter().zip(verdicts) {
+        if *verdict == Overlay::Unknown {
+            let is_new = seen.insert(key);
+            if is_new {
+                unwritten.push(key.clone());
+            }
+        }
+    }
+    unwritten
 }
 
 /// The next step of a merge, for the first buffered entry and the first row of the snapshot.
@@ -66,30 +71,38 @@ pub(super) enum MergeStep {
     DropBoth,
 }
 
-/// The rule of the union: a buffered key and whether it is deleted, a key of the snapshot, and
-/// the direction in which both are read.
+/// The key of a buffered write.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BufferedKey<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) is_deleted: bool,
+}
+
+/// Decides the next step from the next keys of the buffer and of the snapshot, in `direction`.
 pub(super) fn judge(
-    buffered: Option<(&[u8], bool)>,
+    buffered: Option<BufferedKey<'_>>,
     row: Option<&[u8]>,
     direction: Direction,
 ) -> MergeStep {
     use std::cmp::Ordering::{Equal, Greater, Less};
-    let ((_, deleted), order) = match (buffered, row) {
-        (None, None) => return MergeStep::Finished,
-        (None, Some(_)) => return MergeStep::ShowRow,
-        (Some(buffered), None) => (buffered, Less),
-        (Some(buffered), Some(row)) => (buffered, buffered.0.cmp(row)),
+
+    let Some(BufferedKey { key, is_deleted }) = buffered else {
+        return match row {
+            Some(_) => MergeStep::ShowRow,
+            None => MergeStep::Finished,
+        };
     };
-    let order = match (direction, row) {
-        (Direction::Reverse, Some(_)) => order.reverse(),
-        _ => order,
+    let order = match (row, direction) {
+        (None, _) => Less,
+        (Some(row), Direction::Forward) => key.cmp(row),
+        (Some(row), Direction::Reverse) => row.cmp(key),
     };
-    match (order, deleted) {
-        (Greater, _) => MergeStep::ShowRow,
-        (Equal, false) => MergeStep::ReplaceRow,
-        (Equal, true) => MergeStep::DropBoth,
-        (Less, false) => MergeStep::ShowBuffered,
-        (Less, true) => MergeStep::DropDeletion,
+    match order {
+        Greater => MergeStep::ShowRow,
+        Equal if is_deleted => MergeStep::DropBoth,
+        Equal => MergeStep::ReplaceRow,
+        Less if is_deleted => MergeStep::DropDeletion,
+        Less => MergeStep::ShowBuffered,
     }
 }
 
@@ -113,9 +126,10 @@ pub fn merge_writes(
     let mut rows = rows.into_iter().peekable();
     std::iter::from_fn(move || {
         loop {
-            let entry = buffered
-                .peek()
-                .map(|entry| (&*entry.key, entry.value.is_none()));
+            let entry = buffered.peek().map(|entry| BufferedKey {
+                key: &entry.key,
+                is_deleted: entry.value.is_none(),
+            });
             let verdict = judge(entry, rows.peek().map(|row| &**row.key()), direction);
             if matches!(verdict, MergeStep::ReplaceRow | MergeStep::DropBoth) {
                 rows.next();

@@ -39,7 +39,7 @@ impl StageHandle {
 #[doc(alias("IsSamePosition", "LessThan", "MemDBCheckpoint"))]
 pub struct Checkpoint {
     serial: u64,
-    /// Tells most checkpoints of other buffers apart.
+    /// Distinguishes it from most checkpoints of other buffers.
     first_position: RecordIndex,
 }
 
@@ -70,7 +70,7 @@ impl MemBuffer {
             return Ok(());
         }
         let depth = self.stages.len();
-        let Some(start) = self.stages.pop_if(|_| stage.0 == depth) else {
+        let Some(start) = self.stages.pop_if(|_| stage.depth() == depth) else {
             return Err(not_innermost("release", stage, depth));
         };
         self.write_seq += 1;
@@ -87,16 +87,19 @@ impl MemBuffer {
     /// [`Error::InvalidArgument`].
     pub fn cleanup(&mut self, stage: StageHandle) -> Result<()> {
         let depth = self.stages.len();
-        if stage.0 == 0 || stage.0 > depth {
+        if stage == StageHandle::NONE || stage.depth() > depth {
             return Ok(());
         }
-        if stage.0 < depth {
+        if stage.depth() < depth {
             return Err(not_innermost("clean up", stage, depth));
-        } else if self.is_closed {
-            return Err(Error::TransactionEnded);
-        } else if self.is_frozen {
-            return self.check_open();
         }
+        if self.is_closed {
+            return Err(Error::TransactionEnded);
+        }
+        if self.is_frozen {
+            return Err(Self::frozen());
+        }
+
         if let Some(start) = self.stages.pop() {
             self.undo_to(start);
         }
@@ -190,7 +193,10 @@ impl MemBuffer {
     ///
     /// Fails with [`Error::InvalidArgument`] if the stage is not open.
     pub fn inspect_stage(&self, stage: StageHandle) -> Result<StageEntries<'_>> {
-        let start = stage.0.checked_sub(1).and_then(|at| self.stages.get(at));
+        let start = stage
+            .depth()
+            .checked_sub(1)
+            .and_then(|at| self.stages.get(at));
         match start {
             Some(start) => Ok(StageEntries {
                 buffer: self,
@@ -199,7 +205,7 @@ impl MemBuffer {
             }),
             None => Err(Error::invalid_argument(format!(
                 "there is no stage {} to inspect, {} are open",
-                stage.0,
+                stage.depth(),
                 self.stages.len()
             ))),
         }
@@ -233,6 +239,7 @@ impl MemBuffer {
         if self.log.end() > position {
             self.undos.record(position);
         }
+
         let mut without_value = Vec::new();
         while self.log.end() > position {
             let Some(record) = self.log.pop() else { break };
@@ -256,6 +263,7 @@ impl MemBuffer {
                 }
             }
         }
+
         self.index.on_values_undone(&self.table, &without_value);
         let is_undone = |newest: &mut LiveCheckpoint| newest.position > position;
         while self.checkpoints.pop_if(is_undone).is_some() {}
@@ -310,6 +318,6 @@ impl<'a> Iterator for StageEntries<'a> {
 fn not_innermost(verb: &str, stage: StageHandle, depth: usize) -> Error {
     Error::invalid_argument(format!(
         "cannot {verb} stage {}: the innermost one is {depth}",
-        stage.0
+        stage.depth()
     ))
 }

@@ -40,20 +40,33 @@ impl UndoMark {
 /// The positions to which the value log was truncated.
 #[derive(Debug, Default)]
 pub(super) struct Undos {
-    /// The number of each undo and its position, both ascending. An undo replaces earlier ones that
-    /// went less far back.
-    lowest: Vec<(u64, RecordIndex)>,
+    /// Ascending by number and by position. An undo replaces earlier ones at its position or above.
+    lowest: Vec<LogTruncation>,
+}
+
+/// One undo.
+#[derive(Debug)]
+struct LogTruncation {
+    /// The number of undos up to and including this one.
+    number: u64,
+    position: RecordIndex,
 }
 
 impl Undos {
     pub(super) fn record(&mut self, position: RecordIndex) {
         let number = self.count() + 1;
-        while self.lowest.pop_if(|(_, to)| *to >= position).is_some() {}
-        self.lowest.push((number, position));
+        while self
+            .lowest
+            .last()
+            .is_some_and(|undo| undo.position >= position)
+        {
+            self.lowest.pop();
+        }
+        self.lowest.push(LogTruncation { number, position });
     }
 
     fn count(&self) -> u64 {
-        self.lowest.last().map_or(0, |(number, _)| *number)
+        self.lowest.last().map_or(0, |undo| undo.number)
     }
 }
 
@@ -71,8 +84,10 @@ impl MemBuffer {
     /// Whether a marked write may have been undone since.
     pub(crate) fn is_undone(&self, mark: UndoMark) -> bool {
         let lowest = &self.undos.lowest;
-        let later = lowest.partition_point(|(number, _)| *number <= mark.undos);
-        lowest.get(later).is_some_and(|(_, to)| *to < mark.end)
+        let later = lowest.partition_point(|undo| undo.number <= mark.undos);
+        lowest
+            .get(later)
+            .is_some_and(|undo| undo.position < mark.end)
     }
 }
 
@@ -85,7 +100,8 @@ mod tests {
         let mut buffer = MemBuffer::new();
         let first = buffer.checkpoint();
         buffer.put(b"a", b"1").unwrap();
-        let (second, mark) = (buffer.checkpoint(), buffer.undo_mark(&(..).into()));
+        let second = buffer.checkpoint();
+        let mark = buffer.undo_mark(&(..).into());
         buffer.put(b"b", b"1").unwrap();
         buffer.revert_to(second).unwrap();
         assert!(!buffer.is_undone(mark));
@@ -94,7 +110,8 @@ mod tests {
         buffer.revert_to(first).unwrap();
         // Later writes and undos do not hide it.
         buffer.put(b"a", b"2").unwrap();
-        let (third, later) = (buffer.checkpoint(), buffer.undo_mark(&(..).into()));
+        let third = buffer.checkpoint();
+        let later = buffer.undo_mark(&(..).into());
         buffer.put(b"b", b"2").unwrap();
         buffer.revert_to(third).unwrap();
         assert!(buffer.is_undone(mark) && !buffer.is_undone(later));

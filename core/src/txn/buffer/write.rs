@@ -16,6 +16,12 @@ pub const KEY_SIZE_MAX: usize = u16::MAX as usize;
 /// The maximum value size in bytes, which is the capacity of one block in client-go.
 pub const VALUE_SIZE_MAX: usize = (128 << 20) - 20;
 
+/// The maximum number of writes for which a batch reserves memory in advance.
+const BATCH_RESERVED_MAX: usize = 1 << 16;
+
+/// The size in bytes above which a batch is checked while it is collected.
+const BATCH_FIRST_CHECK_BYTES: usize = 16 << 20;
+
 /// A key with its new value, or with `None` for a deletion.
 pub(crate) type KeyWrite = (Key, Option<Value>);
 
@@ -25,8 +31,10 @@ pub(crate) fn collect_batch(
     batch: impl Iterator<Item = KeyWrite>,
     check: impl Fn(&[KeyWrite]) -> Result<()>,
 ) -> Result<Vec<KeyWrite>> {
-    let mut writes = Vec::with_capacity(batch.size_hint().0.min(1 << 16));
-    let (mut bytes, mut next_check) = (0, 16 << 20);
+    let (len_min, _) = batch.size_hint();
+    let mut writes = Vec::with_capacity(len_min.min(BATCH_RESERVED_MAX));
+    let mut bytes = 0;
+    let mut next_check = BATCH_FIRST_CHECK_BYTES;
     for write in batch {
         bytes = write_len(&write).saturating_add(bytes);
         writes.push(write);
@@ -200,12 +208,12 @@ impl MemBuffer {
         self.store(key, EntryChange::FlagsOnly, ops);
     }
 
-    /// Whether a key can have flags. Fails as [`MemBuffer::update_flags`].
+    /// Checks that a key can have flags. Fails as [`MemBuffer::update_flags`].
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<()> {
         self.check_write(key, &EntryChange::FlagsOnly)
     }
 
-    /// Whether all writes are within the limits. Fails as [`MemBuffer::put`].
+    /// Checks that all writes are within the limits. Fails as [`MemBuffer::put`].
     pub(crate) fn check_writes(&self, writes: &[KeyWrite]) -> Result<()> {
         for (key, value) in writes {
             self.check_write(key, &EntryChange::of(value))?;
@@ -218,9 +226,10 @@ impl MemBuffer {
     /// large. Otherwise its later writes may still free enough of the buffer.
     pub(crate) fn check_batch_start(&self, writes: &[KeyWrite]) -> Result<()> {
         let bytes = writes.iter().map(write_len).fold(0, usize::saturating_add);
-        match bytes > self.total_limit {
-            true => self.check_writes(writes),
-            false => Ok(()),
+        if bytes > self.total_limit {
+            self.check_writes(writes)
+        } else {
+            Ok(())
         }
     }
 
@@ -237,14 +246,19 @@ impl MemBuffer {
         self.check_write(key, &change)?;
         let is_write = !matches!(change, EntryChange::FlagsOnly);
         self.store(key, change, ops);
-        self.check_size(if is_write { self.size } else { 0 })
+        if is_write {
+            self.check_size(self.size)?;
+        }
+        Ok(())
     }
 
     fn store(&mut self, key: &[u8], change: EntryChange<'_>, ops: &[FlagOp]) {
         let in_stage = !self.stages.is_empty();
         self.write_seq += 1;
         self.has_deletions |= matches!(change, EntryChange::Deletion);
-        if let (Some(emptied), EntryChange::Value(_)) = (&mut self.emptied, &change) {
+        if let Some(emptied) = &mut self.emptied
+            && matches!(change, EntryChange::Value(_))
+        {
             emptied.remove(key);
         }
         if !in_stage {
@@ -259,7 +273,7 @@ impl MemBuffer {
             self.size += slot.key_len();
         }
         let before = match change {
-            // A value newly written is checked like any other, unless `ops` say so again.
+            // A write clears this flag, unless `ops` set it again.
             EntryChange::Value(_) | EntryChange::Deletion => slot
                 .flags()
                 .without(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE),
@@ -278,13 +292,15 @@ impl MemBuffer {
         }
     }
 
-    /// Whether the application may change values.
+    /// Checks that the application may change values.
     pub(crate) fn check_open(&self) -> Result<()> {
-        match self.is_closed {
-            true => Err(Error::TransactionEnded),
-            false if self.is_frozen => Err(Self::frozen()),
-            false => self.check_values(),
+        if self.is_closed {
+            return Err(Error::TransactionEnded);
         }
+        if self.is_frozen {
+            return Err(Self::frozen());
+        }
+        self.check_values()
     }
 
     fn check_write(&self, key: &[u8], change: &EntryChange<'_>) -> Result<()> {
@@ -302,6 +318,7 @@ impl MemBuffer {
             Some(_) => self.check_open()?,
             None => self.check_values()?,
         }
+
         if key.len() > self.key_limit {
             return Err(Error::KeyTooLarge {
                 size: key.len(),
@@ -322,6 +339,7 @@ impl MemBuffer {
                 return Err(too_large(VALUE_SIZE_MAX));
             }
         }
+
         // Numbers of entries and records are 32 bits wide. Half of them are left for a batch.
         let most = self.table.len().max(self.log.end() as usize);
         if most >= u32::MAX as usize / 2 {
@@ -343,7 +361,8 @@ impl MemBuffer {
             return Ok(());
         }
         // Of several writes of a key, the last one counts.
-        let (last, mut size) = (writes.collect::<BTreeMap<_, _>>(), self.size);
+        let last = writes.collect::<BTreeMap<_, _>>();
+        let mut size = self.size;
         for (key, len) in last {
             let held = self.entry(key).map_or(0, |it| key.len() + it.value_len());
             size = size - held + key.len() + len;
@@ -353,10 +372,10 @@ impl MemBuffer {
 
     fn check_size(&self, size: usize) -> Result<()> {
         let limit = self.total_limit;
-        match size > limit {
-            true => Err(Error::TransactionTooLarge { size, limit }),
-            false => Ok(()),
+        if size > limit {
+            return Err(Error::TransactionTooLarge { size, limit });
         }
+        Ok(())
     }
 
     fn find_or_add(&mut self, key: &[u8]) -> EntryId {

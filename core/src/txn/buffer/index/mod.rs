@@ -1,10 +1,9 @@
 //! The order of the keys: a B+tree of entry numbers.
 //!
-//! It holds no key. A node stores the length of its keys' common prefix and keeps the next four
-//! of each, so that most comparisons touch the node alone; keys of one table, which differ late,
-//! compare as fast as others. Nothing is ever removed (an undone entry stays, dead), which leaves
-//! the split of a full node as the only change of shape. Keys that come in order fill the nodes
-//! to the last slot.
+//! It holds no key. A node stores the length of its keys' common prefix, and the next four bytes
+//! of each key. So most comparisons read only the node, even if the keys have a long prefix, as
+//! those of one table do. An undone entry is marked as dead and never removed, so the tree changes
+//! its shape only when a full node splits. Keys that are inserted in order fill their nodes.
 //!
 //! It replaces a `BTreeMap<Bytes, EntryId>`, which is simpler but slower
 //! (`benches/buffer.rs`): with a million random keys a write takes less than half of the map's
@@ -76,8 +75,11 @@ impl Index {
             },
             (None, None) => 0,
         };
-        let leaf = node;
-        Err(InsertPosition { leaf, at, path })
+        Err(InsertPosition {
+            leaf: node,
+            at,
+            path,
+        })
     }
 
     /// Adds an entry, which has no value yet, at the position that [`Index::locate`] found for its
@@ -91,19 +93,24 @@ impl Index {
         let Some(right) = self.insert_in_leaf(table, position.leaf, position.at, id) else {
             return;
         };
-        // The leaf was split, and so may be its parents.
+
+        // The leaf was split, which may split its parents too.
         self.recheck(table, 0, position.leaf);
         self.recheck(table, 0, right);
         let mut separator = self.leaves[right as usize].slots.ids[0];
         let mut child = right;
         for (height, (node, at)) in (1..).zip(position.path.into_iter().rev()) {
-            match self.insert_in_inner(table, node, at, separator, child) {
-                Some((promoted, right)) => (separator, child) = (promoted, right),
-                None => return,
-            }
+            let Some((promoted, right)) = self.insert_in_inner(table, node, at, separator, child)
+            else {
+                return;
+            };
+            separator = promoted;
+            child = right;
             self.recheck(table, height, node);
             self.recheck(table, height, child);
         }
+
+        // The root was split.
         let mut root = InnerNode::default();
         root.children[0] = self.root;
         root.insert(table, 0, separator, child);
@@ -115,7 +122,8 @@ impl Index {
 
     /// The entries in `range`.
     pub(super) fn range(&self, table: &EntryTable, range: &KeyRange) -> Range<'_> {
-        let (mut front, mut back) = (LeafPosition::END, LeafPosition::END);
+        let mut front = LeafPosition::END;
+        let mut back = LeafPosition::END;
         if !range.is_empty() {
             front = self.seek(table, range.start());
             if let Some(end) = range.end() {
@@ -149,6 +157,7 @@ impl Index {
             leaf.slots.insert(table, at, id);
             return None;
         }
+
         let mut right = Leaf::default();
         // Only in the last leaf: elsewhere, keys in descending order would get a leaf each.
         if at == FANOUT && leaf.next == NO_NODE {
@@ -161,8 +170,9 @@ impl Index {
             }
         }
         if right.slots.ids[..right.slots.len()].contains(&id) {
-            self.newest.1 = right_node;
+            self.newest = (id, right_node);
         }
+
         right.prev = node;
         right.next = std::mem::replace(&mut leaf.next, right_node);
         match right.next {
@@ -195,7 +205,7 @@ impl Index {
             self.inners.push(right);
             return Some((separator, right_node));
         }
-        // The middle separator goes up; what is left and right of it stays apart.
+        // The middle separator moves to the parent.
         let middle = FANOUT / 2;
         right.separators = inner.separators.split_off(table, middle + 1);
         right.children[..FANOUT - middle].copy_from_slice(&inner.children[middle + 1..]);
@@ -392,7 +402,8 @@ impl Slots {
 
     /// The slot of `key`, or the one where it would have to be.
     fn search(&self, table: &EntryTable, key: &[u8]) -> Result<usize, usize> {
-        let (len, shared) = (self.len(), usize::from(self.shared));
+        let len = self.len();
+        let shared = usize::from(self.shared);
         if shared > 0 {
             let first = &table.key(self.ids[0])[..shared];
             match key[..key.len().min(shared)].cmp(first) {
@@ -415,7 +426,7 @@ impl Slots {
             .map_err(|at| from + at)
     }
 
-    /// Whether `key` is greater than all that are here. Not so if there are none.
+    /// Whether the node has keys, and `key` is greater than all of them.
     fn is_after_all(&self, table: &EntryTable, key: &[u8]) -> bool {
         let last = self.len().checked_sub(1).map(|last| self.ids[last]);
         last.is_some_and(|last| key > table.key(last))
@@ -423,13 +434,14 @@ impl Slots {
 
     /// Adds an entry at `at`, where its key belongs. There must be room.
     fn insert(&mut self, table: &EntryTable, at: usize, id: EntryId) {
-        let (len, key) = (self.len(), table.key(id));
+        let len = self.len();
+        let key = table.key(id);
         let shared = match len {
             0 => key.len(),
             _ => common_prefix_len(&table.key(self.ids[0])[..usize::from(self.shared)], key),
         };
         if shared != usize::from(self.shared) {
-            self.share(table, shared);
+            self.set_prefix_len(table, shared);
         }
         self.ids.copy_within(at..len, at + 1);
         self.heads.copy_within(at..len, at + 1);
@@ -438,7 +450,7 @@ impl Slots {
         self.len += 1;
     }
 
-    /// Keeps the first `at` entries and returns the others. Neither may be none.
+    /// Keeps the first `at` entries and returns the others. Neither part may be empty.
     fn split_off(&mut self, table: &EntryTable, at: usize) -> Slots {
         let mut right = Slots::default();
         let moved = self.len() - at;
@@ -460,11 +472,13 @@ impl Slots {
 
     /// Recomputes the common prefix after keys were removed.
     fn tighten(&mut self, table: &EntryTable) {
-        let (first, last) = (self.ids[0], self.ids[self.len() - 1]);
-        self.share(table, common_prefix_len(table.key(first), table.key(last)));
+        let first = self.ids[0];
+        let last = self.ids[self.len() - 1];
+        self.set_prefix_len(table, common_prefix_len(table.key(first), table.key(last)));
     }
 
-    fn share(&mut self, table: &EntryTable, shared: usize) {
+    /// Sets the length of the common prefix, and recomputes the heads.
+    fn set_prefix_len(&mut self, table: &EntryTable, shared: usize) {
         self.shared = shared as u16;
         let ids = &self.ids[..self.len()];
         for (head, id) in self.heads.iter_mut().zip(ids) {

@@ -8,8 +8,9 @@ use super::*;
 fn build(
     keys: impl IntoIterator<Item = Vec<u8>>,
 ) -> (EntryTable, Index, BTreeMap<Vec<u8>, EntryId>) {
-    let (mut table, mut index, mut map) =
-        (EntryTable::default(), Index::default(), BTreeMap::new());
+    let mut table = EntryTable::default();
+    let mut index = Index::default();
+    let mut map = BTreeMap::new();
     for key in keys {
         match index.locate(&table, &key) {
             Ok(id) => assert_eq!(map.get(&key), Some(&id)),
@@ -46,12 +47,12 @@ fn check(keys: impl IntoIterator<Item = Vec<u8>>) {
     for from in &some {
         for to in &some {
             let range = KeyRange::from(from.as_slice()..to.as_slice());
-            let expected: Vec<EntryId> = match from < to {
-                true => map
-                    .range((*from).clone()..(*to).clone())
+            let expected: Vec<EntryId> = if from < to {
+                map.range((*from).clone()..(*to).clone())
                     .map(|(_, id)| *id)
-                    .collect(),
-                false => Vec::new(),
+                    .collect()
+            } else {
+                Vec::new()
             };
             assert_eq!(index.range(&table, &range).collect::<Vec<_>>(), expected);
             let back: Vec<EntryId> = index.range(&table, &range).rev().collect();
@@ -66,7 +67,7 @@ fn shuffled(count: u32) -> impl Iterator<Item = u32> {
 }
 
 #[test]
-fn orders_of_arrival() {
+fn the_index_matches_a_map_in_any_insertion_order() {
     const COUNT: u32 = 12_007; // a prime: three levels, and `shuffled` visits all
     check((0..COUNT).map(|i| i.to_be_bytes().to_vec()));
     check((0..COUNT).rev().map(|i| i.to_be_bytes().to_vec()));
@@ -81,7 +82,7 @@ fn orders_of_arrival() {
 }
 
 #[test]
-fn keys_that_differ_late_or_in_length_only() {
+fn the_index_matches_a_map_for_keys_with_long_common_prefixes() {
     let prefixed = |i: u32| [&[b'p'; 300][..], &i.to_be_bytes()].concat();
     check(shuffled(1009).map(prefixed));
     check(shuffled(499).map(|i| vec![0; i as usize]));
@@ -120,12 +121,12 @@ fn heads_keep_the_order() {
 }
 
 quickcheck! {
-    fn any_keys(keys: Vec<Vec<u8>>) -> bool {
+    fn the_index_matches_a_map_for_random_keys(keys: Vec<Vec<u8>>) -> bool {
         check(keys);
         true
     }
 
-    fn keys_of_a_small_alphabet(keys: Vec<Vec<bool>>) -> bool {
+    fn the_index_matches_a_map_for_keys_of_a_small_alphabet(keys: Vec<Vec<bool>>) -> bool {
         check(keys.into_iter().map(|key| key.into_iter().map(u8::from).collect()));
         true
     }

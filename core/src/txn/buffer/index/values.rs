@@ -18,12 +18,8 @@ impl Index {
         let mut range = self.range(table, range);
         range.skips_in = Some(table);
         // With both ends in leaves that have values, neither can skip past the other.
-        [range.front, range.back] = [range.front, range.back].map(|end| {
-            match range.leaf_from(end.leaf, Direction::Forward) {
-                leaf if leaf == end.leaf => end,
-                leaf => LeafPosition::new(leaf, 0),
-            }
-        });
+        range.front = range.skip_to_values(range.front);
+        range.back = range.skip_to_values(range.back);
         range
     }
 
@@ -95,7 +91,8 @@ impl Index {
     fn first_with_values(
         &self,
         table: &EntryTable,
-        (height, node): (u32, NodeId),
+        height: u32,
+        node: NodeId,
         from: Option<&[u8]>,
         direction: Direction,
     ) -> Option<NodeId> {
@@ -106,13 +103,11 @@ impl Index {
             return Some(node);
         }
         let inner = &self.inners[node as usize];
-        let (first, last) = (
-            from.map(|key| inner.child_of(table, key)),
-            inner.separators.len(),
-        );
+        let first = from.map(|key| inner.child_of(table, key));
+        let last = inner.separators.len();
         let search = |at: usize| {
-            let from = from.filter(|_| first == Some(at));
-            self.first_with_values(table, (height - 1, inner.children[at]), from, direction)
+            let from = if first == Some(at) { from } else { None };
+            self.first_with_values(table, height - 1, inner.children[at], from, direction)
         };
         match direction {
             Direction::Forward => (first.unwrap_or(0)..=last).find_map(search),
@@ -122,14 +117,25 @@ impl Index {
 }
 
 impl Range<'_> {
+    /// The first position from `position` on that is in a leaf with values.
+    fn skip_to_values(&self, position: LeafPosition) -> LeafPosition {
+        let leaf = self.leaf_from(position.leaf, Direction::Forward);
+        if leaf == position.leaf {
+            position
+        } else {
+            LeafPosition::new(leaf, 0)
+        }
+    }
+
     /// The first leaf to visit from `node` on, or [`NO_NODE`].
     pub(super) fn leaf_from(&self, node: NodeId, direction: Direction) -> NodeId {
         let index = self.index;
         match (self.skips_in, index.leaves.get(node as usize)) {
             (Some(table), Some(leaf)) if !leaf.has_values => {
-                let (root, from) = ((index.height, index.root), table.key(leaf.slots.ids[0]));
-                let found = index.first_with_values(table, root, Some(from), direction);
-                found.unwrap_or(NO_NODE)
+                let from = Some(table.key(leaf.slots.ids[0]));
+                index
+                    .first_with_values(table, index.height, index.root, from, direction)
+                    .unwrap_or(NO_NODE)
             }
             _ => node,
         }

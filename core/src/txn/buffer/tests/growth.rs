@@ -39,9 +39,11 @@ fn a_scan_skips_keys_that_are_only_locked_or_were_undone() {
 fn a_scan_finds_few_values_among_many_locks() {
     let random = Random::new(7);
     let some = || random.below(60_000) as u32;
-    let (mut buffer, mut written) = (MemBuffer::new(), BTreeSet::new());
+    let mut buffer = MemBuffer::new();
+    let mut written = BTreeSet::new();
     for _ in 0..150 {
-        let (stage, before) = (buffer.staging(), written.clone());
+        let stage = buffer.staging();
+        let before = written.clone();
         let run = some();
         for i in (0..100).map(|_| some()).chain(run..run + 100) {
             buffer.update_flags(&n(i), &[SetKeyLocked]).unwrap();
@@ -56,7 +58,8 @@ fn a_scan_finds_few_values_among_many_locks() {
         } else {
             buffer.release(stage).unwrap();
         }
-        let (from, to) = (run.min(some()), run.max(some()));
+        let from = run.min(some());
+        let to = run.max(some());
         check_keys(buffer.iter(..), written.iter().copied());
         check_keys(
             buffer.iter(n(from)..n(to)),

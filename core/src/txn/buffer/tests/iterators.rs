@@ -121,7 +121,7 @@ fn iter_seek_no_result_and_iterate_node_capacity() {
 }
 
 #[test]
-fn keys_that_are_prefixes_of_others() {
+fn keys_that_are_prefixes_of_others_are_found_and_sorted() {
     // `multi_level_iterate`, `sub_node`, `long_prefix` and the mismatches of client-go's tree.
     let mut sorted: Vec<Vec<u8>> = (1..=20).map(|len| vec![0; len]).collect();
     sorted.extend([vec![1], vec![1, 1], vec![1, 1, 2]]);

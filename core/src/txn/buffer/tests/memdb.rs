@@ -24,7 +24,8 @@ fn kv_get_set() {
 #[test]
 fn key_value_oversize() {
     let mut buffer = MemBuffer::new();
-    let (longest, too_long) = (vec![0; KEY_SIZE_MAX], vec![0; KEY_SIZE_MAX + 1]);
+    let longest = vec![0; KEY_SIZE_MAX];
+    let too_long = vec![0; KEY_SIZE_MAX + 1];
     buffer.put(&longest, &too_long).unwrap();
     let refused = Error::KeyTooLarge {
         size: 65_536,
@@ -77,7 +78,7 @@ fn buffer_limit() {
 }
 
 #[test]
-fn a_buffer_that_is_flushed_refuses_an_empty_value_before_anything_else() {
+fn a_pipelined_buffer_refuses_an_empty_value_before_other_checks() {
     let mut buffer = MemBuffer::new();
     buffer.refuse_empty_values();
     buffer.reset();
@@ -127,7 +128,7 @@ fn an_empty_value_is_no_deletion() {
 
 /// The states of an entry, and the result of each read.
 #[test]
-fn states_of_an_entry() {
+fn reads_distinguish_absent_flagged_deleted_and_written_keys() {
     let mut buffer = MemBuffer::new();
     buffer.update_flags(b"flags", &[SetAssertNone]).unwrap();
     buffer.delete(b"deleted").unwrap();
@@ -182,7 +183,8 @@ fn update_inplace() {
     let mut buffer = MemBuffer::new();
     for len in [100, 4096] {
         buffer.put(b"k", &vec![0; len]).unwrap();
-        let (mem, used) = (buffer.memory(), buffer.used());
+        let mem = buffer.memory();
+        let used = buffer.used();
         for i in 0..=255 {
             buffer.put(b"k", &vec![i; len]).unwrap();
         }
@@ -268,7 +270,7 @@ fn unset_temporary_flag() {
 }
 
 #[test]
-fn insert_presumes_absence_unless_the_buffer_knows() {
+fn insert_presumes_absence_unless_the_key_was_deleted_first() {
     let mut buffer = MemBuffer::new();
     buffer.insert(b"new", b"1").unwrap();
     assert!(buffer.presumes_not_exists(b"new"));
@@ -310,7 +312,8 @@ fn mem_buffer_cache() {
         (true, |b| assert!(b.flags(&[2]).is_some())),
     ];
     let mut buffer = MemBuffer::new();
-    let (mut hits, mut misses) = (0, 0);
+    let mut hits = 0;
+    let mut misses = 0;
     for (hit, call) in calls {
         call(&mut buffer);
         hits += u64::from(hit);
@@ -330,7 +333,8 @@ fn read_only_zero_mem() {
 fn flags_take_memory() {
     let mut buffer = MemBuffer::new();
     buffer.put(&[1], &[1]).unwrap();
-    let (mem, used) = (buffer.memory(), buffer.used());
+    let mem = buffer.memory();
+    let used = buffer.used();
     for i in 0..10_000 {
         buffer.update_flags(&n(i), &[]).unwrap();
     }
@@ -365,7 +369,8 @@ fn discard_values() {
     assert_eq!(handle.user_data(), 0x8007);
     assert_eq!(buffer.key_by_handle(handle), Some([1].into()));
     assert_eq!(buffer.value_by_handle(handle).unwrap(), [2].as_slice());
-    let (len, size) = (buffer.len(), buffer.size());
+    let len = buffer.len();
+    let size = buffer.size();
     let stage = buffer.staging();
 
     buffer.discard_values();
@@ -403,7 +408,8 @@ fn sealed_values_are_shared_and_unchanged() {
     assert_eq!(ptr(&buffer), ptr(&buffer), "no copy");
     let entry = buffer.entry(&n(7)).unwrap();
     assert_eq!(entry.to_key().as_ptr(), entry.key().as_ptr());
-    let (held, key) = (entry.to_value().unwrap(), entry.to_key());
+    let held = entry.to_value().unwrap();
+    let key = entry.to_key();
     buffer.put(&n(7), &n(70)).unwrap();
     assert_eq!(held, n(7).as_slice());
     drop(buffer);

@@ -313,7 +313,8 @@ fn check_scan(buffer: &MemBuffer, model: &Model, from: &[u8], to: Option<&[u8]>,
     check_both_ways(buffer.iter(range.clone()).map(pair), &expected);
     // From both ends towards the middle.
     let mut both = buffer.iter(range.clone());
-    let (mut front, mut back) = (Vec::new(), Vec::new());
+    let mut front = Vec::new();
+    let mut back = Vec::new();
     while let Some(entry) = both.next() {
         front.push(pair(entry));
         back.extend(both.next_back().map(pair));
@@ -408,8 +409,9 @@ fn check_sizes(buffer: &MemBuffer, model: &Model) {
 
 proptest! {
     #[test]
-    fn the_buffer_is_what_a_copying_map_says(ops in vec(some_op(), 1..250)) {
-        let (mut buffer, mut model) = (MemBuffer::new(), Model::default());
+    fn the_buffer_matches_its_model_after_any_operations(ops in vec(some_op(), 1..250)) {
+        let mut buffer = MemBuffer::new();
+        let mut model = Model::default();
         for op in &ops {
             apply(&mut buffer, &mut model, op);
             check_sizes(&buffer, &model);
@@ -421,14 +423,15 @@ proptest! {
         check_scan(&buffer, &model, &[], None, 3);
     }
 
-    /// The writes of a released stage have the same effect as those without a stage.
     #[test]
-    fn a_released_stage_leaves_no_trace_in_what_is_read(
+    fn writes_in_a_released_stage_equal_writes_without_a_stage(
         before in vec(some_op(), 0..40), staged in vec(some_op(), 0..40),
     ) {
         let write = |op: &&Op| matches!(op, Op::Set(..) | Op::Delete(..) | Op::Flags(..));
-        let (mut with, mut without) = (MemBuffer::new(), MemBuffer::new());
-        let (mut model, mut ignored) = (Model::default(), Model::default());
+        let mut with = MemBuffer::new();
+        let mut without = MemBuffer::new();
+        let mut model = Model::default();
+        let mut ignored = Model::default();
         for op in before.iter().filter(write) {
             apply(&mut with, &mut model, op);
             apply(&mut without, &mut ignored, op);

@@ -33,14 +33,16 @@ fn check_consistent(buffer: &MemBuffer, golden: &Golden) {
 #[test]
 fn random_keys() {
     let random = Random::new(42);
-    let (mut buffer, mut golden) = (MemBuffer::new(), Golden::new());
+    let mut buffer = MemBuffer::new();
+    let mut golden = Golden::new();
     let keys = (0..50_000).map(|_| random_bytes(&random, 19));
     let (removed, mut kept): (Vec<_>, Vec<_>) = keys.partition(|_| random.below(100) < 35);
     for key in &kept {
         buffer.put(key, key).unwrap();
         golden.insert(key.clone(), key.clone());
     }
-    let (stage, mut all) = (buffer.staging(), golden.clone());
+    let stage = buffer.staging();
+    let mut all = golden.clone();
     for key in removed {
         buffer.put(&key, &key).unwrap();
         all.insert(key.clone(), key);
@@ -62,7 +64,8 @@ fn random_keys() {
 #[test]
 fn random_derive() {
     let random = Random::new(42);
-    let (mut buffer, mut golden) = (MemBuffer::new(), Golden::new());
+    let mut buffer = MemBuffer::new();
+    let mut golden = Golden::new();
     let mut saved = Vec::new();
     for depth in 0..100 {
         saved.push((buffer.staging(), golden.clone()));
@@ -95,7 +98,8 @@ fn random_derive() {
 #[test]
 fn random_ab() {
     let random = Random::new(42);
-    let (mut buffer, mut golden) = (MemBuffer::new(), Golden::new());
+    let mut buffer = MemBuffer::new();
+    let mut golden = Golden::new();
     for i in 0..20_000 {
         let key = random_bytes(&random, 19);
         let stage = buffer.staging();

@@ -81,7 +81,7 @@ fn snapshot_get_iter() {
 }
 
 #[test]
-fn what_ends_a_snapshot() {
+fn closing_the_outermost_stage_or_a_reset_invalidates_a_snapshot() {
     type Act = fn(&mut MemBuffer);
     // With one stage open: whether the snapshot survives.
     let table: [(&str, bool, Act); 8] = [
@@ -230,7 +230,7 @@ fn batched_snapshot_iter_edge_case() {
 }
 
 #[test]
-fn a_cursor_notices_writes() {
+fn a_cursor_fails_after_a_write() {
     let mut buffer = filled(10);
     let mut strict = buffer.cursor(.., Direction::Forward);
     assert_eq!(buffer.page(&mut strict, 4).unwrap().len(), 4);

@@ -279,7 +279,7 @@ fn cleanup_keep_persistent_flag() {
 
 /// The state of one key after a few calls.
 #[test]
-fn traces() {
+fn a_key_has_the_expected_value_and_flags_after_each_call_sequence() {
     type Trace = fn(&mut MemBuffer) -> Result<()>;
     let presumed = KeyFlags::EMPTY.apply(&[SetPresumeKeyNotExists]);
     let constraint = KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE;

@@ -62,9 +62,10 @@ fn a_batch_keeps_its_order_and_reads_a_repeated_key_once() {
 }
 
 #[test]
-fn every_line_of_the_rule() {
+fn key_order_and_deletions_decide_each_merge_step() {
     use MergeStep::*;
-    let (a, b) = (&b"a"[..], &b"b"[..]);
+    let a = &b"a"[..];
+    let b = &b"b"[..];
     let table = [
         (None, None, Finished, Finished),
         (None, Some(a), ShowRow, ShowRow),
@@ -78,6 +79,7 @@ fn every_line_of_the_rule() {
         (Some((a, false)), Some(b), ShowBuffered, ShowRow),
     ];
     for (buffered, row, forward, reverse) in table {
+        let buffered = buffered.map(|(key, is_deleted)| BufferedKey { key, is_deleted });
         let found = [Direction::Forward, Direction::Reverse].map(|to| judge(buffered, row, to));
         assert_eq!(found, [forward, reverse], "{buffered:?} {row:?}");
     }
