@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use tikv_proto::kvrpcpb;
 
+use super::cleanup::{Cleanups, copy_keys, count_task};
 use super::late_prewrites::may_ignore_rollbacks;
 use super::status::PrimaryRecord;
-use super::{Cleanups, LockResolver, copy_keys, count_task};
+use super::{LockResolver, SecondaryCheckKey};
 use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Key, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::Call;
@@ -51,26 +52,23 @@ impl LockResolver {
             if let Some(status) = self.ended.lock().get(lock.txn) {
                 return Ok(status.clone());
             }
-            let (resolver, mut primary) = (self.clone(), TxnLock::clone(primary));
+
+            let mut primary = TxnLock::clone(primary);
             primary.is_txn_file |= lock.is_txn_file;
-            let work = move |io: Io<'static>| async move {
-                io.note(TxnMeasure::Resolver("resolve_async_commit"));
-                let _counted = count_task(&io, "check_secondaries");
-                copy_keys(&mut primary);
-                // By then the last caller has stopped waiting. Later ones may still use the result.
-                let left = io.now() + Duration::from_millis(SHARED_MS) + WAIT_MAX;
-                let abandoned = io.sleep_until(left, Why::CallerDeadline);
-                let work = boxed(resolver.end_by_secondaries(&io, &primary));
-                unattended::limit_after(&io, &resolver.cluster, abandoned, work).await?
+            let resolver = self.clone();
+            let work = move |io| resolver.run_recovery(io, primary);
+            let io = call.io();
+            let now = call.now();
+            let key = SecondaryCheckKey {
+                txn: lock.txn,
+                interval: now.as_millis() / SHARED_MS,
             };
-            let (io, now) = (call.io(), call.now());
-            let key = (lock.txn, now.as_millis() / SHARED_MS);
-            let checked = self.secondaries.join(io, "check_secondaries", key, work);
-            let limit = Some(now + timeout);
+            let shared = self.secondaries.join(io, "check_secondaries", key, work);
+            let limited = until(io, Some(now + timeout), Why::Response, shared);
             timeout = (timeout * 2).min(WAIT_MAX);
-            let checked = until(io, limit, Why::Response, checked);
+
             let cause = || locked(std::slice::from_ref(lock));
-            let checked = call.wait(Why::Response, checked).await;
+            let checked = call.wait(Why::Response, limited).await;
             return match checked.map_err(|error| error.or_last(cause))? {
                 Err(Error::DeadlineExceeded(_)) => {
                     call.back_off(BackoffKind::TxnLock, cause()).await?;
@@ -90,6 +88,23 @@ impl LockResolver {
                 },
             };
         }
+    }
+
+    /// Runs the task that the callers of [`end_async_commit`](Self::end_async_commit) share.
+    async fn run_recovery(
+        self: Arc<Self>,
+        io: Io<'static>,
+        mut primary: TxnLock,
+    ) -> Result<Option<LockHolderStatus>> {
+        io.note(TxnMeasure::Resolver("resolve_async_commit"));
+        let _counted = count_task(&io, "check_secondaries");
+        copy_keys(&mut primary);
+
+        // By then the last caller has stopped waiting. Later ones may still use the result.
+        let abandoned_at = io.now() + Duration::from_millis(SHARED_MS) + WAIT_MAX;
+        let abandoned = io.sleep_until(abandoned_at, Why::CallerDeadline);
+        let work = boxed(self.end_by_secondaries(&io, &primary));
+        unattended::limit_after(&io, &self.cluster, abandoned, work).await?
     }
 
     /// The status of a transaction of which the primary and a secondary have no record, by the key
@@ -112,36 +127,39 @@ impl LockResolver {
     ) -> Result<Option<LockHolderStatus>> {
         let mut call = Call::new(io, &self.cluster.call_options, budget::ASYNC_RESOLVE_MS);
         if may_ignore_rollbacks(primary) {
+            // This must precede the check of the secondaries: see `late_prewrites`.
             self.raise_max_ts(&mut call, primary).await?;
         }
-        let Some((mut ending, keys)) = self.check_secondaries(&mut call, primary).await? else {
+        let Some((mut outcome, keys)) = self.check_secondaries(&mut call, primary).await? else {
             return Ok(None);
         };
-        if ending == TxnOutcome::RolledBack {
+        if outcome == TxnOutcome::RolledBack {
             // A secondary also has no record after GC has collected it. Then the primary is no
             // longer locked.
             let record =
                 self.primary_record(&mut call, &primary.key, primary.txn, primary.is_txn_file);
             match record.await? {
-                PrimaryRecord::Committed(commit_ts) => ending = TxnOutcome::Committed(commit_ts),
+                PrimaryRecord::Committed(commit_ts) => outcome = TxnOutcome::Committed(commit_ts),
                 // The prewrite of the missing lock may still fall back.
                 PrimaryRecord::NotCommitted if may_ignore_rollbacks(primary) => {
-                    ending = self.end_as_two_phase(&mut call, primary).await?;
+                    outcome = self.end_as_two_phase(&mut call, primary).await?;
                 }
                 PrimaryRecord::NotCommitted => {}
                 PrimaryRecord::Missing => return Ok(Some(LockHolderStatus::Unknown)),
             }
         }
-        let status = self.cache(&mut call, primary.txn, ending.status()).await?;
+
+        let status = self.cache(&mut call, primary.txn, outcome.status()).await?;
         if let LockHolderStatus::Committed(commit_ts) = status {
-            ending = TxnOutcome::Committed(commit_ts);
+            outcome = TxnOutcome::Committed(commit_ts);
         }
+
         let mut cleanups = Cleanups::default();
         if primary.is_txn_file {
             cleanups.txn_files.insert(primary.txn);
         }
         for key in keys.into_iter().chain([primary.key.clone()]) {
-            cleanups.add_key(primary.txn, ending, key);
+            cleanups.add_key(primary.txn, outcome, key);
         }
         self.clean_up_later(&call, "resolve_async_commit", cleanups);
         Ok(Some(status))
@@ -166,10 +184,12 @@ impl LockResolver {
             check_key_error(reply.error)?;
             let locks = reply.locks.into_iter().map(TxnLock::from).collect();
             let mut secondaries = secondaries.lock();
-            if let Some(known) = &mut *secondaries
-                && !known.add(primary.txn, sent.len, locks, reply.commit_ts.into())?
-            {
-                *secondaries = None;
+            if let Some(known) = &mut *secondaries {
+                let is_async_commit =
+                    known.add(primary.txn, sent.len, locks, reply.commit_ts.into())?;
+                if !is_async_commit {
+                    *secondaries = None;
+                }
             }
             Ok(())
         };
@@ -227,6 +247,7 @@ impl Secondaries {
             self.commit_ts = commit_ts;
             return Ok(true);
         }
+
         for lock in locks {
             if lock.txn != txn {
                 return Err(Error::protocol(format!(
@@ -246,12 +267,12 @@ impl Secondaries {
     }
 
     fn end(self) -> (TxnOutcome, Vec<Key>) {
-        let ending = if self.commit_ts.is_zero() {
+        let outcome = if self.commit_ts.is_zero() {
             TxnOutcome::RolledBack
         } else {
             TxnOutcome::Committed(self.commit_ts)
         };
-        (ending, self.locked)
+        (outcome, self.locked)
     }
 }
 
@@ -275,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn all_locks_there_commit_at_the_highest_minimum() {
+    fn with_all_secondaries_locked_the_commit_is_at_the_highest_min_commit_ts() {
         let mut state = Secondaries::new(7.into());
         let locks = vec![lock("a", 6, true), lock("b", 9, true)];
         assert_eq!(add(&mut state, 2, &locks, 0), Ok(true));
@@ -284,8 +305,8 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_lock_settles_it_and_the_others_must_agree() {
-        for (commit_ts, ending) in [
+    fn a_missing_lock_decides_the_outcome_and_commit_records_must_agree() {
+        for (commit_ts, outcome) in [
             (8, TxnOutcome::Committed(8.into())),
             (0, TxnOutcome::RolledBack),
         ] {
@@ -296,7 +317,7 @@ mod tests {
             );
             assert_eq!(add(&mut state, 1, &[lock("b", 99, true)], 0), Ok(true));
             assert_eq!(add(&mut state, 1, &[], 0), Ok(true));
-            assert_eq!(state.end(), (ending, vec!["b".into()]));
+            assert_eq!(state.end(), (outcome, vec!["b".into()]));
         }
         let mut state = Secondaries::new(7.into());
         assert!(add(&mut state, 1, &[], 6).is_err());
@@ -309,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_lock_among_them_leaves_it_to_the_primary() {
+    fn the_primary_decides_if_a_secondary_has_a_two_phase_lock() {
         let mut state = Secondaries::new(7.into());
         assert_eq!(add(&mut state, 1, &[lock("a", 0, false)], 0), Ok(false));
         let mut other = lock("a", 0, true);

@@ -58,16 +58,16 @@ impl LockResolver {
         // A lock outlives the safe window, so no token can cause a longer wait.
         let end_ms = max_commit_ts.physical_ms().min(expiry_ms(primary));
         let cause = || locked(std::slice::from_ref(primary));
-        let (mut now, mut has_slept) = (self.cluster.oracle.timestamp(call).await?, false);
+        let mut now = self.cluster.oracle.timestamp(call).await?;
+        let mut has_slept = false;
         while let Some(left_ms) = end_ms.checked_sub(now.physical_ms()) {
-            if std::mem::replace(&mut has_slept, true) {
+            if has_slept {
                 // The budget ends the wait if PD's clock stands still.
                 call.back_off(BackoffKind::TxnLock, cause()).await?;
             } else {
-                let (end, why) = (
-                    call.now() + Duration::from_millis(left_ms + 1),
-                    Why::Backoff(BackoffKind::TxnLock),
-                );
+                has_slept = true;
+                let end = call.now() + Duration::from_millis(left_ms + 1);
+                let why = Why::Backoff(BackoffKind::TxnLock);
                 let slept = call.wait(why, call.io().sleep_until(end, why)).await;
                 slept.map_err(|error| error.or_last(cause))?;
             }

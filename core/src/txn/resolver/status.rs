@@ -36,17 +36,20 @@ impl LockResolver {
         locks: &[TxnLock],
     ) -> Result<Statuses> {
         let mut seen = BTreeSet::new();
-        let distinct = locks.iter().filter(|lock| seen.insert(status_query(lock)));
-        let check = |lock| -> BoxFuture<'_, _> {
-            let (mut part, lock): (Call<'_>, &TxnLock) = (call.split(), lock);
-            boxed(async move {
+        let mut checks: Vec<BoxFuture<'_, _>> = Vec::new();
+        for lock in locks {
+            if !seen.insert(status_query(lock)) {
+                continue;
+            }
+            let mut part = call.split();
+            checks.push(boxed(async move {
                 let is_known = self.ended.lock().get(lock.txn).is_some();
                 let status = self.status_of(&mut part, lock, caller, false).await;
                 let checked = status.map(|status| CheckedStatus { status, is_known });
                 (part, lock, checked)
-            })
-        };
-        let checks: Vec<BoxFuture<'_, _>> = distinct.map(check).collect();
+            }));
+        }
+
         let at_once = concurrency(call.config(), CLEANUP_CONCURRENCY);
         let mut checks = unordered(checks, at_once);
         let mut statuses = Statuses::new();
@@ -78,10 +81,11 @@ impl LockResolver {
         let mut statuses = self.check_primaries(call, caller, &locks).await?;
         let mut open = BTreeSet::new();
         for lock in &locks {
-            if let Some((query, CheckedStatus { status, .. })) =
-                statuses.remove_entry(&status_query(lock))
-                && let LockHolderStatus::Alive { .. } = self.end_expired(call, lock, status).await?
-            {
+            let Some((query, checked)) = statuses.remove_entry(&status_query(lock)) else {
+                continue;
+            };
+            let status = self.end_expired(call, lock, checked.status).await?;
+            if matches!(status, LockHolderStatus::Alive { .. }) {
                 open.insert(query);
             }
         }
@@ -98,14 +102,13 @@ impl LockResolver {
     ) -> Result<LockHolderStatus> {
         let caller = LockCaller::Inspector;
         let now = self.cluster.oracle.low_resolution(call).await?;
-        let low = LowResolution(now.physical_ms());
+        let clock = LowResolution(now.physical_ms());
         let lite_threshold = call.config().txn.resolve_lock_lite_threshold;
-        match judge(lock, &status, caller, low, false, lite_threshold).0 {
-            LockCleanup::CheckSecondaries => {
-                self.end_async_commit(call, lock, &status, caller).await
-            }
-            _ => Ok(status),
+        let (cleanup, _) = judge(lock, &status, caller, clock, false, lite_threshold);
+        if cleanup == LockCleanup::CheckSecondaries {
+            return self.end_async_commit(call, lock, &status, caller).await;
         }
+        Ok(status)
     }
 
     /// The timestamp by which the age of locks is judged. Most locks that a read meets have ended
@@ -140,37 +143,27 @@ impl LockResolver {
             if let Some(status) = self.ended.lock().get(lock.txn) {
                 return Ok(status.clone());
             }
+
             let now = self.time_for(call, caller).await?;
-            let current_ts = match lock.ttl_ms {
-                0 => Timestamp::MAX,
-                _ => now,
-            };
             let is_live = LowResolution(now.physical_ms()).until_expired(lock.txn, lock.ttl_ms) > 0;
             let request = |_: &CachedRegion| kvrpcpb::CheckTxnStatusRequest {
-                primary_key: lock.primary.as_bytes().clone(),
-                lock_ts: lock.txn.as_u64(),
-                caller_start_ts: caller.start_ts().as_u64(),
-                current_ts: current_ts.as_u64(),
                 rollback_if_not_exist,
                 force_sync_commit,
-                resolving_pessimistic_lock: lock.kind == LockKind::Pessimistic,
-                verify_is_primary: true,
-                is_txn_file: lock.is_txn_file,
-                ..Default::default()
+                ..check_request(lock, caller, now)
             };
             let mut reply = self.send(call, &lock.primary, request).await?;
+
             match reply.error.take().map(|error| KeyFailure::from(*error)) {
                 None => {
                     let status = LockHolderStatus::from_reply(reply)?;
                     return self.cache(call, lock.txn, status).await;
                 }
-                // The primary lock is missing, and may still be written. Its absence may only be
-                // made final once it is certain that nobody is about to write it.
                 Some(KeyFailure::TxnNotFound) if rollback_if_not_exist => {
                     return Err(Error::not_rolled_back(lock.txn));
                 }
-                // Or it was rolled back, and its record removed with a later one: then the lock
-                // is gone by now, which the next request will find out.
+                // The primary lock may still be written, so it is only rolled back once this lock
+                // has expired. Or it was rolled back, and its record removed with a later one: then
+                // the caller's next request finds that this lock is gone.
                 Some(KeyFailure::TxnNotFound) if is_live => return Ok(not_found(lock)),
                 Some(KeyFailure::TxnNotFound) => rollback_if_not_exist = true,
                 // The owner chose another primary; this lock is a left-over.
@@ -208,10 +201,11 @@ impl LockResolver {
         let Err(contradiction) = self.ended.lock().put(txn, &status) else {
             return Ok(status);
         };
-        match txn < boxed(self.cluster.pd.gc_state(call)).await?.txn_safe_point {
-            true => self.ended.lock().put_collected(txn, status),
-            false => Err(contradiction),
+        let gc_state = boxed(self.cluster.pd.gc_state(call)).await?;
+        if txn >= gc_state.txn_safe_point {
+            return Err(contradiction);
         }
+        self.ended.lock().put_collected(txn, status)
     }
 
     /// The commit timestamp of a transaction, from the record of its primary; `None` if the primary
@@ -279,6 +273,29 @@ impl LockResolver {
             0 => None,
             commit_ts => Some(TxnOutcome::Committed(commit_ts.into())),
         })
+    }
+}
+
+/// The request that checks the status of a lock's transaction at the time `now`.
+fn check_request(
+    lock: &TxnLock,
+    caller: LockCaller,
+    now: Timestamp,
+) -> kvrpcpb::CheckTxnStatusRequest {
+    // A lock without a TTL counts as expired, whatever the TTL of its primary is.
+    let current_ts = match lock.ttl_ms {
+        0 => Timestamp::MAX,
+        _ => now,
+    };
+    kvrpcpb::CheckTxnStatusRequest {
+        primary_key: lock.primary.as_bytes().clone(),
+        lock_ts: lock.txn.as_u64(),
+        caller_start_ts: caller.start_ts().as_u64(),
+        current_ts: current_ts.as_u64(),
+        resolving_pessimistic_lock: lock.kind == LockKind::Pessimistic,
+        verify_is_primary: true,
+        is_txn_file: lock.is_txn_file,
+        ..Default::default()
     }
 }
 

@@ -8,14 +8,22 @@ use crate::txn::lock::TxnLock;
 
 /// The calls that have met locks and have not ended.
 #[derive(Default)]
-pub(super) struct ResolvingCalls(Mutex<ResolvingTable>);
+pub(super) struct ResolvingCalls {
+    table: Mutex<ResolvingTable>,
+}
 
 #[derive(Default)]
 struct ResolvingTable {
-    /// Numbers the calls.
+    /// The number of the next call.
     next: u64,
-    /// The timestamp of each call's transaction or snapshot, and the locks that it waits for.
-    waits: BTreeMap<u64, (Timestamp, Vec<TxnLock>)>,
+    waits: BTreeMap<u64, ResolvingCall>,
+}
+
+/// A call that waits for locks.
+struct ResolvingCall {
+    /// The timestamp of its transaction or snapshot.
+    waiting: Timestamp,
+    locks: Vec<TxnLock>,
 }
 
 impl ResolvingCalls {
@@ -25,19 +33,19 @@ impl ResolvingCalls {
         waiting: Timestamp,
         locks: Vec<TxnLock>,
     ) -> impl Send + Sync + use<> {
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         let number = table.next;
         table.next += 1;
-        table.waits.insert(number, (waiting, locks));
+        table.waits.insert(number, ResolvingCall { waiting, locks });
         let calls = self.clone();
-        OnDrop(move || drop(calls.0.lock().waits.remove(&number)))
+        OnDrop(move || drop(calls.table.lock().waits.remove(&number)))
     }
 
     /// Each lock, with the timestamp of its waiter.
     pub(super) fn all(&self) -> Vec<(Timestamp, TxnLock)> {
-        let table = self.0.lock();
+        let table = self.table.lock();
         let mut all = Vec::new();
-        for (waiting, locks) in table.waits.values() {
+        for ResolvingCall { waiting, locks } in table.waits.values() {
             all.extend(locks.iter().map(|lock| (*waiting, lock.clone())));
         }
         all

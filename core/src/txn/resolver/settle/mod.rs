@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use tikv_proto::kvrpcpb::CheckTxnStatusRequest;
 
+use super::LockResolver;
+use super::cleanup::Cleanups;
 use super::status::status_error;
-use super::{Cleanups, LockResolver};
 use crate::base::{BackoffKind, CommitToken, Error, Key, Outcome, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::plant;
@@ -29,8 +30,8 @@ impl LockResolver {
     ) -> Result<Outcome> {
         plant!(boxed(planted::settle(self, call, &token.primary, token.start_ts)).await);
         let txn = token.start_ts;
-        let (ending, locked_keys) = self.decide(call, token).await?;
-        let outcome = match ending {
+        let (decided, locked_keys) = self.decide(call, token).await?;
+        let outcome = match decided {
             TxnOutcome::Committed(commit_ts) => Outcome::Committed(commit_ts),
             // TiKV also reports a rollback if GC has removed the commit record. GC advances the
             // safe point first, so one that is loaded after the response shows that.
@@ -39,9 +40,10 @@ impl LockResolver {
                 _ => Outcome::NotCommitted,
             },
         };
+
         let mut cleanups = Cleanups::default();
         for key in locked_keys {
-            cleanups.add_key(txn, ending, key);
+            cleanups.add_key(txn, decided, key);
         }
         self.clean_up_later(call, "resolve_async_commit", cleanups);
         Ok(outcome)
@@ -57,15 +59,16 @@ impl LockResolver {
             .end_on_primary(call, status_request(&token.primary, token.start_ts))
             .await?
         {
-            PrimaryState::Ended(ending) => return Ok((ending, Vec::new())),
+            PrimaryState::Ended(decided) => return Ok((decided, Vec::new())),
             PrimaryState::AsyncLock(lock) => lock,
         };
         if !token.max_commit_ts.is_zero() {
+            // Both steps must precede the check of the secondaries: see `late_prewrites`.
             self.wait_for_safe_window(call, &lock, token.max_commit_ts)
                 .await?;
             self.raise_max_ts(call, &lock).await?;
         }
-        let ending = match self.check_secondaries(call, &lock).await? {
+        let decided = match self.check_secondaries(call, &lock).await? {
             Some((committed @ TxnOutcome::Committed(_), mut keys)) => {
                 keys.push(token.primary.clone());
                 return Ok((committed, keys));
@@ -74,7 +77,7 @@ impl LockResolver {
             Some((TxnOutcome::RolledBack, _)) => self.end_as_two_phase(call, &lock).await?,
             None => self.end_after_fallback(call, &lock).await?,
         };
-        Ok((ending, lock.secondaries))
+        Ok((decided, lock.secondaries))
     }
 
     /// Decides a transaction with an async lock on its primary, and an ordinary one on another key.
@@ -94,7 +97,7 @@ impl LockResolver {
             ..status_request(&lock.key, lock.txn)
         };
         match self.end_on_primary(call, request).await? {
-            PrimaryState::Ended(ending) => Ok(ending),
+            PrimaryState::Ended(decided) => Ok(decided),
             PrimaryState::AsyncLock(_) => Err(still_locked(lock.txn)),
         }
     }
@@ -104,10 +107,8 @@ impl LockResolver {
         call: &mut Call<'_>,
         request: CheckTxnStatusRequest,
     ) -> Result<PrimaryState> {
-        let (primary, txn) = (
-            Key::from(request.primary_key.clone()),
-            request.lock_ts.into(),
-        );
+        let primary = Key::from(request.primary_key.clone());
+        let txn = request.lock_ts.into();
         let reply = loop {
             let mut reply = self
                 .send(call, &primary, |_: &CachedRegion| request.clone())
@@ -116,8 +117,8 @@ impl LockResolver {
                 None => break reply,
                 // TiKV checks no status on a key whose lock other transactions share.
                 Some(failure @ KeyFailure::PrimaryMismatch { is_shared: true }) => {
-                    if let Some(ending) = self.outcome_on(call, &primary, txn).await? {
-                        return Ok(PrimaryState::Ended(ending));
+                    if let Some(decided) = self.outcome_on(call, &primary, txn).await? {
+                        return Ok(PrimaryState::Ended(decided));
                     }
                     // The transaction has locked the key since.
                     let cause = status_error(failure, txn, &primary);
@@ -126,6 +127,7 @@ impl LockResolver {
                 Some(failure) => return Err(status_error(failure, txn, &primary)),
             }
         };
+
         Ok(match LockHolderStatus::from_reply(reply)? {
             LockHolderStatus::Committed(at) => PrimaryState::Ended(TxnOutcome::Committed(at)),
             LockHolderStatus::RolledBack | LockHolderStatus::Unknown => {
