@@ -10,6 +10,7 @@ use tikv_proto::kvrpcpb::{self, PessimisticLockWakeUpMode};
 use super::call::{LockProgress, Wanted};
 use super::conflicts::MetConflicts;
 use super::locks::{RunningCall, TxnLocks};
+use super::plan::LockOptions;
 use super::response::{Blocker, LockResponseVerdict, LockedValue, judge};
 use super::wait::{LockWait, NO_WAIT};
 use crate::backoff::budget;
@@ -18,6 +19,7 @@ use crate::call::{Call, CallOptions, LateRequests, TxnStage};
 use crate::cluster::OVERDUE;
 use crate::dispatch::{Batch, BatchOutcome, BatchWork, RequestKind, SendOptions, SentItems};
 use crate::driver::Io;
+use crate::txn::buffer::MemBuffer;
 use crate::txn::lock::TxnLock;
 use crate::txn::lock::abandoned::{AbandonedLocks, CHECK_TIME_MAX};
 use crate::txn::lock::ttl::millis;
@@ -31,7 +33,8 @@ const EARLY: Duration = Duration::from_millis(10);
 /// The number of write conflicts at which a call fails once its wait is over.
 const NEWER_VERSIONS_MAX: u32 = 3;
 
-/// Locks do not have to commit later because of a request that waits for them.
+/// The caller as which a lock request resolves locks. Its timestamp is zero, since a lock holder
+/// need not commit later because of a request that waits for it.
 pub(super) const CALLER: LockCaller = LockCaller::Writer {
     start_ts: Timestamp::ZERO,
 };
@@ -62,7 +65,7 @@ pub(super) struct LockCall {
     pub(super) conflicts: Option<Box<Mutex<MetConflicts>>>,
 }
 
-/// The state of a call's task, for those who wait for the removal of locks.
+/// The state of a call's task, for callers that wait for the removal of locks.
 #[derive(Default)]
 pub(super) enum LockTask {
     #[default]
@@ -110,8 +113,10 @@ impl LockCall {
     /// Runs the transaction's check, if the call has met a conflict since the last one.
     pub(super) async fn check_conflicts(&self) -> Result<()> {
         let conflict = self.with_conflicts(|met| met.take(self.locks.start_ts));
-        let Some((mut conflict, check)) = conflict.flatten().zip(self.locks.conflict_check.get())
-        else {
+        let Some(mut conflict) = conflict.flatten() else {
+            return Ok(());
+        };
+        let Some(check) = self.locks.conflict_check.get() else {
             return Ok(());
         };
         conflict.primary = self.wanted.primary.clone();
@@ -132,8 +137,8 @@ impl RunningCall for LockCall {
         self.abandon();
         let progress = self.progress.lock();
         let keys = self.wanted.keys.iter().zip(&progress.found);
-        keys.filter(|it| it.1.is_some())
-            .map(|it| it.0.clone())
+        keys.filter(|(_, found)| found.is_some())
+            .map(|(key, _)| key.clone())
             .collect()
     }
 
@@ -160,9 +165,9 @@ pub(super) struct LockAttempts {
     /// The `for_update_ts` of the last request.
     for_update_ts: AtomicU64,
     /// The number of consecutive responses that came [early](EARLY).
-    early: u32,
+    early_responses: u32,
     /// The number of write conflicts so far.
-    newer: u32,
+    write_conflicts: u32,
     /// The locks that were resolved after the last request.
     cleared: Vec<TxnLock>,
     /// Whether the last request did not wait in TiKV, because it expected an abandoned lock.
@@ -175,6 +180,19 @@ pub(super) struct LockAttempts {
     is_probe: AtomicBool,
     /// Whether the lock for which the next request waits is noted, so that it needs no probe.
     has_noted_lock: bool,
+}
+
+impl LockAttempts {
+    /// Counts a response with a blocker. Returns a backoff if several in a row came [early](EARLY).
+    fn on_blocked(&mut self, call: &Call<'_>, has_skipped_wait: bool) -> Option<BackoffKind> {
+        self.skipped_waits += usize::from(has_skipped_wait);
+        if !has_skipped_wait && call.now() - self.sent_at < EARLY {
+            self.early_responses += 1;
+        } else {
+            self.early_responses = 0;
+        }
+        (self.early_responses > 1).then_some(BackoffKind::LockTaken)
+    }
 }
 
 impl BatchWork for Locking<'_> {
@@ -190,36 +208,32 @@ impl BatchWork for Locking<'_> {
         self.call.wanted.keys[item].len()
     }
 
-    /// It always checks whether the keys exist, which costs TiKV nothing and serves a later insert.
+    /// Always checks whether the keys exist, which costs TiKV nothing and serves a later insert.
     fn request(&self, batch: &Batch<LockAttempts>) -> kvrpcpb::PessimisticLockRequest {
-        let (call, now) = (self.call, self.io.now());
-        let (locks, wanted, options) = (&call.locks, &call.wanted, &call.wanted.options);
+        let call = self.call;
+        let now = self.io.now();
+        let locks = &call.locks;
+        let wanted = &call.wanted;
+        let options = &call.wanted.options;
         let for_update_ts = call.progress.lock().on_send(now);
-        let last = &batch.state.for_update_ts;
-        last.store(for_update_ts.as_u64(), Ordering::Relaxed);
-        // Counted from the start timestamp, so it grows with each request.
+        batch
+            .state
+            .for_update_ts
+            .store(for_update_ts.as_u64(), Ordering::Relaxed);
+
+        // The TTL counts from the start timestamp, so it grows with each request.
         let oracle = &locks.cluster().oracle;
         let age = oracle.txn_age(locks.start_ts, locks.began, now);
         let ttl = age + call.call_options.config.txn.lock_ttl;
-        let op = match options.shared {
-            true => kvrpcpb::Op::SharedPessimisticLock,
-            false => kvrpcpb::Op::PessimisticLock,
-        };
+
         let buffer = locks.buffer.lock();
-        let mutation = |item: &usize| {
-            let key = wanted.keys[*item].as_bytes().clone();
-            let assertion = match buffer.presumes_not_exists(&key) || options.must_not_exist {
-                true => kvrpcpb::Assertion::NotExist,
-                false => kvrpcpb::Assertion::None,
-            };
-            kvrpcpb::Mutation {
-                op: op.into(),
-                key,
-                assertion: assertion.into(),
-                ..Default::default()
-            }
-        };
+        let mutation = |item: &usize| lock_mutation(&wanted.keys[*item], options, &buffer);
         let waits_without_locking = batch.state.has_noted_lock && call.checks_before_lock();
+        let wake_up_mode = if wanted.is_forced && !waits_without_locking {
+            PessimisticLockWakeUpMode::WakeUpModeForceLock
+        } else {
+            PessimisticLockWakeUpMode::WakeUpModeNormal
+        };
         kvrpcpb::PessimisticLockRequest {
             mutations: batch.items.iter().map(mutation).collect(),
             primary_lock: wanted.primary.as_bytes().clone(),
@@ -231,13 +245,11 @@ impl BatchWork for Locking<'_> {
             return_values: options.return_values,
             check_existence: !options.return_values,
             lock_only_if_exists: options.only_if_exists,
-            wake_up_mode: match wanted.is_forced && !waits_without_locking {
-                true => PessimisticLockWakeUpMode::WakeUpModeForceLock.into(),
-                false => PessimisticLockWakeUpMode::WakeUpModeNormal.into(),
-            },
-            min_commit_ts: match options.is_unpushable {
-                true => 0,
-                false => for_update_ts.next().as_u64(),
+            wake_up_mode: wake_up_mode.into(),
+            min_commit_ts: if options.is_unpushable {
+                0
+            } else {
+                for_update_ts.next().as_u64()
             },
             ..Default::default()
         }
@@ -260,7 +272,8 @@ impl BatchWork for Locking<'_> {
         batch: &mut Batch<LockAttempts>,
         response: kvrpcpb::PessimisticLockResponse,
     ) -> Result<BatchOutcome<Blocker>> {
-        let (call, wanted) = (self.call, &self.call.wanted);
+        let call = self.call;
+        let wanted = &self.call.wanted;
         call.progress.lock().served_at = self.io.now();
         if batch.is_retry && wanted.is_forced {
             call.locks.table().on_lost_request();
@@ -312,6 +325,7 @@ impl Locking<'_> {
             && !attempts.has_met_live_lock
             && attempts.skipped_waits <= self.call.wanted.keys.len();
         attempts.skips_wait.store(skips_wait, Ordering::Relaxed);
+
         let is_probe = self.call.conflicts.is_some()
             && timeout != NO_WAIT
             && !skips_wait
@@ -324,8 +338,8 @@ impl Locking<'_> {
         }
     }
 
-    /// Removes those of the locks that a request has met whose transactions have ended. Returns
-    /// whether a holder is alive, or taken to be. `locks` keeps those that were checked.
+    /// Resolves the locks that a request has met. Returns whether a holder is alive, or presumed
+    /// alive. `locks` keeps only the locks whose status was checked.
     async fn resolve(
         &self,
         call: &mut Call<'_>,
@@ -344,6 +358,7 @@ impl Locking<'_> {
         if locks.is_empty() {
             return Ok(true);
         }
+
         let resolver = &own.services.resolver;
         resolver.list_wait(call, own.start_ts, locks);
         let is_alive = if has_skipped_wait {
@@ -380,7 +395,9 @@ impl Locking<'_> {
         batch: &Batch<LockAttempts>,
         locked: Vec<LockedValue>,
     ) -> Result<BatchOutcome<Blocker>> {
-        let (call, locks, wanted) = (self.call, &self.call.locks, &self.call.wanted);
+        let call = self.call;
+        let locks = &self.call.locks;
+        let wanted = &self.call.wanted;
         let sent_ts = Timestamp::from(batch.state.for_update_ts.load(Ordering::Relaxed));
         // A forced lock has the timestamp of the commit that it has met.
         let locked_at = match locked.first().and_then(LockedValue::conflict) {
@@ -394,6 +411,7 @@ impl Locking<'_> {
         if locked_at > sent_ts {
             call.with_conflicts(|met| met.on_commit(&wanted.keys[0], locked_at));
         }
+
         let keys = batch.items.iter().zip(&locked);
         let keys = keys.filter(|(_, found)| wanted.options.locks(found.exists));
         let keys = keys.map(|(item, _)| &wanted.keys[*item]);
@@ -405,9 +423,14 @@ impl Locking<'_> {
             progress.found[*item] = Some(locked);
         }
         drop(progress);
+
         if wanted.is_first && batch.items.first() == Some(&0) {
-            let (call_options, sent_at) = (call.call_options.clone(), batch.state.sent_at);
-            locks.start_heartbeats(self.io, call_options, &wanted.primary, sent_at);
+            locks.start_heartbeats(
+                self.io,
+                call.call_options.clone(),
+                &wanted.primary,
+                batch.state.sent_at,
+            );
         }
         Ok(BatchOutcome::Done)
     }
@@ -419,34 +442,34 @@ impl Locking<'_> {
         attempts: &mut LockAttempts,
         blocker: Blocker,
     ) -> Result<()> {
-        let (locks, wait) = (&self.call.locks, self.call.wait);
         self.note_conflict(attempts, &blocker).await?;
         if *attempts.is_probe.get_mut()
             && let Blocker::Locks { held, .. } = blocker
         {
             return self.check_still_wanted(&held);
         }
+
         let has_skipped_wait =
             *attempts.skips_wait.get_mut() && matches!(blocker, Blocker::Locks { .. });
-        attempts.skipped_waits += usize::from(has_skipped_wait);
-        let is_early = !has_skipped_wait && call.now() - attempts.sent_at < EARLY;
-        attempts.early = if is_early { attempts.early + 1 } else { 0 };
-        let mut backoff = (attempts.early > 1).then_some(BackoffKind::LockTaken);
+        let mut backoff = attempts.on_blocked(call, has_skipped_wait);
         let cause = match blocker {
             // TiKV also reports a conflict, with commit timestamp 0, when the awaited lock was
             // rolled back. The next request is sent at once, or the restarted owner would lock the
             // key first.
             Blocker::NewerVersion(conflict) => {
-                locks.table().raise(conflict.conflict_commit_ts);
+                self.call.locks.table().raise(conflict.conflict_commit_ts);
                 self.call.reach_for_update_ts(call).await?;
-                attempts.newer += 1;
+                attempts.write_conflicts += 1;
                 let mut progress = self.call.progress.lock();
                 progress.newest = progress.newest.max(conflict.conflict_commit_ts);
-                if wait.is_over(call.now()) && attempts.newer >= NEWER_VERSIONS_MAX {
+                let wait = self.call.wait;
+                if wait.is_over(call.now()) && attempts.write_conflicts >= NEWER_VERSIONS_MAX {
                     return Err(Error::WriteConflict(conflict));
                 }
                 // The responses to a call that does not wait are always early, and it has a limit.
-                backoff = backoff.filter(|_| !wait.is_over(call.now()));
+                if backoff.is_some() && wait.is_over(call.now()) {
+                    backoff = None;
+                }
                 Error::WriteConflict(conflict)
             }
             Blocker::Locks {
@@ -458,8 +481,8 @@ impl Locking<'_> {
                 if is_alive {
                     attempts.cleared.clear();
                     let now = call.now();
-                    if wait.is_over(now) {
-                        return Err(held.after_waiting(wait.waited(now)));
+                    if self.call.wait.is_over(now) {
+                        return Err(held.after_waiting(self.call.wait.waited(now)));
                     }
                 } else {
                     // Locks that reappear were not removed, although the store reported success.
@@ -475,8 +498,11 @@ impl Locking<'_> {
                 held
             }
         };
+
         self.check_still_wanted(&cause)?;
-        self.io.progress().inspect(|it| it.on_failure(&cause));
+        if let Some(progress) = self.io.progress() {
+            progress.on_failure(&cause);
+        }
         match backoff {
             Some(kind) => call.back_off(kind, cause).await,
             None => Ok(()),
@@ -517,10 +543,31 @@ impl Locking<'_> {
         if locks.cluster().background.is_closed() {
             return Err(Error::Closed);
         }
-        let has_ended = locks.with(|table, own| table.has_ended() || own.check_open().is_err());
+        let has_ended =
+            locks.with(|table, buffer| table.has_ended() || buffer.check_open().is_err());
         if self.call.is_cancelled.load(Ordering::Acquire) || has_ended {
             return Err(cause.clone());
         }
         Ok(())
+    }
+}
+
+/// The mutation that locks `key`.
+fn lock_mutation(key: &Key, options: &LockOptions, buffer: &MemBuffer) -> kvrpcpb::Mutation {
+    let op = if options.shared {
+        kvrpcpb::Op::SharedPessimisticLock
+    } else {
+        kvrpcpb::Op::PessimisticLock
+    };
+    let assertion = if buffer.presumes_not_exists(key) || options.must_not_exist {
+        kvrpcpb::Assertion::NotExist
+    } else {
+        kvrpcpb::Assertion::None
+    };
+    kvrpcpb::Mutation {
+        op: op.into(),
+        key: key.as_bytes().clone(),
+        assertion: assertion.into(),
+        ..Default::default()
     }
 }

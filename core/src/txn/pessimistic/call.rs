@@ -48,8 +48,11 @@ impl LockProgress {
     /// Returns the `for_update_ts` of a request that is sent `now`.
     pub(super) fn on_send(&mut self, now: Instant) -> Timestamp {
         // Once a statement has met a commit that it has not read, it locks the newest versions.
-        let read_at = self.read_at.filter(|_| self.newest.is_zero());
-        (self.sent_ts, self.sent_at) = (read_at.unwrap_or(self.for_update_ts), now);
+        self.sent_ts = match self.read_at {
+            Some(read_at) if self.newest.is_zero() => read_at,
+            _ => self.for_update_ts,
+        };
+        self.sent_at = now;
         self.sent_ts
     }
 
@@ -58,7 +61,11 @@ impl LockProgress {
         let result = |(key, found): (&Key, Option<LockedValue>)| {
             let found = found?;
             let locked = LockedKey {
-                conflict_ts: found.conflict().filter(|_| is_in_statement(call)),
+                conflict_ts: if is_in_statement(call) {
+                    found.conflict()
+                } else {
+                    None
+                },
                 value: found.value,
                 exists: found.exists,
                 already_locked: false,

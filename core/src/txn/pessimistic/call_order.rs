@@ -29,9 +29,9 @@ pub(super) struct CallOrder {
 
 #[derive(Default)]
 struct SharedPermits {
-    /// The sum of their keys.
+    /// The total number of keys of all shared permits.
     keys: usize,
-    /// The head of the queue, if it waits for some of them to end.
+    /// The head of the queue, if it waits for shared permits to end.
     head: Option<Waker>,
 }
 
@@ -53,8 +53,7 @@ impl CallOrder {
         }
     }
 
-    /// Waits until shared permits have at most so many keys. Only the head of the queue may call
-    /// it.
+    /// Waits until the shared permits have at most `keys` keys. Only for the head of the queue.
     fn at_most(&self, keys: usize) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let mut shared = self.shared.lock();
@@ -84,10 +83,11 @@ impl CallPermit {
         may_share: impl FnOnce() -> bool,
     ) {
         self.reach_head().await;
-        let Some(others_max) = keys_max.checked_sub(keys.len()).filter(|_| may_share()) else {
+        if keys.len() > keys_max || !may_share() {
             return self.call_order.at_most(0).await;
-        };
-        self.call_order.at_most(others_max).await;
+        }
+
+        self.call_order.at_most(keys_max - keys.len()).await;
         self.call_order.shared.lock().keys += keys.len();
         // Still at the head: two calls have the same order in all their queues, and no deadlock.
         let by_key = &self.call_order.by_key;
@@ -124,7 +124,9 @@ impl Drop for CallPermit {
         shared.keys -= self.keys.len();
         let head = shared.head.take();
         drop(shared);
-        head.into_iter().for_each(Waker::wake);
+        if let Some(head) = head {
+            head.wake();
+        }
     }
 }
 
@@ -139,7 +141,8 @@ mod tests {
     fn running(calls: &str, ended: &[usize]) -> Vec<usize> {
         let call_order = Arc::<CallOrder>::default();
         let start = |word: &str| {
-            let (mut permit, may_share) = (call_order.enter(), word != "*");
+            let mut permit = call_order.enter();
+            let may_share = word != "*";
             let keys: Vec<_> = word.bytes().map(|letter| Key::from([letter])).collect();
             let wait = async move {
                 permit.wait_for_keys(&keys, 4, || may_share).await;
@@ -150,7 +153,11 @@ mod tests {
         let mut calls: Vec<_> = calls.split(' ').map(start).collect();
         for ended in [&[], ended] {
             ended.iter().for_each(|index| calls[*index] = None);
-            for (wait, permit) in calls.iter_mut().flatten().filter(|it| it.1.is_none()) {
+            for (wait, permit) in calls
+                .iter_mut()
+                .flatten()
+                .filter(|(_, permit)| permit.is_none())
+            {
                 *permit = wait.now_or_never();
             }
         }

@@ -60,13 +60,14 @@ impl TxnLocks {
         driver: &Arc<dyn Driver>,
         call_options: Arc<CallOptions>,
     ) {
-        // Before the next statement can lock anything.
+        // Joins the queue at once, before the next statement can lock anything.
         let permit = self.call_order.enter();
         if !self.table().drop_statement() {
             return;
         }
         self.pass_late_rollbacks();
-        let (locks, running) = (self.clone(), self.cluster().background.enter());
+        let locks = self.clone();
+        let running = self.cluster().background.enter();
         let pending = self.removals.begin();
         spawn(driver, "pessimistic_rollback", move |io| async move {
             let _running = running;

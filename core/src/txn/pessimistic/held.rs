@@ -35,7 +35,9 @@ impl TxnLocks {
         let Ok(max_version) = self.cluster().oracle.low_resolution(call).await else {
             return;
         };
-        let (io, services, unchecked) = (call.io(), &self.services, Mutex::new(Vec::new()));
+        let io = call.io();
+        let services = &self.services;
+        let unchecked = Mutex::new(Vec::new());
         let work = KeyWork {
             items: keys,
             key: key_of,
@@ -50,7 +52,8 @@ impl TxnLocks {
             },
             on_response: |_, reply: kvrpcpb::ScanLockResponse| {
                 for locks in reply.locks.into_iter().map(TxnLock::expand) {
-                    let (lock, now) = (&locks[0], io.now());
+                    let lock = &locks[0];
+                    let now = io.now();
                     let is_fresh = lock.use_async_commit && services.awaits(io, lock.min_commit_ts);
                     if self.is_held(lock, now) {
                         held.lock().insert(lock.key.clone());

@@ -1,5 +1,5 @@
 //! `TxnLocks`: holds the [`LockTable`] of a transaction, orders the calls that change it, and sends
-//! what its events require: timestamp requests, heartbeats and rollbacks.
+//! the resulting timestamp requests, heartbeats and rollbacks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -55,11 +55,11 @@ pub(crate) struct TxnLocks {
 
 /// A lock call that has a task, for the calls behind it.
 pub(super) trait RunningCall: Send + Sync {
-    /// Treats it as dropped. Returns the keys that it has locked so far.
+    /// Treats the call as dropped. Returns the keys that it has locked so far.
     fn give_up(&self) -> Vec<Key>;
 
-    /// Stops it if it was dropped and has had no response for `silence`, unless all its keys are
-    /// among the sorted `needed` ones.
+    /// Stops the call if it was dropped and has had no response for `silence`, unless all its keys
+    /// are among the sorted `needed` ones.
     fn stop_if_silent(&self, needed: &[Key], silence: Duration, now: Instant);
 }
 
@@ -93,7 +93,7 @@ impl TxnLocks {
         &self.services.cluster
     }
 
-    /// The table, for an event that does not need the buffer. The application may hold that.
+    /// Locks the table without the buffer, whose mutex the application may hold.
     pub(super) fn table(&self) -> MutexGuard<'_, LockTable> {
         let mut table = self.table.lock();
         table.check_if_due();
@@ -140,8 +140,10 @@ impl TxnLocks {
         if !self.table().roll_back() {
             return None;
         }
-        let (locks, running) = (self.clone(), self.cluster().background.enter());
-        let (permit, pending) = (self.call_order.enter(), self.removals.begin());
+        let locks = self.clone();
+        let running = self.cluster().background.enter();
+        let permit = self.call_order.enter();
+        let pending = self.removals.begin();
         Some(move |io: Io<'static>| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
@@ -153,6 +155,7 @@ impl TxnLocks {
                     locks.remove_early(&io, &call_options);
                     permit.wait_exclusive().await;
                 }
+
                 let release = locks.with(|table, buffer| table.release_all(buffer));
                 // Late responses need a permit.
                 drop(permit);
@@ -192,12 +195,16 @@ impl TxnLocks {
         call_options: &Arc<CallOptions>,
         release: Release,
     ) -> impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<> {
-        let (locks, call_options) = (self.clone(), call_options.clone());
-        let (running, pending) = (self.cluster().background.enter(), self.removals.begin());
+        let locks = self.clone();
+        let call_options = call_options.clone();
+        let running = self.cluster().background.enter();
+        let pending = self.removals.begin();
         let claim = self.releasing.claim(&release.keys);
         move |io: Io<'static>| {
             boxed(async move {
-                let (_running, claim) = (running, Arc::downgrade(&claim));
+                let _running = running;
+                // The task owns the claim, so its keys are freed when the task ends.
+                let claim = Arc::downgrade(&claim);
                 locks
                     .remove(&io, &call_options, release, claim, pending)
                     .await;
@@ -214,9 +221,13 @@ impl TxnLocks {
         claim: Weak<ReleaseClaim>,
         pending: PendingRemoval,
     ) {
-        let (keys, has_ended) = (release.keys, self.table().has_ended());
+        let keys = release.keys;
+        let has_ended = self.table().has_ended();
+        if keys.is_empty() {
+            return pending.end();
+        }
+
         let up_to = match release.up_to {
-            _ if keys.is_empty() => return pending.end(),
             Some(known) => known,
             None if has_ended => Timestamp::MAX,
             None => boxed(self.above_all_locks(io, call_options)).await,
@@ -235,6 +246,7 @@ impl TxnLocks {
             up_to,
             is_repeated: AtomicBool::new(false),
         });
+
         let removed = pending.run(io, self.cluster(), call_options, rollback.clone());
         let removed = removed.await;
         if !has_ended && (removed.is_err() || rollback.is_repeated.load(Ordering::Relaxed)) {
@@ -247,7 +259,8 @@ impl TxnLocks {
     /// and that later locks can exceed. Without PD it is an estimate of PD's time.
     async fn above_all_locks(&self, io: &Io<'_>, call_options: &CallOptions) -> Timestamp {
         let mut call = Call::new(io, call_options, budget::TSO_MS).in_background();
-        let (oracle, end) = (&self.cluster().oracle, io.now() + ROLLBACK_TS_WAIT_MAX);
+        let oracle = &self.cluster().oracle;
+        let end = io.now() + ROLLBACK_TS_WAIT_MAX;
         let now = match until(io, Some(end), Why::Response, oracle.timestamp(&mut call)).await {
             Ok(Ok(now)) => now,
             _ => Timestamp::new(millis(oracle.age_of(Timestamp::ZERO, io.now())), 0),
@@ -263,10 +276,11 @@ impl TxnLocks {
         call_options: &Arc<CallOptions>,
         keys: Vec<Key>,
     ) {
-        let (mut permit, keys) = (self.call_order.enter(), sorted_keys(keys));
+        let mut permit = self.call_order.enter();
+        let keys = sorted_keys(keys);
         self.permit_for_keys(&mut permit, call_options, &keys).await;
-        let permit = (!self.table().has_ended()).then_some(permit);
-        if permit.is_none() {
+        if self.table().has_ended() {
+            drop(permit);
             let queue = self.after_commit.get_or_init(Arc::default);
             queue.enter(Key::EMPTY).wait().await;
         }
@@ -294,10 +308,10 @@ impl TxnLocks {
         if wanted <= self.table().late_rollback_ts() {
             return boxed(self.renew_for_update_ts(call)).await;
         }
-        match self.cluster().oracle.has_reached(wanted) {
-            true => Ok(wanted),
-            false => Ok(self.raise_to_now(call).await?.max(wanted)),
+        if self.cluster().oracle.has_reached(wanted) {
+            return Ok(wanted);
         }
+        Ok(self.raise_to_now(call).await?.max(wanted))
     }
 
     /// Raises the `for_update_ts` to a timestamp that PD has granted.
@@ -365,7 +379,7 @@ impl TxnLocks {
         let ttl = send_one(call, step, self.cluster(), &lock).await?;
         let table = self.table();
         let is_primary = table.primary() == Some(&lock.key);
-        if let Some(heartbeats) = table.heartbeats().filter(|_| is_primary) {
+        if is_primary && let Some(heartbeats) = table.heartbeats() {
             heartbeats.record(ttl.map(|_| until));
         }
         Ok(ttl)
@@ -393,7 +407,7 @@ struct LockRollback {
     up_to: Timestamp,
     /// Whether a copy of a request may still arrive.
     is_repeated: AtomicBool,
-    /// For each key. A removed one is never sent again, since it may have a new lock by then.
+    /// Whether each key is unlocked. Such a key is never sent again, since it may have a new lock.
     is_removed: Mutex<Vec<bool>>,
     /// The transaction, if it may take more locks.
     locks: Weak<TxnLocks>,
@@ -404,7 +418,7 @@ impl LockRollback {
     /// Lets the transaction lock the keys of a request again.
     fn on_removed(&self, sent: KeyRequest) {
         let may_arrive = sent.is_retry || self.is_repeated.load(Ordering::Relaxed);
-        if let Some(locks) = self.locks.upgrade().filter(|_| may_arrive) {
+        if may_arrive && let Some(locks) = self.locks.upgrade() {
             locks.table().on_late_rollback(self.up_to);
         }
         // Keys between those of a request were removed before.
@@ -434,7 +448,9 @@ impl Unlock for LockRollback {
                 },
                 on_response: |sent: KeyRequest, response| {
                     self.is_repeated.fetch_or(sent.is_retry, Ordering::Relaxed);
-                    rolled_back(response).map(|()| self.on_removed(sent))
+                    rolled_back(response)?;
+                    self.on_removed(sent);
+                    Ok(())
                 },
             };
             let left = (0..self.keys.len())

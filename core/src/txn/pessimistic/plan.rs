@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_not_known_is_asked_for() {
+    fn keys_that_are_already_locked_need_no_request() {
         let flags = |key: &Key| match &**key {
             b"locked" => KeyFlags::LOCKED,
             b"row" => KeyFlags::LOCKED.union(KeyFlags::LOCKED_VALUE_EXISTS),

@@ -42,7 +42,8 @@ impl TxnLocks {
         call_options: &CallOptions,
         keys: &[Key],
     ) -> Result<CallPermit> {
-        let (mut permit, deadline) = (self.call_order.enter(), call_options.deadline(io.began()));
+        let mut permit = self.call_order.enter();
+        let deadline = call_options.deadline(io.began());
         let wait = self.permit_for_keys(&mut permit, call_options, keys);
         self.wait_for_permit(io, deadline, keys, wait).await?;
         if self.is_releasing() && !self.table().has_ended() {
@@ -65,10 +66,10 @@ impl TxnLocks {
     }
 
     fn unless_ended(&self, permit: CallPermit) -> Result<CallPermit> {
-        match self.table().has_ended() {
-            true => Err(Error::TransactionEnded),
-            false => Ok(permit),
+        if self.table().has_ended() {
+            return Err(Error::TransactionEnded);
         }
+        Ok(permit)
     }
 
     /// Waits for the permit of a call that locks these sorted keys. It stops a dropped call on
@@ -85,6 +86,7 @@ impl TxnLocks {
         if poll_immediate(permit.as_mut()).await.is_some() {
             return Ok(());
         }
+
         let mut now = io.now();
         let halfway = deadline.map(|end| now + end.since(now) / 2);
         loop {
@@ -98,9 +100,11 @@ impl TxnLocks {
             if deadline.is_some_and(|end| now >= end) {
                 return Err(self.cluster().explain(late, &self.removals.tasks, now));
             }
-            let silence = match halfway.is_some_and(|at| now >= at) {
-                true => Duration::ZERO,
-                false => OVERDUE,
+
+            let silence = if halfway.is_some_and(|at| now >= at) {
+                Duration::ZERO
+            } else {
+                OVERDUE
             };
             for call in self.running_calls() {
                 call.stop_if_silent(keys, silence, now);
@@ -133,11 +137,9 @@ impl TxnLocks {
         keys: &[Key],
     ) -> Result<()> {
         plant!(JoinCallsOnOneKey => Ok(()));
-        let (deadline, released) = (
-            call_options.wait_deadline(io),
-            self.releasing.wait_for(keys),
-        );
-        let released = until(io, deadline, Why::EarlierLockCall, released).await;
+        let deadline = call_options.wait_deadline(io);
+        let wait = self.releasing.wait_for(keys);
+        let released = until(io, deadline, Why::EarlierLockCall, wait).await;
         released.map_err(|late| self.cluster().explain(late, &self.removals.tasks, io.now()))
     }
 }

@@ -13,7 +13,9 @@ use crate::base::{Key, Mutex};
 
 /// The keys of all running removals of one transaction.
 #[derive(Default)]
-pub(super) struct ReleasingKeys(Mutex<ReleasingState>);
+pub(super) struct ReleasingKeys {
+    state: Mutex<ReleasingState>,
+}
 
 #[derive(Default)]
 struct ReleasingState {
@@ -30,7 +32,7 @@ pub(super) struct ReleaseClaim {
 
 impl ReleasingKeys {
     pub(super) fn claim(self: &Arc<Self>, keys: &[Key]) -> Arc<ReleaseClaim> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         for key in keys {
             *state.keys.entry(key.clone()).or_default() += 1;
         }
@@ -42,7 +44,7 @@ impl ReleasingKeys {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.lock().keys.is_empty()
+        self.state.lock().keys.is_empty()
     }
 
     /// Waits until these keys are free. The caller's permit keeps them from being claimed again.
@@ -61,7 +63,7 @@ impl ReleasingKeys {
         is_free: impl Fn(&BTreeMap<Key, usize>) -> bool,
     ) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             if is_free(&state.keys) {
                 return Poll::Ready(());
             }
@@ -76,15 +78,22 @@ impl ReleasingKeys {
 impl ReleaseClaim {
     /// Frees the keys at these indexes.
     pub(super) fn free(&self, indexes: impl Iterator<Item = usize>) {
-        let (mut keys, mut state) = (self.keys.lock(), self.all.0.lock());
-        for key in indexes.filter_map(|index| keys[index].take()) {
+        let mut keys = self.keys.lock();
+        let mut state = self.all.state.lock();
+        for index in indexes {
+            let Some(key) = keys[index].take() else {
+                continue;
+            };
             match state.keys.get_mut(&key) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => _ = state.keys.remove(&key),
+                _ => {
+                    state.keys.remove(&key);
+                }
             }
         }
         let waiting = std::mem::take(&mut state.waiting);
-        drop((keys, state));
+        drop(keys);
+        drop(state);
         waiting.into_iter().for_each(Waker::wake);
     }
 }
@@ -104,9 +113,11 @@ mod tests {
 
     #[test]
     fn a_key_is_free_once_all_its_removals_have_freed_it() {
-        let (all, keys) = (Arc::<ReleasingKeys>::default(), ["a", "b"].map(Key::from));
+        let all = Arc::<ReleasingKeys>::default();
+        let keys = ["a", "b"].map(Key::from);
         let free = || [0, 1].map(|at| all.wait_for(&keys[at..=at]).now_or_never().is_some());
-        let (first, second) = (all.claim(&keys), all.claim(&keys[1..]));
+        let first = all.claim(&keys);
+        let second = all.claim(&keys[1..]);
         assert_eq!(free(), [false, false]);
         first.free(0..2);
         assert_eq!(free(), [true, false]);

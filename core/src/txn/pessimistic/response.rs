@@ -8,8 +8,8 @@ use crate::base::{ConflictReason, Error, Timestamp, WriteConflict};
 use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::{TxnLock, locked};
 
-/// The owner of a lock that changed so recently, in milliseconds, is alive. TiKV says so after it
-/// made the request wait. (client-go: `skipResolveThresholdMs`)
+/// The holder of a lock that changed within this many milliseconds counts as alive. TiKV reports
+/// that time after a request has waited. (client-go: `skipResolveThresholdMs`)
 const RECENT_MS: u64 = 300;
 
 /// The meaning of a response.
@@ -44,11 +44,11 @@ impl LockedValue {
 pub(super) enum Blocker {
     /// A version was committed after the request's `for_update_ts`.
     NewerVersion(Box<WriteConflict>),
-    /// Others hold locks.
+    /// Other transactions hold locks.
     Locks {
-        /// One of them, as an error.
+        /// The first lock, as an error.
         held: Error,
-        /// Those whose owners may be gone.
+        /// The locks whose transactions may have ended.
         to_resolve: Vec<TxnLock>,
     },
 }
@@ -60,7 +60,8 @@ pub(super) fn judge(
     keys: usize,
     options: &LockOptions,
 ) -> LockResponseVerdict {
-    let (mut held, mut to_resolve) = (None, Vec::new());
+    let mut held = None;
+    let mut to_resolve = Vec::new();
     for error in response.errors {
         let is_recent =
             |lock: &kvrpcpb::LockInfo| (1..RECENT_MS).contains(&lock.duration_to_last_update_ms);
@@ -87,29 +88,32 @@ pub(super) fn judge(
     if let [result] = &response.results[..]
         && keys == 1
     {
-        return forced(result, options);
+        return judge_forced(result, options);
     }
-    let values = if options.return_values { keys } else { 0 };
-    if response.not_founds.len() != keys || response.values.len() != values {
-        let (found, values) = (response.not_founds.len(), response.values.len());
+
+    let expected_values = if options.return_values { keys } else { 0 };
+    if response.not_founds.len() != keys || response.values.len() != expected_values {
+        let found = response.not_founds.len();
+        let values = response.values.len();
         return LockResponseVerdict::Fail(Error::protocol(format!(
             "{keys} keys were locked, the response has {found} results and {values} values"
         )));
     }
     let mut values = response.values.into_iter();
-    let found = response
-        .not_founds
-        .into_iter()
-        .map(|not_found| LockedValue {
-            value: values.next().filter(|_| !not_found),
+    let found = response.not_founds.into_iter().map(|not_found| {
+        // An absent key has an entry in `values` too.
+        let value = values.next();
+        LockedValue {
+            value: if not_found { None } else { value },
             exists: !not_found,
             conflict_ts: Timestamp::ZERO,
-        });
+        }
+    });
     LockResponseVerdict::Locked(found.collect())
 }
 
 /// Judges the result of a request with `WakeUpModeForceLock`.
-fn forced(
+fn judge_forced(
     result: &kvrpcpb::PessimisticLockKeyResult,
     options: &LockOptions,
 ) -> LockResponseVerdict {

@@ -22,8 +22,10 @@ use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 use crate::txn::unattended;
 
 impl LockCall {
+    /// Locks the keys, and records the result in the lock table before it releases the permit.
     pub(super) async fn run(&self, io: &Io<'_>, permit: CallPermit) -> Result<()> {
-        let (locks, wanted) = (&self.locks, &self.wanted);
+        let locks = &self.locks;
+        let wanted = &self.wanted;
         locks.removals.tasks.add(io);
         let locked = {
             let abandoned = self.abandoned.wait();
@@ -43,6 +45,7 @@ impl LockCall {
                 Either::Right(_) => Err(Error::TransactionEnded),
             }
         };
+
         self.roll_back_late_requests(io);
         let (error, may_be_applied) = match locked {
             Ok(Ok(())) => {
@@ -52,6 +55,7 @@ impl LockCall {
             Ok(Err(failed)) => (failed.error, failed.may_be_applied),
             Err(stopped) => (stopped, true),
         };
+
         let copy = |item: &usize| unattended::copy_key(&wanted.keys[*item]);
         let sent = self.sent_keys.take(|_| false).iter().map(copy).collect();
         let release =
@@ -67,22 +71,27 @@ impl LockCall {
             .with_deadline(self.deadline)
             .with_late_requests(&self.late)
             .in_stage(TxnStage::Locking);
-        let (cluster, keys) = (self.locks.cluster(), &self.wanted.keys);
+        let cluster = self.locks.cluster();
+        let keys = &self.wanted.keys;
         presplit(cluster, &call, keys, key_of, |key| key.len()).await;
-        // A late rollback would remove locks at such a timestamp. They get a new one, and a read
-        // finds the commits in between.
+
+        // A late rollback would remove locks at or below its timestamp. In that case the requests
+        // use a new timestamp, and a read finds the commits in between.
         let read_at = self.wanted.options.read_at();
         let unchecked = read_at.filter(|at| self.is_below_late_rollback(*at));
-        self.progress.lock().read_at = read_at.xor(unchecked);
+        self.progress.lock().read_at = if unchecked.is_some() { None } else { read_at };
         self.progress.lock().found = vec![None; keys.len()];
         let reached = self.reach_for_update_ts(&mut call).await;
         reached.map_err(Failed::unsent)?;
+
         let mut policy = FanOutPolicy::of_writes(&call.config().txn);
         // The other locks name the primary, so it has to be locked, and kept alive while they
         // wait.
         policy.first = self.wanted.is_first.then_some(0);
-        let (work, all) = (Locking { call: self, io }, (0..keys.len()).collect());
+        let work = Locking { call: self, io };
+        let all = (0..keys.len()).collect();
         fan_out(cluster, &mut call, &work, all, policy).await?;
+
         let finished = self.finish(&mut call, unchecked).await;
         finished.map_err(|error| Failed {
             error,
@@ -129,7 +138,8 @@ impl LockCall {
             return;
         };
         self.locks.after_commit.get_or_init(Default::default);
-        let (locks, call_options) = (self.locks.clone(), self.call_options.clone());
+        let locks = self.locks.clone();
+        let call_options = self.call_options.clone();
         let running = locks.cluster().background.enter();
         io.spawn("pessimistic_rollback", move |io| async move {
             let _running = running;
@@ -188,7 +198,7 @@ impl LockCall {
         let Some((index, row)) = rows.pop() else {
             return Ok(());
         };
-        // To at least the timestamp of the delayed lock, so that this call's rollback removes it.
+        // The `for_update_ts` must reach that of the delayed lock, so that the rollback removes it.
         self.locks.raise_to_now(call).await?;
         let key = self.wanted.keys[index].clone();
         Err(Error::WriteConflict(Box::new(WriteConflict {
@@ -221,7 +231,7 @@ impl LockCall {
         let exists =
             |index: usize| matches!(&self.progress.lock().found[index], Some(it) if it.exists);
         let keys = self.wanted.keys.iter().cloned().enumerate();
-        let (indexes, absent): (Vec<_>, Vec<_>) = keys.filter(|it| !exists(it.0)).unzip();
+        let (indexes, absent): (Vec<_>, Vec<_>) = keys.filter(|(index, _)| !exists(*index)).unzip();
         let rows = self.read(call, &absent, Timestamp::MAX, wanted).await?;
         let present = |(index, row): (usize, Option<_>)| Some((index, row?));
         Ok(indexes.into_iter().zip(rows).filter_map(present).collect())

@@ -36,16 +36,21 @@ impl TxnLocks {
         if plan.to_lock.is_empty() {
             return Ok(plan.known);
         }
-        let (began, call) = (io.now(), Call::new(io, call_options, budget::TSO_MS));
+
+        let began = io.now();
+        let call = Call::new(io, call_options, budget::TSO_MS);
         if options.shared {
-            // Before the call changes the transaction.
+            // Checked first, so that a refusal leaves the transaction unchanged.
             let call = call.step(budget::UNLIMITED);
             boxed(self.cluster().stores.require(&call, Feature::SharedLocks)).await?;
         }
+
         let all = sorted_keys(plan.known.into_keys().chain(plan.to_lock).collect());
         let permit = self.enter_for_keys(io, call_options, &all).await?;
+
         // Earlier calls may have locked some of the keys meanwhile.
-        let (lock_ttl, mut is_derived) = (call_options.config.txn.lock_ttl, false);
+        let lock_ttl = call_options.config.txn.lock_ttl;
+        let mut is_derived = false;
         let mut plan = self.with(|table, buffer| {
             let mut plan = table.plan(buffer, keys, &options, true)?;
             if !is_in_statement || permit.is_shared() || plan.to_lock.is_empty() {
@@ -57,27 +62,33 @@ impl TxnLocks {
             plan.known.extend(derived);
             Result::<_>::Ok(plan)
         })?;
-        let locked = match plan.to_lock.len() {
-            0 => return Ok(plan.known),
-            keys if is_derived => {
-                let kind = "derived";
-                io.note(TxnMeasure::FairLocks { kind, keys });
-                Ok(BTreeMap::new())
-            }
-            _ => {
-                self.run(call, call_options, &plan, options, began, permit)
-                    .await
-            }
+        if plan.to_lock.is_empty() {
+            return Ok(plan.known);
+        }
+
+        let locked = if is_derived {
+            io.note(TxnMeasure::FairLocks {
+                kind: "derived",
+                keys: plan.to_lock.len(),
+            });
+            Ok(BTreeMap::new())
+        } else {
+            self.run(call, call_options, &plan, options, began, permit)
+                .await
         };
+
         call_options.update_stats(|report| {
             let stats = &mut report.locking;
             stats.calls.add(1, io.now().since(began));
             stats.keys += plan.to_lock.len() as u64;
             stats.fair_derived += u64::from(is_derived);
-            let fair = locked.iter().filter(|_| options.read_ts.is_some());
-            for key in fair.flat_map(BTreeMap::values) {
-                stats.fair_new += u64::from(options.locks(key.exists));
-                stats.with_conflict += u64::from(key.conflict_ts.is_some());
+            if options.read_ts.is_some()
+                && let Ok(locked) = &locked
+            {
+                for key in locked.values() {
+                    stats.fair_new += u64::from(options.locks(key.exists));
+                    stats.with_conflict += u64::from(key.conflict_ts.is_some());
+                }
             }
         });
         plan.known.append(&mut locked?);
@@ -108,19 +119,24 @@ impl TxnLocks {
         began: Instant,
         permit: CallPermit,
     ) -> Result<BTreeMap<Key, LockedKey>> {
-        let (io, config, cluster) = (call.io(), call.config(), self.cluster());
-        let (count, has_locks) = (plan.to_lock.len(), self.table().has_locks());
+        let io = call.io();
+        let config = call.config();
+        let cluster = self.cluster();
+        let count = plan.to_lock.len();
+        let has_locks = self.table().has_locks();
         if !has_locks {
             cluster.background.admit_transaction()?;
         }
         let running = cluster.background.begin().ok_or(Error::Closed)?;
         let bytes = plan.to_lock.iter().map(|key| key.len()).sum();
         let queued = cluster.background.queue(bytes);
-        // Before a primary is chosen: the caller may be cancelled meanwhile.
+
+        // This wait precedes the choice of a primary, since the caller may be cancelled during it.
         if let Some(read_at) = options.read_at() {
             self.services.check_reached(&mut call, read_at).await?;
             self.table().raise(read_at);
         }
+
         let mut wanted = self.table().begin_requests(plan, options)?;
         wanted.is_forced &= !config.next_gen;
         let call = Arc::new(LockCall {
@@ -143,27 +159,32 @@ impl TxnLocks {
             conflicts: self.watch_conflicts(&options),
         });
         self.add_call(&call);
-        // Only a statement sets `read_ts`.
-        let note = |kind, keys| {
-            if options.read_ts.is_some() && keys > 0 {
-                io.note(TxnMeasure::FairLocks { kind, keys });
-            }
-        };
-        note("new", count);
+        note_fair_locks(io, &options, "new", count);
+
         let caller = call.clone();
         let _abandon = OnDrop(|| caller.abandon());
         let locked = detached(io, "lock_keys", move |io| async move {
-            let (_running, _queued) = (running, queued);
+            let _running = running;
+            let _queued = queued;
             let result = call.run(&io, permit).await;
             call.on_task_ended();
             result
         });
         locked.await??;
+
         let results = caller.progress.lock().results(&caller.wanted);
         let conflicts = results.values().filter(|key| key.conflict_ts.is_some());
-        note("locked_with_conflict", conflicts.count());
+        note_fair_locks(io, &options, "locked_with_conflict", conflicts.count());
         let forced = usize::from(caller.wanted.is_forced);
-        note("non_force_lock", count - forced);
+        note_fair_locks(io, &options, "non_force_lock", count - forced);
         Ok(results)
+    }
+}
+
+/// Counts keys in the metrics of fair locking, if their call belongs to a statement.
+fn note_fair_locks(io: &Io<'_>, options: &LockOptions, kind: &'static str, keys: usize) {
+    // Only a statement sets `read_ts`.
+    if options.read_ts.is_some() && keys > 0 {
+        io.note(TxnMeasure::FairLocks { kind, keys });
     }
 }

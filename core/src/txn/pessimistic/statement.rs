@@ -68,9 +68,9 @@ impl Ending {
 /// The locks of an ended attempt, except for those that the next one may take over.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Settled {
-    /// The transaction keeps these. Whether they have a value.
+    /// The keys that stay locked, and whether each has a value.
     pub(super) kept: BTreeMap<Key, bool>,
-    /// These are to be removed.
+    /// The keys whose locks are to be removed.
     pub(super) released: BTreeSet<Key>,
 }
 
@@ -87,9 +87,10 @@ impl Held {
 
     /// The flags that the key would have if the transaction had locked it.
     pub(super) fn flags(&self) -> KeyFlags {
-        match self.found.exists {
-            true => KeyFlags::LOCKED.union(KeyFlags::LOCKED_VALUE_EXISTS),
-            false => KeyFlags::LOCKED,
+        if self.found.exists {
+            KeyFlags::LOCKED.union(KeyFlags::LOCKED_VALUE_EXISTS)
+        } else {
+            KeyFlags::LOCKED
         }
     }
 }
@@ -97,7 +98,9 @@ impl Held {
 impl Statement {
     /// Begins the first attempt.
     pub(super) fn begin(&mut self, read_ts: Timestamp) {
-        (self.read_ts, self.is_retried, self.is_dropped) = (read_ts, false, false);
+        self.read_ts = read_ts;
+        self.is_retried = false;
+        self.is_dropped = false;
         self.forget_read_conflict();
     }
 
@@ -142,7 +145,7 @@ impl Statement {
         self.current.keys().chain(self.previous.keys())
     }
 
-    /// The number of those keys.
+    /// The number of locked keys.
     pub(super) fn len(&self) -> usize {
         self.current.len() + self.previous.len()
     }
@@ -187,9 +190,10 @@ impl Statement {
         let held = self.previous.get(key)?;
         let found = &held.found;
         let is_value_known = found.value.is_some() || !found.exists;
-        let is_wanted = match found.exists {
-            true => !options.must_not_exist,
-            false => !options.only_if_exists,
+        let is_wanted = if found.exists {
+            !options.must_not_exist
+        } else {
+            !options.only_if_exists
         };
         let is_usable = held.primary == *primary
             && !held.is_rewritten
@@ -199,12 +203,16 @@ impl Statement {
         if !is_usable {
             return None;
         }
+
         let mut held = self.previous.remove(key)?;
-        // This attempt reads what was too new for the one before.
+        // This attempt reads the commit that was a conflict for the previous one.
         held.found.conflict_ts = Timestamp::ZERO;
-        let value = held.found.value.clone();
         let locked = LockedKey {
-            value: value.filter(|_| options.return_values),
+            value: if options.return_values {
+                held.found.value.clone()
+            } else {
+                None
+            },
             exists: held.found.exists,
             conflict_ts: None,
             already_locked: false,
@@ -225,21 +233,27 @@ impl Statement {
         } else {
             self.conflict_ts = Timestamp::ZERO;
         }
+
         let previous = std::mem::take(&mut self.previous);
         let mut settled = Settled {
             released: previous.into_keys().collect(),
             ..Settled::default()
         };
         for (key, held) in std::mem::take(&mut self.current) {
-            match ending {
-                Ending::Finish => _ = settled.kept.insert(key, held.found.exists),
-                _ if held.is_permanent => _ = settled.kept.insert(key, held.found.exists),
-                Ending::Retry(_) => _ = self.previous.insert(key, held),
-                Ending::Cancel => _ = settled.released.insert(key),
+            if ending == Ending::Finish || held.is_permanent {
+                settled.kept.insert(key, held.found.exists);
+            } else if ending == Ending::Cancel {
+                settled.released.insert(key);
+            } else {
+                self.previous.insert(key, held);
             }
         }
+
         match ending {
-            Ending::Retry(read_ts) => (self.read_ts, self.is_retried) = (read_ts, true),
+            Ending::Retry(read_ts) => {
+                self.read_ts = read_ts;
+                self.is_retried = true;
+            }
             Ending::Finish => self.is_dropped = true,
             Ending::Cancel => self.cancellations = self.cancellations.saturating_sub(1),
         }
@@ -308,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_taken_over_if_it_is_good_enough() {
+    fn a_lock_is_taken_over_if_its_primary_age_and_value_fit_the_call() {
         let plain = LockOptions::default();
         let values = LockOptions {
             return_values: true,
@@ -340,8 +354,9 @@ mod tests {
     }
 
     #[test]
-    fn the_lock_of_an_absent_key_from_attempt_to_attempt() {
-        let (mut statement, key) = (Statement::default(), Key::from("k"));
+    fn the_lock_of_an_absent_key_is_not_taken_over_with_only_if_exists() {
+        let mut statement = Statement::default();
+        let key = Key::from("k");
         let mut absent = held("k", 0, None, 0);
         absent.found.exists = false;
         statement.add(key.clone(), absent);

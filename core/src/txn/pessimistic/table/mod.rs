@@ -28,7 +28,7 @@ pub(super) struct LockTable {
     primary: Option<Key>,
     /// The heartbeats of the primary, or of the previous attempt's primary until a new attempt has
     /// one.
-    heartbeats: Option<(Key, Heartbeats)>,
+    heartbeats: Option<PrimaryHeartbeats>,
     /// An upper bound of the `for_update_ts` of all locks.
     for_update_ts: Timestamp,
     /// The highest `for_update_ts` of the rollbacks that may still arrive. Later locks need a
@@ -50,6 +50,12 @@ pub(super) struct LockTable {
     checks: CheckInterval,
 }
 
+/// The heartbeats of a primary lock, with its key.
+struct PrimaryHeartbeats {
+    key: Key,
+    heartbeats: Heartbeats,
+}
+
 /// Locks that are to be removed.
 #[derive(Debug, PartialEq)]
 pub(super) struct Release {
@@ -66,7 +72,7 @@ pub(crate) struct HandedOver {
     pub(crate) for_update_ts: Timestamp,
     /// The `for_update_ts` that some locks must have.
     pub(crate) locked_at: BTreeMap<Key, Timestamp>,
-    /// They keep the locks alive until the commit does.
+    /// The heartbeats that keep the locks alive until the commit does.
     pub(crate) heartbeats: Option<Heartbeats>,
     /// To be dropped when the commit has ended. Until then, the locks of late requests are not
     /// removed.
@@ -105,7 +111,7 @@ impl LockTable {
     /// The heartbeats of the primary. Those of an earlier attempt's primary do not count: the
     /// statement locks its keys again.
     pub(super) fn heartbeats(&self) -> Option<&Heartbeats> {
-        let (key, heartbeats) = self.heartbeats.as_ref()?;
+        let PrimaryHeartbeats { key, heartbeats } = self.heartbeats.as_ref()?;
         (self.primary() == Some(key)).then_some(heartbeats)
     }
 
@@ -131,11 +137,16 @@ impl LockTable {
             clear_presumption(buffer, keys);
             return Err(Error::KeyExists { key });
         }
-        let met = self.statement.as_ref().map(|it| it.conflict_ts);
-        let met =
-            met.filter(|ts| options.reports_conflicts && self.has_statement() && !ts.is_zero());
+
+        let statement_conflict = match &self.statement {
+            Some(statement) if options.reports_conflicts && !statement.is_dropped() => {
+                Some(statement.conflict_ts).filter(|ts| !ts.is_zero())
+            }
+            _ => None,
+        };
         for (key, known) in &mut plan.known {
-            known.conflict_ts = held(key).and_then(|held| held.found.conflict()).max(met);
+            let key_conflict = held(key).and_then(|held| held.found.conflict());
+            known.conflict_ts = key_conflict.max(statement_conflict);
         }
         if plan.to_lock.is_empty() && options.is_permanent {
             self.keep(plan.known.keys());
@@ -146,18 +157,22 @@ impl LockTable {
     /// Begins the requests of a plan. If there is no primary, the first key becomes it. Fails if
     /// the transaction has ended, so nobody would remove the locks; or no key can be the primary.
     pub(super) fn begin_requests(&mut self, plan: &Plan, options: LockOptions) -> Result<Wanted> {
-        let (keys, is_first) = (plan.to_lock.clone(), self.primary.is_none());
+        let keys = plan.to_lock.clone();
+        let is_first = self.primary.is_none();
         if self.has_ended {
             return Err(Error::TransactionEnded);
-        } else if is_first && options.shared {
+        }
+        if is_first && options.shared {
             return Err(Error::invalid_argument(
                 "the first lock of a transaction can't be shared: write a key or lock one exclusively first",
             ));
-        } else if is_first && options.only_if_exists && keys.len() > 1 {
+        }
+        if is_first && options.only_if_exists && keys.len() > 1 {
             return Err(Error::invalid_argument(
                 "`only_if_exists` takes one key, as long as the transaction has locked none",
             ));
         }
+
         self.has_requested = true;
         Ok(Wanted {
             primary: self.primary.get_or_insert_with(|| keys[0].clone()).clone(),
@@ -191,17 +206,18 @@ impl LockTable {
         let is_checked =
             is_forced || self.has_lost_forced_request || locked_at < self.for_update_ts;
         for key in keys {
-            match is_checked {
-                true => self.forced.insert(key.clone(), locked_at),
-                false => self.forced.remove(key),
-            };
+            if is_checked {
+                self.forced.insert(key.clone(), locked_at);
+            } else {
+                self.forced.remove(key);
+            }
         }
         is_checked
     }
 
     /// Notes that the primary is locked, and kept alive until the transaction ends.
     pub(super) fn on_primary_locked(&mut self, key: Key, heartbeats: Heartbeats) {
-        self.heartbeats = Some((key, heartbeats));
+        self.heartbeats = Some(PrimaryHeartbeats { key, heartbeats });
     }
 
     /// Records a call whose requests have all succeeded.
@@ -212,9 +228,13 @@ impl LockTable {
         if call.is_first && locked.clone().next().is_none() {
             self.unset_primary();
         }
+
         if let Some(statement) = &mut self.statement {
-            let rewritten = call.keys.iter().filter(|_| options.only_if_exists);
-            rewritten.for_each(|key| statement.note_rewritten(key));
+            if options.only_if_exists {
+                for key in &call.keys {
+                    statement.note_rewritten(key);
+                }
+            }
             if options.read_ts.is_some() && !options.is_permanent {
                 for (key, found) in locked {
                     let held = Held::new(found.clone(), call.primary.clone(), end.sent_at);
@@ -222,15 +242,19 @@ impl LockTable {
                 }
                 return;
             }
+
             // The caller may have been cancelled, and request the same keys again. Or it does not
             // know of conflicts, and a statement requests them later.
-            let met = found.map(|(_, it)| it.conflict_ts).chain([end.newest]);
+            let conflicts = found.map(|(_, it)| it.conflict_ts);
+            let mut newest = conflicts.fold(end.newest, Timestamp::max);
             // A call that began before the statement has not reported commits up to its timestamp,
             // which another such call may have raised above the statement's reads.
-            let is_earlier = options.read_ts.is_none() && statement.read_ts < end.sent_ts;
-            let met = met.chain(is_earlier.then_some(end.sent_ts));
-            statement.conflict_ts = met.fold(statement.conflict_ts, Timestamp::max);
+            if options.read_ts.is_none() && statement.read_ts < end.sent_ts {
+                newest = newest.max(end.sent_ts);
+            }
+            statement.conflict_ts = statement.conflict_ts.max(newest);
         }
+
         for (key, found) in locked.clone() {
             set_locked(buffer, key, found.exists, options.shared);
         }
@@ -250,17 +274,24 @@ impl LockTable {
             self.unset_primary();
         }
         clear_presumption(buffer, &call.keys);
+
         // A request may have rewritten a lock of the previous attempt, so that is removed too.
-        let (mut keys, statement) = (call.keys.clone(), &mut self.statement);
-        keys.retain(|key| statement.as_mut().is_some_and(|it| it.remove_previous(key)));
+        let mut keys = call.keys.clone();
+        match &mut self.statement {
+            Some(statement) => keys.retain(|key| statement.remove_previous(key)),
+            None => keys.clear(),
+        }
         // If TiKV has refused the only key, it is not locked.
         if call.keys.len() > 1 || may_be_applied {
             keys = sorted_keys([keys, sent].concat());
+            // These locks name a primary that is abandoned now.
+            if call.is_first && !keys.is_empty() {
+                self.on_late_rollback(self.for_update_ts);
+            }
         }
-        let up_to = Some(self.for_update_ts).filter(|_| !call.is_forced);
-        if call.is_first && (call.keys.len() > 1 || may_be_applied) && !keys.is_empty() {
-            self.on_late_rollback(self.for_update_ts);
-        }
+
+        // A forced lock has the timestamp of the commit that it has met, which may be unknown.
+        let up_to = (!call.is_forced).then_some(self.for_update_ts);
         Release { keys, up_to }
     }
 
@@ -289,7 +320,7 @@ impl LockTable {
         HandedOver {
             for_update_ts: self.for_update_ts,
             locked_at: std::mem::take(&mut self.forced),
-            heartbeats: self.heartbeats.take().map(|(_, heartbeats)| heartbeats),
+            heartbeats: self.heartbeats.take().map(|primary| primary.heartbeats),
             late_rollback_permit: None,
         }
     }
@@ -297,13 +328,19 @@ impl LockTable {
     /// Ends the transaction without a commit. Returns whether [`release_all`](Self::release_all)
     /// has to follow, after the running calls.
     pub(super) fn roll_back(&mut self) -> bool {
-        self.is_rolled_back |= !self.has_ended;
-        !std::mem::replace(&mut self.has_ended, true) && self.has_requested
+        if self.has_ended {
+            return false;
+        }
+        self.has_ended = true;
+        self.is_rolled_back = true;
+        self.has_requested
     }
 
     pub(super) fn release_all(&mut self, buffer: &MemBuffer) -> Release {
         let release = self.all_locks(buffer, Vec::new());
-        (self.primary, self.heartbeats, self.statement) = (None, None, None);
+        self.primary = None;
+        self.heartbeats = None;
+        self.statement = None;
         release
     }
 
@@ -317,23 +354,25 @@ impl LockTable {
         Release { keys, up_to }
     }
 
-    /// The primary is not locked after all.
+    /// Clears a primary that its call has not locked.
     fn unset_primary(&mut self) {
         let primary = self.primary.take();
-        // If it was not locked yet, they keep the primary of the statement's last attempt alive.
+        // Heartbeats of another key stay: they belong to the statement's previous attempt.
         self.heartbeats
-            .take_if(|(key, _)| Some(&*key) == primary.as_ref());
+            .take_if(|it| Some(&it.key) == primary.as_ref());
     }
 }
 
 fn set_locked(buffer: &mut MemBuffer, key: &Key, exists: bool, shared: bool) {
-    let mode = match shared {
-        true => FlagOp::SetKeyLockedInShareMode,
-        false => FlagOp::SetKeyLockedInExclusiveMode,
+    let mode = if shared {
+        FlagOp::SetKeyLockedInShareMode
+    } else {
+        FlagOp::SetKeyLockedInExclusiveMode
     };
-    let value = match exists {
-        true => FlagOp::SetKeyLockedValueExists,
-        false => FlagOp::SetKeyLockedValueNotExists,
+    let value = if exists {
+        FlagOp::SetKeyLockedValueExists
+    } else {
+        FlagOp::SetKeyLockedValueNotExists
     };
     buffer.set_flags(key, &[FlagOp::SetKeyLocked, mode, value]);
 }

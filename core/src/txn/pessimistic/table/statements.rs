@@ -1,4 +1,4 @@
-//! The events of fair locking: what a statement means for the primary, its heartbeats and the
+//! The events of fair locking: the effects of a statement on the primary, its heartbeats and the
 //! locks that are no longer needed.
 
 use std::time::Duration;
@@ -23,7 +23,10 @@ impl LockTable {
     /// permit, and so comes before the release.
     pub(crate) fn of_attempt(&self, key: &Key, has_permit: bool) -> Option<&Held> {
         let statement = self.statement.as_ref()?;
-        (has_permit || !statement.is_cancelling()).then(|| statement.current(key))?
+        if statement.is_cancelling() && !has_permit {
+            return None;
+        }
+        statement.current(key)
     }
 
     /// Begins a statement, which reads at the present `for_update_ts`. Fails if another one is
@@ -43,7 +46,10 @@ impl LockTable {
     /// Notes that the statement was dropped. Returns whether [`Ending::Cancel`] has to follow: the
     /// call that ends the transaction removes its locks.
     pub(crate) fn drop_statement(&mut self) -> bool {
-        let Some(statement) = self.statement.as_mut().filter(|_| !self.has_ended) else {
+        if self.has_ended {
+            return false;
+        }
+        let Some(statement) = &mut self.statement else {
             return false;
         };
         statement.on_drop();
@@ -76,17 +82,20 @@ impl LockTable {
         let was_locked = |key: &Key| self.statement.as_ref().is_some_and(|it| it.was_locked(key));
         self.primary
             .take_if(|key| released.contains(key) || was_locked(key));
-        self.heartbeats.take_if(|(key, _)| released.contains(key));
+        self.heartbeats.take_if(|it| released.contains(&it.key));
         self.statement
             .take_if(|it| it.is_dropped() && !it.is_cancelling());
+
         for (key, exists) in kept {
             set_locked(buffer, &key, exists, false);
         }
         for key in &released {
             self.forced.remove(key);
         }
-        let (keys, up_to) = (released.into_iter().collect(), Some(self.for_update_ts));
-        Release { keys, up_to }
+        Release {
+            keys: released.into_iter().collect(),
+            up_to: Some(self.for_update_ts),
+        }
     }
 
     /// The options of a call for these keys during a statement: it finds the commits that the
@@ -122,13 +131,16 @@ impl LockTable {
         lock_ttl: Duration,
     ) -> Option<(Key, LockedKey)> {
         let statement = self.statement.as_mut()?;
-        let key = plan.to_lock.first().filter(|_| plan.to_lock.len() == 1)?;
+        let [key] = &plan.to_lock[..] else {
+            return None;
+        };
         // The first key that an attempt locks becomes the primary.
         let primary = self.primary.as_ref().unwrap_or(key);
-        let (alive, heartbeats) = self.heartbeats.as_ref()?;
-        if alive != primary || heartbeats.are_lost() || buffer.presumes_not_exists(key) {
+        let alive = self.heartbeats.as_ref()?;
+        if alive.key != *primary || alive.heartbeats.are_lost() || buffer.presumes_not_exists(key) {
             return None;
         }
+
         let is_expired = |sent_at: Instant| now - sent_at >= lock_ttl;
         let locked = statement.take_over(key, primary, options, is_expired)?;
         self.primary.get_or_insert_with(|| key.clone());
@@ -138,12 +150,14 @@ impl LockTable {
         Some((key.clone(), locked))
     }
 
-    /// The transaction keeps the locks of these keys, so it has to keep the primary that they name.
+    /// Keeps the locks of these keys until the transaction ends, with the primary that they name.
     pub(super) fn keep<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) {
         if let Some(statement) = &mut self.statement {
             for key in keys {
                 statement.keep(key);
-                self.primary.iter().for_each(|key| statement.keep(key));
+                if let Some(primary) = &self.primary {
+                    statement.keep(primary);
+                }
             }
         }
     }

@@ -39,7 +39,8 @@ impl Locks {
 
     /// Applies one event, and returns the keys that it releases.
     fn apply(&mut self, event: &str) -> String {
-        let (table, buffer) = (&mut self.table, &mut self.buffer);
+        let table = &mut self.table;
+        let buffer = &mut self.buffer;
         let release = match event.split_at(1) {
             ("(", _) => table.begin_statement().map(|()| None).unwrap(),
             (",", _) => Some(table.end_attempt(buffer, Ending::Retry(9.into()))),
@@ -135,7 +136,7 @@ fn later_locks_must_exceed_those_that_name_an_abandoned_primary() {
 }
 
 #[test]
-fn a_late_response_releases_only_what_is_not_needed() {
+fn a_late_response_releases_only_unneeded_locks() {
     let Locks {
         mut table, buffer, ..
     } = Locks::after("+a ( ?b , ?c");
