@@ -51,9 +51,9 @@ pub(crate) enum CheckFor {
 #[derive(Default)]
 pub(crate) struct SafePoint {
     known: Mutex<CachedSafePoint>,
-    /// The known safe point, and until when it is fresh, in nanoseconds: reads look at these
-    /// without the lock.
+    /// A copy of the known safe point, which reads check without the mutex.
     last: AtomicU64,
+    /// The time until which `last` is fresh, in nanoseconds.
     fresh_until: AtomicU64,
     /// The time at which the next request is due if the safe point is in use, in nanoseconds.
     refresh_at: AtomicU64,
@@ -67,8 +67,8 @@ struct CachedSafePoint {
     at: Option<Instant>,
     /// The end of the last request to PD, if it has failed or was slow.
     failed_or_slow_at: Option<Instant>,
-    /// Whether a check has waited for PD since the recent failures began. Otherwise only requests in
-    /// the background have failed, which are not retried, and whose errors no caller gets.
+    /// Whether a check has waited for PD since the recent failures began. Otherwise only requests
+    /// in the background have failed, which are not retried, and whose errors no caller gets.
     has_waited: bool,
     /// Whether the last request has lasted for `pd.timeout` or longer.
     was_overdue: bool,
@@ -139,18 +139,19 @@ impl SafePoint {
         if now < fresh_until && version.as_u64() >= self.last.load(Ordering::Relaxed) {
             return Ok(fresh_until);
         }
+
         let mut known = *self.known.lock();
         if !known.is_fresh(now, FRESH) {
             let is_young = purpose == CheckFor::Read && age <= AGE_WITHOUT_PD_MAX;
             known = boxed(self.refresh(call, cluster, is_young)).await?;
         }
-        match is_too_old(version, known.safe_point) {
-            true => Err(Error::SnapshotTooOld {
+        if is_too_old(version, known.safe_point) {
+            return Err(Error::SnapshotTooOld {
                 start_ts: version,
                 safe_point: known.safe_point,
-            }),
-            false => Ok(known.at.map_or(now, |at| at + FRESH)),
+            });
         }
+        Ok(known.at.map_or(now, |at| at + FRESH))
     }
 
     /// Loads the safe point. If PD fails or is slow, returns the cached one where that is safe.
@@ -164,7 +165,8 @@ impl SafePoint {
         cluster: &Arc<Cluster>,
         is_young: bool,
     ) -> Result<CachedSafePoint> {
-        let (now, known) = (call.now(), *self.known.lock());
+        let now = call.now();
+        let known = *self.known.lock();
         let is_safe = || self.known.lock().is_fresh(call.now(), FRESH_WITHOUT_PD);
         // Callers share one brief wait for a request, and keep half of their time for other steps.
         let brief = known.requested_at.unwrap_or(now) + BRIEF_PD_TIMEOUT;
@@ -172,10 +174,11 @@ impl SafePoint {
             .deadline()
             .map_or(brief, |end| brief.min(now + end.since(now) / 2));
         let is_optional = is_young || is_safe();
-        if known.skips_pd(now, is_young) || is_optional && brief <= now {
+        if known.skips_pd(now, is_young) || (is_optional && brief <= now) {
             self.refresh_if_due(call.io(), cluster);
             return Ok(known);
         }
+
         let load = self.load(call.io(), cluster);
         let end = |is_brief| {
             if is_brief {
@@ -223,47 +226,55 @@ impl SafePoint {
         io: &Io<'_>,
         cluster: &Arc<Cluster>,
     ) -> impl Future<Output = Result<()>> + use<> {
-        let (this, cluster) = (self.clone(), cluster.clone());
-        let load = self
-            .loads
-            .join(io, "load_safe_point", (), move |io| async move {
-                let at = io.now();
-                this.known.lock().on_request(at);
-                this.refresh_at
-                    .store((at + REFRESH_AGE).as_nanos(), Ordering::Relaxed);
-                let mut options = CallOptions::clone(&cluster.call_options);
-                let timeout = options.config.pd.timeout;
-                if this.known.lock().was_overdue && !cluster.pd.is_lost() {
-                    Arc::make_mut(&mut options.config).pd.timeout =
-                        timeout.saturating_mul(OVERDUE_FACTOR);
-                }
-                let mut call = Call::new(&io, &options, budget::UNLIMITED);
-                let loaded = cluster.pd.gc_state_once(&mut call).await;
-                call.note(AdminMeasure::SafePointLoad {
-                    is_ok: loaded.is_ok(),
-                    is_compatible: cluster.pd.lacks_gc_state(),
-                });
-                let mut known = this.known.lock();
-                let is_slow = io.now().since(at) > BRIEF_PD_TIMEOUT;
-                known.failed_or_slow_at = (loaded.is_err() || is_slow).then(|| io.now());
-                known.was_overdue = io.now().since(at) >= timeout;
-                known.requested_at = None;
-                let loaded = loaded?.txn_safe_point;
-                // On PD 8.5 a collector can overwrite a higher value for a moment. But one in the
-                // future was a mistake, and must not outlast its correction.
-                let is_in_future = cluster.oracle.age_of(known.safe_point, at).is_zero();
-                known.safe_point = match is_in_future {
-                    true => loaded,
-                    false => loaded.max(known.safe_point),
-                };
-                known.at = Some(at);
-                this.last
-                    .store(known.safe_point.as_u64(), Ordering::Relaxed);
-                this.fresh_until
-                    .store((at + FRESH).as_nanos(), Ordering::Release);
-                Ok(())
-            });
+        let this = self.clone();
+        let cluster = cluster.clone();
+        let work = move |io: Io<'static>| async move { this.request(&io, &cluster).await };
+        let load = self.loads.join(io, "load_safe_point", (), work);
         async { load.await? }
+    }
+
+    /// Requests the safe point from PD once, and caches the result.
+    async fn request(&self, io: &Io<'_>, cluster: &Cluster) -> Result<()> {
+        let at = io.now();
+        self.known.lock().on_request(at);
+        self.refresh_at
+            .store((at + REFRESH_AGE).as_nanos(), Ordering::Relaxed);
+
+        let mut options = CallOptions::clone(&cluster.call_options);
+        let timeout = options.config.pd.timeout;
+        if self.known.lock().was_overdue && !cluster.pd.is_lost() {
+            Arc::make_mut(&mut options.config).pd.timeout = timeout.saturating_mul(OVERDUE_FACTOR);
+        }
+        let mut call = Call::new(io, &options, budget::UNLIMITED);
+        let loaded = cluster.pd.gc_state_once(&mut call).await;
+        call.note(AdminMeasure::SafePointLoad {
+            is_ok: loaded.is_ok(),
+            is_compatible: cluster.pd.lacks_gc_state(),
+        });
+
+        let mut known = self.known.lock();
+        let is_slow = io.now().since(at) > BRIEF_PD_TIMEOUT;
+        known.failed_or_slow_at = (loaded.is_err() || is_slow).then(|| io.now());
+        known.was_overdue = io.now().since(at) >= timeout;
+        known.requested_at = None;
+        let loaded = loaded?.txn_safe_point;
+
+        // On PD 8.5 a collector can overwrite a higher value for a moment. But one in the
+        // future was a mistake, and must not outlast its correction.
+        let is_in_future = cluster.oracle.age_of(known.safe_point, at).is_zero();
+        known.safe_point = if is_in_future {
+            loaded
+        } else {
+            loaded.max(known.safe_point)
+        };
+        known.at = Some(at);
+
+        // `last` is stored first: a check that sees the new `fresh_until` must see it too.
+        self.last
+            .store(known.safe_point.as_u64(), Ordering::Relaxed);
+        self.fresh_until
+            .store((at + FRESH).as_nanos(), Ordering::Release);
+        Ok(())
     }
 }
 

@@ -70,6 +70,7 @@ impl Observed {
         }
     }
 
+    /// The rank by which the more detailed of two records is chosen.
     fn detail(&self) -> u8 {
         match self {
             Observed::Hidden => 0,
@@ -149,7 +150,8 @@ impl ReadRecorder {
         match &mut self.set {
             Ok(set) => {
                 add(set);
-                let (size, limit) = (set.size(), self.max_bytes);
+                let size = set.size();
+                let limit = self.max_bytes;
                 if size > limit {
                     self.set = Err(Error::TransactionTooLarge { size, limit });
                 }
@@ -167,10 +169,15 @@ impl ReadRecorder {
         writes: impl Iterator<Item = (Key, bool)>,
     ) -> Vec<KeyRange> {
         let mut found = Vec::<KeyRange>::new();
-        if let Some(set) = self.set.as_ref().ok().filter(|it| it.ranges.len() > 0) {
+        if let Ok(set) = &self.set
+            && set.ranges.len() > 0
+        {
             for (key, is_deleted) in writes {
-                let is_seen = || is_deleted || set.rows.get(&key[..]) != Some(&Observed::Present);
-                if found.last().is_none_or(|last| !last.contains(&key)) && is_seen() {
+                if found.last().is_some_and(|last| last.contains(&key)) {
+                    continue;
+                }
+                // A new value does not change the result of a scan that has read only the key.
+                if is_deleted || set.rows.get(&key[..]) != Some(&Observed::Present) {
                     found.extend(set.ranges.around(&key));
                 }
             }

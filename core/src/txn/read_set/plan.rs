@@ -12,10 +12,12 @@ use crate::base::{Key, KeyRange, Timestamp};
 use crate::dispatch::Page;
 use crate::txn::snapshot::ReadValue;
 
-/// The most rows of a part.
+/// The maximum number of rows in a part.
 pub(super) const PART_ROWS_MAX: usize = 1024;
 /// A part ends with the row at which it reaches this size.
 pub(super) const PART_BYTES: usize = 1 << 20;
+/// The factor by which the row limit grows with each page of a part.
+const ROW_LIMIT_GROWTH: usize = 16;
 
 /// A key, and the state that it must still have.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,7 +48,7 @@ impl ExpectedRange {
     /// The locks of other transactions count as rows, too. So the limit grows with the number of
     /// `earlier` pages: otherwise a validation would wait for these locks one by one.
     pub(crate) fn row_limit(&self, earlier: u32) -> u32 {
-        let limit = (self.rows.len() + 1).saturating_mul(16_usize.saturating_pow(earlier));
+        let limit = (self.rows.len() + 1).saturating_mul(ROW_LIMIT_GROWTH.saturating_pow(earlier));
         limit.min(PART_ROWS_MAX + 1) as u32
     }
 
@@ -66,11 +68,10 @@ impl ExpectedRange {
             if let Some((added, _)) = found.next_if(|(key, _)| **key < *row.key) {
                 return Some(added.to_vec().into());
             }
-            let now = found.next_if(|(key, _)| **key == *row.key);
-            if !row
-                .observed
-                .matches(now.map(|(_, value)| (value, Timestamp::ZERO)))
-            {
+            let current = found
+                .next_if(|(key, _)| **key == *row.key)
+                .map(|(_, value)| (value, Timestamp::ZERO));
+            if !row.observed.matches(current) {
                 return Some(row.key.clone());
             }
         }
@@ -103,26 +104,33 @@ impl ValidationPlan {
                 observed,
             })
             .peekable();
+
         for mut rest in set.ranges.into_ranges() {
             while let Some(row) = rows.next_if(|row| row.key < *rest.start()) {
                 plan.add_point(row);
             }
             while !rest.is_empty() {
                 let mut range = in_first_region(&rest).unwrap_or_else(|| rest.clone());
-                let (mut part, mut bytes) = (Vec::new(), 0);
+                let mut part = Vec::new();
+                let mut bytes = 0;
                 while let Some(row) = rows.next_if(|row| range.contains(&row.key)) {
                     bytes += row.key.len() + row.observed.value_len();
                     if part.len() + 1 >= PART_ROWS_MAX || bytes >= PART_BYTES {
                         range = KeyRange::new(range.start(), Some(row.key.next()));
                     }
-                    part.extend((row.observed != Observed::Absent).then_some(row));
+                    if row.observed != Observed::Absent {
+                        part.push(row);
+                    }
                 }
                 let after = |end| KeyRange::new(end, rest.end().cloned());
                 rest = range.end().map_or(KeyRange::empty(), after);
                 plan.add_part(range, part);
             }
         }
-        rows.for_each(|row| plan.add_point(row));
+        for row in rows {
+            plan.add_point(row);
+        }
+
         plan.values.retain(|row| !is_locked(&row.key));
         plan.versions.retain(|row| !is_locked(&row.key));
         (plan != ValidationPlan::default()).then_some(plan)

@@ -30,8 +30,10 @@ impl ScannedRanges {
             Some(end) => self.ends.range::<Key, _>(..=end).next_back()?,
             None => self.ends.last_key_value()?,
         };
-        let touches = other_end.as_ref().is_none_or(|end| end >= start);
-        let other = touches.then(|| other.clone())?;
+        if other_end.as_ref().is_some_and(|end| end < start) {
+            return None;
+        }
+        let other = other.clone();
         self.ends.remove_entry(&other)
     }
 

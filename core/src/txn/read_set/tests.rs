@@ -132,7 +132,8 @@ quickcheck! {
         let range = |(start, end): &(u8, Option<u8>)| {
             KeyRange::new([*start], end.map(|len| [start.saturating_add(len % 32)].into()))
         };
-        let (added, mut set) = (Vec::from_iter(bounds.iter().take(8).map(range)), set(""));
+        let added = Vec::from_iter(bounds.iter().take(8).map(range));
+        let mut set = set("");
         added.iter().for_each(|range| set.add_range(range));
         let merged = Vec::from_iter(set.ranges.into_ranges());
         let count = |all: &[KeyRange], key| all.iter().filter(|it| it.contains(&[key])).count();

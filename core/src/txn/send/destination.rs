@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_only_goes_where_it_can() {
+    fn a_request_with_an_unsupported_destination_is_refused() {
         let store = || Destination::Store(1);
         let key = || Destination::Key("k".into());
         let over = || Destination::Ranges(vec![("a".."c").into()]);

@@ -84,7 +84,7 @@ pub(super) fn check_engine(command: &Command, store: &Endpoint, meta: &StoreMeta
 }
 
 /// The property that the store must have for this request to be harmless.
-pub(super) fn need_of(
+pub(super) fn requirement_of(
     command: &Command,
     to: &Destination,
     has_keyspace: bool,
@@ -135,9 +135,9 @@ mod tests {
             ("t", "", Some(StoreRequirement::ApiVersion)),
             ("a", "b", Some(StoreRequirement::ApiVersion)),
         ] {
-            let found = need_of(&destroy(start, end), &Destination::Store(1), false);
+            let found = requirement_of(&destroy(start, end), &Destination::Store(1), false);
             assert_eq!(found, need, "{start}..{end}");
-            let in_keyspace = need_of(&destroy(start, end), &Destination::Store(1), true);
+            let in_keyspace = requirement_of(&destroy(start, end), &Destination::Store(1), true);
             assert_eq!(
                 in_keyspace,
                 Some(StoreRequirement::ApiVersion),

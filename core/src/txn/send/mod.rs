@@ -31,7 +31,7 @@ use tikv_proto::kvrpcpb;
 
 pub(crate) use self::destination::Destination;
 use self::destination::{check, check_paging};
-use self::hazards::{check_content, check_engine, need_of};
+use self::hazards::{check_content, check_engine, requirement_of};
 use self::pages::Pages;
 pub(crate) use self::pages::ScanOrder;
 use self::properties::{kind_of, newest_of, undetermined_of, version_of};
@@ -156,8 +156,7 @@ impl Sender {
     fn prepare(mut self, as_stream: bool) -> Result<Self> {
         check(&self.command, &self.to, as_stream)?;
         check_paging(&self.command, &self.to, self.paging.is_some())?;
-        let has_keyspace = self.has_keyspace();
-        check_content(&self.command, has_keyspace)?;
+        check_content(&self.command, self.has_keyspace())?;
         self.check_read_options()?;
         if self.concurrency == 0 {
             return Err(Error::invalid_argument(
@@ -165,34 +164,44 @@ impl Sender {
             ));
         }
         if let Some(mut context) = self.command.take_context() {
-            (context.region_id, context.cluster_id) = (0, 0);
-            (context.region_epoch, context.peer) = (None, None);
-            if has_keyspace {
-                context.api_version = 0;
-                context.keyspace = None;
-                context.keyspace_name.clear();
-            }
-            if !matches!(self.to, Destination::Region(..)) {
-                // The request covers whole regions, whatever their buckets are.
-                context.buckets_version = 0;
-            }
-            let given = context.encode_to_vec();
-            let call_options = self.handle.options_mut();
-            if !context.request_source.is_empty() {
-                // It is sent as it is.
-                call_options.source = None;
-            }
-            call_options.set_context(|own| {
-                // Can't fail: it was encoded above.
-                let _ = own.merge(&*given);
-            });
+            self.adopt_context(&mut context);
         }
         Ok(self)
     }
 
+    /// Merges the application's context into the call options, except for the fields that the
+    /// client sets.
+    fn adopt_context(&mut self, context: &mut kvrpcpb::Context) {
+        context.region_id = 0;
+        context.cluster_id = 0;
+        context.region_epoch = None;
+        context.peer = None;
+        if self.has_keyspace() {
+            context.api_version = 0;
+            context.keyspace = None;
+            context.keyspace_name.clear();
+        }
+        if !matches!(self.to, Destination::Region(..)) {
+            // The request covers whole regions, whatever their buckets are.
+            context.buckets_version = 0;
+        }
+
+        let given = context.encode_to_vec();
+        let call_options = self.handle.options_mut();
+        if !context.request_source.is_empty() {
+            // The application's source is sent unchanged.
+            call_options.source = None;
+        }
+        call_options.set_context(|own| {
+            // Can't fail: it was encoded above.
+            let _ = own.merge(&*given);
+        });
+    }
+
     /// Sends the request and waits for its one response.
     pub(crate) fn one(self) -> BoxFuture<'static, Result<Reply<Response>>> {
-        let (driver, label) = (self.handle.driver.clone(), self.label);
+        let driver = self.handle.driver.clone();
+        let label = self.label;
         boxed(counted!(driver, label, |io| {
             self.handle.call_options.apply_to(io);
             let sender = self.prepare(false)?;
@@ -220,7 +229,8 @@ impl Sender {
             }
         };
         let request = |_: &CachedRegion| self.command.clone();
-        Ok(self.send_to_region(call, to, request).await?.1)
+        let (_, reply) = self.send_to_region(call, to, request).await?;
+        Ok(reply)
     }
 
     pub(crate) fn stream(self) -> BoxStream<'static, Result<Reply<Response>>> {
@@ -228,7 +238,8 @@ impl Sender {
         if !is_over_ranges && !self.command.is_streamed() {
             return stream::once(self.one()).boxed();
         }
-        let (handle, label) = (self.handle.clone(), self.label);
+        let handle = self.handle.clone();
+        let label = self.label;
         let open = |io| match self.prepare(true) {
             Ok(sender) if !is_over_ranges => stream::once(sender.open(io)).try_flatten().boxed(),
             Ok(sender) => sender.over(),
@@ -243,7 +254,8 @@ impl Sender {
         &self,
         step: BoxFuture<'static, Result<T>>,
     ) -> BoxFuture<'static, Result<T>> {
-        let (driver, label) = (self.handle.driver.clone(), self.label);
+        let driver = self.handle.driver.clone();
+        let label = self.label;
         boxed(async move { attached(&Io::unmeasured(&driver, label), label, step).await })
     }
 
@@ -257,15 +269,18 @@ impl Sender {
             return replies.try_flatten().boxed();
         }
         let replies = parts.map_ok(move |parts| {
-            let (own, limits) = (sender.clone(), (sender.concurrency, sender.per_store));
+            let spawner = sender.clone();
+            let limits = (sender.concurrency, sender.per_store);
             run_parts_per_store(&sender.handle.cluster, limits, parts, move |part| {
-                let sender = own.clone();
-                own.in_task(boxed(async move { sender.send_part(part).await }))
+                let sender = spawner.clone();
+                spawner.in_task(boxed(async move { sender.send_part(part).await }))
             })
         });
-        let replies = replies.try_flatten();
-        let replies = replies.map_ok(|replies| stream::iter(replies).map(Ok));
-        replies.try_flatten().boxed()
+        replies
+            .try_flatten()
+            .map_ok(|of_part| stream::iter(of_part).map(Ok))
+            .try_flatten()
+            .boxed()
     }
 
     /// Reads several parts at once, and the pages of each one after the other.
@@ -376,6 +391,7 @@ impl Sender {
             matches!(&self.command, Command::Coprocessor(request) if !request.tasks.is_empty());
         call.keep_details();
         self.prepare_timestamps(call).await?;
+
         loop {
             let result = match to {
                 To::RegionOf(at) => send_to(cluster, call, at, &options, &request).await,
@@ -404,6 +420,7 @@ impl Sender {
                     continue;
                 }
             }
+
             self.check_safe_point(call).await?;
             let reply = self.reply(call, Some(region.id()), message);
             return Ok((region, reply));
@@ -412,7 +429,7 @@ impl Sender {
 
     /// Checks that the store is one on which the request does no harm.
     async fn check_store(&self, call: &Call<'_>) -> Result<()> {
-        let need = need_of(&self.command, &self.to, self.has_keyspace());
+        let need = requirement_of(&self.command, &self.to, self.has_keyspace());
         let Some((need, probe)) = need.zip(self.to.probe()) else {
             return Ok(());
         };
@@ -421,7 +438,7 @@ impl Sender {
         boxed(require(&self.handle.cluster, &mut call, need, probe)).await
     }
 
-    /// Checks that PD has reached the timestamps of the request, and requests the safe point for them.
+    /// Checks that PD has reached the timestamps of the request, and requests the safe point.
     async fn prepare_timestamps(&self, call: &mut Call<'_>) -> Result<()> {
         let newest = newest_of(&self.command);
         self.services.check_reached(call, newest).await?;
@@ -453,8 +470,9 @@ impl Sender {
         };
         options.met_lock = true;
         let record = |resolved: Resolved| {
-            add_new(&mut options.resolved_locks, resolved.ignore)
-                | add_new(&mut options.committed_locks, resolved.access)
+            let ignores_more = add_new(&mut options.resolved_locks, resolved.ignore);
+            let accesses_more = add_new(&mut options.committed_locks, resolved.access);
+            ignores_more || accesses_more
         };
         let caller = LockCaller::Reader { ts, lite: false };
         self.services
@@ -462,14 +480,15 @@ impl Sender {
             .await
     }
 
+    /// The error of a failed request, which is undetermined if it may have decided a write.
     fn error(&self, failed: Failed) -> Error {
-        match undetermined_of(&self.command).filter(|_| failed.may_be_applied) {
-            Some((start_ts, commit_ts)) => {
-                let undetermined = Undetermined::new(start_ts, commit_ts, failed.error);
-                Error::Undetermined(Box::new(undetermined))
-            }
-            None => failed.error,
+        if failed.may_be_applied
+            && let Some((start_ts, commit_ts)) = undetermined_of(&self.command)
+        {
+            let undetermined = Undetermined::new(start_ts, commit_ts, failed.error);
+            return Error::Undetermined(Box::new(undetermined));
         }
+        failed.error
     }
 
     /// Locates the region at `start`, and checks that it has the caller's epoch.
@@ -512,6 +531,7 @@ impl Sender {
         let stores = &self.handle.cluster.stores;
         let to = stores.endpoint(call, id).await?;
         self.preflight(call, id, &to).await?;
+
         let timeout = call.config().requests.range_timeout;
         let deadline = call.request_deadline(call.now(), timeout)?;
         let command = self.command.clone();

@@ -6,8 +6,12 @@ use crate::base::Timestamp;
 use crate::dispatch::RequestKind;
 use crate::wire::Command;
 
+/// Whether a store may stop before the end of the request's ranges.
 pub(super) fn is_paged(command: &Command) -> bool {
-    matches!(command, Command::Coprocessor(request) if request.paging_size | request.paging_size_bytes | request.max_keys_read != 0)
+    let Command::Coprocessor(request) = command else {
+        return false;
+    };
+    request.paging_size != 0 || request.paging_size_bytes != 0 || request.max_keys_read != 0
 }
 
 /// The version that a request reads, unless it is the latest.

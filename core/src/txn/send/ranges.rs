@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_have_ranges_is_given_them() {
+    fn with_ranges_changes_only_messages_that_have_ranges() {
         let given = VecDeque::from(ranges("a-c e-"));
         for command in [
             Command::from(coprocessor::Request::default()),

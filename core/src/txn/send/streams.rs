@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use super::{Destination, Reply, Sender};
 use crate::backoff::budget;
 use crate::base::error::refusal::rejection;
-use crate::base::{Error, Instant, Result, Why};
+use crate::base::{Error, Instant, Result, Why, earliest};
 use crate::call::{Call, StreamRest};
 use crate::driver::{Io, ResponseStream};
 use crate::routing::RegionError;
@@ -44,10 +44,9 @@ impl Sender {
         if let Command::BatchCoprocessor(request) = &self.command {
             call.note_regions(self.command.label(), || request.regions.len());
         }
-        let (stores, timeout) = (
-            &self.handle.cluster.stores,
-            call.config().requests.range_timeout,
-        );
+        let stores = &self.handle.cluster.stores;
+        let timeout = call.config().requests.range_timeout;
+
         self.prepare_timestamps(&mut call).await?;
         let to = stores.endpoint(&call, id).await?;
         self.preflight(&call, id, &to).await?;
@@ -56,6 +55,7 @@ impl Sender {
         let responses = responses
             .await
             .map_err(|error| call.or_timeout(to.failure(error)))?;
+
         let origin = Origin {
             region: None,
             store: id,
@@ -64,7 +64,7 @@ impl Sender {
         };
         // The streams of TiFlash may outlast the timeout.
         let is_of_tikv = matches!(self.command, Command::CoprocessorStream(_));
-        let end = call.deadline().filter(|_| is_of_tikv);
+        let end = if is_of_tikv { call.deadline() } else { None };
         drop(call);
         Ok(self.receive(io, origin, end, responses))
     }
@@ -74,8 +74,9 @@ impl Sender {
         let rest = Arc::new(StreamRest::default());
         let options = self.handle.options_mut();
         options.stream_rest = Some(rest.clone());
-        // TiKV would apply it to the whole stream, which can't move to another replica then.
+        // TiKV would apply this timeout to the whole stream, which can't move to another replica.
         options.set_reads(|reads| reads.attempt_timeout = None);
+
         let mut call = Call::new(&io, &self.handle.call_options, budget::READ_MS);
         let first = self.send_to_destination(&mut call).await?;
         let end = call.deadline();
@@ -83,7 +84,9 @@ impl Sender {
         let Some(responses) = rest.take() else {
             return Ok(stream::empty().boxed());
         };
-        let (codec, address) = (self.handle.cluster.regions.codec(), first.address.clone());
+
+        let codec = self.handle.cluster.regions.codec();
+        let address = first.address.clone();
         let responses = ResponseStream::new(responses.map(move |response| {
             let mut response = response?;
             response.remove_prefixes(codec, &address)?;
@@ -108,14 +111,12 @@ impl Sender {
         end: Option<Instant>,
         responses: ResponseStream,
     ) -> ReplyStream {
-        let (id, timeout) = (
-            from.store,
-            self.handle.call_options.config.requests.range_timeout,
-        );
+        let id = from.store;
+        let timeout = self.handle.call_options.config.requests.range_timeout;
         let responses = stream::try_unfold(
             (self, io, responses),
             move |(sender, io, mut responses)| async move {
-                let deadline = end.into_iter().chain([io.now() + timeout]).min();
+                let deadline = earliest(end, Some(io.now() + timeout));
                 let next = until(&io, deadline, Why::Response, responses.next());
                 let stores = &sender.handle.cluster.stores.table;
                 let cause = || stores.get_or_add(id).timeout_error();
@@ -156,7 +157,7 @@ fn check_later_response(mut reply: Reply<Response>) -> Result<Reply<Response>> {
         return Err(RegionError::classify(*error).to_error(region, reply.store));
     }
     match response.locked.take() {
-        Some(lock) => Err(locked(&Vec::from_iter(TxnLock::expand(*lock)))),
+        Some(lock) => Err(locked(&TxnLock::expand(*lock))),
         None => Ok(reply),
     }
 }

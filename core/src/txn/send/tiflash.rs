@@ -18,7 +18,8 @@ impl Sender {
         region: RegionVerId,
         peers: &[metapb::Peer],
     ) -> Result<Reply<Response>> {
-        let (io, regions) = (call.io(), &self.handle.cluster.regions);
+        let io = call.io();
+        let regions = &self.handle.cluster.regions;
         for (attempts, peer) in (1..u32::MAX).zip(peers.iter().cycle()) {
             let (kind, cause) = match self.send_to_peer(call, region, peer).await {
                 Ok(mut reply) => {
@@ -30,7 +31,8 @@ impl Sender {
                         if refusal.is_some() {
                             regions.invalidate(region, io.now());
                         }
-                        (reply.region, reply.attempts) = (Some(region.id), attempts);
+                        reply.region = Some(region.id);
+                        reply.attempts = attempts;
                         return Ok(reply);
                     };
                     let error = RegionError::classify((**busy).clone());

@@ -33,16 +33,24 @@ impl Bypass {
 /// The transactions that all reads of a snapshot bypass.
 #[derive(Default)]
 pub(super) struct KnownLocks {
-    /// The pipelined transaction that reads. It is bypassed until its flag says that it commits:
-    /// from then on, its commit timestamp may be below the version of a read.
-    own: Option<(Timestamp, Arc<AtomicBool>)>,
+    own: Option<OwnTxn>,
     /// Oldest first.
     recent: VecDeque<Bypass>,
 }
 
+/// The pipelined transaction that reads.
+struct OwnTxn {
+    start_ts: Timestamp,
+    /// Ends the bypass: from then on, the commit timestamp may be below the version of a read.
+    is_committing: Arc<AtomicBool>,
+}
+
 impl KnownLocks {
-    pub(super) fn set_own(&mut self, txn: Timestamp, is_committing: Arc<AtomicBool>) {
-        self.own = Some((txn, is_committing));
+    pub(super) fn set_own(&mut self, start_ts: Timestamp, is_committing: Arc<AtomicBool>) {
+        self.own = Some(OwnTxn {
+            start_ts,
+            is_committing,
+        });
     }
 
     pub(super) fn add(&mut self, txn: Bypass) {
@@ -57,31 +65,36 @@ impl KnownLocks {
 /// The transactions that one read bypasses.
 #[derive(Default)]
 pub(super) struct ReadLocks {
-    /// Those that the read has resolved.
+    /// The transactions that the read has resolved.
     met: BTreeSet<Bypass>,
-    /// Those that the snapshot knew at the last request.
+    /// The transactions that the snapshot had recorded at the last request.
     known: Vec<Bypass>,
 }
 
 impl ReadLocks {
-    /// Takes the transactions that the snapshot knows now, for the next request.
+    /// Copies the snapshot's current transactions, for the next request.
     pub(super) fn update(&mut self, known: &KnownLocks) {
         self.known.clear();
-        if known.own.is_some() || !known.recent.is_empty() {
-            let own = known.own.iter().filter(|it| !it.1.load(Ordering::SeqCst));
-            self.known.extend(own.map(|(txn, _)| Bypass::Ignore(*txn)));
+        if let Some(own) = &known.own
+            && !own.is_committing.load(Ordering::SeqCst)
+        {
+            self.known.push(Bypass::Ignore(own.start_ts));
+        }
+        if !known.recent.is_empty() {
             self.known.extend(&known.recent);
         }
     }
 
     /// Adds a transaction. Returns whether it is new to this read.
     pub(super) fn add(&mut self, txn: Bypass) -> bool {
-        self.met.insert(txn) && !self.known.contains(&txn)
+        let is_inserted = self.met.insert(txn);
+        is_inserted && !self.known.contains(&txn)
     }
 
     /// The `resolved_locks` and `committed_locks` of the next request, ascending.
     pub(super) fn lists(&self) -> (Vec<u64>, Vec<u64>) {
-        let (mut ignore, mut access) = (Vec::new(), Vec::new());
+        let mut ignore = Vec::new();
+        let mut access = Vec::new();
         if self.met.is_empty() && self.known.is_empty() {
             return (ignore, access);
         }
@@ -104,8 +117,9 @@ mod tests {
     }
 
     #[test]
-    fn a_request_lists_the_reader_the_newest_and_all_that_its_read_has_met() {
-        let (mut known, mut read) = (KnownLocks::default(), ReadLocks::default());
+    fn a_request_bypasses_its_own_the_recent_and_the_resolved_transactions() {
+        let mut known = KnownLocks::default();
+        let mut read = ReadLocks::default();
         known.set_own(1.into(), Arc::default());
         for ts in 100..1_000 {
             known.add(ignore(ts));
@@ -120,7 +134,8 @@ mod tests {
 
     #[test]
     fn only_a_transaction_that_the_last_request_did_not_list_is_new() {
-        let (mut known, mut read) = (KnownLocks::default(), ReadLocks::default());
+        let mut known = KnownLocks::default();
+        let mut read = ReadLocks::default();
         known.add(ignore(1));
         read.update(&known);
         known.add(ignore(2));

@@ -32,7 +32,8 @@ impl ReadServices {
         call: &mut Call<'_>,
         key: &Key,
     ) -> Result<Option<Bytes>> {
-        let (cluster, options) = (&self.cluster, SendOptions::new(RequestKind::Get));
+        let cluster = &self.cluster;
+        let options = SendOptions::new(RequestKind::Get);
         // The version of a next-generation store does not say how it treats the locks of 1PC.
         while !call.config().next_gen {
             let region = cluster.regions.locate(call, LookupKey::At(key)).await?;
@@ -40,6 +41,7 @@ impl ReadServices {
             if !leader.has_safe_latest_reads() {
                 break;
             }
+
             let request = kvrpcpb::GetRequest {
                 key: key.as_bytes().clone(),
                 version: Timestamp::MAX.as_u64(),
@@ -54,19 +56,21 @@ impl ReadServices {
                 }
             };
             if let Some(error) = reply.error {
+                // Any key error other than a lock fails the read.
                 locks_of(*error)?;
                 break;
             }
+
             // The request may have followed the leader to an older store.
             let mut stores = region.peers().iter().map(|peer| &peer.store);
             let served_by = stores.find(|store| Some(store.id()) == call.last_store());
             if !served_by.is_some_and(|store| store.has_safe_latest_reads()) {
                 break;
             }
-            return match reply.not_found {
-                true => Ok(None),
-                false => Ok(Some(ValueRequest::Value.check(reply.value, 0)?.value)),
-            };
+            if reply.not_found {
+                return Ok(None);
+            }
+            return Ok(Some(ValueRequest::Value.check(reply.value, 0)?.value));
         }
         boxed(self.get_at_new_timestamp(call, key)).await
     }

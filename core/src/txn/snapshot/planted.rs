@@ -8,7 +8,8 @@ impl SnapshotReader {
     pub(crate) fn bypassing_like(self, other: &SnapshotReader) -> Self {
         let mut bypassed = ReadLocks::default();
         bypassed.update(&other.known.lock());
-        for txn in bypassed.lists().0 {
+        let (ignored, _) = bypassed.lists();
+        for txn in ignored {
             self.known.lock().add(Bypass::Ignore(txn.into()));
         }
         self

@@ -20,8 +20,8 @@ use crate::txn::timestamps::before;
 const FRESH_COMMIT: Duration = Duration::from_millis(250);
 /// The longest backoff during that wait.
 pub(crate) const FRESH_COMMIT_BACKOFF: Duration = Duration::from_millis(50);
-/// The lag at which the newest timestamp is refreshed for stale reads. So one whose age is a second
-/// finds that PD has reached its timestamp, even if PD is far away.
+/// The lag at which the newest timestamp is refreshed for stale reads. A read of one second ago
+/// then finds that PD has reached its timestamp, even if PD is far away.
 const STALE_READ_LAG: Duration = Duration::from_millis(500);
 
 /// The services that the reads of a client share.
@@ -42,32 +42,33 @@ impl ReadServices {
 
     /// Whether a call of a locking scan waits for the lock of an async commit.
     pub(crate) fn awaits(&self, io: &Io<'_>, min_commit_ts: Timestamp) -> bool {
-        let (now, oracle) = (io.now(), &self.cluster.oracle);
-        now.since(io.began()).max(oracle.age_of(min_commit_ts, now)) < FRESH_COMMIT
+        let now = io.now();
+        let commit_age = self.cluster.oracle.age_of(min_commit_ts, now);
+        now.since(io.began()).max(commit_age) < FRESH_COMMIT
     }
 
     /// Checks that PD has reached a commit timestamp that a store has calculated. Until then other
     /// transactions can still commit below it.
     pub(crate) async fn reach_calculated(&self, call: &mut Call<'_>, ts: Timestamp) -> Result<()> {
         let oracle = &self.cluster.oracle;
-        match oracle.has_reached(ts) || oracle.timestamp(call).await? >= ts {
-            true => Ok(()),
-            false => Err(Error::Restart {
-                message: "a key has a commit that is ahead of PD's time".into(),
-            }),
+        if oracle.has_reached(ts) || oracle.timestamp(call).await? >= ts {
+            return Ok(());
         }
+        Err(Error::Restart {
+            message: "a key has a commit that is ahead of PD's time".into(),
+        })
     }
 
     /// Checks, before a request is sent, that `ts` is not in the future.
     pub(crate) async fn check_reached(&self, call: &mut Call<'_>, ts: Timestamp) -> Result<()> {
         let oracle = &self.cluster.oracle;
-        match oracle.has_reached(ts) {
-            true => Ok(()),
-            false => boxed(oracle.check_reached(call, ts)).await,
+        if oracle.has_reached(ts) {
+            return Ok(());
         }
+        boxed(oracle.check_reached(call, ts)).await
     }
 
-    /// The timestamp of `age` ago by PD's clock. It is an estimate if PD has certainly reached that.
+    /// The timestamp of `age` ago by PD's clock. It is estimated if PD has certainly reached it.
     pub(crate) async fn stale_timestamp(
         &self,
         call: &mut Call<'_>,
@@ -112,7 +113,7 @@ impl ReadServices {
         let is_checked = SafePoint::applies_at(age) && version != Timestamp::MAX;
         // Labels ask for a nearby replica too.
         let reads = &call.options().reads;
-        if reads.stale_read || is_checked && !reads.labels.is_empty() {
+        if reads.stale_read || (is_checked && !reads.labels.is_empty()) {
             self.on_stale_read(call);
         }
         if is_checked {
@@ -144,11 +145,13 @@ impl ReadServices {
     ) -> Result<()> {
         self.resolve_locks(call, caller, locks, |resolved| {
             let cap = resolved.wait_ms.map(Duration::from_millis);
-            match record(resolved) && cap.is_none() {
-                true => LockRetry::Now,
+            let can_bypass_more = record(resolved);
+            if can_bypass_more && cap.is_none() {
+                LockRetry::Now
+            } else {
                 // Without a cap, the last request already carried this result. The lock is about
                 // to be cleaned up, and immediate retries do not speed that up.
-                false => LockRetry::AfterBackoff { cap },
+                LockRetry::AfterBackoff { cap }
             }
         })
         .await

@@ -52,9 +52,10 @@ impl SnapshotReader {
         met: &mut EncounteredLocks,
         mut locks: Vec<TxnLock>,
     ) -> Result<()> {
-        locks
-            .iter()
-            .try_for_each(|lock| validator.before_resolution(lock))?;
+        for lock in &locks {
+            validator.before_resolution(lock)?;
+        }
+
         let caller = LockCaller::Reader {
             ts: self.version,
             lite: false,
@@ -62,13 +63,17 @@ impl SnapshotReader {
         // One live lock decides, and most likely that of the youngest transaction. If each of many
         // concurrent commits checked all the others, their requests would be quadratic.
         locks.sort_by_key(|lock| Reverse(lock.txn));
-        let (mut rest, mut group_len) = (&locks[..], 1);
-        let (mut can_bypass_more, mut wait_ms) = (false, None);
+        let mut rest = &locks[..];
+        let mut group_len = 1;
+        let mut can_bypass_more = false;
+        let mut wait_ms = None;
         while !rest.is_empty() && wait_ms.is_none() {
             let transactions = rest.chunk_by(|one, other| one.txn == other.txn);
-            let group;
-            (group, rest) = rest.split_at(transactions.take(group_len).map(<[_]>::len).sum());
+            let lock_count = transactions.take(group_len).map(<[_]>::len).sum();
+            let (group, later) = rest.split_at(lock_count);
+            rest = later;
             group_len *= GROUP_GROWTH;
+
             let resolver = &self.shared.resolver;
             let resolved = resolver.resolve(call, caller, group.to_vec()).await?;
             for lock in group.iter().filter(|it| resolved.live.contains(&it.txn)) {
@@ -78,6 +83,7 @@ impl SnapshotReader {
             wait_ms = resolved.wait_ms;
             can_bypass_more |= self.record(met, resolved);
         }
+
         if can_bypass_more && wait_ms.is_none() {
             return Ok(());
         }

@@ -116,10 +116,11 @@ impl ValueCache {
     /// Removes a key. Its copied bytes stay, and count towards the limit, until the cache is empty.
     pub(super) fn remove(&mut self, key: &[u8]) {
         let is_key = |entry: &CachedValue| self.copied[entry.key.clone()] == *key;
-        if let Ok(entry) = self.entries.find_entry(hash(key), is_key)
-            && let Stored::Shared(value) | Stored::Detached(value) = entry.remove().0.value
-        {
-            self.bytes -= value.len();
+        if let Ok(entry) = self.entries.find_entry(hash(key), is_key) {
+            let (removed, _) = entry.remove();
+            if let Stored::Shared(value) | Stored::Detached(value) = removed.value {
+                self.bytes -= value.len();
+            }
         }
         if self.is_empty() {
             *self = ValueCache::default();
@@ -147,18 +148,18 @@ impl ValueCache {
     }
 
     pub(crate) fn insert(&mut self, key: &[u8], found: Option<&ReadValue>) {
-        let (len, commit_ts) = found.map_or((0, Timestamp::ZERO), |found| {
-            (found.value.len(), found.commit_ts)
-        });
-        let of_key = hash(key);
+        let len = found.map_or(0, |found| found.value.len());
+        let commit_ts = found.map_or(Timestamp::ZERO, |found| found.commit_ts);
+        let key_hash = hash(key);
         // A key is read again for its commit timestamp. Its value is the same.
         if let Some(entry) = self
             .entries
-            .find_mut(of_key, |entry| self.copied[entry.key.clone()] == *key)
+            .find_mut(key_hash, |entry| self.copied[entry.key.clone()] == *key)
         {
             entry.commit_ts = commit_ts;
             return;
         }
+
         let bytes = size_of::<CachedValue>() + key.len() + len;
         if bytes > CACHE_BYTES_MAX {
             return;
@@ -167,6 +168,7 @@ impl ValueCache {
             *self = ValueCache::default();
         }
         self.bytes += bytes;
+
         let is_copied = len < COPIED_BELOW;
         self.copied
             .reserve(key.len() + if is_copied { len } else { 0 });
@@ -181,8 +183,9 @@ impl ValueCache {
             value,
             commit_ts,
         };
-        self.entries
-            .insert_unique(of_key, entry, |entry| hash(&self.copied[entry.key.clone()]));
+        self.entries.insert_unique(key_hash, entry, |entry| {
+            hash(&self.copied[entry.key.clone()])
+        });
     }
 
     fn copy(&mut self, bytes: &[u8]) -> Range<usize> {
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_all_sizes_come_back() {
+    fn the_cache_returns_absent_short_and_long_values() {
         let mut cache = ValueCache::default();
         let rows = [
             (b"a", None),
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_snapshot_remembers_is_limited() {
+    fn the_cache_is_cleared_when_it_exceeds_its_size_limit() {
         let mut cache = ValueCache::default();
         let half = found(CACHE_BYTES_MAX / 2, 0);
         cache.insert(b"a", half.as_ref());
