@@ -39,14 +39,17 @@ pub(crate) fn check_outcome_applied(
     outcome: TxnOutcome,
     error: Option<Box<KeyError>>,
 ) -> Result<()> {
-    if let (TxnOutcome::Committed(commit_ts), Some(error)) = (outcome, &error) {
+    if let TxnOutcome::Committed(commit_ts) = outcome
+        && let Some(error) = &error
+    {
         report_rejected_commit(io, start_ts, commit_ts, error);
     }
     check_key_error(error)
 }
 
 fn describe(error: &KeyError, is_redacted: bool) -> Option<String> {
-    let (info, printer) = (error.debug_info.as_ref()?, RecordPrinter { is_redacted });
+    let info = error.debug_info.as_ref()?;
+    let printer = RecordPrinter { is_redacted };
     Some(list(&info.mvcc_info, |key| printer.records(key)))
 }
 
@@ -104,13 +107,15 @@ impl RecordPrinter {
     }
 
     fn write(&self, write: &MvccWrite) -> String {
-        let rollback = match write.has_overlapped_rollback {
-            true => ", overlapped_rollback",
-            false => "",
+        let rollback = if write.has_overlapped_rollback {
+            ", overlapped_rollback"
+        } else {
+            ""
         };
-        let fence = match write.has_gc_fence {
-            true => format!(", gc_fence: {}", write.gc_fence),
-            false => String::new(),
+        let fence = if write.has_gc_fence {
+            format!(", gc_fence: {}", write.gc_fence)
+        } else {
+            String::new()
         };
         format!(
             "{{type: {:?}, start_ts: {}, commit_ts: {}, short_value: {}{rollback}{fence}}}",
@@ -122,7 +127,8 @@ impl RecordPrinter {
     }
 
     fn value(&self, value: &MvccValue) -> String {
-        let (start_ts, value) = (value.start_ts, self.bytes(&value.value));
+        let start_ts = value.start_ts;
+        let value = self.bytes(&value.value);
         format!("{{start_ts: {start_ts}, value: {value}}}")
     }
 }

@@ -12,6 +12,11 @@ use crate::base::{
     WriteConflict, codec,
 };
 
+/// The size of the timestamp at the end of an MVCC key.
+const TIMESTAMP_BYTES: usize = 8;
+/// The size of a group in an encoded key: eight bytes and a marker.
+const ENCODED_GROUP_BYTES: usize = 9;
+
 /// One key's failure.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum KeyFailure {
@@ -121,46 +126,20 @@ pub(crate) fn is_lock_not_found(error: &kvrpcpb::KeyError) -> bool {
 /// Decodes the user key from an MVCC key (encoded key and timestamp). TiKV names such a key if a
 /// read finds a newer version.
 fn decode_mvcc_key(stored: &[u8]) -> Option<Key> {
-    let (encoded, _timestamp) = stored.split_last_chunk::<8>()?;
-    // The encoding has groups of 9 bytes. The first one is short if a keyspace prefix was removed
-    // from the response.
-    let removed = encoded.len().next_multiple_of(9) - encoded.len();
+    let (encoded, _timestamp) = stored.split_last_chunk::<TIMESTAMP_BYTES>()?;
+    // The first group is short if a keyspace prefix was removed from the response.
+    let removed = encoded.len().next_multiple_of(ENCODED_GROUP_BYTES) - encoded.len();
     let decoded = codec::decode(&[&vec![0; removed], encoded].concat()).ok()?;
     decoded.get(removed..).map(Key::from)
 }
 
+/// Converts a key error that has no variant of its own in [`KeyFailure`].
 fn fatal(error: kvrpcpb::KeyError) -> Error {
     if let Some(conflict) = error.conflict {
-        let reason = reason(conflict.reason());
-        let is_stored =
-            reason == ConflictReason::ReadCommittedCheck && conflict.conflict_commit_ts != 0;
-        let decoded = is_stored.then(|| decode_mvcc_key(&conflict.key)).flatten();
-        return Error::WriteConflict(Box::new(WriteConflict {
-            key: decoded.unwrap_or(conflict.key.into()),
-            primary: conflict.primary.into(),
-            start_ts: conflict.start_ts.into(),
-            conflict_start_ts: conflict.conflict_ts.into(),
-            conflict_commit_ts: conflict.conflict_commit_ts.into(),
-            reason,
-        }));
+        return conflict_error(conflict);
     }
     if let Some(deadlock) = error.deadlock {
-        let cycle = deadlock
-            .wait_chain
-            .into_iter()
-            .map(|wait| WaitFor {
-                txn: wait.txn.into(),
-                held_by: wait.wait_for_txn.into(),
-                key: wait.key.into(),
-                resource_tag: wait.resource_group_tag,
-            })
-            .collect();
-        let held_by = deadlock.lock_ts.into();
-        return Error::Deadlock(Box::new(Deadlock::new(
-            deadlock.lock_key.into(),
-            held_by,
-            cycle,
-        )));
+        return deadlock_error(deadlock);
     }
     if !error.retryable.is_empty() {
         if is_lock_not_found(&error) {
@@ -193,7 +172,42 @@ fn fatal(error: kvrpcpb::KeyError) -> Error {
     Error::protocol("TiKV answered with a key error that this client does not know")
 }
 
-fn reason(reason: Reason) -> ConflictReason {
+fn conflict_error(conflict: kvrpcpb::WriteConflict) -> Error {
+    let reason = conflict_reason(conflict.reason());
+    let has_mvcc_key =
+        reason == ConflictReason::ReadCommittedCheck && conflict.conflict_commit_ts != 0;
+    let decoded = if has_mvcc_key {
+        decode_mvcc_key(&conflict.key)
+    } else {
+        None
+    };
+    Error::WriteConflict(Box::new(WriteConflict {
+        key: decoded.unwrap_or(conflict.key.into()),
+        primary: conflict.primary.into(),
+        start_ts: conflict.start_ts.into(),
+        conflict_start_ts: conflict.conflict_ts.into(),
+        conflict_commit_ts: conflict.conflict_commit_ts.into(),
+        reason,
+    }))
+}
+
+fn deadlock_error(deadlock: kvrpcpb::Deadlock) -> Error {
+    let cycle = deadlock
+        .wait_chain
+        .into_iter()
+        .map(|wait| WaitFor {
+            txn: wait.txn.into(),
+            held_by: wait.wait_for_txn.into(),
+            key: wait.key.into(),
+            resource_tag: wait.resource_group_tag,
+        })
+        .collect();
+    let held_by = deadlock.lock_ts.into();
+    let deadlock = Deadlock::new(deadlock.lock_key.into(), held_by, cycle);
+    Error::Deadlock(Box::new(deadlock))
+}
+
+fn conflict_reason(reason: Reason) -> ConflictReason {
     match reason {
         Reason::Unknown | Reason::NotLockedKeyConflict => ConflictReason::Unknown,
         Reason::Optimistic => ConflictReason::Optimistic,
@@ -218,7 +232,7 @@ mod tests {
     use tikv_proto::kvrpcpb::{KeyError, LockInfo};
 
     #[test]
-    fn the_telling_field_wins_over_the_text_beside_it() {
+    fn a_specific_error_field_takes_precedence_over_the_text() {
         let text = || "debug text".to_string();
         let conflict = KeyError {
             conflict: Some(kvrpcpb::WriteConflict {
@@ -263,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_no_keys_as_they_are_stored() {
+    fn error_texts_omit_encoded_keys() {
         let text = "Error(Txn(Error(Mvcc(Error(PessimisticLockNotFound { start_ts: TimeStamp(7), key: [120, 0, 0, 7, 97], \
                     reason: LockMissingAmendFail })))))";
         let aborted = KeyError {
@@ -292,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_lock_is_the_locks_of_its_members() {
+    fn a_shared_lock_expands_to_the_locks_of_its_holders() {
         let member = |txn| LockInfo {
             lock_version: txn,
             ..Default::default()

@@ -34,12 +34,12 @@ pub(crate) struct LockScanner {
     pub(crate) started_before: Option<Timestamp>,
     /// Whether the locks of two-phase commits and pessimistic locks are skipped.
     pub(crate) only_async_commits: bool,
-    /// The most regions that are read at once, after some without locks.
+    /// The maximum number of regions that are read at once, after some without locks.
     pub(crate) regions_max: usize,
     /// Whether one call takes all locks, so that regions with locks can be read ahead, too.
     is_one_call: bool,
     /// The number of regions in a row that did not end a page.
-    passed: usize,
+    regions_passed: usize,
     found: VecDeque<TxnLock>,
 }
 
@@ -50,7 +50,7 @@ impl LockScanner {
             // Further requests would take the slots of other calls, which then fail.
             regions_max: slots.map_or(PARTS_MAX as usize, |_| 1),
             is_one_call: false,
-            passed: 0,
+            regions_passed: 0,
             handle,
             resolver,
             cursor: ScanCursor::new(range, false, true),
@@ -84,46 +84,50 @@ impl LockScanner {
     /// bound that it has used for `before`.
     fn read_page(&mut self, before: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(counted!(self.handle, "scan_locks", READ_MS, |call| {
-            let (cluster, oracle) = (&self.handle.cluster, &self.handle.cluster.oracle);
+            let cluster = &self.handle.cluster;
             let before = match before {
-                Some(before) if oracle.has_reached(before.previous()) => before,
-                before => {
+                Some(before) if cluster.oracle.has_reached(before.previous()) => before,
+                wanted => {
                     // TiKV crashes if it is sent a timestamp that PD has not granted yet.
-                    let now = oracle.timestamp(call).await?;
-                    before.map_or(now, |before| before.min(now))
+                    let now = cluster.oracle.timestamp(call).await?;
+                    wanted.map_or(now, |wanted| wanted.min(now))
                 }
             };
             let max_version = before.as_u64().saturating_sub(1);
+
             self.cursor.list_ahead(cluster, call).await;
-            let count = self.passed.clamp(1, self.regions_max);
-            let (mut reads, mut next) = (FuturesOrdered::new(), self.cursor.clone());
-            while reads.len() < count && !next.done {
-                let part = next.cached_part(cluster, call.now());
-                let (call, rest) = (call.split(), next.rest.clone());
-                reads.push_back(read_region(cluster, call, rest, max_version));
+            let count = self.regions_passed.clamp(1, self.regions_max);
+            let mut reads = FuturesOrdered::new();
+            let mut ahead = self.cursor.clone();
+            while reads.len() < count && !ahead.done {
+                let part = ahead.cached_part(cluster, call.now());
+                let read = read_region(cluster, call.split(), ahead.rest.clone(), max_version);
+                reads.push_back(read);
                 let Some(part) = part else { break };
-                next.advance(&part, None, false);
+                ahead.advance(&part, None, false);
             }
-            while let Some(read) = reads.next().await {
-                let (part, locks, resume_after) = read?;
-                // The region before it has changed.
-                if part.start() != self.cursor.rest.start() {
+
+            while let Some(page) = reads.next().await {
+                let page = page?;
+                // The previous region has changed, so this page does not continue the scan.
+                if page.part.start() != self.cursor.rest.start() {
                     break;
                 }
-                let is_full = resume_after.is_some();
-                self.cursor.advance(&part, resume_after, is_full);
-                let is_empty = locks.is_empty();
+                let is_full = page.resume_after.is_some();
+                self.cursor.advance(&page.part, page.resume_after, is_full);
+
+                let has_locks = !page.locks.is_empty();
                 let is_wanted = |lock: &TxnLock| lock.use_async_commit || !self.only_async_commits;
-                let found = locks.into_iter().flat_map(TxnLock::expand);
+                let found = page.locks.into_iter().flat_map(TxnLock::expand);
                 self.found.extend(found.filter(is_wanted));
+
                 let has_room =
                     self.is_one_call && !is_full && self.found.len() < PAGE_SIZE as usize;
-                if is_empty || has_room {
-                    self.passed += 1;
-                    continue;
+                if has_locks && !has_room {
+                    self.regions_passed = 0;
+                    break;
                 }
-                self.passed = 0;
-                break;
+                self.regions_passed += 1;
             }
             Ok(before)
         }))
@@ -132,7 +136,8 @@ impl LockScanner {
     /// Resolves the remaining locks, page by page, and returns their number.
     pub(crate) async fn resolve_all(mut self, rolls_back_open: bool) -> Result<u64> {
         let handle = self.handle.clone();
-        (self.handle, self.is_one_call) = (handle.for_steps(), true);
+        self.handle = handle.for_steps();
+        self.is_one_call = true;
         let run = counted!(handle, "resolve_locks", UNLIMITED, |_| {
             let mut count = 0;
             while let Some(locks) = self.next_page().await? {
@@ -159,8 +164,10 @@ impl LockScanner {
         let mut call = Call::new(&io, &self.handle.call_options, budget::GC_RESOLVE_MS);
         call.note(TxnMeasure::Resolver("batch_resolve"));
         let caller = if rolls_back_open {
-            // They count as expired.
-            locks.iter_mut().for_each(|lock| lock.ttl_ms = 0);
+            // A lock without a TTL counts as expired.
+            for lock in &mut locks {
+                lock.ttl_ms = 0;
+            }
             LockCaller::RollBackOpen
         } else {
             locks = self.resolver.without_open(&mut call, locks).await?;
@@ -172,37 +179,56 @@ impl LockScanner {
     }
 }
 
-/// Reads a page from the first region of a range. Returns the region's part of the range, the
-/// locks, and the last key if more may follow.
+/// One page of the locks of a region.
+struct LockPage {
+    /// The region's part of the scanned range.
+    part: KeyRange,
+    locks: Vec<kvrpcpb::LockInfo>,
+    /// The last key, if more locks may follow in the region.
+    resume_after: Option<Key>,
+}
+
+/// Reads a page from the first region of a range.
 async fn read_region(
     cluster: &Arc<Cluster>,
     mut call: Call<'_>,
     range: KeyRange,
     max_version: u64,
-) -> Result<(KeyRange, Vec<kvrpcpb::LockInfo>, Option<Key>)> {
+) -> Result<LockPage> {
     let call = &mut call;
     let (region, mut locks) = read_locks(cluster, call, &range, max_version, PAGE_SIZE).await?;
     // TiKV counts each transaction that shares a lock.
     let count = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
     let is_full = count.sum::<usize>() >= PAGE_SIZE as usize;
-    let last = locks.last().filter(|_| is_full);
-    let last = last.map(|lock| Key::from(lock.key.clone()));
-    let is_shared = |lock: &mut kvrpcpb::LockInfo| !lock.shared_lock_infos.is_empty();
-    if let Some(key) = last.as_ref().filter(|_| locks.pop_if(is_shared).is_some()) {
-        // The page may lack some holders of the last shared lock.
-        let all = KeyRange::new(key.clone(), Some(key.next()));
-        let (_, all) = read_locks(cluster, call, &all, max_version, NO_LIMIT).await?;
-        locks.extend(all);
+
+    let mut resume_after = None;
+    if is_full && let Some(last) = locks.last() {
+        let key = Key::from(last.key.clone());
+        if !last.shared_lock_infos.is_empty() {
+            // The page may lack some holders of this shared lock, so it is read again as a whole.
+            locks.pop();
+            let only_key = KeyRange::new(key.clone(), Some(key.next()));
+            let (_, complete) = read_locks(cluster, call, &only_key, max_version, NO_LIMIT).await?;
+            locks.extend(complete);
+        }
+        resume_after = Some(key);
     }
+
     remove_repeated(&mut locks);
-    Ok((range.intersect(region.range()), locks, last))
+    Ok(LockPage {
+        part: range.intersect(region.range()),
+        locks,
+        resume_after,
+    })
 }
 
+/// Keeps one lock for each key and transaction.
+///
 /// Some stores list a key twice while they move its pessimistic lock from memory to disk. If the
 /// transaction has prewritten the key meanwhile, that lock is the one to resolve.
 fn remove_repeated(locks: &mut Vec<kvrpcpb::LockInfo>) {
     locks.dedup_by(|next, kept| {
-        let is_repeated = (&next.key, next.lock_version) == (&kept.key, kept.lock_version);
+        let is_repeated = next.key == kept.key && next.lock_version == kept.lock_version;
         if is_repeated && kept.lock_type() == kvrpcpb::Op::PessimisticLock {
             std::mem::swap(next, kept);
         }

@@ -74,7 +74,7 @@ impl Removals {
         })
     }
 
-    /// To be called before the task is spawned, so that no caller misses it.
+    /// Registers a removal. Call it before the task is spawned, so that no caller misses the task.
     pub(crate) fn begin(self: &Arc<Self>) -> PendingRemoval {
         self.state.lock().pending += 1;
         PendingRemoval {
@@ -93,6 +93,7 @@ impl Removals {
         let earlier = self.state.lock().failures;
         let idle = until(call.io(), call.deadline(), Why::Response, self.idle()).await;
         let failed = idle.map_err(|error| cluster.explain(error, &self.tasks, call.now()))??;
+
         // With a retry timeout, a removal has failed at that limit.
         let has_time = call.tries_until_deadline()
             && call.options().retry_timeout.is_none()
@@ -102,6 +103,7 @@ impl Removals {
         if let Some(new) = failed.iter().find(is_final) {
             return Err(new.error.clone());
         }
+
         for FailedRemoval { work, error, .. } in failed {
             let removed = work.unlock(call.step(budget::CLEANUP_MS)).await;
             self.record(&work, &removed);
@@ -116,7 +118,8 @@ impl Removals {
             let mut state = self.state.lock();
             if state.was_stopped {
                 return Poll::Ready(Err(Error::Closed));
-            } else if state.pending == 0 {
+            }
+            if state.pending == 0 {
                 return Poll::Ready(Ok(state.failed.clone()));
             }
             if !state.waiting.iter().any(|it| it.will_wake(cx.waker())) {
@@ -146,7 +149,7 @@ impl Removals {
 }
 
 impl PendingRemoval {
-    /// Ends it without a request.
+    /// Ends the removal without a request.
     pub(crate) fn end(mut self) {
         self.has_ended = true;
     }
@@ -160,12 +163,16 @@ impl PendingRemoval {
         call_options: &CallOptions,
         work: Arc<dyn Unlock>,
     ) -> Result<()> {
-        let (removals, mut pending) = (self.removals.clone(), Some(self));
+        let removals = self.removals.clone();
+        let mut pending = Some(self);
         removals.tasks.add(io);
         let mut report = |result: &Result<()>| {
             removals.record(&work, result);
-            pending.take().into_iter().for_each(Self::end);
+            if let Some(pending) = pending.take() {
+                pending.end();
+            }
         };
+
         let removed = {
             let attempts = pin!(async {
                 let call = || Call::new(io, call_options, budget::CLEANUP_MS);

@@ -31,10 +31,10 @@ use crate::dispatch::{
     FanOutMetrics, FanOutPolicy, KeyWork, RequestKind, SendOptions, fan_out, key_of, to_bytes,
 };
 
-/// The most requests in flight.
+/// The maximum number of requests in flight.
 const CONCURRENCY: usize = 64;
-/// The most keys of a rollback that is completed, since each takes a request. An async commit has
-/// no more.
+/// The maximum number of keys for which a rollback is completed, since each takes a request. An
+/// async commit has no more.
 const KEYS_MAX: usize = 256;
 
 /// Whether a timestamp from PD can also be a calculated commit timestamp. PD's counter begins at 1
@@ -43,15 +43,19 @@ pub(crate) fn may_be_commit_ts(start_ts: Timestamp) -> bool {
     start_ts.logical() > 1
 }
 
-/// Follows the rollback of sorted keys. Their locks are gone, so a failure is no error. Returns
-/// whether one is locked after all: without a record, a late prewrite is not refused.
+/// Adds the missing records after the rollback of sorted keys. Their locks are gone, so a failure
+/// is ignored. Returns whether a key is locked again: without a record, TiKV accepts a late
+/// prewrite.
 pub(crate) async fn complete_rollback(
     cluster: &Arc<Cluster>,
     mut call: Call<'_>,
     start_ts: Timestamp,
     keys: Vec<Key>,
 ) -> bool {
-    keys.len() <= KEYS_MAX && record_rollback(cluster, &mut call, start_ts, &keys).await == Ok(true)
+    if keys.len() > KEYS_MAX {
+        return false;
+    }
+    record_rollback(cluster, &mut call, start_ts, &keys).await == Ok(true)
 }
 
 /// Writes a rollback record on each of the sorted keys that has neither a prewrite nor a record of

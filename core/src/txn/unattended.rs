@@ -75,8 +75,10 @@ pub(crate) async fn limit_after<F: Future>(
     work: F,
 ) -> Result<F::Output> {
     let progress = watched_progress(io);
-    // From now on, because a request that hangs was usually sent before the caller left.
-    progress.inspect(|progress| progress.start());
+    // Tracking starts now, because a request that hangs was usually sent before the caller left.
+    if let Some(progress) = progress {
+        progress.start();
+    }
     let stopped = async {
         abandoned.await;
         match progress {
@@ -100,17 +102,21 @@ fn watched_progress<'a>(io: &'a Io<'_>) -> Option<&'a TaskProgress> {
 async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error {
     let config = &cluster.call_options.config;
     progress.advance(io.now());
-    let (mut next, mut stall) = (io.now() + STALL, None);
+    let mut next = io.now() + STALL;
+    let mut stall = None;
     loop {
         let slept = until(io, Some(next), Why::Response, pending::<()>()).await;
         if matches!(slept, Err(Error::Closed)) {
             // The requests of the work fail, too.
             return pending().await;
         }
-        let (now, state) = (io.now(), progress.state());
-        let progress_timeout = match state.has_slow_requests {
-            true => progress_timeout(config).max(config.requests.timeout.saturating_add(STALL)),
-            false => progress_timeout(config),
+
+        let now = io.now();
+        let state = progress.state();
+        let progress_timeout = if state.has_slow_requests {
+            progress_timeout(config).max(config.requests.timeout.saturating_add(STALL))
+        } else {
+            progress_timeout(config)
         };
         // A request that was just sent, as after a backoff, says nothing about its store.
         let overdue = state
@@ -122,6 +128,7 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error
         let silence = quietest
             .as_ref()
             .map(|store| now.since(store.health().last_unattended_response()));
+
         let idle = now.since(state.advanced_at);
         let has_caller = state.caller.strong_count() > 0;
         let may_continue = match judge(idle, silence, has_caller, progress_timeout) {
@@ -135,6 +142,7 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error
             }
             StallVerdict::Expired => false,
         };
+
         if !may_continue {
             cluster.background.on_stopped();
             let last = quietest.map(|store| store.timeout_error());
@@ -199,9 +207,10 @@ impl Abandoned {
     pub(crate) fn wait(&self) -> impl Future<Output = ()> {
         poll_fn(|cx| {
             self.waker.register(cx.waker());
-            match self.is_set() {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if self.is_set() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         })
     }
@@ -224,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_is_judged_by_its_progress_and_by_that_of_its_stores() {
+    fn work_without_progress_stalls_at_a_silent_store_and_expires_at_the_timeout() {
         for (idle, silence, expected) in [
             (0, None, Running),
             (1, Some(60), Running),

@@ -34,7 +34,7 @@ pub(crate) enum BarrierOwner {
     /// A change feed never needs the timestamp that it moves from. A second barrier there would
     /// outlast a program that stops during a move, and hold back GC for its whole time to live.
     NewFeed,
-    /// It also compares each of its scans with the safe point, so a move does not read that.
+    /// A running feed also compares each scan with the safe point, so a move need not load it.
     RunningFeed,
 }
 
@@ -62,11 +62,11 @@ pub(crate) fn renewal_interval(ttl: Duration) -> Duration {
 /// left at any moment without a request. PD has no conditional write, so such a request could
 /// replace the barrier of a successor.
 fn stored_ttl(ttl: Duration) -> Duration {
-    match ttl.is_zero() {
-        // Invalid, and has to stay so.
-        true => ttl,
-        false => ttl.saturating_add(renewal_interval(ttl)),
+    if ttl.is_zero() {
+        // Zero is invalid, and must not become valid by the addition.
+        return ttl;
     }
+    ttl.saturating_add(renewal_interval(ttl))
 }
 
 impl Barriers {
@@ -134,9 +134,11 @@ impl Collector {
         let pd = &self.handle.cluster.pd;
         let waited = call.wait(Why::Response, permit.wait()).await;
         waited.map_err(|error| error.or_last(|| pd.loss()))?;
+
         if self.owner == BarrierOwner::RunningFeed {
             return self.store_barrier(name, at, ttl).await.map(|()| permit);
         }
+
         // No version of PD compares a barrier with the GC safe point, which another collector
         // may have advanced alone.
         let safe_point = pd.gc_state(&mut call).await?.txn_safe_point;
@@ -146,6 +148,7 @@ impl Collector {
                 safe_point,
             });
         }
+
         if self.owner == BarrierOwner::Application
             && let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at)
         {
@@ -184,7 +187,7 @@ impl Collector {
     pub(crate) async fn restore_barrier(&self, name: &str) -> Result<()> {
         let permit = self.barriers.key_queues.enter(name.into());
         permit.wait().await;
-        // Only now: a request before this one may have replaced it.
+        // Read with the permit, since an earlier request may have replaced the barrier.
         let Some(Renewal { at, ttl, .. }) = self.barriers.renewals.lock().get(name).cloned() else {
             return Ok(());
         };
@@ -194,7 +197,8 @@ impl Collector {
     async fn store_barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<()> {
         let io = self.handle.begin_step("set_gc_barrier")?;
         let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
-        let (pd, ttl) = (&self.handle.cluster.pd, stored_ttl(ttl));
+        let pd = &self.handle.cluster.pd;
+        let ttl = stored_ttl(ttl);
         match self.owner {
             BarrierOwner::Application => pd.set_gc_barrier(&mut call, name, at, ttl).await,
             BarrierOwner::NewFeed | BarrierOwner::RunningFeed => {

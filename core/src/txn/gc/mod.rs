@@ -24,7 +24,7 @@ use super::lock_scan::LockScanner;
 use super::snapshot::ReadServices;
 use super::timestamps::new_timestamp;
 use crate::backoff::budget;
-use crate::base::{Error, Key, KeyMode, KeyRange, Keyspace, Result, Timestamp, boxed};
+use crate::base::{Error, Instant, Key, KeyMode, KeyRange, Keyspace, Result, Timestamp, boxed};
 use crate::call::{Call, counted};
 use crate::dispatch::{
     ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, RangeTimeout, for_each_part,
@@ -55,7 +55,8 @@ impl Collector {
     /// Removes the client's timeout, for work that outlives the call that began it.
     pub(crate) fn without_deadline(mut self) -> Self {
         let call_options = self.handle.options_mut();
-        (call_options.timeout, call_options.until) = (None, None);
+        call_options.timeout = None;
+        call_options.until = None;
         self
     }
 
@@ -70,8 +71,8 @@ impl Collector {
 
     /// Returns a clone whose calls share one timeout, which starts now.
     pub(crate) fn with_one_deadline(&self) -> Self {
-        let (mut gc, handle) = (self.clone(), &self.handle);
-        gc.handle.options_mut().until = handle.call_options.deadline(handle.driver.now());
+        let mut gc = self.clone();
+        gc.handle.options_mut().until = self.handle.call_options.deadline(self.handle.driver.now());
         gc
     }
 
@@ -90,54 +91,69 @@ impl Collector {
         concurrency: usize,
         mut report: OnProgress<'_>,
     ) -> Result<GcReport> {
-        let (handle, safe_point) = (&self.handle, advanced.new);
-        let (resolved, began) = (AtomicU64::new(0), handle.driver.now());
+        let handle = &self.handle;
+        let safe_point = advanced.new;
+        let resolved = AtomicU64::new(0);
+        let began = handle.driver.now();
         for _ in 0..ROUND_ATTEMPTS_MAX {
             let attempt = async {
-                let known = handle.driver.now() + KNOWN_AFTER;
+                let known_at = handle.driver.now() + KNOWN_AFTER;
                 let resolving =
                     self.resolve_locks(ranges, safe_point, concurrency, &mut report, &resolved);
                 let regions = resolving.await?;
                 // Prewrites that were sent before may still arrive; see
                 // `ResolveLocks::roll_back_open`.
-                let settled = handle.driver.now() + handle.call_options.config.txn.safe_window;
-                handle.sleep(known.max(settled) - handle.driver.now()).await;
+                let settled_at = handle.driver.now() + handle.call_options.config.txn.safe_window;
+                handle
+                    .sleep(known_at.max(settled_at) - handle.driver.now())
+                    .await;
                 Ok::<_, Error>(regions)
             };
             let regions = match select(boxed(attempt), boxed(self.until_lowered(safe_point))).await
             {
                 Either::Left((regions, _)) => Some(regions?),
-                Either::Right((lowered, _)) => lowered.map(|()| None)?,
+                Either::Right((lowered, _)) => {
+                    lowered?;
+                    None
+                }
             };
+
             if let Some(regions) = regions
                 && self.advance_gc_safe_point(safe_point).await? == GcAdvance::Done
             {
-                let blocker = Some(advanced.blocker).filter(|text| !text.is_empty());
-                let resolved_locks = resolved.into_inner();
-                handle.driver.report(&Event::GcFinished {
+                let finished = GcReport {
                     safe_point,
-                    elapsed: handle.driver.now() - began,
+                    blocker: Some(advanced.blocker).filter(|text| !text.is_empty()),
+                    resolved_locks: resolved.into_inner(),
                     regions,
-                    resolved_locks,
-                    blocker: blocker.clone(),
-                });
-                return Ok(GcReport {
-                    safe_point,
-                    blocker,
-                    resolved_locks,
-                    regions,
-                });
+                };
+                self.report_finished(&finished, began);
+                return Ok(finished);
             }
+
+            // Another collector has lowered the safe point.
             match self.advance(safe_point).await {
+                Ok(_) => {}
                 // Another round has raised it further.
                 Err(Error::Pd { .. }) if self.state().await?.txn_safe_point > safe_point => {}
-                restored => drop(restored?),
+                Err(error) => return Err(error),
             }
         }
         Err(Error::Pd {
             call: "UpdateGCSafePoint",
             message: "not sent: another collector keeps lowering the safe point".into(),
         })
+    }
+
+    fn report_finished(&self, round: &GcReport, began: Instant) {
+        let driver = &self.handle.driver;
+        driver.report(&Event::GcFinished {
+            safe_point: round.safe_point,
+            elapsed: driver.now() - began,
+            regions: round.regions,
+            resolved_locks: round.resolved_locks,
+            blocker: round.blocker.clone(),
+        });
     }
 
     /// Returns once the transactions' safe point is below that of a round. TiDB lowers it on a PD
@@ -172,14 +188,16 @@ impl Collector {
             let task: PartTask<'_> = Box::new(|part, _| {
                 let resolver = self.services.resolver.clone();
                 let mut scanner = LockScanner::new(self.handle.clone(), resolver, part);
+                scanner.started_before = started_before;
                 // The round's concurrency bounds its requests.
-                (scanner.started_before, scanner.regions_max) = (started_before, 1);
+                scanner.regions_max = 1;
                 boxed(async move {
                     resolved.fetch_add(scanner.resolve_all(true).await?, Ordering::Relaxed);
                     Ok(())
                 })
             });
-            let (before, next) = (regions, ranges.get(index + 1));
+            let before = regions;
+            let next = ranges.get(index + 1);
             let report: OnProgress<'_> = Box::new(|progress| {
                 report(&Progress {
                     regions: before + progress.regions,
@@ -260,7 +278,8 @@ pub struct GcReport {
 
 /// All keys but those of these keyspaces, whose ids must be in order.
 fn ranges_without(keyspaces: &[u32]) -> Vec<KeyRange> {
-    let (mut ranges, mut rest) = (Vec::new(), KeyRange::all());
+    let mut ranges = Vec::new();
+    let mut rest = KeyRange::all();
     let keyspaces = keyspaces.iter().map(|id| Keyspace::Id(*id));
     for keyspace in keyspaces.filter_map(|keyspace| keyspace.range(KeyMode::Txn)) {
         let before = KeyRange::new(Key::EMPTY, Some(keyspace.start().clone()));

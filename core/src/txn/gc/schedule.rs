@@ -34,6 +34,7 @@ pub(crate) async fn run_if_due(
         collected: state.gc_safe_point,
         age: age(state.gc_safe_point, now),
     });
+
     if is_due(state.txn_safe_point, target) {
         let ranges = gc.ranges().await?;
         let advanced = match gc.advance(target).await {
@@ -55,8 +56,13 @@ pub(crate) async fn run_if_due(
             });
         }
     }
-    let left = unfinished_round(state);
-    if left.is_some() && left == std::mem::replace(unfinished, left) {
+
+    let Some(safe_point) = unfinished_round(state) else {
+        return Ok(());
+    };
+    // A round that was already unfinished the last time counts as abandoned.
+    let previous = unfinished.replace(safe_point);
+    if previous == Some(safe_point) {
         let advanced = Advanced {
             new: state.txn_safe_point,
             ..Advanced::default()
@@ -91,7 +97,7 @@ fn is_won(advanced: &Advanced, target: Timestamp) -> bool {
 
 /// The safe point of a round that is running, or was abandoned.
 fn unfinished_round(state: GcState) -> Option<Timestamp> {
-    Some(state.txn_safe_point).filter(|safe_point| *safe_point > state.gc_safe_point)
+    (state.txn_safe_point > state.gc_safe_point).then_some(state.txn_safe_point)
 }
 
 #[cfg(test)]

@@ -50,15 +50,16 @@ impl AbandonedLocks {
     }
 }
 
-/// The time limit of that check, which only saves a wait. It must not keep a request out of TiKV's
-/// queue if the holder's primary key is unavailable.
+/// The time limit of a status check before a wait. The check only saves time, so it must not keep
+/// a request out of TiKV's queue if the holder's primary key is unavailable.
 pub(crate) const CHECK_TIME_MAX: Duration = Duration::from_millis(500);
-/// Longer than the default TTL, so that the other locks of the same program have expired by then,
-/// and extend it.
+/// The time for which more abandoned locks are expected. It is longer than the default TTL, so that
+/// the other locks of the same program have expired by then, and extend it.
 const EXPECTED_FOR: Duration = Duration::from_secs(30);
-/// Half of the time for which TiKV lets a request wait.
+/// The time after which a lock counts as abandoned: half of a request's wait in TiKV.
 const LONG_STAY: Duration = Duration::from_millis(500);
-/// A younger transaction is most likely alive, and the check would delay a request for a busy key.
+/// The minimum age of a lock holder that is checked before a wait. A younger one is most likely
+/// alive, and the check would delay a request for a busy key.
 const CHECKED_AGE_MIN: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_are_expected_after_a_lock_that_has_stayed_for_long() {
+    fn abandoned_locks_are_expected_after_an_old_or_expired_lock() {
         for (waited_ms, since_commit_ms, had_expired, seconds_later, expected) in [
             (500, 0, false, 0, true),
             (0, 500, false, 0, true),

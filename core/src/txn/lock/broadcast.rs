@@ -50,7 +50,8 @@ pub(crate) fn broadcast(
 async fn send_status(io: &Io<'_>, cluster: &Cluster, store: &StoreEntry, command: &Command) {
     if let Some(endpoint) = store.endpoint() {
         let mut call = Call::new(io, &cluster.call_options, budget::UNLIMITED);
-        let (command, deadline) = (command.clone(), io.now() + TIMEOUT);
+        let command = command.clone();
+        let deadline = io.now() + TIMEOUT;
         let sent = cluster.stores.send(&mut call, &endpoint, command, deadline);
         let _ = sent.await;
     }

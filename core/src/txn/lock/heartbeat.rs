@@ -22,7 +22,7 @@ use crate::routing::CachedRegion;
 use crate::telemetry::metrics::TxnMeasure;
 
 /// The interval between heartbeats that extend no lock.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A primary lock that is to be kept alive.
 #[derive(Clone, Debug)]
@@ -59,11 +59,14 @@ pub(crate) async fn keep_alive(
         // A return would mean that the lock is lost.
         return pending().await;
     }
-    let (io, ttl) = (call.io(), call.config().txn.lock_ttl);
-    let (mut next, mut expires) = (due, due + lock.margin);
+    let io = call.io();
+    let ttl = call.config().txn.lock_ttl;
+    let mut next = due;
+    let mut expires = due + lock.margin;
     // Most commits end before their first heartbeat, and are not recorded.
     let lifetime = || io.note_on_drop(|time| TxnMeasure::HeartbeatsEnded(time).into());
     let mut recorded = lock.is_locked.then(lifetime);
+
     loop {
         io.sleep_until(next, Why::Heartbeat).await;
         let began = io.now();
@@ -71,7 +74,7 @@ pub(crate) async fn keep_alive(
             return;
         }
         recorded.get_or_insert_with(lifetime);
-        next = began + RETRY;
+        next = began + RETRY_INTERVAL;
         if !may_send() {
             continue;
         }
@@ -79,7 +82,8 @@ pub(crate) async fn keep_alive(
         match boxed(extend_before(call, cluster, &lock, expires)).await {
             Ok(true) => {
                 lock.is_locked = true;
-                (next, expires) = (began + ttl / 2, began + ttl);
+                next = began + ttl / 2;
+                expires = began + ttl;
                 on_extended(expires);
             }
             Ok(false) if lock.is_locked => return,
@@ -96,27 +100,28 @@ async fn extend_before(
     lock: &PrimaryLock,
     expires: Instant,
 ) -> Result<bool> {
-    let more = async {
+    let resends = async {
         let interval = || resend_after(expires.since(call.now()));
         let mut next = call.now() + interval();
         while next < expires {
             call.io().sleep_until(next, Why::Heartbeat).await;
             match extend(call, cluster, lock, Some(interval())).await {
-                Err(error) if error.is_temporary() => next = call.now().max(next + RETRY),
+                Err(error) if error.is_temporary() => next = call.now().max(next + RETRY_INTERVAL),
                 ended => return ended,
             }
         }
-        // From now on they would only add to the load of an outage.
+        // After the expiry, more heartbeats would only add to the load of an outage.
         pending().await
     };
     let first = extend(call, cluster, lock, None);
-    select(pin!(first), pin!(more)).await.factor_first().0
+    let (extended, _) = select(pin!(first), pin!(resends)).await.factor_first();
+    extended
 }
 
 /// The time to wait for the response to a heartbeat before the next one, if the lock expires in
 /// `left`.
 fn resend_after(left: Duration) -> Duration {
-    (left / 2).max(RETRY)
+    (left / 2).max(RETRY_INTERVAL)
 }
 
 /// Sends one heartbeat in the background. `false`: there is no lock to extend, or it has reached
@@ -152,9 +157,11 @@ pub(crate) async fn send_one<'a>(
         call.note(TxnMeasure::LifetimeReached);
         return Ok(None);
     }
-    let min_commit_ts = match lock.raises_min_commit_ts {
-        true => now,
-        false => Timestamp::ZERO,
+
+    let min_commit_ts = if lock.raises_min_commit_ts {
+        now
+    } else {
+        Timestamp::ZERO
     };
     let request = |_: &CachedRegion| kvrpcpb::TxnHeartBeatRequest {
         primary_lock: lock.key.as_bytes().clone(),
@@ -169,6 +176,7 @@ pub(crate) async fn send_one<'a>(
     let sent = send_to(cluster, &mut step(), key, &options, request).await;
     let is_ok = sent.as_ref().is_ok_and(|(_, reply)| reply.error.is_none());
     timer.stop(call, |time| TxnMeasure::Heartbeat { time, is_ok }.into());
+
     let (_, reply) = sent?;
     let is_locked = reply.error.is_none();
     if is_locked && lock.raises_min_commit_ts {
@@ -211,7 +219,7 @@ impl LockState {
 }
 
 impl Heartbeats {
-    /// Sends the first one when it is due, as for [`keep_alive`].
+    /// Starts the task. It sends the first heartbeat at `due`, as [`keep_alive`] does.
     pub(crate) fn start(
         io: &Io<'_>,
         call_options: Arc<CallOptions>,
@@ -228,13 +236,14 @@ impl Heartbeats {
             is_committing: AtomicBool::new(false),
             expires: AtomicU64::new(expires.as_nanos()),
         });
-        let noted = state.clone();
+
+        let task_state = state.clone();
         let own_task = task.clone();
         io.spawn("heartbeat", move |io| async move {
             let call = Call::new(&io, &call_options, budget::UNLIMITED).in_background();
-            let extended = |until| noted.extend_to(until);
+            let extended = |until| task_state.extend_to(until);
             let may_send = || {
-                let is_needed = noted.is_needed(&cluster);
+                let is_needed = task_state.is_needed(&cluster);
                 if !is_needed {
                     own_task.abort();
                 }
@@ -242,13 +251,13 @@ impl Heartbeats {
             };
             let beats = keep_alive(&call, &cluster, lock, due, may_send, extended);
             if Abortable::new(beats, registration).await.is_ok() {
-                noted.is_lost.store(true, Ordering::Relaxed);
+                task_state.is_lost.store(true, Ordering::Relaxed);
             }
         });
         Heartbeats { task, state }
     }
 
-    /// Keeps them going for a commit that has begun, even if the client is closed.
+    /// Continues the heartbeats for a commit that has begun, even if the client is closed.
     pub(crate) fn keep_for_commit(&self) {
         self.state.is_committing.store(true, Ordering::Relaxed);
     }
@@ -266,8 +275,8 @@ impl Heartbeats {
         self.state.is_lost.load(Ordering::Relaxed)
     }
 
-    /// Whether they are lost, or the lock's TTL has passed since the last one that succeeded. A
-    /// later one may still extend the lock.
+    /// Whether the lock is lost, or its TTL has passed since the last successful heartbeat. A later
+    /// heartbeat may still extend it.
     pub(crate) fn have_expired(&self, now: Instant) -> bool {
         self.are_lost() || now.as_nanos() >= self.state.expires.load(Ordering::Relaxed)
     }

@@ -30,7 +30,7 @@ pub(crate) struct TxnLock {
     pub(crate) primary: Key,
     /// The start timestamp of the lock holder.
     pub(crate) txn: Timestamp,
-    /// Milliseconds. Zero tells a writer to resolve the lock whatever its age.
+    /// The TTL in milliseconds. With zero, a writer resolves the lock whatever its age.
     pub(crate) ttl_ms: u64,
     /// The number of keys that the transaction locks in this region, as it reported.
     pub(crate) txn_size: u64,

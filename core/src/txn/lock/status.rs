@@ -19,7 +19,7 @@ pub(crate) enum LockHolderStatus {
     RolledBack,
     /// Its primary holds a lock that has not expired.
     Alive {
-        /// Milliseconds.
+        /// The TTL of the primary lock, in milliseconds.
         ttl_ms: u64,
         /// Whether it can only commit after the reader's timestamp, so that the reader may ignore
         /// its locks.
@@ -88,12 +88,12 @@ impl StatusCache {
             return Ok(());
         }
         if let Some(known) = self.ended.get(&txn) {
-            return match known == status {
-                true => Ok(()),
-                false => Err(Error::protocol(format!(
-                    "TiKV reported transaction {txn} first as {known:?}, then as {status:?}"
-                ))),
-            };
+            if known == status {
+                return Ok(());
+            }
+            return Err(Error::protocol(format!(
+                "TiKV reported transaction {txn} first as {known:?}, then as {status:?}"
+            )));
         }
         if self.order.len() == CACHE_SIZE
             && let Some(oldest) = self.order.pop_front()
@@ -131,7 +131,7 @@ mod tests {
     use tikv_proto::kvrpcpb::LockInfo;
 
     #[test]
-    fn every_answer_has_one_meaning() {
+    fn each_check_txn_status_response_maps_to_a_status() {
         use Action::*;
         let alive = |pushed| Alive {
             ttl_ms: 9,
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_primary_lock_travels_with_a_live_status() {
+    fn the_status_of_a_live_transaction_includes_its_primary_lock() {
         let reply = CheckTxnStatusResponse {
             lock_ttl: 9,
             lock_info: Some(Box::new(LockInfo {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_keeps_ends_only_and_forgets_the_oldest() {
+    fn the_cache_keeps_a_limited_number_of_final_statuses() {
         let mut cache = StatusCache::default();
         let committed = |ts: u64| Committed(ts.into());
         assert_eq!(cache.put(1.into(), &Unknown), Ok(()));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_does_not_end_twice() {
+    fn a_status_that_contradicts_the_cache_is_a_protocol_error() {
         let mut cache = StatusCache::default();
         let ended = Committed(9.into());
         assert_eq!(cache.put(1.into(), &ended), Ok(()));

@@ -8,9 +8,8 @@ const MIN_TTL_MS: u64 = 3_000;
 const TTL_FACTOR: f64 = 6_000.0;
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
 
-/// The TTL of the locks of a transaction of `size` bytes that began `elapsed` ago, in
-/// milliseconds: it grows with the size, up to `managed`, beyond
-/// which a heartbeat keeps it alive.
+/// The TTL in milliseconds of the locks of a transaction of `size` bytes that began `elapsed` ago.
+/// It grows with the size, up to `managed`. Beyond that, heartbeats keep the locks alive.
 pub(crate) fn lock_ttl_ms(size: usize, elapsed: Duration, managed: Duration) -> u64 {
     let managed_ms = millis(managed).max(MIN_TTL_MS);
     let by_size = TTL_FACTOR * (size as f64 / MEBIBYTE).sqrt();
@@ -32,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_lives_by_its_transactions_size_and_age() {
+    fn the_lock_ttl_grows_with_the_size_and_age_of_the_transaction() {
         const MIB: usize = 1024 * 1024;
         let managed = Duration::from_secs(20);
         for (size, elapsed_ms, expected) in [

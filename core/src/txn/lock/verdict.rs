@@ -129,7 +129,7 @@ pub(crate) fn judge(
         planted::skips_resolution(caller.is_reader())
             .then_some((LockCleanup::Nothing, LockAction::Ignore))
     );
-    let ending = match status {
+    let outcome = match status {
         LockHolderStatus::Alive {
             ttl_ms,
             pushed,
@@ -154,10 +154,11 @@ pub(crate) fn judge(
         LockHolderStatus::Committed(ts) => TxnOutcome::Committed(*ts),
         LockHolderStatus::RolledBack => TxnOutcome::RolledBack,
     };
+
     let is_small = lock.txn_size < lite_threshold;
     (
-        cleanup(lock, ending, caller, is_small),
-        action(ending, caller),
+        cleanup(lock, outcome, caller, is_small),
+        action(outcome, caller),
     )
 }
 
@@ -189,21 +190,21 @@ fn async_commit_cleanup() -> LockCleanup {
     LockCleanup::CheckSecondaries
 }
 
-fn cleanup(lock: &TxnLock, ending: TxnOutcome, caller: LockCaller, is_small: bool) -> LockCleanup {
+fn cleanup(lock: &TxnLock, outcome: TxnOutcome, caller: LockCaller, is_small: bool) -> LockCleanup {
     plant!(planted::skips_cleanup(caller.is_reader()).then_some(LockCleanup::Nothing));
     let lite = matches!(caller, LockCaller::Reader { lite: true, .. }) || caller.resolves_by_key();
     match lock.kind {
         LockKind::Pessimistic => LockCleanup::PessimisticRollback,
-        LockKind::Prewrite if lite || is_small => LockCleanup::Key(ending),
-        LockKind::Prewrite => LockCleanup::Region(ending),
+        LockKind::Prewrite if lite || is_small => LockCleanup::Key(outcome),
+        LockKind::Prewrite => LockCleanup::Region(outcome),
     }
 }
 
-fn action(ending: TxnOutcome, caller: LockCaller) -> LockAction {
+fn action(outcome: TxnOutcome, caller: LockCaller) -> LockAction {
     let LockCaller::Reader { ts, .. } = caller else {
         return LockAction::Cleared;
     };
-    match ending {
+    match outcome {
         TxnOutcome::Committed(commit_ts) => read_action(ts, commit_ts),
         TxnOutcome::RolledBack => LockAction::Ignore,
     }
@@ -213,9 +214,10 @@ fn action(ending: TxnOutcome, caller: LockCaller) -> LockAction {
 fn read_action(ts: Timestamp, commit_ts: Timestamp) -> LockAction {
     plant!(ReadTheFuture => LockAction::Access);
     plant!(PassCommittedLocks => LockAction::Ignore);
-    match commit_ts <= ts {
-        true => LockAction::Access,
-        false => LockAction::Ignore,
+    if commit_ts <= ts {
+        LockAction::Access
+    } else {
+        LockAction::Ignore
     }
 }
 
@@ -271,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_locks() {
+    fn the_status_and_the_caller_decide_the_cleanup_and_the_action() {
         use LockAction::{Access, Cleared, Ignore, Wait};
         use LockCleanup::{CheckSecondaries, Key, Nothing, PessimisticRollback, Region};
         use LockHolderStatus::{RolledBack, Unknown};
@@ -288,11 +290,10 @@ mod tests {
         let ended = |physical| TxnOutcome::Committed(at(physical));
         let ts = at(1100);
         let [reader, lite] = [false, true].map(|lite| LockCaller::Reader { ts, lite });
-        let (writer, gc) = (
-            LockCaller::Writer { start_ts: ts },
-            LockCaller::RollBackOpen,
-        );
-        let (live, pushed) = (alive(50, false, false), alive(50, true, false));
+        let writer = LockCaller::Writer { start_ts: ts };
+        let gc = LockCaller::RollBackOpen;
+        let live = alive(50, false, false);
+        let pushed = alive(50, true, false);
         let live_async = alive(50, false, true);
         for (lock, status, caller, now, expected) in [
             // A reader bypasses only a lock that can't commit below its version.
@@ -374,11 +375,11 @@ mod tests {
     #[test]
     fn a_scan_resolves_the_locks_of_large_transactions_by_key() {
         let lock = lock(LockKind::Prewrite, LITE_THRESHOLD);
-        let ending = TxnOutcome::RolledBack;
+        let outcome = TxnOutcome::RolledBack;
         for caller in [LockCaller::Inspector, LockCaller::RollBackOpen] {
             assert_eq!(
-                cleanup(&lock, ending, caller, false),
-                LockCleanup::Key(ending)
+                cleanup(&lock, outcome, caller, false),
+                LockCleanup::Key(outcome)
             );
         }
     }
