@@ -23,6 +23,7 @@ impl AwaitedTasks {
     pub(crate) fn add(&self, io: &Io<'_>) {
         let Some(task) = io.task() else { return };
         let mut list = self.0.lock();
+        // Ended tasks are removed only when the list would have to grow.
         if list.tasks.len() == list.tasks.capacity() {
             list.tasks.retain(|task| task.strong_count() > 0);
         }
@@ -34,8 +35,9 @@ impl AwaitedTasks {
     pub(crate) fn await_until(&self, deadline: Option<Instant>) {
         let mut list = self.0.lock();
         list.awaited_until = list.awaited_until.max(deadline);
-        let tasks = list.tasks.iter().filter_map(Weak::upgrade);
-        tasks.for_each(|task| task.progress.await_until(deadline));
+        for task in list.tasks.iter().filter_map(Weak::upgrade) {
+            task.progress.await_until(deadline);
+        }
     }
 
     /// The state of the oldest task that is running.

@@ -30,9 +30,9 @@ impl Io<'_> {
             }
         };
         let follow = move || {
-            shared
-                .iter()
-                .for_each(|it| self.expect_wait(it.load(Ordering::Relaxed)))
+            if let Some(shared) = &shared {
+                self.expect_wait(shared.load(Ordering::Relaxed));
+            }
         };
         (OnDrop(follow), link)
     }

@@ -134,9 +134,10 @@ impl<'d> Io<'d> {
     /// As [`span`](Self::span), but `None` in a task that only assists the call, such as a check of
     /// its route: the application has not asked for those requests.
     pub(crate) fn span_of_own_requests(&self) -> Option<Arc<dyn Span>> {
+        let span = self.span()?;
         let is_own =
-            || self.task().is_none() || matches!(self.label, "commit" | "lock_keys" | "flush");
-        self.span().filter(|_| is_own())
+            self.task().is_none() || matches!(self.label, "commit" | "lock_keys" | "flush");
+        is_own.then_some(span)
     }
 
     pub(super) fn with_driver<T>(&self, act: impl FnOnce(&Arc<dyn Driver>) -> T) -> Option<T> {
@@ -299,7 +300,9 @@ impl<'d> Io<'d> {
     pub(crate) fn measure(&self, measure: &Measure<'_>) {
         if let (Measure::Backoff { pause, .. }, DriverRef::Task(task)) = (measure, &self.driver) {
             let mut backoffs = task.backoffs.lock();
-            *backoffs = (backoffs.0 + 1, backoffs.1 + *pause);
+            let (count, time) = &mut *backoffs;
+            *count += 1;
+            *time += *pause;
         }
         self.with_driver(|driver| driver.measure(measure));
     }
@@ -362,7 +365,9 @@ impl<'d> Io<'d> {
         let Some(error) = error else {
             return;
         };
-        if let Some(limit) = limit::name(error).filter(|_| self.is_call.load(Ordering::Relaxed)) {
+        if let Some(limit) = limit::name(error)
+            && self.is_call.load(Ordering::Relaxed)
+        {
             let call = self.label;
             self.note(Measure::Overload { call, limit });
         }
@@ -377,7 +382,9 @@ impl<'d> Io<'d> {
 
     /// Reports a retry after a backoff of length `pause`.
     pub(crate) fn report_retry(&self, kind: BackoffKind, pause: Duration, cause: &Error) {
-        self.progress().inspect(|it| it.on_failure(cause));
+        if let Some(progress) = self.progress() {
+            progress.on_failure(cause);
+        }
         self.report(&Event::Retry {
             call: self.label,
             kind,
@@ -455,8 +462,8 @@ impl<'d> Io<'d> {
         cause: Option<&Error>,
     ) {
         let cause = cause.or(retries.last_cause());
-        let known = cause.map(Error::region_and_store).unwrap_or_default();
-        let target = (region.or(known.0), store.or(known.1));
+        let (failed_region, failed_store) = cause.map(Error::region_and_store).unwrap_or_default();
+        let target = (region.or(failed_region), store.or(failed_store));
         self.report_if_slow(0, retries.attempts(), target, queued, cause);
     }
 }
@@ -469,7 +476,8 @@ impl Drop for Io<'_> {
         }
         self.with_driver(|driver| {
             if driver.measures() {
-                let (call, time) = (self.label, driver.now().since(self.began));
+                let call = self.label;
+                let time = driver.now().since(self.began);
                 driver.measure(&Measure::Call { call, time });
                 let call = match (call, self.is_variant.load(Ordering::Relaxed)) {
                     ("lock_keys", true) => "shared_lock_keys",
@@ -565,7 +573,7 @@ mod tests {
 
     use crate::driver::{Responder, Task, Ticket};
 
-    /// Keeps what it is asked for.
+    /// A driver that only records its actions and tasks.
     #[derive(Default)]
     struct Queue {
         started: Mutex<Vec<Responder>>,
@@ -643,7 +651,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_waited_for_is_cancelled() {
+    fn dropping_a_future_cancels_its_action_only_if_it_has_started() {
         let (queue, driver) = queue();
         let io = Io::new(&driver, "test");
         drop(io.sleep_until(Instant::ZERO, Why::Heartbeat));

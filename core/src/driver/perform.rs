@@ -1,5 +1,6 @@
 //! The future of one action: starts it, waits for the reply, and cancels or withdraws it.
 
+use std::num::NonZeroU64;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +33,13 @@ impl<'d> Io<'d> {
     pub(crate) fn resume<'a>(&'a self, request: OpenRequest) -> Perform<'a, 'd> {
         Perform {
             io: self,
-            stage: Stage::Started(request.slot, request.ticket, (0, 0), None),
+            stage: Stage::Started {
+                slot: request.slot,
+                ticket: request.ticket,
+                region: None,
+                store: None,
+                search: None,
+            },
             sent: None,
             watched: None,
             reroute: None,
@@ -94,13 +101,17 @@ impl Reroute for NoReroute {
     }
 }
 
-/// The search for a better route, while it runs.
-type Search<'a> = Option<BoxFuture<'a, Arc<str>>>;
-
 enum Stage<'a> {
     New(Action<'a>),
-    /// With the region and store that it waits for; 0 for none.
-    Started(Arc<ReplySlot>, Ticket, (u64, u64), Search<'a>),
+    Started {
+        slot: Arc<ReplySlot>,
+        ticket: Ticket,
+        /// The region and the store that the report of a slow call names.
+        region: Option<NonZeroU64>,
+        store: Option<NonZeroU64>,
+        /// The search for a better route, while it runs.
+        search: Option<BoxFuture<'a, Arc<str>>>,
+    },
     Ended,
 }
 
@@ -115,7 +126,7 @@ impl<'a> Perform<'a, '_> {
     /// Reports the call if the driver finds it slow during this action.
     pub(crate) fn watched(mut self, retries: &'a Backoffer) -> Self {
         let is_reported = self.io.reported_slow.load(Ordering::Relaxed);
-        self.watched = Some(retries).filter(|_| !is_reported);
+        self.watched = (!is_reported).then_some(retries);
         self
     }
 
@@ -127,11 +138,45 @@ impl<'a> Perform<'a, '_> {
         self
     }
 
+    /// Passes the action to the driver.
+    fn start(&mut self, action: Action<'a>, cx: &Context<'_>) {
+        let io = self.io;
+        let overdue_at = self
+            .reroute
+            .map_or(Instant::FAR_FUTURE, Reroute::overdue_at);
+        if overdue_at == Instant::ZERO {
+            // The next poll begins the search, and no sweep would cause that poll.
+            cx.waker().wake_by_ref();
+        }
+        let is_watched = self.watched.is_some();
+        let (slot, responder) = ReplySlot::new(io.label, io.began(), is_watched, overdue_at, cx);
+        let (region, store) = match action {
+            Action::Send(rpc) | Action::Open(rpc) => (rpc.region(), rpc.to.store_id()),
+            _ => (None, None),
+        };
+
+        // A reply that comes before this returns has woken the task.
+        let ticket = io.with_driver(|driver| driver.start(action, responder));
+        self.stage = Stage::Started {
+            slot,
+            ticket: ticket.unwrap_or_default(),
+            region: region.and_then(NonZeroU64::new),
+            store: store.and_then(NonZeroU64::new),
+            search: None,
+        };
+    }
+
     /// Searches for a better route. Returns the error of the attempt once it has ended for one.
     #[cold]
     fn poll_search(&mut self, cx: &mut Context<'_>) -> Option<TransportError> {
         let sender = self.reroute?;
-        let Stage::Started(slot, ticket, _, search) = &mut self.stage else {
+        let Stage::Started {
+            slot,
+            ticket,
+            search,
+            ..
+        } = &mut self.stage
+        else {
             return None;
         };
         let running = search.get_or_insert_with(|| sender.search(self.io, slot.clone()));
@@ -165,12 +210,12 @@ impl<'a> Perform<'a, '_> {
     }
 
     pub(crate) fn is_in_flight(&self) -> bool {
-        matches!(self.stage, Stage::Started(..))
+        matches!(self.stage, Stage::Started { .. })
     }
 
     /// Cancels the request if it is still queued. Returns whether it was.
     pub(crate) fn withdraw(&mut self) -> bool {
-        let Stage::Started(_, ticket, ..) = self.stage else {
+        let Stage::Started { ticket, .. } = self.stage else {
             return false;
         };
         let is_withdrawn = self.io.with_driver(|driver| driver.withdraw(ticket)) == Some(true);
@@ -182,7 +227,7 @@ impl<'a> Perform<'a, '_> {
 
     /// As [`detach`](Self::detach), for a request that another task will [resume](Io::resume).
     pub(crate) fn hand_over(&mut self) -> Option<OpenRequest> {
-        let Stage::Started(_, ticket, ..) = self.stage else {
+        let Stage::Started { ticket, .. } = self.stage else {
             return None;
         };
         self.detach().map(|slot| OpenRequest { slot, ticket })
@@ -192,7 +237,7 @@ impl<'a> Perform<'a, '_> {
     /// ended.
     pub(crate) fn detach(&mut self) -> Option<Arc<ReplySlot>> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Started(slot, ..) => {
+            Stage::Started { slot, .. } => {
                 self.note_sent();
                 Some(slot)
             }
@@ -205,57 +250,49 @@ impl Future for Perform<'_, '_> {
     type Output = Option<Reply>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
-        match &self.stage {
-            Stage::New(action) => {
-                let io = self.io;
-                let is_watched = self.watched.is_some();
-                let overdue_at = self
-                    .reroute
-                    .map_or(Instant::FAR_FUTURE, Reroute::overdue_at);
-                if overdue_at == Instant::ZERO {
-                    cx.waker().wake_by_ref();
-                }
-                let (slot, responder) =
-                    ReplySlot::new(io.label, io.began(), is_watched, overdue_at, cx);
-                let target = match action {
-                    Action::Send(rpc) | Action::Open(rpc) => (rpc.region(), rpc.to.store_id()),
-                    _ => (None, None),
-                };
-                let target = (target.0.unwrap_or(0), target.1.unwrap_or(0));
-                // A reply that comes before this returns has woken the task.
-                let started = self
-                    .io
-                    .with_driver(|driver| driver.start(*action, responder));
-                self.stage = Stage::Started(slot, started.unwrap_or_default(), target, None);
-                Poll::Pending
+        let (slot, region, store) = match &self.stage {
+            &Stage::New(action) => {
+                self.start(action, cx);
+                return Poll::Pending;
             }
-            Stage::Started(slot, _, (region, store), _) => {
-                let polled = slot.poll(cx);
-                let is_stalled = polled.is_pending() && (slot.is_connecting() || slot.is_overdue());
-                if polled.is_pending()
-                    && let Some(retries) = self.watched
-                    && slot.is_slow()
-                {
-                    let known = |id: &u64| Some(*id).filter(|id| *id != 0);
-                    let target = (known(region), known(store));
-                    self.io
-                        .report_slow_wait(retries, target, Duration::ZERO, None);
-                    self.watched = None;
-                }
-                if is_stalled && let Some(error) = self.poll_search(cx) {
-                    return Poll::Ready(Some(Reply::Response(Err(error))));
-                }
-                if let Poll::Ready(reply) = &polled {
-                    if !matches!(reply, Some(Reply::Response(Err(error))) if !error.may_have_been_sent())
-                    {
-                        self.note_sent();
-                    }
-                    self.stage = Stage::Ended;
-                }
-                polled
+            Stage::Started {
+                slot,
+                region,
+                store,
+                ..
+            } => (slot, region, store),
+            Stage::Ended => return Poll::Ready(None),
+        };
+
+        let polled = slot.poll(cx);
+        if let Poll::Ready(reply) = &polled {
+            if may_have_been_sent(reply.as_ref()) {
+                self.note_sent();
             }
-            Stage::Ended => Poll::Ready(None),
+            self.stage = Stage::Ended;
+            return polled;
         }
+
+        let is_stalled = slot.is_connecting() || slot.is_overdue();
+        if let Some(retries) = self.watched
+            && slot.is_slow()
+        {
+            let target = (region.map(u64::from), store.map(u64::from));
+            self.io
+                .report_slow_wait(retries, target, Duration::ZERO, None);
+            self.watched = None;
+        }
+        if is_stalled && let Some(error) = self.poll_search(cx) {
+            return Poll::Ready(Some(Reply::Response(Err(error))));
+        }
+        polled
+    }
+}
+
+fn may_have_been_sent(reply: Option<&Reply>) -> bool {
+    match reply {
+        Some(Reply::Response(Err(error))) => error.may_have_been_sent(),
+        _ => true,
     }
 }
 
@@ -264,7 +301,7 @@ impl Drop for Perform<'_, '_> {
         if self.sent.is_some() && self.withdraw() {
             return;
         }
-        if let Stage::Started(_, ticket, ..) = self.stage {
+        if let Stage::Started { ticket, .. } = self.stage {
             self.note_sent();
             self.io.with_driver(|driver| driver.cancel(ticket));
         }

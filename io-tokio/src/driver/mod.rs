@@ -16,6 +16,7 @@
 //! # }
 //! ```
 
+mod call_reply;
 mod inner;
 mod spill_file;
 mod ticket;

@@ -92,10 +92,8 @@ impl UnnamedFile {
 
 impl SpillFile for UnnamedFile {
     fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        let (folder, end) = (
-            self.folder.clone(),
-            offset.saturating_add(data.len() as u64),
-        );
+        let folder = self.folder.clone();
+        let end = offset.saturating_add(data.len() as u64);
         let write = move |file: &mut File| {
             let len = file.metadata()?.len();
             // Other feeds and programs write too, so the free space is read for each write. Some
@@ -154,7 +152,8 @@ mod tests {
             for _ in 0..files {
                 let mut len = 0;
                 while may_grow(len << 20, (len + 1) << 20, free << 20, total << 20) {
-                    (len, free) = (len + 1, free - 1);
+                    len += 1;
+                    free -= 1;
                 }
             }
             assert_eq!(free, left, "{files} files on {total} MiB");

@@ -53,7 +53,7 @@ struct TsoState {
     /// The next wake-up of the task.
     wake_at: Instant,
     /// Whether there is a task.
-    streaming: bool,
+    has_task: bool,
     /// Whether the task waits for a connection. No request has been sent then.
     is_connecting: bool,
     /// The stream that the task has open, or will have.
@@ -88,7 +88,7 @@ impl TsoStream {
                 batcher: TsoBatcher::paced(channel.address().clone(), config).spaced(),
                 deadlines: Deadlines::new(),
                 wake_at: Instant::FAR_FUTURE,
-                streaming: false,
+                has_task: false,
                 is_connecting: false,
                 writer: Arc::default(),
                 last_used: Instant::ZERO,
@@ -124,7 +124,11 @@ impl TsoStream {
     ) -> Option<TsoTicket> {
         let mut state = lock(&self.state);
         let slot = state.deadlines.next_slot();
-        let unconnected = state.is_connecting.then(|| reply.set_connecting(true));
+        let caller = if state.is_connecting {
+            reply.set_connecting(true)
+        } else {
+            None
+        };
         let waiter = TimestampWaiter { reply, slot };
         let ticket = match state.batcher.push(request.deadline, waiter) {
             Ok(ticket) => ticket,
@@ -135,26 +139,26 @@ impl TsoStream {
             }
         };
         state.deadlines.insert(request.deadline, ticket);
-        let notify = request.deadline < state.wake_at;
+        let is_earliest = request.deadline < state.wake_at;
         state.wake_at = state.wake_at.min(request.deadline);
-        let start = !std::mem::replace(&mut state.streaming, true);
+        let needs_task = !std::mem::replace(&mut state.has_task, true);
         // The first request of a batch wakes the writer for all of them. A batch that was held
         // back need not wait for its timer, which may be a millisecond late.
-        let wakes = state.batcher.next_batch_at().is_some_and(|at| {
+        let wakes_writer = state.batcher.next_batch_at().is_some_and(|at| {
             state.batcher.queued() == 1 || (at > Instant::ZERO && at <= self.clock.now())
         });
-        let writer = wakes.then(|| state.writer.clone());
+        let writer = wakes_writer.then(|| state.writer.clone());
         drop(state);
-        if let Some(waker) = unconnected.flatten() {
+        if let Some(waker) = caller {
             waker.wake();
         }
-        if start {
+        if needs_task {
             self.tasks.spawn(self.clone().run());
         } else {
             if let Some(writer) = writer {
                 writer.wake();
             }
-            if notify {
+            if is_earliest {
                 self.earlier.notify_one();
             }
         }
@@ -219,12 +223,13 @@ impl TsoStream {
     /// Keeps a stream as long as it is needed.
     async fn run(self: Arc<Self>) {
         loop {
-            let (mut used, mut has_received) = (None, false);
-            let life = StreamGuard::begin();
-            lock(&self.state).writer = life.writer();
+            let mut used = None;
+            let mut has_received = false;
+            let guard = StreamGuard::begin();
+            lock(&self.state).writer = guard.writer();
             let error = tokio::select! {
                 biased;
-                ended = catch_panic(self.run_stream(&life, &mut used, &mut has_received)) => match ended {
+                ended = catch_panic(self.run_stream(&guard, &mut used, &mut has_received)) => match ended {
                     Ok(Err(error)) => error,
                     Err(panic) => status::broken(self.channel.address(), panic),
                 },
@@ -233,44 +238,54 @@ impl TsoStream {
                     None => return,
                 },
             };
-            drop(life);
-            match (used, &error) {
-                (None, _) | (_, TransportError::Refused(_)) => {}
-                (Some(connection), TransportError::Deadline { .. }) => {
-                    self.channel.on_timeout(&connection, self.batch_timeout);
-                }
-                // The name in the address may belong to another server by now. The interval does
-                // not grow, because all transactions wait for this stream.
-                (Some(_), TransportError::Status { .. }) => self.channel.reconnect(),
-                (Some(connection), _) => self.channel.discard(&connection),
+            drop(guard);
+            if let Some(connection) = used {
+                self.replace_connection(&connection, &error);
             }
-            let message = status::reason(&error);
-            let waiting = {
-                let mut done = Vec::new();
-                let mut state = lock(&self.state);
-                state.batcher.on_broken(&error, &mut done);
-                if !has_received {
-                    // A stream without a response counts as a failed connection; the next request
-                    // tries again.
-                    state.batcher.on_connect_failed(&message, &mut done);
-                }
-                state.retire(&done);
-                let waiting = state.batcher.queued() > 0;
-                state.streaming = waiting;
-                drop(state);
-                deliver(done);
-                waiting
-            };
-            if !waiting {
+            if !self.fail_requests(&error, has_received) {
                 return;
             }
         }
     }
 
+    /// Replaces the connection of a stream that has ended, if its error suggests that.
+    fn replace_connection(&self, connection: &Connection, error: &TransportError) {
+        match error {
+            TransportError::Refused(_) => {}
+            TransportError::Deadline { .. } => {
+                self.channel.on_timeout(connection, self.batch_timeout);
+            }
+            // The name in the address may belong to another server by now. The interval does not
+            // grow, because all transactions wait for this stream.
+            TransportError::Status { .. } => self.channel.reconnect(),
+            _ => self.channel.discard(connection),
+        }
+    }
+
+    /// Fails the requests of a stream that has ended. Returns whether others wait for a new stream.
+    fn fail_requests(&self, error: &TransportError, has_received: bool) -> bool {
+        let mut done = Vec::new();
+        let mut state = lock(&self.state);
+        state.batcher.on_broken(error, &mut done);
+        if !has_received {
+            // A stream without a response counts as a failed connection; the next request tries
+            // again.
+            state
+                .batcher
+                .on_connect_failed(&status::reason(error), &mut done);
+        }
+        state.remove_deadlines(&done);
+        let has_queued = state.batcher.queued() > 0;
+        state.has_task = has_queued;
+        drop(state);
+        deliver(done);
+        has_queued
+    }
+
     /// Sends and receives until the stream ends. The error is the cause.
     async fn run_stream(
         self: &Arc<Self>,
-        life: &StreamGuard,
+        guard: &StreamGuard,
         used: &mut Option<Connection>,
         has_received: &mut bool,
     ) -> Result<Infallible, TransportError> {
@@ -281,10 +296,12 @@ impl TsoStream {
         let dialer = self.channel.dialer();
         let metadata = dialer.metadata(connection, path, self.forward_to.as_deref())?;
         let failed = |status: tonic::Status| status::call_failed(address, &status);
-        let (oracle, writer) = (self.clone(), life.writer());
-        let batches = life.outgoing(move || oracle.next_batch(&writer));
+        let oracle = self.clone();
+        let writer = guard.writer();
+        let batches = guard.outgoing(move || oracle.next_batch(&writer));
         let request = tonic::Request::from_parts(metadata, Default::default(), batches);
-        let (path, codec) = (PathAndQuery::from_static(path), RawCodec::<Bytes>::new());
+        let path = PathAndQuery::from_static(path);
+        let codec = RawCodec::<Bytes>::new();
         // As on any stream, the headers may arrive only with the first response.
         let opened = connection.client().streaming(request, path, codec).await;
         let mut responses = opened.map_err(failed)?.into_inner();
@@ -292,7 +309,7 @@ impl TsoStream {
             self.receive(bytes)?;
             *has_received = true;
             // There is room for the next batch.
-            life.writer().wake();
+            guard.writer().wake();
         }
         Err(status::broken(
             address,
@@ -304,9 +321,11 @@ impl TsoStream {
         let now = self.clock.now();
         // Checked under the lock: a stream that has just broken must not take the batch of its
         // successor.
-        let (batch, due_at) = self.change(|batcher, done| match writer.is_over() {
-            true => (None, None),
-            false => (batcher.poll_batch(now, done), batcher.next_batch_at()),
+        let (batch, due_at) = self.change(|batcher, done| {
+            if writer.is_over() {
+                return (None, None);
+            }
+            (batcher.poll_batch(now, done), batcher.next_batch_at())
         });
         if due_at.is_some_and(|at| at < lock(&self.state).wake_at) {
             self.earlier.notify_one();
@@ -344,7 +363,7 @@ impl TsoStream {
                 let idle_at = state.last_used + self.idle_timeout;
                 let used = state.batcher.queued() + state.batcher.outstanding() > 0;
                 if !used && idle_at <= now {
-                    state.streaming = false;
+                    state.has_task = false;
                     return None;
                 }
                 // A batch that begins later also times out later, so that its timeout need not
@@ -384,7 +403,8 @@ impl TsoStream {
             }
         }
         for (waiter, sent) in late {
-            let (dialer, address) = (self.channel.dialer(), self.channel.address());
+            let dialer = self.channel.dialer();
+            let address = self.channel.address();
             waiter.complete(Err(dialer.timeout_error(address, sent)));
         }
     }
@@ -397,7 +417,7 @@ impl TsoStream {
         let result = {
             let mut state = lock(&self.state);
             let result = change(&mut state.batcher, &mut done);
-            state.retire(&done);
+            state.remove_deadlines(&done);
             result
         };
         deliver(done);
@@ -406,7 +426,7 @@ impl TsoStream {
 }
 
 impl TsoState {
-    fn retire(&mut self, done: &[TsoDone<TimestampWaiter>]) {
+    fn remove_deadlines(&mut self, done: &[TsoDone<TimestampWaiter>]) {
         for done in done {
             self.deadlines.remove(done.completion.slot);
         }

@@ -59,8 +59,15 @@ struct UnaryState {
     /// Whether a task closes the connection when it is idle.
     is_watched: bool,
     failed_at: Option<Instant>,
-    /// The time of the last replacement of a connection, and the least time until the next one.
-    reconnected: Option<(Instant, Duration)>,
+    last_reconnect: Option<Reconnect>,
+}
+
+/// The replacement of a connection.
+#[derive(Clone, Copy, Debug)]
+struct Reconnect {
+    at: Instant,
+    /// The least time until the next one.
+    interval: Duration,
 }
 
 impl UnaryState {
@@ -133,13 +140,16 @@ impl UnaryChannel {
     }
 
     fn reconnect_with_backoff(&self, interval_max: Duration) {
-        let (now, mut state) = (Instant::now(), lock(&self.state));
-        let interval = match state.reconnected {
-            Some((at, interval)) if now < at + interval.min(interval_max) => return,
-            Some((at, interval)) if now < at + 2 * interval_max => (3 * interval).min(interval_max),
+        let now = Instant::now();
+        let mut state = lock(&self.state);
+        let interval = match state.last_reconnect {
+            Some(Reconnect { at, interval }) if now < at + interval.min(interval_max) => return,
+            Some(Reconnect { at, interval }) if now < at + 2 * interval_max => {
+                (3 * interval).min(interval_max)
+            }
             _ => RECONNECT_INTERVAL,
         };
-        state.reconnected = Some((now, interval));
+        state.last_reconnect = Some(Reconnect { at: now, interval });
         if let Some(connection) = state.connection.take() {
             connection.path().skip_address();
         }
@@ -168,7 +178,7 @@ impl UnaryChannel {
         self.dialer.timeout_error(&self.address, false)
     }
 
-    /// Sends a request; the encoded response, at the latest at the deadline.
+    /// Sends a request. Returns the encoded response, at the latest at the deadline.
     pub(crate) async fn call(
         self: &Arc<Self>,
         request: UnaryRequest,
@@ -207,11 +217,13 @@ impl UnaryChannel {
         let connection = timeout_at(deadline, self.connection()).await;
         let connection = connection.map_err(|_| late(false))??;
         // From here on the request may leave the process at any moment.
-        let (sent_at, to_store) = (Instant::now(), request.to_store);
+        let sent_at = Instant::now();
+        let to_store = request.to_store;
         let call = async {
-            let mut grpc = match to_store {
-                true => self.dialer.store_client(&connection),
-                false => connection.client(),
+            let mut grpc = if to_store {
+                self.dialer.store_client(&connection)
+            } else {
+                connection.client()
             };
             let limit = request.read_limit;
             if let Some(limit) = limit {
@@ -249,7 +261,7 @@ impl UnaryChannel {
         Err(error)
     }
 
-    /// The connection, made if there is none.
+    /// Returns the connection, and opens one if there is none.
     pub(crate) async fn connection(self: &Arc<Self>) -> Result<Connection, TransportError> {
         self.watch_connection(|_| ()).await
     }
@@ -281,7 +293,8 @@ impl UnaryChannel {
 
     /// Begins an attempt to connect, not too soon after the last one.
     fn connect(self: &Arc<Self>, failed_at: Option<Instant>) -> Connecting {
-        let (this, (ended, result)) = (self.clone(), oneshot::channel());
+        let this = self.clone();
+        let (ended, result) = oneshot::channel();
         self.tasks.spawn(async move {
             if let Some(failed_at) = failed_at {
                 tokio::time::sleep_until(failed_at + CONNECT_BACKOFF).await;

@@ -23,7 +23,8 @@ fn start_request(stepper: &mut Stepper<Sent>, deadline: Instant) -> Ticket {
 }
 
 async fn send(driver: Arc<dyn Driver>, deadline: Instant) -> Sent {
-    let (to, command) = (Endpoint::store(1, "s1"), Command::Get(Default::default()));
+    let to = Endpoint::store(1, "s1");
+    let command = Command::Get(Default::default());
     let rpc = Rpc::new(&to, &command, deadline);
     Io::new(&driver, "get").send(rpc).await
 }
@@ -194,24 +195,29 @@ fn each_kind_of_action_is_returned_unchanged_and_ends_at_its_deadline() {
     let performed = std::rc::Rc::new(std::cell::RefCell::new(String::new()));
     let latest = performed.clone();
     stepper.start(async move {
-        let (to, via) = (Endpoint::store(1, "s1"), Endpoint::store(2, "s2"));
-        let (command, context) = (Command::Get(Default::default()), Default::default());
+        let to = Endpoint::store(1, "s1");
+        let via = Endpoint::store(2, "s2");
+        let command = Command::Get(Default::default());
+        let context = Default::default();
         let rpc = Rpc::new(&to, &command, DEADLINE);
         let rpc = rpc.with_via(&via).with_context(&context);
-        let (url, via) = (&Arc::<str>::from("pd1"), &Arc::from("pd2"));
+        let url = &Arc::<str>::from("pd1");
+        let via = &Arc::from("pd2");
         let request = &TsoRequest {
             url: url.clone(),
             cluster_id: 1,
             group: None,
             deadline: DEADLINE,
         };
-        let (http, more) = (HttpRequest::get("/"), &RequestStream::new().1);
+        let http = HttpRequest::get("/");
+        let more = &RequestStream::new().1;
         let http = HttpCall {
             url,
             request: &http,
             deadline: DEADLINE,
         };
-        let (io, mut replies) = (Io::new(&driver, "all"), Vec::new());
+        let io = Io::new(&driver, "all");
+        let mut replies = Vec::new();
         for action in [
             Action::Send(rpc),
             Action::Open(rpc),
@@ -283,7 +289,8 @@ fn dropping_the_stepper_closes_its_driver_and_drops_all_tasks() {
     let mut elsewhere = Box::pin(send(driver.clone(), DEADLINE));
     assert_eq!(elsewhere.as_mut().now_or_never(), None);
     assert!(stepper.poll_action().is_some());
-    let (first, second) = (driver.clone(), driver.clone());
+    let first = driver.clone();
+    let second = driver.clone();
     let spawns = OnDrop(move || {
         let kept = second.clone();
         first.spawn(Box::pin(async move { drop(kept) }));

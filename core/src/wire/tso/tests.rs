@@ -63,7 +63,7 @@ fn failed(done: &mut Vec<TsoDone<u32>>) -> Vec<(u32, TransportError)> {
 }
 
 #[test]
-fn a_batch_is_shared_out_in_the_order_asked() {
+fn the_timestamps_of_a_batch_are_assigned_in_request_order() {
     let mut batcher = batcher(TsoConfig::default());
     let mut done = Vec::new();
     assert_eq!(batcher.poll_batch(NOW, &mut done), None);
@@ -108,7 +108,7 @@ fn batches_and_outstanding_ones_are_bounded() {
 }
 
 #[test]
-fn suffix_bits_are_not_counted_with() {
+fn timestamps_with_suffix_bits_keep_their_suffix() {
     let mut batcher = batcher(TsoConfig::default());
     let mut done = Vec::new();
     push(&mut batcher, 0..3);
@@ -125,7 +125,7 @@ fn suffix_bits_are_not_counted_with() {
 }
 
 #[test]
-fn an_answer_that_does_not_fit_ends_the_stream_but_not_the_queue() {
+fn an_invalid_response_fails_sent_requests_and_keeps_queued_ones() {
     let impossible = |physical, logical| TsoError::Impossible { physical, logical };
     let count = |granted| TsoError::Count { asked: 2, granted };
     let with_suffix = |suffix_bits| TsoGrant {
@@ -169,7 +169,7 @@ fn an_answer_that_does_not_fit_ends_the_stream_but_not_the_queue() {
 }
 
 #[test]
-fn an_oracle_that_goes_back_is_never_trusted_again() {
+fn timestamps_below_an_earlier_one_are_refused_on_later_streams_too() {
     // What is granted after (7, 7) was, and the first timestamp of it if that is an error.
     let table = [
         (grant(7, 9, 2), None),
@@ -259,7 +259,7 @@ fn a_broken_stream_fails_what_was_sent_on_it() {
 }
 
 #[test]
-fn a_cancelled_wish_costs_nobody_anything() {
+fn a_cancelled_request_does_not_affect_the_others() {
     let mut batcher = batcher(TsoConfig::default());
     let mut done = Vec::new();
     let tickets: Vec<_> = (0..5).map(|i| batcher.push(FAR, i).unwrap()).collect();
@@ -281,7 +281,7 @@ fn a_cancelled_wish_costs_nobody_anything() {
 }
 
 #[test]
-fn an_expired_wish_is_not_sent() {
+fn an_expired_request_is_not_sent() {
     let mut batcher = batcher(TsoConfig::default());
     let mut done = Vec::new();
     let second = NOW + Duration::from_secs(1);
@@ -305,7 +305,8 @@ fn an_expired_wish_is_not_sent() {
 #[test]
 fn paced_batches_are_spread_over_the_round_trip() {
     let mut batcher = TsoBatcher::paced("pd".into(), TsoConfig::default());
-    let (mut done, at) = (Vec::new(), |ms| NOW + Duration::from_millis(ms));
+    let mut done = Vec::new();
+    let at = |ms| NOW + Duration::from_millis(ms);
     let mut sent_at = Vec::new();
     // One request in each millisecond. Only the first batch gets a response.
     for ms in 0..60 {
@@ -329,7 +330,7 @@ fn paced_batches_are_spread_over_the_round_trip() {
 }
 
 #[test]
-fn close_ends_every_stage() {
+fn closing_fails_queued_and_sent_requests() {
     let mut batcher = batcher(TsoConfig::default());
     let mut done = Vec::new();
     batcher.push(FAR, 0).unwrap();
@@ -381,7 +382,7 @@ proptest! {
     /// Everyone gets one timestamp or one error; timestamps are distinct and increase in the
     /// order they were requested; none is left out.
     #[test]
-    fn everyone_gets_one_timestamp_or_one_error(
+    fn each_request_gets_one_timestamp_or_one_error(
         batch_max in 1u32..6,
         outstanding_max in 1usize..4,
         events in prop::collection::vec(event(), 0..300),
@@ -389,7 +390,8 @@ proptest! {
         let mut batcher = limited_batcher(batch_max, outstanding_max);
         let mut now = NOW;
         // An honest oracle, and the batches that it has received on the current stream.
-        let (mut physical, mut logical) = (1i64, 0i64);
+let mut physical = 1i64;
+let mut logical = 0i64;
         let mut in_flight = VecDeque::new();
         let mut tickets = Vec::new();
         let mut ended = Vec::new();
@@ -423,7 +425,8 @@ proptest! {
                 }
                 Event::Respond(millis) => {
                     if millis > 0 {
-                        (physical, logical) = (physical + millis, 0);
+physical += millis;
+logical = 0;
                     }
                     if let Some(count) = in_flight.pop_front() {
                         logical += i64::from(count);
