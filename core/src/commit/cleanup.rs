@@ -40,7 +40,8 @@ pub(super) struct RemainingLocks {
 }
 
 impl RemainingLocks {
-    /// Until the task ends, the permit delays the removal of locks that late requests have taken.
+    /// Starts the task. Until it ends, the permit delays the removal of locks that late requests
+    /// have taken.
     pub(super) fn spawn(
         self,
         io: &Io<'_>,
@@ -52,9 +53,11 @@ impl RemainingLocks {
             TxnOutcome::Committed(_) => ("commit_secondaries", None),
             TxnOutcome::RolledBack => ("roll_back", Some(removals.begin())),
         };
-        let (running, locks) = (self.cluster.background.enter(), Arc::new(self));
+        let running = self.cluster.background.enter();
+        let locks = Arc::new(self);
         io.spawn(label, move |io| async move {
-            let (_held, cluster) = ((running, removals, late_rollback_permit), &locks.cluster);
+            let _guards = (running, removals, late_rollback_permit);
+            let cluster = &locks.cluster;
             let removed = match pending {
                 Some(pending) => {
                     boxed(pending.run(&io, cluster, &call_options, locks.clone())).await
@@ -74,11 +77,13 @@ impl RemainingLocks {
     /// Sends all batches concurrently, and an error stops only its own batch. The exception is a
     /// rollback's primary batch: it goes first, and its error stops the others.
     async fn run(&self, mut call: Call<'_>) -> Result<()> {
-        let (io, cluster, config) = (call.io(), &self.cluster, &call.config().txn);
+        let io = call.io();
+        let cluster = &self.cluster;
         if let Some(locks) = &self.flushed {
             return locks.end(&call, cluster, self.outcome).await;
         }
-        let mut policy = FanOutPolicy::of_writes(config);
+
+        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
         policy.continue_on_error = true;
         let all = || (0..self.keys.len()).collect();
         match self.outcome {
@@ -93,8 +98,8 @@ impl RemainingLocks {
                         let primary = self.primary.clone();
                         commit_request(to_bytes(keys), primary, self.start_ts, commit_ts)
                     },
-                    on_response: |_, reply: CommitResponse| {
-                        check_outcome_applied(io, self.start_ts, self.outcome, reply.error)
+                    on_response: |_, response: CommitResponse| {
+                        check_outcome_applied(io, self.start_ts, self.outcome, response.error)
                     },
                 };
                 fan_out(cluster, &mut call, &work, all(), policy).await?;
@@ -113,10 +118,14 @@ impl RemainingLocks {
                         keys: to_bytes(keys),
                         ..Default::default()
                     },
-                    on_response: |_, reply: BatchRollbackResponse| check_key_error(reply.error),
+                    on_response: |_, response: BatchRollbackResponse| {
+                        check_key_error(response.error)
+                    },
                 };
                 fan_out(cluster, &mut call, &work, all(), policy).await?;
-                // The failure of one batch does not wait for the others, which this may overtake.
+
+                // A failed prewrite does not wait for the other batches, so this rollback may have
+                // overtaken them.
                 if self.may_share_start_ts && self.keys != std::slice::from_ref(&self.primary) {
                     let completed =
                         complete_rollback(cluster, call.split(), self.start_ts, self.keys.clone());
@@ -142,9 +151,10 @@ pub(super) fn commit_request(
     start_ts: Timestamp,
     commit_ts: Timestamp,
 ) -> kvrpcpb::CommitRequest {
-    let role = match keys.contains(primary.as_bytes()) {
-        true => kvrpcpb::CommitRole::Primary,
-        false => kvrpcpb::CommitRole::Secondary,
+    let role = if keys.contains(primary.as_bytes()) {
+        kvrpcpb::CommitRole::Primary
+    } else {
+        kvrpcpb::CommitRole::Secondary
     };
     kvrpcpb::CommitRequest {
         start_version: start_ts.as_u64(),

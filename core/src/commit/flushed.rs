@@ -47,19 +47,19 @@ impl FlushedLocks {
         &self,
         call: &Call<'_>,
         cluster: &Arc<Cluster>,
-        ending: TxnOutcome,
+        outcome: TxnOutcome,
     ) -> Result<()> {
         let status = |is_completed| kvrpcpb::TxnStatus {
             start_ts: self.start_ts.as_u64(),
             min_commit_ts: 0,
-            commit_ts: ending.commit_version(),
-            rolled_back: ending == TxnOutcome::RolledBack,
+            commit_ts: outcome.commit_version(),
+            rolled_back: outcome == TxnOutcome::RolledBack,
             is_completed,
         };
         broadcast(call.io(), cluster, Duration::ZERO, status(false));
         let labelled = call.options().or_source(REQUEST_SOURCE);
         let step = call.step_with(&labelled, budget::UNLIMITED);
-        self.end_all(&step, cluster, ending).await?;
+        self.end_all(&step, cluster, outcome).await?;
         broadcast(call.io(), cluster, GRACE, status(true));
         Ok(())
     }
@@ -69,21 +69,23 @@ impl FlushedLocks {
         &self,
         call: &Call<'_>,
         cluster: &Arc<Cluster>,
-        ending: TxnOutcome,
+        outcome: TxnOutcome,
     ) -> Result<()> {
         if let Some(progress) = call.io().task_progress() {
             progress.expect_slow_requests();
         }
+
         let mut step = call.step(budget::LOCATE_MS);
         let ranges = std::slice::from_ref(&self.range);
         let regions = cluster.regions.locate_ranges(&mut step, ranges).await?;
-        let command = match ending {
+        let command = match outcome {
             TxnOutcome::Committed(_) => "Commit",
             TxnOutcome::RolledBack => "BatchRollback",
         };
         call.note_regions(command, || regions.len());
+
         let parts = stream::iter(RegionPart::cut(ranges.to_vec(), &regions)).map(Ok);
-        let work = |part| self.end_part(call, cluster, ending, part);
+        let work = |part| self.end_part(call, cluster, outcome, part);
         let ended = run_parts(call.config(), self.concurrency, parts, work);
         ended.try_collect().await
     }
@@ -93,16 +95,17 @@ impl FlushedLocks {
         &self,
         call: &Call<'_>,
         cluster: &Arc<Cluster>,
-        ending: TxnOutcome,
+        outcome: TxnOutcome,
         mut part: RegionPart,
     ) -> Result<()> {
-        let (io, mut call) = (call.io(), call.step(budget::COMMIT_SECONDARIES_MS));
+        let io = call.io();
+        let mut call = call.step(budget::COMMIT_SECONDARIES_MS);
         let options = SendOptions::new(RequestKind::Write);
         while let Some(at) = part.next_key() {
-            let request = |_: &CachedRegion| resolve_request(self.start_ts, ending, Vec::new());
+            let request = |_: &CachedRegion| resolve_request(self.start_ts, outcome, Vec::new());
             let sent = send_to(cluster, &mut call, LookupKey::At(&at), &options, request);
-            let (region, reply) = sent.await?;
-            check_outcome_applied(io, self.start_ts, ending, reply.error)?;
+            let (region, response) = sent.await?;
+            check_outcome_applied(io, self.start_ts, outcome, response.error)?;
             io.advance();
             part.advance(&region, usize::MAX);
         }

@@ -82,14 +82,13 @@ pub(crate) enum Purpose {
 }
 
 impl CommitInput {
-    /// Makes it the commit of these pessimistic locks.
+    /// Takes over the transaction's pessimistic locks, with their heartbeats.
     pub(crate) fn take_locks(&mut self, locks: HandedOver) {
         self.for_update_ts = locks.for_update_ts;
         self.mutations.set_locked_at(locks.locked_at);
-        locks
-            .heartbeats
-            .iter()
-            .for_each(Heartbeats::keep_for_commit);
+        if let Some(heartbeats) = &locks.heartbeats {
+            heartbeats.keep_for_commit();
+        }
         self.heartbeats = Mutex::new(locks.heartbeats);
         self.late_rollback_permit = Mutex::new(locks.late_rollback_permit);
     }

@@ -239,7 +239,8 @@ mod tests {
     fn run_when_woken(future: impl Future<Output = ()>) {
         let (signal, woken) = mpsc::channel();
         let waker = Waker::from(Arc::new(Signal(signal)));
-        let (mut future, mut context) = (Box::pin(future), Context::from_waker(&waker));
+        let mut future = Box::pin(future);
+        let mut context = Context::from_waker(&waker);
         while future.as_mut().poll(&mut context).is_pending() {
             woken.recv_timeout(Duration::from_secs(60)).unwrap();
         }
@@ -247,8 +248,10 @@ mod tests {
 
     #[test]
     fn with_concurrency() {
-        let (latches, random) = (latches(7), Random::new(7));
-        let (held, clock) = (Mutex::new(Vec::new()), Mutex::new(0));
+        let latches = latches(7);
+        let random = Random::new(7);
+        let held = Mutex::new(Vec::new());
+        let clock = Mutex::new(0);
         let now = || {
             let mut clock = clock.lock();
             *clock += 1;
@@ -267,13 +270,14 @@ mod tests {
                 assert!(own.iter().all(is_free), "{own:?}");
                 held.lock().extend(own.iter().copied());
                 for _ in 0..random.below(3) {
-                    let mut is_later = false;
-                    poll_fn(|context| match std::mem::replace(&mut is_later, true) {
-                        true => Poll::Ready(()),
-                        false => {
-                            context.waker().wake_by_ref();
-                            Poll::Pending
+                    let mut has_yielded = false;
+                    poll_fn(|context| {
+                        if has_yielded {
+                            return Poll::Ready(());
                         }
+                        has_yielded = true;
+                        context.waker().wake_by_ref();
+                        Poll::Pending
                     })
                     .await;
                 }
@@ -291,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_that_ends_without_a_result_and_one_that_stops_waiting_let_others_in() {
+    fn dropping_the_holder_and_a_waiter_passes_the_latch_to_the_next_waiter() {
         let latches = latches(256);
         let first = latches.hold(1, &["a"]);
         let mut second = Box::pin(latches.acquire(2.into(), keys(&["a", "b"])));

@@ -31,7 +31,7 @@ use crate::txn::lock::{LockKind, TxnLock, locked};
 /// Larger commits keep their heartbeats, to lose less work (client-go: `TTLRefreshedTxnSize`).
 const LARGE_BYTES: usize = 32 * 1024 * 1024;
 /// The time for which heartbeats are suspended. A blocked batch is resent within a second.
-const HOLD: Duration = Duration::from_millis(1_500);
+const SUSPENSION: Duration = Duration::from_millis(1_500);
 /// The longest wait of a commit whose locks block readers.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 /// The default TTL of pessimistic locks, in this library and in others.
@@ -119,7 +119,7 @@ pub(super) fn of_busy_key<'a>(
 #[derive(Default)]
 pub(super) struct LockWaits {
     /// No heartbeat is sent before this time.
-    held_until: Instant,
+    suspended_until: Instant,
     /// Whether a heartbeat may have extended the primary lock.
     is_extended: bool,
     /// Whether a prewrite has locked its keys.
@@ -135,14 +135,14 @@ pub(super) struct LockWaits {
 impl LockWaits {
     /// Whether a heartbeat may be sent now. If so, the lock counts as extended.
     pub(super) fn allow_heartbeat(&mut self, now: Instant) -> bool {
-        let is_allowed = now >= self.held_until;
+        let is_allowed = now >= self.suspended_until;
         self.is_extended |= is_allowed;
         is_allowed
     }
 
     /// Decides whether a batch that `lock` blocks looks for the commit's waiters now. If so, the
-    /// other batches do not, and it returns the interval of these checks: the commit has not seen a
-    /// list that is younger.
+    /// other batches do not. It then returns the interval of these checks, which is also the
+    /// maximum age of a cached list of waiters: the commit may have seen an older list already.
     pub(super) fn begin_check_for_waiters(
         &mut self,
         commit: WaitingCommit,
@@ -155,7 +155,7 @@ impl LockWaits {
             LockKind::Pessimistic => WAITERS_INTERVAL,
             LockKind::Prewrite => WAITERS_INTERVAL_BEHIND_COMMIT,
         };
-        let interval = interval.max(waited.min(HOLD) / 4);
+        let interval = interval.max(waited.min(SUSPENSION) / 4);
         let is_due = self.has_locks
             && commit.rule(self, waited) == Rule::LetExpire
             && now >= since.max(self.checked_at) + interval;
@@ -175,7 +175,7 @@ impl LockWaits {
     ) -> Result<()> {
         match commit.rule(self, now.since(since)) {
             Rule::Fail => return Err(locked(std::slice::from_ref(lock))),
-            Rule::LetExpire => self.held_until = now + HOLD,
+            Rule::LetExpire => self.suspended_until = now + SUSPENSION,
             Rule::GiveUp => {
                 self.given_up_for = Some(lock.clone());
                 return Err(lock_conflict(lock, commit.start_ts));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rule_for_each_kind_of_commit() {
+    fn the_kind_of_a_commit_and_its_waiting_time_decide_its_rule() {
         use Rule::{Fail, GiveUp, KeepAlive, LetExpire};
         for (kind, bytes, waited, rule) in [
             ("async, has locks", 256 << 10, 60, LetExpire),

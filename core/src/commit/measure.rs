@@ -1,4 +1,4 @@
-//! The metric events of a commit that take more than a line to build.
+//! Builds the metric events of a commit.
 
 use super::mutation::Mutations;
 use crate::base::{CommitMode, Committed, Error, Instant, Key, Result};
@@ -10,7 +10,8 @@ use crate::txn::buffer::{Assertion, MemBuffer};
 
 /// Counts the keys of a commit by their assertions.
 pub(crate) fn assertions(io: &Io<'_>, mutations: &Mutations, buffer: &MemBuffer) {
-    let mut counts = [("exist", 0), ("not-exist", 0), ("unknown", 0), ("none", 0)];
+    const KINDS: [&str; 4] = ["exist", "not-exist", "unknown", "none"];
+    let mut counts = [0; KINDS.len()];
     for item in mutations.items() {
         let index = match buffer.flags(&item.key).unwrap_or_default().assertion() {
             Assertion::Exists => 0,
@@ -18,14 +19,14 @@ pub(crate) fn assertions(io: &Io<'_>, mutations: &Mutations, buffer: &MemBuffer)
             Assertion::Unknown => 2,
             Assertion::None => 3,
         };
-        counts[index].1 += 1;
+        counts[index] += 1;
     }
-    for (kind, keys) in counts.into_iter().filter(|(_, keys)| *keys > 0) {
+    for (kind, keys) in KINDS.into_iter().zip(counts).filter(|(_, keys)| *keys > 0) {
         io.note(TxnMeasure::Assertions { kind, keys });
     }
 }
 
-/// Records the end of a commit, in its task. `tried` is the protocol of its prewrites. A pipelined
+/// Records the end of a commit, in its task. `tried` is the mode of its prewrites. A pipelined
 /// commit has no `mutations`: its flushes have recorded them.
 pub(super) fn ended(
     call: &Call<'_>,
@@ -57,13 +58,15 @@ pub(super) fn ended(
 
 /// The number of regions that hold the keys of a commit, according to the cache.
 pub(super) fn regions(regions: &RegionLoader, mutations: &Mutations) -> usize {
-    let (mut rest, mut count) = (mutations.items(), 0);
+    let mut rest = mutations.items();
+    let mut count = 0;
     while let [first, others @ ..] = rest {
         let region = regions.cached(&Key::from(first.key.clone()));
-        let held = region.map_or(0, |region| {
+        let in_region = region.map_or(0, |region| {
             others.partition_point(|it| region.contains(&it.key))
         });
-        (rest, count) = (&others[held..], count + 1);
+        rest = &others[in_region..];
+        count += 1;
     }
     count
 }

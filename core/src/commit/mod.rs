@@ -111,7 +111,7 @@ pub(crate) use committer::commit;
 pub(crate) use input::{CommitInput, Purpose, token_of};
 pub(crate) use mode::AllowedModes;
 pub(crate) use mutation::Mutations;
-pub(crate) use shared::{SharedCommit, SharedCommits};
+pub(crate) use shared::{SharedCommit, SharedCommits, StopOutcome};
 
 #[cfg(test)]
 mod tests {
@@ -132,11 +132,10 @@ mod tests {
 
     #[test]
     fn each_diagram_names_exactly_the_variants_of_its_enums() {
-        let (phase, point) = (include_str!("phase/mod.rs"), include_str!("point.rs"));
-        let (mode, public) = (
-            include_str!("mode.rs"),
-            include_str!("../base/committed.rs"),
-        );
+        let phase = include_str!("phase/mod.rs");
+        let point = include_str!("point.rs");
+        let mode = include_str!("mode.rs");
+        let public = include_str!("../base/committed.rs");
         let mut diagrams = include_str!("mod.rs").split("```").skip(1).step_by(2);
         for enums in [
             &[(phase, "Phase"), (phase, "CommitEvent")][..],

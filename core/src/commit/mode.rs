@@ -64,6 +64,7 @@ impl AllowedModes {
         {
             return AllowedModes::NONE;
         }
+
         // The primary's lock names all other keys.
         let key_bytes: usize = mutations.items().iter().map(|item| item.key.len()).sum();
         let is_small = mutations.len() <= config.async_commit_max_keys
@@ -91,10 +92,12 @@ impl AllowedModes {
 
     /// The mode that the prewrites request.
     pub(super) fn mode(self) -> CommitMode {
-        match (self.one_phase, self.async_commit) {
-            (true, _) => CommitMode::OnePhase,
-            (false, true) => CommitMode::Async,
-            (false, false) => CommitMode::TwoPhase,
+        if self.one_phase {
+            CommitMode::OnePhase
+        } else if self.async_commit {
+            CommitMode::Async
+        } else {
+            CommitMode::TwoPhase
         }
     }
 }
@@ -167,8 +170,10 @@ impl PrewriteProgress {
             self.committed_at = Some(one_phase_commit_ts);
             return Ok(());
         }
+
         self.one_phase_lost |= self.one_phase_tried && is_retry;
         self.modes.one_phase = false;
+        // TiKV returns zero if it has written ordinary locks, which need the commit of the primary.
         if min_commit_ts.is_zero() {
             self.modes.async_commit = false;
         }
@@ -263,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_answers() {
+    fn the_prewrite_responses_decide_the_commit_mode_and_timestamp() {
         let one_phase = PrewriteOutcome::Committed(7.into(), CommitMode::OnePhase);
         let by_locks = |ts: u64| PrewriteOutcome::Committed(ts.into(), CommitMode::Async);
         let part = |min_commit_ts| (false, 0, min_commit_ts, false);

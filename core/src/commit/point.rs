@@ -144,7 +144,11 @@ impl CommitPoint {
     pub(super) fn forbid(&self) -> Result<(), Timestamp> {
         let mut state = self.state.lock();
         state.forbidden |= state.is_incomplete();
-        state.forbidden.then_some(()).ok_or(state.commit_ts)
+        if state.forbidden {
+            Ok(())
+        } else {
+            Err(state.commit_ts)
+        }
     }
 
     /// As [`forbid`](Self::forbid). Even if that fails, no part is sent again.
@@ -234,9 +238,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_is_forbidden_or_passed_and_never_both() {
+    fn a_sent_commit_cannot_be_forbidden_and_a_forbidden_one_cannot_be_sent() {
         let point = CommitPoint::new(None);
-        let (first, second) = (primary(7.into()), primary(8.into()));
+        let first = primary(7.into());
+        let second = primary(8.into());
         assert!(point.try_start(&first) && point.try_start(&second));
         assert_eq!(point.forbid(), Err(8.into()));
         point.prove_missing(&second);
@@ -249,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_that_was_refused_does_not_settle_one_without_an_answer() {
+    fn a_commit_stays_undetermined_when_the_retry_of_a_lost_attempt_is_refused() {
         let point = CommitPoint::new(None);
         let commit = primary(7.into());
         assert!(point.try_start(&commit));
@@ -269,7 +274,8 @@ mod tests {
         let begin = || {
             let point = CommitPoint::new(None);
             point.decide_by_prewrites(3);
-            let (some, rest) = (prewrites(&[0, 2]), prewrites(&[1]));
+            let some = prewrites(&[0, 2]);
+            let rest = prewrites(&[1]);
             assert!(point.try_start(&some));
             (point, some, rest)
         };
@@ -312,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commit_of_the_primary_is_no_prewrite() {
+    fn a_lost_commit_of_the_primary_does_not_count_as_a_lost_prewrite() {
         let point = CommitPoint::new(None);
         let commit = primary(7.into());
         assert!(point.try_start(&commit));

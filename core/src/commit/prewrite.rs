@@ -51,9 +51,10 @@ pub(crate) fn judge(
             failure => fail(failure)?,
         }
     }
-    Ok(match locks.is_empty() {
-        true => BatchOutcome::Done,
-        false => BatchOutcome::Blocked(locks),
+    Ok(if locks.is_empty() {
+        BatchOutcome::Done
+    } else {
+        BatchOutcome::Blocked(locks)
     })
 }
 
@@ -119,9 +120,10 @@ impl PrewriteParams {
 /// Checks that a transaction of this `age` may still write.
 pub(super) fn check_age(age: Duration, config: &TxnConfig) -> Result<()> {
     let limit = config.max_age;
-    match age > limit {
-        true => Err(Error::TransactionTooOld { age, limit }),
-        false => Ok(()),
+    if age > limit {
+        Err(Error::TransactionTooOld { age, limit })
+    } else {
+        Ok(())
     }
 }
 
@@ -156,9 +158,10 @@ pub(crate) fn request(
         max_commit_ts: params.max_commit_ts.as_u64(),
         try_one_pc: modes.one_phase,
         use_async_commit: modes.async_commit,
-        secondaries: match modes.async_commit && items.contains(&mutations.primary()) {
-            true => mutations.secondaries(),
-            false => Vec::new(),
+        secondaries: if modes.async_commit && items.contains(&mutations.primary()) {
+            mutations.secondaries()
+        } else {
+            Vec::new()
         },
         assertion_level: params.assertion_level.into(),
         ..Default::default()

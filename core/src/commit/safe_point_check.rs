@@ -39,7 +39,8 @@ impl SafePointCheck {
         boxed(async move {
             let beside = call.split();
             let both = try_join(self.verify(&beside), self.cluster.oracle.timestamp(call));
-            Ok(both.await?.1)
+            let ((), timestamp) = both.await?;
+            Ok(timestamp)
         })
     }
 
@@ -50,7 +51,8 @@ impl SafePointCheck {
         if self.may_wait(call.ended_at()) {
             self.safe_point.refresh_if_due(call.io(), &self.cluster);
         }
-        let (start_ts, below) = (self.start_ts, self.start_ts.previous());
+        let start_ts = self.start_ts;
+        let below = self.start_ts.previous();
         let checked = self
             .safe_point
             .check(call, &self.cluster, below, CheckFor::Commit);
@@ -63,6 +65,7 @@ impl SafePointCheck {
         }
     }
 
+    /// Whether the transaction is too old to pass the check without a response from PD.
     pub(super) fn is_old(&self, now: Instant) -> bool {
         self.cluster.oracle.age_of(self.start_ts, now) > AGE_WITHOUT_PD_MAX
     }

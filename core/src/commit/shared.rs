@@ -8,11 +8,24 @@ use crate::task::{KeyQueues, QueuePermit};
 
 /// The view of a running commit for a call that stops waiting.
 pub(super) trait AwaitedCommit: Send + Sync {
-    /// See [`SharedCommit::withdraw`].
-    fn withdraw(&self, cause: &Error) -> Result<()>;
+    /// Forbids the commit. If it continues instead, the error is its commit timestamp, or zero.
+    fn try_forbid(&self) -> Result<(), Timestamp>;
+
+    /// The error, with the token, of a call that ends with `cause` while the commit continues.
+    fn undetermined(&self, commit_ts: Timestamp, cause: Error) -> Error;
 
     /// Adds to a timeout what the commit waits for.
     fn explain(&self, timeout: Error, now: Instant) -> Error;
+}
+
+/// The result of [`SharedCommit::stop`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum StopOutcome {
+    /// The transaction is not committed, and will not be.
+    Stopped,
+    /// The commit may have taken effect, or it has had no failure and will soon succeed.
+    Continuing,
 }
 
 /// The shared commits of one client for which calls are waiting.
@@ -69,17 +82,34 @@ impl SharedCommit {
         matches!(*self.state.lock(), SharedCommitState::Begun(_))
     }
 
-    /// Forbids the commit, for a call that ends with `cause` and has a write in it.
+    /// Forbids the commit, unless it has to continue.
+    pub(crate) fn stop(&self) -> StopOutcome {
+        match self.forbid(|_, _| ()) {
+            Ok(()) => StopOutcome::Stopped,
+            Err(()) => StopOutcome::Continuing,
+        }
+    }
+
+    /// As [`stop`](Self::stop), for a call that ends with `cause` and has a write in the commit.
     ///
     /// # Errors
     ///
-    /// [`Error::Undetermined`] with the token, if the commit goes on: it may have taken effect, or
-    /// it has had no failure and will soon succeed for the other calls.
+    /// [`Error::Undetermined`] with the token, if the commit continues.
     pub(crate) fn withdraw(&self, cause: &Error) -> Result<()> {
+        self.forbid(|commit, commit_ts| commit.undetermined(commit_ts, cause.clone()))
+    }
+
+    /// Forbids the commit. If it continues instead, `to_error` gets it and its commit timestamp.
+    fn forbid<E>(
+        &self,
+        to_error: impl FnOnce(&dyn AwaitedCommit, Timestamp) -> E,
+    ) -> Result<(), E> {
         plant!(GroupCommitsWithdrawn => Ok(()));
         let mut state = self.state.lock();
         if let SharedCommitState::Begun(commit) = &*state {
-            return commit.withdraw(cause);
+            return commit
+                .try_forbid()
+                .map_err(|commit_ts| to_error(&**commit, commit_ts));
         }
         *state = SharedCommitState::Forbidden;
         Ok(())

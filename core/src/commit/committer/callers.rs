@@ -1,24 +1,72 @@
-//! The errors of the calls that stop waiting for a commit.
+//! The wait of calls for a commit, and the errors of those that stop waiting.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
+use std::time::Duration;
 
 use futures_util::future::{Either, select};
 
-use super::{ABORT_GRACE, Committer};
-use crate::base::{DeadlineExceeded, Error, Instant, Result, Timestamp, Why};
+use super::Committer;
+use crate::base::{Committed, DeadlineExceeded, Error, Instant, Result, Timestamp, Why};
 use crate::commit::input::token_of;
 use crate::commit::phase::undetermined;
 use crate::commit::shared::{AwaitedCommit, SharedCommit};
 use crate::driver::Io;
-use crate::task::{QueuePermit, until};
+use crate::task::{Dropped, QueuePermit, until};
 use crate::txn::unattended::Abandoned;
+
+/// The wait, after the deadline, for the commit task's error, which names the last failure.
+const ABORT_GRACE: Duration = Duration::from_millis(500);
 
 /// Signals to a commit that its caller has stopped waiting before the end.
 pub(super) struct CallerGuard {
-    pub(super) committer: Arc<Committer>,
-    pub(super) has_result: bool,
+    committer: Arc<Committer>,
+    has_result: bool,
+}
+
+impl CallerGuard {
+    pub(super) fn new(committer: Arc<Committer>) -> Self {
+        CallerGuard {
+            committer,
+            has_result: false,
+        }
+    }
+
+    /// Waits for the commit task until the caller's deadline.
+    ///
+    /// Without a result, the caller must forbid the commit before it returns a definite error. If
+    /// it is too late for that, the commit is undetermined.
+    pub(super) async fn wait_for_result(
+        &mut self,
+        io: &Io<'_>,
+        mut task: Pin<&mut impl Future<Output = Result<Result<Committed>, Dropped>>>,
+    ) -> Result<Committed> {
+        let committer = &*self.committer;
+        let joined = match until(io, committer.deadline, Why::Response, task.as_mut()).await {
+            Ok(joined) => joined,
+            Err(timeout) => {
+                if let Err(commit_ts) = committer.point.forbid() {
+                    let cause = committer.explain(timeout, io.now());
+                    return Err(committer.undetermined(commit_ts, cause));
+                }
+                // The commit task ends soon, with an error that names the last failure.
+                until(io, Some(io.now() + ABORT_GRACE), Why::Response, task)
+                    .await
+                    .map_err(|_| committer.explain(timeout, io.now()))?
+            }
+        };
+
+        let ended = match joined {
+            Ok(ended) => ended.map_err(|error| committer.with_token(error)),
+            Err(Dropped) => match committer.point.forbid() {
+                Ok(()) => Err(Error::Closed),
+                Err(commit_ts) => Err(committer.undetermined(commit_ts, Error::Closed)),
+            },
+        };
+        self.has_result = true;
+        ended
+    }
 }
 
 impl Drop for CallerGuard {
@@ -63,7 +111,7 @@ impl Committer {
     }
 
     /// Adds the token to an undetermined error. Returns other errors unchanged.
-    pub(super) fn with_token(&self, mut error: Error) -> Error {
+    fn with_token(&self, mut error: Error) -> Error {
         if let Error::Undetermined(commit) = &mut error {
             let primary = self.input.mutations.primary_key();
             let token = token_of(&self.input.cluster, self.start_ts, &primary);
@@ -77,18 +125,20 @@ impl Committer {
 }
 
 impl AwaitedCommit for Committer {
-    fn withdraw(&self, cause: &Error) -> Result<()> {
+    fn try_forbid(&self) -> Result<(), Timestamp> {
         let is_healthy = self
             .task
             .oldest()
             .is_some_and(|task| task.last_cause.is_none());
         // A healthy commit goes on for the other calls, even if it could still be forbidden.
-        let commit_ts = match (!is_healthy).then(|| self.point.forbid()) {
-            Some(Ok(())) => return Ok(()),
-            Some(Err(tried)) => tried,
-            None => Timestamp::ZERO,
-        };
-        Err(self.with_token(undetermined(self.start_ts, commit_ts, cause.clone())))
+        if is_healthy {
+            return Err(Timestamp::ZERO);
+        }
+        self.point.forbid()
+    }
+
+    fn undetermined(&self, commit_ts: Timestamp, cause: Error) -> Error {
+        self.with_token(undetermined(self.start_ts, commit_ts, cause))
     }
 
     fn explain(&self, timeout: Error, now: Instant) -> Error {

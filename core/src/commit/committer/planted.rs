@@ -20,44 +20,45 @@ pub(super) fn definite(ended: (CommitEvent, CommitMode)) -> (CommitEvent, Commit
 }
 
 pub(super) async fn validate(
-    it: &Arc<Committer>,
+    committer: &Arc<Committer>,
     call: &Call<'_>,
     at: Timestamp,
 ) -> Option<Result<()>> {
-    let (reads, mut options) = (&it.input.reads, call.options().clone());
-    let mut reader = reads.for_validation(at, it.start_ts, it.clone());
+    let reads = &committer.input.reads;
+    let mut options = call.options().clone();
+    let mut reader = reads.for_validation(at, committer.start_ts, committer.clone());
     if planted(Bug::InheritResolvedLocks) {
         reader = reader.bypassing_like(reads);
     } else if planted(Bug::BypassForeignLocks) {
         options.set_reads(|reads| reads.isolation = Isolation::ReadCommitted);
     } else if planted(Bug::ValidateAtStart) {
         options.set_reads(|reads| reads.isolation = Isolation::ReadCommittedCheck);
-        reader = reads.for_validation(reads.version(), it.start_ts, it.clone());
+        reader = reads.for_validation(reads.version(), committer.start_ts, committer.clone());
     } else {
         return None;
     }
     Some(
-        it.reread(&call.step_with(&options, budget::UNLIMITED), &reader)
+        committer
+            .reread(&call.step_with(&options, budget::UNLIMITED), &reader)
             .await,
     )
 }
 
 pub(super) async fn next_commit_ts(
-    it: &Committer,
+    committer: &Committer,
     call: &Call<'_>,
     above: Timestamp,
 ) -> Option<Result<CommitEvent>> {
-    it.validation.as_ref()?;
+    committer.validation.as_ref()?;
     if planted(Bug::TimestampBeforePrewrite) {
         // The lowest timestamp that a request before the prewrites could have returned.
-        let early = it.start_ts.max(it.input.for_update_ts).next();
+        let early = committer.start_ts.max(committer.input.for_update_ts).next();
         return Some(Ok(CommitEvent::CommitTsToValidate(early)));
     }
-    let is_pushed = planted(Bug::PushedWithoutValidation) && above > it.start_ts;
-    Some(
-        is_pushed
-            .then(|| it.commit_ts(call, above))?
-            .await
-            .map(CommitEvent::CommitTs),
-    )
+    let is_pushed = planted(Bug::PushedWithoutValidation) && above > committer.start_ts;
+    if !is_pushed {
+        return None;
+    }
+    let commit_ts = committer.commit_ts(call, above).await;
+    Some(commit_ts.map(CommitEvent::CommitTs))
 }

@@ -5,7 +5,7 @@ use tikv_proto::kvrpcpb;
 
 use super::{Committer, planted};
 use crate::backoff::budget;
-use crate::base::{BackoffKind, CommitMode, Error, Instant, Mutex, Result, Why, boxed};
+use crate::base::{BackoffKind, CommitMode, Error, Instant, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, TxnStage};
 use crate::commit::lock_wait::of_busy_key;
 use crate::commit::mode::{AllowedModes, PrewriteOutcome, PrewriteProgress};
@@ -34,6 +34,7 @@ impl Committer {
         let is_primary_first = self.waiter(&call, modes).locks_primary_first();
         let mut policy = FanOutPolicy::of_writes(&call.config().txn);
         policy.first = is_primary_first.then(|| self.input.mutations.primary());
+
         let mut is_resend = false;
         let progress = loop {
             let work = Prewrite {
@@ -47,13 +48,12 @@ impl Committer {
             let all = (0..self.input.mutations.len()).collect();
             let ended = fan_out(&self.input.cluster, &mut call, &work, all, policy).await;
             let progress = work.progress.into_inner();
-            let failed = ended.err().map(|failed| failed.error);
-            let asserted = work.failed_assertion.into_inner();
-            let asserted = asserted.or_else(|| self.refuted_assertion());
-            let failed = failed.filter(|error| asserted.is_none() || error.is_retryable());
-            let Some(error) = failed.or(asserted) else {
+            let failure = ended.err().map(|failed| failed.error);
+            let failed_assertion = work.failed_assertion.into_inner();
+            let Some(error) = self.prewrite_error(failure, failed_assertion) else {
                 break progress;
             };
+
             let is_late = self.deadline.is_some_and(|deadline| call.now() >= deadline);
             let event = match self.point.forbid() {
                 Ok(()) => CommitEvent::PrewriteFailed(error),
@@ -70,12 +70,14 @@ impl Committer {
             let ended = (event, progress.modes.mode());
             return plant!(FailAfterLostOnePhase => planted::definite(ended), else ended);
         };
+
         match progress.outcome() {
             PrewriteOutcome::Locked => (CommitEvent::Prewritten, CommitMode::TwoPhase),
             PrewriteOutcome::Committed(ts, mode) => (CommitEvent::CommittedByPrewrites(ts), mode),
+            // A one-phase attempt without a response may have committed. The primary shows that.
             PrewriteOutcome::LockedOrCommitted => {
-                let (resolver, primary) =
-                    (&self.input.resolver, self.input.mutations.primary_key());
+                let resolver = &self.input.resolver;
+                let primary = self.input.mutations.primary_key();
                 let status = resolver.commit_ts_of(&mut call, &primary, self.start_ts);
                 let event = match boxed(status).await {
                     Ok(Some(commit_ts)) => CommitEvent::CommittedByPrewrites(commit_ts),
@@ -87,6 +89,21 @@ impl Committer {
         }
     }
 
+    /// Chooses the error of a round of prewrites: a retryable failure, else a failed assertion,
+    /// else any other failure. See [`Prewrite::failed_assertion`] for the reason.
+    fn prewrite_error(
+        &self,
+        failure: Option<Error>,
+        failed_assertion: Option<Error>,
+    ) -> Option<Error> {
+        if failure.as_ref().is_some_and(Error::is_retryable) {
+            return failure;
+        }
+        failed_assertion
+            .or_else(|| self.refuted_assertion())
+            .or(failure)
+    }
+
     /// Determines the outcome of failed prewrites whose lost attempts may have committed. The store
     /// that rejected a key has its record, and blocks the attempts that may still arrive.
     async fn outcome_after_failure(&self, call: &Call<'_>, error: Error) -> CommitEvent {
@@ -95,7 +112,8 @@ impl Committer {
             matches!(error, Error::Restart { .. }).then(|| self.input.mutations.primary_key());
         let outcome = match prewrite::refused_key(&error).or(primary.as_ref()) {
             Some(key) => {
-                let (resolver, mut call) = (&self.input.resolver, call.step(budget::CLEANUP_MS));
+                let resolver = &self.input.resolver;
+                let mut call = call.step(budget::CLEANUP_MS);
                 let outcome = resolver.outcome_on(&mut call, key, self.start_ts).await;
                 outcome.unwrap_or(None)
             }
@@ -111,7 +129,7 @@ impl Committer {
     }
 }
 
-/// Locks mutations.
+/// One round of prewrites, which locks all mutations.
 struct Prewrite<'a> {
     committer: &'a Committer,
     params: PrewriteParams,
@@ -137,6 +155,42 @@ struct Blocked {
     resent_at: Option<Instant>,
     /// The first lock that the last request met.
     last: Option<TxnLock>,
+}
+
+impl Prewrite<'_> {
+    /// Records the timestamps in the response to a successful prewrite, zero for none.
+    fn on_locked(
+        &self,
+        batch: &Batch<Blocked>,
+        one_phase_commit_ts: Timestamp,
+        min_commit_ts: Timestamp,
+    ) -> Result<()> {
+        self.committer.lock_waits.lock().has_locks = true;
+        let mut progress = self.progress.lock();
+        let is_retry = self.is_resend || batch.is_retry;
+        progress.on_locked(one_phase_commit_ts, min_commit_ts, is_retry)?;
+
+        // Lost prewrites may have committed the transaction, and GC may have removed its
+        // records. Only the safe point check rules that out.
+        if progress.needs_primary() && !self.committer.point.has_lost_prewrites() {
+            self.committer.point.decide_by_primary();
+        }
+        Ok(())
+    }
+
+    /// As [`of_busy_key`], unless that lock has expired. Its client may have crashed, so it is
+    /// resolved instead.
+    fn lock_of_busy_key<'l>(
+        &self,
+        call: &Call<'_>,
+        locks: &'l [TxnLock],
+        last: Option<&TxnLock>,
+    ) -> Option<&'l TxnLock> {
+        let lock = of_busy_key(locks, last, call.config().txn.lock_ttl)?;
+        let oracle = &self.committer.input.cluster.oracle;
+        let age = oracle.age_of(lock.txn, call.now());
+        (millis(age) < lock.ttl_ms).then_some(lock)
+    }
 }
 
 impl BatchWork for Prewrite<'_> {
@@ -195,25 +249,22 @@ impl BatchWork for Prewrite<'_> {
     ) -> Result<BatchOutcome<Vec<TxnLock>>> {
         let input = &self.committer.input;
         let is_optimistic = !input.is_pessimistic();
-        let conflicts = match input.locks_conflict {
-            true => LockConflicts::All,
-            false if is_optimistic => LockConflicts::Newer,
-            false => LockConflicts::None,
+        let conflicts = if input.locks_conflict {
+            LockConflicts::All
+        } else if is_optimistic {
+            LockConflicts::Newer
+        } else {
+            LockConflicts::None
         };
+
         let verdict = prewrite::judge(response.errors, self.params.start_ts, conflicts);
         if matches!(verdict, Ok(BatchOutcome::Done)) {
-            self.committer.lock_waits.lock().has_locks = true;
-            let (one_phase, least) = (response.one_pc_commit_ts, response.min_commit_ts);
-            let mut progress = self.progress.lock();
-            let is_retry = self.is_resend || batch.is_retry;
-            progress.on_locked(one_phase.into(), least.into(), is_retry)?;
-            // Lost prewrites may have committed the transaction, and GC may have removed its
-            // records. Only the safe point check rules that out.
-            if progress.needs_primary() && !self.committer.point.has_lost_prewrites() {
-                self.committer.point.decide_by_primary();
-            }
+            let one_phase_commit_ts = response.one_pc_commit_ts.into();
+            self.on_locked(batch, one_phase_commit_ts, response.min_commit_ts.into())?;
             return Ok(BatchOutcome::Done);
         }
+
+        // The store has rejected this attempt, so it does not count towards the commit.
         if self.modes.by_prewrites() {
             let parts = point::prewrites(&batch.items);
             self.committer.point.on_failure(&parts, false);
@@ -239,20 +290,12 @@ impl BatchWork for Prewrite<'_> {
         blocked: &'a mut Blocked,
         locks: Vec<TxnLock>,
     ) -> BoxFuture<'a, Result<()>> {
-        let (resolver, start_ts) = (&self.committer.input.resolver, self.params.start_ts);
+        let resolver = &self.committer.input.resolver;
+        let start_ts = self.params.start_ts;
         let caller = LockCaller::Writer { start_ts };
         boxed(async move {
             let last = std::mem::replace(&mut blocked.last, locks.first().cloned());
-            let busy = of_busy_key(&locks, last.as_ref(), call.config().txn.lock_ttl);
-            // The lock of a crashed client is resolved instead.
-            let age = |lock: &TxnLock| {
-                self.committer
-                    .input
-                    .cluster
-                    .oracle
-                    .age_of(lock.txn, call.now())
-            };
-            let busy = busy.filter(|lock| millis(age(lock)) < lock.ttl_ms);
+            let busy = self.lock_of_busy_key(call, &locks, last.as_ref());
             if let Some(lock) = busy {
                 if self.committer.input.yields_to_locks {
                     return Err(prewrite::lock_conflict(lock, start_ts));
@@ -265,12 +308,15 @@ impl BatchWork for Prewrite<'_> {
                     .on_blocked(call, self.modes, lock, since)
                     .await?;
             }
+
             let round_trip = blocked.resent_at.map(|at| call.now().since(at));
-            let (cleared, cause) = (&mut blocked.cleared, locked(&locks));
+            let cause = locked(&locks);
             resolver
-                .wait_for_locks(call, caller, locks, cleared)
+                .wait_for_locks(call, caller, locks, &mut blocked.cleared)
                 .await?;
-            let now = *blocked.resent_at.insert(call.now());
+            let now = call.now();
+            blocked.resent_at = Some(now);
+
             // A prewrite that is in flight at the deadline would make the commit undetermined.
             if let Some((deadline, round_trip)) = call.deadline().zip(round_trip)
                 && deadline.since(now) <= round_trip

@@ -30,16 +30,20 @@ use crate::txn::unattended::progress_timeout;
 const SCAN_CONCURRENCY: usize = 128;
 
 impl Committer {
-    /// Whether it should let its locks expire. Otherwise one slow store would make its keys on all
-    /// others unreadable, for as long as it retries.
+    /// Whether the commit should let its locks expire. Otherwise one slow store would make its keys
+    /// on all other stores unreadable, for as long as it retries.
     pub(super) fn blocks_readers_without_progress(&self, io: &Io<'_>) -> bool {
-        let Some(progress) = io.task_progress().filter(|_| self.validation.is_some()) else {
+        if self.validation.is_none() {
+            return false;
+        }
+        let Some(progress) = io.task_progress() else {
             return false;
         };
         let idle = io.now().since(progress.state().advanced_at.max(io.began()));
         idle >= progress_timeout(&self.input.call_options.config)
     }
 
+    /// Fails with a write conflict if a read has changed by the commit timestamp `at`.
     pub(super) async fn validate(self: &Arc<Self>, call: &Call<'_>, at: Timestamp) -> Result<()> {
         plant!(boxed(planted::validate(self, call, at)).await);
         // A new reader: a transaction that the old one has pushed may have committed below `at`.
@@ -59,6 +63,7 @@ impl Committer {
         else {
             return Ok(());
         };
+
         let values = self.reread_keys(call, reader, values, ValueRequest::Value);
         let versions = self.reread_keys(call, reader, versions, ValueRequest::CommitTs);
         let ranges = ranges.iter().map(|it| self.reread_range(call, reader, it));
@@ -67,7 +72,7 @@ impl Committer {
         if call.config().stores.max_in_flight.is_none() {
             return try_join3(values, versions, ranges).await.map(drop);
         }
-        // Each of them may use the whole limit.
+        // One after the other, since each may use the whole limit of requests in flight.
         values.await?;
         versions.await?;
         ranges.await
@@ -87,7 +92,7 @@ impl Committer {
         match rows
             .iter()
             .zip(found)
-            .find(|(row, now)| !row.matches(now.as_ref()))
+            .find(|(row, current)| !row.matches(current.as_ref()))
         {
             Some((row, _)) => Err(read_changed(&self.input, row.key.clone(), Timestamp::ZERO)),
             None => Ok(()),
@@ -104,7 +109,8 @@ impl Committer {
             let mut cursor = ScanCursor::new(expected.range.clone(), false, expected.keys_only);
             let mut pages = 0;
             while !cursor.done {
-                let (before, call) = (cursor.clone(), &mut call.step(budget::READ_MS));
+                let before = cursor.clone();
+                let call = &mut call.step(budget::READ_MS);
                 let page = reader
                     .scan_page(
                         call,
@@ -129,9 +135,10 @@ impl Committer {
 
 impl ValidationWaits for Committer {
     fn before_resolution(&self, lock: &TxnLock) -> Result<()> {
-        match self.input.locks_conflict {
-            true => Err(read_changed(&self.input, lock.key.clone(), lock.txn)),
-            false => Ok(()),
+        if self.input.locks_conflict {
+            Err(read_changed(&self.input, lock.key.clone(), lock.txn))
+        } else {
+            Ok(())
         }
     }
 
@@ -145,6 +152,7 @@ impl ValidationWaits for Committer {
             if !waits_for(self.start_ts, lock.txn) {
                 return Err(read_changed(&self.input, lock.key.clone(), lock.txn));
             }
+
             let waited = call.backed_off(BackoffKind::TxnLockFast);
             if call
                 .options()
@@ -153,6 +161,7 @@ impl ValidationWaits for Committer {
             {
                 return Err(locked(std::slice::from_ref(lock)).after_waiting(waited));
             }
+
             match self.on_blocked(call, AllowedModes::NONE, lock, since).await {
                 Err(error) if error.is_conflict() => {
                     Err(read_changed(&self.input, lock.key.clone(), lock.txn))

@@ -19,6 +19,7 @@ use crate::txn::lock::verdict::LockCaller;
 use crate::txn::unattended;
 
 impl Committer {
+    /// The properties of this commit that decide how it waits for locks.
     pub(super) fn waiter(&self, call: &Call<'_>, modes: AllowedModes) -> WaitingCommit {
         let timeout = unattended::progress_timeout(call.config());
         WaitingCommit {
@@ -32,8 +33,10 @@ impl Committer {
 
     /// Waits until the holder of a lock has ended. An earlier retry would only give up again.
     pub(super) async fn wait_until_gone(&self, call: &Call<'_>, lock: TxnLock) -> Result<()> {
-        let (mut call, start_ts) = (call.step(budget::PREWRITE_MS), self.start_ts);
-        let (resolver, caller) = (&self.input.resolver, LockCaller::Writer { start_ts });
+        let mut call = call.step(budget::PREWRITE_MS);
+        let start_ts = self.start_ts;
+        let resolver = &self.input.resolver;
+        let caller = LockCaller::Writer { start_ts };
         let mut cleared = Vec::new();
         loop {
             resolver

@@ -91,8 +91,8 @@ impl Phase {
         primary: &Key,
         start_ts: Timestamp,
     ) -> Result<Step, InvalidTransition> {
-        let step;
-        (*self, step) = self.transition(event, primary, start_ts)?;
+        let (next, step) = self.transition(event, primary, start_ts)?;
+        *self = next;
         Ok(step)
     }
 
@@ -124,6 +124,8 @@ impl Phase {
     }
 }
 
+/// The transition after a final rejection of the primary's commit. Only a `min_commit_ts` that a
+/// reader has pushed allows another attempt.
 fn refused(failure: KeyFailure, primary: &Key) -> (Phase, Step) {
     match failure {
         KeyFailure::CommitTsExpired {
@@ -150,7 +152,8 @@ pub(crate) enum Proof {
     None,
 }
 
-/// TiKV confirms a repeated commit as long as the record of the first one exists.
+/// Classifies a rejection. TiKV confirms a repeated commit as long as the record of the first one
+/// exists.
 pub(crate) fn proof(refusal: &kvrpcpb::KeyError, has_lost_attempt: bool) -> Proof {
     if !has_lost_attempt || refusal.commit_ts_expired.is_some() {
         Proof::NotCommitted
@@ -164,11 +167,10 @@ pub(crate) fn proof(refusal: &kvrpcpb::KeyError, has_lost_attempt: bool) -> Proo
 /// The event for a rejected commit of the primary. `may_be_collected`: GC may have removed the
 /// record of a commit.
 pub(crate) fn rejection(failure: KeyFailure, proof: Proof, may_be_collected: bool) -> CommitEvent {
-    match (proof, may_be_collected) {
-        (Proof::NotCommitted, _) | (Proof::NoRecord, false) => CommitEvent::PrimaryRefused(failure),
-        (Proof::NoRecord, true) | (Proof::None, _) => {
-            CommitEvent::PrimaryUncertain(failure.into_error())
-        }
+    match proof {
+        Proof::NotCommitted => CommitEvent::PrimaryRefused(failure),
+        Proof::NoRecord if !may_be_collected => CommitEvent::PrimaryRefused(failure),
+        Proof::NoRecord | Proof::None => CommitEvent::PrimaryUncertain(failure.into_error()),
     }
 }
 
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_transitions() {
+    fn each_valid_event_yields_its_next_phase_and_step() {
         let error = || Error::Closed;
         let restart = || Error::Restart {
             message: "lock not found".into(),
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_demand_against_the_protocol_ends_the_commit() {
+    fn commit_ts_expired_for_another_key_or_with_a_huge_gap_is_a_protocol_error() {
         for event in [
             expired("another", 30),
             expired("p", TS.as_u64() + MAX_COMMIT_TS_GAP + 1),
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_happen_is_refused_and_changes_nothing() {
+    fn an_invalid_event_is_rejected_and_leaves_the_phase_unchanged() {
         for (phase, event) in [
             (Prewriting, PrimaryCommitted),
             (FetchingCommitTs, Prewritten),
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_that_prove_that_nothing_was_committed() {
+    fn after_a_lost_attempt_only_commit_ts_expired_proves_that_nothing_was_committed() {
         let refused = |change: fn(&mut kvrpcpb::KeyError)| {
             let mut error = kvrpcpb::KeyError::default();
             change(&mut error);

@@ -44,12 +44,12 @@ pub(super) struct Flush<'a> {
 }
 
 impl Flush<'_> {
-    /// Sends all batches. The first flush also sends heartbeats through `beats`, from `due` on.
+    /// Sends all batches. The first flush also sends heartbeats, from `due` on.
     pub(super) async fn run(
         &self,
         call: &mut Call<'_>,
         concurrency: usize,
-        beats: &Call<'_>,
+        heartbeat_call: &Call<'_>,
         due: Instant,
     ) -> Result<()> {
         let mut policy = FanOutPolicy::new(self.config.commit_batch_bytes, concurrency);
@@ -59,7 +59,7 @@ impl Flush<'_> {
         let mut flushing = pin!(fan_out(self.cluster, call, self, all, policy));
         if self.is_first {
             let alive = keep_alive(
-                beats,
+                heartbeat_call,
                 self.cluster,
                 self.primary.clone(),
                 due,
@@ -90,15 +90,16 @@ impl BatchWork for Flush<'_> {
     }
 
     fn weight(&self, item: usize) -> usize {
-        match self.is_first && item == self.mutations.primary() {
+        if self.is_first && item == self.mutations.primary() {
             // The primary gets a batch of its own: if one key is blocked, TiKV locks the others.
-            true => self.config.commit_batch_bytes,
-            false => Mutations::weight(&self.mutations.items()[item]),
+            return self.config.commit_batch_bytes;
         }
+        Mutations::weight(&self.mutations.items()[item])
     }
 
     fn request(&self, batch: &Batch<Vec<TxnLock>>) -> kvrpcpb::FlushRequest {
-        let (oracle, start_ts) = (&self.cluster.oracle, self.start_ts);
+        let oracle = &self.cluster.oracle;
+        let start_ts = self.start_ts;
         // The current age: a rewritten lock gets this TTL, even if heartbeats had extended it.
         let age = oracle.txn_age(start_ts, self.began, self.io.now());
         let mutation = |item: &usize| self.mutations.items()[*item].clone();

@@ -14,7 +14,8 @@ use super::plan::{Next, PipelineOptions, next};
 use super::progress::{FlushProgress, WriteTotals, unless_rolled_back};
 use crate::backoff::budget;
 use crate::base::{
-    Counted, Error, Instant, Key, KeyRange, Mutex, Result, Timestamp, Why, boxed, sorted_keys,
+    Counted, Error, Instant, Key, KeyRange, Mutex, Result, Timestamp, TxnConfig, Why, boxed,
+    sorted_keys,
 };
 use crate::call::{Call, CallOptions};
 use crate::cluster::{BackgroundTask, Cluster, LookupKey};
@@ -127,7 +128,9 @@ impl Pipeline {
                 progress.check_open()?;
                 let mut buffer = self.buffer.lock();
                 let is_flushing = progress.flushing.is_some();
-                let (config, keys, bytes) = (&call_options.config.txn, buffer.len(), buffer.used());
+                let config = &call_options.config.txn;
+                let keys = buffer.len();
+                let bytes = buffer.used();
                 match next(config, keys, bytes, is_flushing) {
                     // Writes that may still be undone cannot be flushed.
                     _ if buffer.stage_depth() > 0 => return Ok(()),
@@ -209,6 +212,7 @@ impl Pipeline {
         }
         let running = background.begin().ok_or(Error::Closed)?;
         let queued = background.queue(buffer.size());
+
         progress.flushed = progress.flushed.plus(buffer);
         progress.cache = ValueCache::default();
         let mut writes = buffer.take_writes();
@@ -229,6 +233,7 @@ impl Pipeline {
         })
     }
 
+    /// Writes the locks of one generation. The first one that locks a key starts the heartbeats.
     async fn flush(
         &self,
         io: &Io<'_>,
@@ -239,10 +244,8 @@ impl Pipeline {
         let Some(mutations) = Mutations::collect(writes, false)? else {
             return Ok(());
         };
-        let is_lock = |item: &kvrpcpb::Mutation| matches!(item.op(), Op::Lock | Op::SharedLock);
-        if mutations.items().iter().any(is_lock) {
-            return Err(Error::invalid_argument(LOCKS_IN_PIPELINE));
-        }
+        reject_locks(&mutations)?;
+
         let (is_first, primary, delay) = {
             let mut progress = self.progress.lock();
             let is_first = progress.primary.is_none();
@@ -251,9 +254,11 @@ impl Pipeline {
         };
         let labelled = call_options.or_source(REQUEST_SOURCE);
         let mut call = self.prepare(io, &labelled, &mutations, delay).await?;
-        let (began, config) = (io.now(), &call_options.config.txn);
+        let began = io.now();
+        let config = &call_options.config.txn;
         let oracle = &self.cluster.oracle;
         check_age(oracle.txn_age(self.start_ts, self.began, began), config)?;
+
         let assertion_level = *self.assertion_level.lock();
         let work = Flush {
             io,
@@ -265,22 +270,18 @@ impl Pipeline {
             began: self.began,
             assertion_level,
             mutations: &mutations,
-            primary: PrimaryLock {
-                key: primary,
-                start_ts: self.start_ts,
-                is_locked: false,
-                raises_min_commit_ts: true,
-                max_life: config.max_pipelined_lock_ttl,
-                margin: config.lock_ttl / 2,
-            },
+            primary: self.primary_lock(primary, config),
             generation,
             is_first,
         };
-        let beats = Call::new(io, call_options, budget::UNLIMITED).in_background();
-        let (due, concurrency) = (began + config.lock_ttl / 2, self.options.flush_concurrency);
-        work.run(&mut call, concurrency, &beats, due).await?;
+        let heartbeat_call = Call::new(io, call_options, budget::UNLIMITED).in_background();
+        let due = began + config.lock_ttl / 2;
+        let concurrency = self.options.flush_concurrency;
+        work.run(&mut call, concurrency, &heartbeat_call, due)
+            .await?;
+
         let time = io.now() - began;
-        beats.record(&Measure::Flush {
+        heartbeat_call.record(&Measure::Flush {
             keys: mutations.len() as u64,
             bytes: mutations.size() as u64,
             time,
@@ -288,12 +289,25 @@ impl Pipeline {
         let mut progress = self.progress.lock();
         progress.time.add(time);
         if is_first && progress.primary.is_some() && !progress.has_ended {
-            let (mut lock, cluster) = (work.primary, self.cluster.clone());
+            let mut lock = work.primary;
+            let cluster = self.cluster.clone();
             lock.is_locked = true;
             let heartbeats = Heartbeats::start(io, call_options.clone(), cluster, lock, due);
             progress.heartbeats = Some(heartbeats);
         }
         Ok(())
+    }
+
+    /// The lock that the heartbeats extend, before it is written.
+    fn primary_lock(&self, primary: Key, config: &TxnConfig) -> PrimaryLock {
+        PrimaryLock {
+            key: primary,
+            start_ts: self.start_ts,
+            is_locked: false,
+            raises_min_commit_ts: true,
+            max_life: config.max_pipelined_lock_ttl,
+            margin: config.lock_ttl / 2,
+        }
     }
 
     /// Waits for the write throttle and presplits the regions. Returns the call of the flush.
@@ -312,7 +326,8 @@ impl Pipeline {
         if !delay.is_zero() {
             call.record(&Measure::WriteThrottle(delay));
         }
-        let (items, weight) = (mutations.items(), Mutations::weight);
+        let items = mutations.items();
+        let weight = Mutations::weight;
         let split = presplit(&self.cluster, &call, items, |item| &item.key, weight);
         unless_rolled_back(&self.progress, split).await?;
         Ok(call)
@@ -327,7 +342,8 @@ impl Pipeline {
         keys: &[Key],
         read: FlushedRead,
     ) -> Result<Vec<Option<Bytes>>> {
-        let (mut found, mut unknown) = (Vec::with_capacity(keys.len()), Vec::new());
+        let mut found = Vec::with_capacity(keys.len());
+        let mut unknown = Vec::new();
         let generation = {
             let progress = self.progress.lock();
             progress.check()?;
@@ -344,6 +360,7 @@ impl Pipeline {
             }
             generation
         };
+
         if !unknown.is_empty() {
             if self.cluster.background.is_closed() {
                 return Err(Error::Closed);
@@ -351,15 +368,18 @@ impl Pipeline {
             let unknown = sorted_keys(unknown);
             let flushed = self.read_flushed(io, call_options, &unknown).await?;
             if flushed.len() < unknown.len() {
-                // A missing key was never written, or others removed its lock, after the primary's.
+                // A missing key was never written, or another transaction has removed its lock.
+                // In the second case, the primary lock was removed first.
                 self.check_primary(io, call_options).await?;
             }
             for (key, found) in keys.iter().zip(&mut found) {
                 if let Ok(index) = flushed.binary_search_by(|(at, _)| at.cmp(key)) {
-                    *found = Some(flushed[index].1.clone());
+                    let (_, value) = &flushed[index];
+                    *found = Some(value.clone());
                 }
             }
         }
+
         if read == FlushedRead::FillCache && generation > 0 {
             let mut progress = self.progress.lock();
             // A flush that has begun during the read may replace these values.
@@ -370,6 +390,7 @@ impl Pipeline {
         Ok(found)
     }
 
+    /// Fails if the primary lock is gone.
     async fn check_primary(&self, io: &Io<'_>, call_options: &CallOptions) -> Result<()> {
         let primary = {
             let progress = self.progress.lock();
@@ -382,7 +403,10 @@ impl Pipeline {
             }
         };
         let found = self.read_flushed(io, call_options, &[primary]).await?;
-        found.first().map(drop).ok_or_else(lost_locks)
+        if found.is_empty() {
+            return Err(lost_locks());
+        }
+        Ok(())
     }
 
     /// Reads the values in the transaction's locks, sorted by key.
@@ -406,10 +430,10 @@ impl Pipeline {
                 version: self.start_ts.as_u64(),
                 ..Default::default()
             },
-            on_response: |_, reply: kvrpcpb::BufferBatchGetResponse| {
-                check_key_error(reply.error)?;
+            on_response: |_, response: kvrpcpb::BufferBatchGetResponse| {
+                check_key_error(response.error)?;
                 let mut found = found.lock();
-                for pair in reply.pairs {
+                for pair in response.pairs {
                     check_key_error(pair.error)?;
                     found.push((Key::from(pair.key), pair.value));
                 }
@@ -419,7 +443,7 @@ impl Pipeline {
         let all = (0..keys.len()).collect();
         fan_out(&self.cluster, &mut call, &work, all, policy).await?;
         let mut found = found.into_inner();
-        found.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         Ok(found)
     }
 
@@ -477,9 +501,12 @@ impl Pipeline {
             }
             progress.stop();
         }
+
         self.abandoned.set();
-        let (pipeline, running) = (self.clone(), self.cluster.background.enter());
-        let (permit, pending) = (self.key_queues.enter(Key::EMPTY), self.removals.begin());
+        let pipeline = self.clone();
+        let running = self.cluster.background.enter();
+        let permit = self.key_queues.enter(Key::EMPTY);
+        let pending = self.removals.begin();
         Some(move |io: Io<'static>| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
@@ -489,6 +516,7 @@ impl Pipeline {
                 )
                 .await;
                 permit.wait().await;
+
                 let (flushed, has_failed) = {
                     let mut progress = pipeline.progress.lock();
                     let flushed = pipeline.hand_over(&mut progress);
@@ -532,14 +560,25 @@ impl Pipeline {
         }
     }
 
+    /// Ends the transaction, and returns its locks for the commit or the rollback.
     fn hand_over(&self, progress: &mut FlushProgress) -> Option<Flushed> {
         progress.has_ended = true;
         progress.heartbeats = None;
         progress.cache = ValueCache::default();
-        let (primary, range) = (progress.primary.take()?, progress.range.take()?);
+        let primary = progress.primary.take()?;
+        let range = progress.range.take()?;
         let locks = self.locks_in(range);
         Some(Flushed { primary, locks })
     }
+}
+
+/// Fails if a key is locked without a write. See [`LOCKS_IN_PIPELINE`].
+fn reject_locks(mutations: &Mutations) -> Result<()> {
+    let is_lock = |item: &kvrpcpb::Mutation| matches!(item.op(), Op::Lock | Op::SharedLock);
+    if mutations.items().iter().any(is_lock) {
+        return Err(Error::invalid_argument(LOCKS_IN_PIPELINE));
+    }
+    Ok(())
 }
 
 /// A lock would replace the key's flushed write, and TiKV panics when it is read back.
@@ -568,7 +607,8 @@ impl RunningFlush {
             .await_until(call_options.deadline(io.began()));
         io.spawn("flush", move |io| async move {
             let mut this = self;
-            let (pipeline, writes) = (this.pipeline.clone(), this.writes.clone());
+            let pipeline = this.pipeline.clone();
+            let writes = this.writes.clone();
             pipeline.flushes.add(&io);
             pipeline.removals.tasks.add(&io);
             this.result = {
@@ -577,11 +617,16 @@ impl RunningFlush {
                 let flushed = unattended::limit_after(&io, &pipeline.cluster, abandoned, flush);
                 flushed.await.and_then(|flushed| flushed)
             };
+
             // Roll back at once: the application may be busy while others wait for the locks.
-            let removal = this.result.as_ref().err().and_then(|error| {
-                pipeline.progress.lock().fail(error.clone());
-                pipeline.roll_back(call_options)
-            });
+            let removal = match &this.result {
+                Ok(()) => None,
+                Err(error) => {
+                    pipeline.progress.lock().fail(error.clone());
+                    pipeline.roll_back(call_options)
+                }
+            };
+            // The removal waits for the permit of this flush.
             drop((this, writes));
             if let Some(removal) = removal {
                 removal(io).await;
@@ -622,7 +667,8 @@ impl Unlock for FlushRollback {
     fn unlock<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let removed = self.locks.end(&call, &self.cluster, TxnOutcome::RolledBack);
-            join(self.roll_back_primary(call.split()), removed).await.1
+            let ((), result) = join(self.roll_back_primary(call.split()), removed).await;
+            result
         })
     }
 }

@@ -39,11 +39,13 @@ pub(super) enum Next {
 /// The action for a buffer of this size. (client-go: `PipelinedMemDB.needFlush`)
 pub(super) fn next(config: &TxnConfig, keys: usize, bytes: usize, is_flushing: bool) -> Next {
     let is_full = bytes >= config.flush_max_bytes;
-    let is_worth_it = bytes >= config.flush_min_bytes && keys >= config.flush_min_keys;
-    match (is_full, is_worth_it, is_flushing) {
-        (false, false, _) | (false, true, true) => Next::Write,
-        (_, _, false) => Next::Flush,
-        (true, _, true) => Next::Wait,
+    let is_large_enough = bytes >= config.flush_min_bytes && keys >= config.flush_min_keys;
+    if is_flushing && is_full {
+        Next::Wait
+    } else if !is_flushing && (is_full || is_large_enough) {
+        Next::Flush
+    } else {
+        Next::Write
     }
 }
 
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn flushes_pause_for_a_share_of_the_time() {
+    fn the_write_throttle_delays_a_flush_in_proportion_to_the_mean_flush_time() {
         let mut time = FlushTime::default();
         assert_eq!(time.delay(0.5), Duration::ZERO);
         time.add(Duration::from_millis(110));

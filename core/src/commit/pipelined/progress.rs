@@ -70,9 +70,10 @@ impl FlushProgress {
     /// As [`check`](Self::check), for calls that write or commit.
     pub(super) fn check_open(&self) -> Result<()> {
         self.check()?;
-        match self.has_ended {
-            true => Err(Error::TransactionEnded),
-            false => Ok(()),
+        if self.has_ended {
+            Err(Error::TransactionEnded)
+        } else {
+            Ok(())
         }
     }
 
@@ -129,7 +130,8 @@ impl FlushProgress {
     }
 
     pub(super) fn extend_range(&mut self, first: &[u8], last: &[u8]) {
-        let (mut start, mut end) = (Key::from(first.to_vec()), Key::from(last.to_vec()).next());
+        let mut start = Key::from(first.to_vec());
+        let mut end = Key::from(last.to_vec()).next();
         if let Some(range) = &self.range {
             start = start.min(range.start().clone());
             end = range.end().map_or(&end, |old| old.max(&end)).clone();
