@@ -64,7 +64,8 @@ pub(crate) struct RegisteredCall<'a> {
 
 impl RegisteredCall<'_> {
     pub(crate) fn has_region(&self) -> bool {
-        self.key.0.is_some()
+        let (region, _) = &self.key;
+        region.is_some()
     }
 }
 

@@ -137,7 +137,7 @@ pub(super) fn contended_key(error: &Error) -> Option<&Key> {
     }
 }
 
-/// Whether that transaction still has its lock, unlike one that has committed.
+/// Whether the error is due to the lock of another transaction, and not to its commit.
 pub(super) fn is_lock(error: &Error) -> bool {
     match error {
         Error::WriteConflict(conflict) => conflict.is_with_lock(),
@@ -176,7 +176,7 @@ pub(super) enum MemberVerdict {
     Alone,
 }
 
-/// Decides for one member.
+/// Decides the next step of a member whose group has ended with this result.
 pub(super) fn judge(
     ended: &Result<Committed>,
     kind: GroupKind,
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_step_of_a_member() {
+    fn the_result_of_a_group_decides_whether_a_member_returns_waits_or_runs_alone() {
         use GroupKind::{Key, Region};
         use MemberVerdict::{Alone, Requeue, Return};
         let unknown = Undetermined::new(1.into(), 0.into(), Error::Closed);

@@ -76,7 +76,7 @@ mod tests {
     use crate::base::WriteConflict;
 
     #[test]
-    fn an_error_counts_more_than_contention_and_that_more_than_a_slow_server() {
+    fn a_timeout_names_an_error_first_then_contention_then_a_slow_server() {
         let lock = Error::WriteConflict(WriteConflict::new("k".into(), 1.into(), 2.into()).into());
         let failure = Error::protocol("busy");
         for (known, expected) in [

@@ -17,7 +17,7 @@ impl GroupQueue {
         let Some(group) = self.live_group_mut(id) else {
             return;
         };
-        group.began.get_or_insert(now);
+        group.state.start(now);
         if group.origin != GroupOrigin::Queue {
             self.remove_too_late(id, now);
         } else if self.starting == Some(id) {

@@ -1,13 +1,13 @@
 //! The steps of a group's attempt, in their order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 
 use super::member_state::MemberState;
-use super::{GroupAttempt, GroupId, GroupMember, GroupQueue, MemberId};
+use super::{GroupId, GroupMember, GroupQueue, MemberId};
 use crate::base::{Committed, Error, Instant, Key, Result};
 use crate::commit::SharedCommit;
 use crate::group::draft::Draft;
@@ -15,7 +15,6 @@ use crate::group::rules::{
     EndedMember, GroupKind, GroupOrigin, MemberVerdict, MemberWork, SEPARATE_GROUPS, contended_key,
     is_lock, is_long_for_closure, is_rolled_back, judge,
 };
-use crate::group::slow_group::GroupStage;
 use crate::txn::buffer::KeyWrite;
 
 impl GroupQueue {
@@ -27,13 +26,7 @@ impl GroupQueue {
         now: Instant,
     ) -> Vec<Key> {
         if let Some(group) = self.live_group_mut(id) {
-            group.attempt = Some(GroupAttempt {
-                began: now,
-                draft: Some(Draft::default()),
-                undecided: BTreeSet::new(),
-                running: BTreeMap::new(),
-                commit,
-            });
+            group.state.begin_attempt(commit, now);
         }
         let updates = self.members_of(id).filter(|(_, member)| member.is_update());
         let keys = BTreeSet::from_iter(updates.map(|(_, member)| member.key.clone()));
@@ -53,8 +46,8 @@ impl GroupQueue {
         if kind == Some(GroupKind::Region) && !busy.is_empty() {
             self.separate(id, busy);
         }
-        if let Some(attempt) = self.attempt_of(id) {
-            attempt.draft = Some(Draft::new(keys.into_iter().zip(values)));
+        if let Some(draft) = self.draft_of(id) {
+            *draft = Draft::new(keys.into_iter().zip(values));
         }
         for member in self.select(id, GroupMember::is_update) {
             self.set_state(member, MemberState::Offered);
@@ -87,7 +80,8 @@ impl GroupQueue {
         for member in self.all_members(id) {
             self.seal_member(member, now);
         }
-        Some(self.attempt_of(id)?.draft.take()?.into_writes())
+        let draft = self.live_group_mut(id)?.state.seal()?;
+        Some(draft.into_writes())
     }
 
     fn seal_member(&mut self, id: MemberId, now: Instant) {
@@ -120,12 +114,8 @@ impl GroupQueue {
         let Some(group) = self.live_group_mut(id) else {
             return;
         };
-        group.attempt = None;
+        group.state.discard_attempt(cause);
         group.backoff_cause.clear();
-        group.stage_between_attempts = match cause {
-            Some(_) => GroupStage::Retry,
-            None => GroupStage::LocalWait,
-        };
         if cause.is_some_and(is_rolled_back) {
             group.origin = GroupOrigin::RestartAfterStop;
         } else if let Some(cause) = cause {

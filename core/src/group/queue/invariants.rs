@@ -43,7 +43,7 @@ impl GroupQueue {
         };
         let group = self.groups.get(&group);
         debug_assert!(group.is_some_and(|group| group.members.contains(&id)));
-        let attempt = group.and_then(|group| group.attempt.as_ref());
+        let attempt = group.and_then(|group| group.state.attempt());
         debug_assert_eq!(
             attempt.is_some_and(|attempt| attempt.undecided.contains(&id)),
             member.state.is_undecided()
@@ -88,7 +88,7 @@ impl GroupQueue {
         for key in &group.keys {
             debug_assert_eq!(self.keys.get(key).and_then(|calls| calls.owner), Some(id));
         }
-        let Some(attempt) = &group.attempt else {
+        let Some(attempt) = group.state.attempt() else {
             return;
         };
         debug_assert!(attempt.undecided.is_subset(&group.members));

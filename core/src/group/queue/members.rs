@@ -114,12 +114,13 @@ impl GroupQueue {
             self.set_state(id, MemberState::BehindClosure);
             return None;
         }
-        let draft = expected(attempt.draft.as_ref(), "a sealed attempt has no offers")?;
+
+        let draft = self.draft_of(group)?;
         let step = MemberStep::Run {
             value: draft.value(&key),
             is_committed: draft.is_committed(&key),
         };
-        attempt.running.insert(key, Vec::new());
+        self.attempt_of(group)?.running.insert(key, Vec::new());
         self.closure_ran_at = now;
         self.set_state(id, MemberState::Running(now));
         Some(step)
@@ -175,9 +176,10 @@ impl GroupQueue {
         }
         member.bytes = size_of_write(&key, value.as_ref());
         let group = expected(member.group, "only the member of a group writes");
-        let attempt = group.and_then(|group| self.attempt_of(group));
-        let draft = attempt.and_then(|attempt| attempt.draft.as_mut());
-        if draft.is_some_and(|draft| draft.write(&key, value, limits.group)) {
+        let draft = group.and_then(|group| self.draft_of(group));
+        if let Some(draft) = draft
+            && draft.write(&key, value, limits.group)
+        {
             self.set_state(id, MemberState::Written);
         } else {
             // At the latest it fits in a key group, which has only one value.
@@ -209,10 +211,10 @@ impl GroupQueue {
             is_overloaded: member.group.is_none() && calls.committed_at >= Some(half),
             slow_stage: self.slow_stage,
             is_stuck: calls.is_stuck,
-            stage: awaited.map(|group| group.stage()),
+            stage: awaited.map(|group| group.state.stage()),
             ..WaitFacts::default()
         };
-        let attempt = awaited.and_then(|group| group.attempt.as_ref());
+        let attempt = awaited.and_then(|group| group.state.attempt());
         Some((facts, attempt.map(|attempt| attempt.commit.clone())))
     }
 

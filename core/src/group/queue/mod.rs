@@ -6,6 +6,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `member_state` | the states of a call, with their diagram |
+//! | `group_state` | the states of a group, with their diagram |
 //! | `members` | the steps of a call |
 //! | `admission` | the choice of a group's members |
 //! | `attempts` | the steps of a group's task, from the reads to the result |
@@ -13,14 +14,15 @@
 //! | `stops` | the ways in which a group is stopped or restarted |
 //! | `invariants` | the relations between the collections |
 //!
-//! This file has the state, and the two changes that keep it consistent: `set_state` for a member,
-//! and `change_key` for a key.
+//! This file has the state, and the changes that keep it consistent: `set_state` and `move_member`
+//! for a member, and `change_key` for a key.
 //!
 //! A member stays until its call leaves, so it is never missing. A group can be: see
 //! [`GroupQueue::live_group`].
 
 mod admission;
 mod attempts;
+mod group_state;
 mod invariants;
 mod member_state;
 mod members;
@@ -30,12 +32,12 @@ mod stops;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::task::Waker;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
+use self::group_state::{GroupAttempt, GroupState};
 use self::member_state::{MemberState, OwnRead};
 pub(crate) use self::members::MemberStep;
 use super::draft::Draft;
@@ -45,7 +47,6 @@ use super::rules::{
 use super::slow_group::GroupStage;
 use crate::base::invariants::{CheckInterval, expected};
 use crate::base::{Error, Instant, Key, LastCause};
-use crate::commit::SharedCommit;
 use crate::txn::contention::Schedule;
 
 /// Ascends with the time of arrival.
@@ -135,15 +136,10 @@ struct KeyCalls {
 struct CommitGroup {
     kind: GroupKind,
     origin: GroupOrigin,
-    /// The time at which it got its keys; `None` until its task has started.
-    began: Option<Instant>,
+    state: GroupState,
     /// The keys whose later calls wait for it.
     keys: Vec<Key>,
     members: BTreeSet<MemberId>,
-    /// `None` until the attempt has a timestamp.
-    attempt: Option<GroupAttempt>,
-    /// Its stage while it has no attempt.
-    stage_between_attempts: GroupStage,
     backoff_cause: LastCause,
     /// The waker of its task.
     waker: Option<Waker>,
@@ -154,36 +150,13 @@ impl CommitGroup {
         CommitGroup {
             kind,
             origin,
-            began: None,
+            state: GroupState::Spawned,
             keys: Vec::new(),
             members: BTreeSet::new(),
-            attempt: None,
-            stage_between_attempts: GroupStage::Timestamp,
             backoff_cause: LastCause::default(),
             waker: None,
         }
     }
-
-    fn stage(&self) -> GroupStage {
-        match &self.attempt {
-            None => self.stage_between_attempts,
-            Some(attempt) if attempt.draft.is_some() => GroupStage::Read,
-            Some(attempt) if attempt.commit.has_begun() => GroupStage::Commit,
-            // It waits for a local latch.
-            Some(_) => GroupStage::LocalWait,
-        }
-    }
-}
-
-struct GroupAttempt {
-    began: Instant,
-    /// `None` once it is sealed.
-    draft: Option<Draft>,
-    /// The members whose closures it waits for.
-    undecided: BTreeSet<MemberId>,
-    /// The keys on which a closure is running, each with the members that wait behind it.
-    running: BTreeMap<Key, Vec<MemberId>>,
-    commit: Arc<SharedCommit>,
 }
 
 impl GroupQueue {
@@ -305,7 +278,7 @@ impl GroupQueue {
             return;
         };
         let mut behind = Vec::new();
-        if let Some(attempt) = &mut group.attempt {
+        if let Some(attempt) = group.state.attempt_mut() {
             if member.state.is_undecided() {
                 attempt.undecided.insert(id);
             } else if attempt.undecided.remove(&id) && attempt.undecided.is_empty() {
@@ -322,11 +295,26 @@ impl GroupQueue {
         if group.members.is_empty() {
             self.remove_group(group_id);
         }
-        // Those that have left meanwhile are still in the list.
+        // Members that have left meanwhile are still in the list.
         let waker_of = |id| self.members.get_mut(id)?.waker.take();
         self.effects
             .woken
             .extend(behind.iter().filter_map(waker_of));
+    }
+
+    /// Takes a member out of the attempt of its group, and admits it to the group `to`. The group
+    /// `from` stays even without members, so that it can pass on its keys and its slot.
+    fn move_member(&mut self, id: MemberId, from: GroupId, to: GroupId) {
+        self.set_state(id, MemberState::Admitted);
+        if let Some(group) = self.live_group_mut(from) {
+            group.members.remove(&id);
+        }
+        if let Some(group) = self.live_group_mut(to) {
+            group.members.insert(id);
+        }
+        if let Some(member) = self.member_mut(id) {
+            member.group = Some(to);
+        }
     }
 
     /// Makes a member wait for a group, at the position of its arrival.
@@ -397,7 +385,16 @@ impl GroupQueue {
     /// The attempt of a live group that has begun one.
     fn attempt_of(&mut self, id: GroupId) -> Option<&mut GroupAttempt> {
         let group = self.live_group_mut(id)?;
-        expected(group.attempt.as_mut(), "this step is part of an attempt")
+        expected(group.state.attempt_mut(), "this step is part of an attempt")
+    }
+
+    /// The draft of a live group whose attempt is not sealed.
+    fn draft_of(&mut self, id: GroupId) -> Option<&mut Draft> {
+        let group = self.live_group_mut(id)?;
+        expected(
+            group.state.draft_mut(),
+            "an attempt reads and writes only until it is sealed",
+        )
     }
 
     /// The members of a group, oldest first.

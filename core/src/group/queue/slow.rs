@@ -8,6 +8,7 @@ use super::member_state::{MemberState, OwnRead};
 use super::{GroupId, GroupMember, GroupQueue, KEY_STAYS, MEMBER_STAYS, MemberId};
 use crate::base::invariants::expected;
 use crate::base::{Instant, Key};
+use crate::commit::StopOutcome;
 use crate::group::rules::{GROUP_CALLS_MAX, GroupOrigin, is_lock};
 use crate::group::slow_group::{BackoffCause, GroupStage, SlowGroup, SlowVerdict};
 use crate::plant;
@@ -46,7 +47,7 @@ impl GroupQueue {
             SlowVerdict::SplitOffWrites => self.split_off_writes(id),
             SlowVerdict::Dissolve => self.dissolve(id),
             SlowVerdict::Restart => {
-                if self.stop_attempt(id).is_ok() {
+                if self.stop_attempt(id) == StopOutcome::Stopped {
                     self.restart(id, GroupOrigin::Remainder);
                 }
             }
@@ -59,11 +60,11 @@ impl GroupQueue {
             |(_, member): (_, &GroupMember)| expected(self.keys.get(&member.key), KEY_STAYS);
         let keys = self.members_of(id).filter_map(calls_of);
         let last_commit = keys.filter_map(|calls| calls.committed_at).max();
-        let attempt = group.attempt.as_ref();
+        let attempt = group.state.attempt();
         Some(SlowGroup {
-            stage: group.stage(),
+            stage: group.state.stage(),
             origin: group.origin,
-            age: now.since(group.began?),
+            age: now.since(group.state.began()?),
             task_age,
             attempt_age: attempt.map_or(Duration::ZERO, |attempt| now.since(attempt.began)),
             backoff: group.backoff_cause.get().map(|cause| {

@@ -1,11 +1,10 @@
 //! The ways in which a group is stopped before its result, or passes members to a new group.
 
-use std::collections::BTreeSet;
-
 use super::member_state::MemberState;
 use super::{CommitGroup, GroupId, GroupQueue, KEY_STAYS, MemberId};
+use crate::base::Error;
 use crate::base::invariants::expected;
-use crate::base::{Error, Result};
+use crate::commit::{SharedCommit, StopOutcome};
 use crate::group::rules::GroupOrigin;
 
 impl GroupQueue {
@@ -19,23 +18,22 @@ impl GroupQueue {
 
     /// Makes the members of a group wait for other groups, if its attempt can be stopped.
     pub(super) fn dissolve(&mut self, id: GroupId) {
-        if self.stop_attempt(id).is_ok() {
+        if self.stop_attempt(id) == StopOutcome::Stopped {
             for member in self.all_members(id) {
                 self.enqueue(member);
             }
         }
     }
 
-    /// Forbids the commit of a group's attempt, if it has one.
-    ///
-    /// # Errors
-    ///
-    /// The commit goes on. The error is for its members if the driver has stopped.
-    pub(super) fn stop_attempt(&self, id: GroupId) -> Result<()> {
-        match self.live_group(id).and_then(|group| group.attempt.as_ref()) {
-            Some(attempt) => attempt.commit.withdraw(&Error::Closed),
-            None => Ok(()),
-        }
+    /// Forbids the commit of a group's attempt, unless it has to continue.
+    pub(super) fn stop_attempt(&self, id: GroupId) -> StopOutcome {
+        self.commit_of(id)
+            .map_or(StopOutcome::Stopped, SharedCommit::stop)
+    }
+
+    /// The commit of a group's attempt, if it has one.
+    fn commit_of(&self, id: GroupId) -> Option<&SharedCommit> {
+        Some(&self.live_group(id)?.state.attempt()?.commit)
     }
 
     /// Starts a group again whose attempt can't commit any more. With a new id, the remaining steps
@@ -53,40 +51,43 @@ impl GroupQueue {
         members: Vec<MemberId>,
         origin: GroupOrigin,
     ) {
-        for member in &members {
-            self.set_state(*member, MemberState::Admitted);
+        if members.is_empty() {
+            return;
         }
-        let Some(group) = self.live_group_mut(id).filter(|_| !members.is_empty()) else {
+        let Some(group) = self.live_group(id) else {
             return;
         };
-        let mut next = CommitGroup::new(group.kind, origin);
-        next.began = group.began;
-        next.members = BTreeSet::from_iter(members.iter().copied());
-        group
-            .members
-            .retain(|member| !next.members.contains(member));
-        let kept = self.keys_of_members(id);
-        if let Some(group) = self.live_group_mut(id) {
-            next.keys = group
-                .keys
-                .extract_if(.., |key| !kept.contains(key))
-                .collect();
+        let mut new_group = CommitGroup::new(group.kind, origin);
+        if let Some(began) = group.state.began() {
+            new_group.state.start(began);
         }
-        let keys = next.keys.clone();
-        let next = self.add_group(next);
-        for key in &keys {
-            self.change_key(key, |calls| calls.owner = Some(next));
-        }
+        let new_id = self.add_group(new_group);
+
         for member in members {
-            if let Some(member) = self.member_mut(member) {
-                member.group = Some(next);
-            }
+            self.move_member(member, id, new_id);
         }
-        if kept.is_empty() {
+        self.move_unused_keys(id, new_id);
+
+        if self.size_of(id) == 0 {
             if self.slots.contains(&id) {
-                self.slots.insert(next);
+                self.slots.insert(new_id);
             }
             self.remove_group(id);
+        }
+    }
+
+    /// Gives the new group `to` those keys of `from` on which `from` has no member.
+    fn move_unused_keys(&mut self, from: GroupId, to: GroupId) {
+        let used = self.keys_of_members(from);
+        let Some(group) = self.live_group_mut(from) else {
+            return;
+        };
+        let unused = Vec::from_iter(group.keys.extract_if(.., |key| !used.contains(key)));
+        for key in &unused {
+            self.change_key(key, |calls| calls.owner = Some(to));
+        }
+        if let Some(group) = self.live_group_mut(to) {
+            group.keys = unused;
         }
     }
 
@@ -102,7 +103,12 @@ impl GroupQueue {
         for member in waiting {
             self.set_state(member, MemberState::Alone);
         }
-        if let Err(undetermined) = self.stop_attempt(id) {
+
+        // A write that may be committed must not be repeated. Its call fails, with the closed
+        // driver as the cause.
+        if let Some(commit) = self.commit_of(id)
+            && let Err(undetermined) = commit.withdraw(&Error::Closed)
+        {
             for member in self.select(id, |member| matches!(member.state, MemberState::Written)) {
                 self.set_state(member, MemberState::Done(Err(undetermined.clone())));
             }

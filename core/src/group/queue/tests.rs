@@ -3,6 +3,7 @@
 //! Each write appends the number of its call to the value of its key. So the final values show
 //! which calls have taken effect, and how often.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Wake};
 use std::time::Duration;
@@ -226,7 +227,7 @@ impl World {
         let call = &mut self.calls[index];
         if let Some((value, is_committed)) = call.running.take() {
             let write = writes.then(|| Some([&value[..], &[call.number]].concat().into()));
-            call.kept = Some(value).filter(|_| !writes);
+            call.kept = (!writes).then_some(value);
             if is_committed && !writes {
                 return self.finish(index, true);
             }
