@@ -33,7 +33,7 @@ mod tests {
     }
 
     quickcheck! {
-        fn every_item_travels_exactly_once(sizes: Vec<u8>, limit: u8) -> bool {
+        fn every_item_is_in_exactly_one_batch(sizes: Vec<u8>, limit: u8) -> bool {
             let items: Vec<usize> = (0..sizes.len()).collect();
             let batches: Vec<_> = cut(&items, usize::from(limit) + 1, |item| usize::from(sizes[item])).collect();
             batches.concat() == items && batches.iter().all(|batch| !batch.is_empty())

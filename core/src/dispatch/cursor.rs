@@ -42,10 +42,12 @@ impl ScanCursor {
 
     /// The key that locates the next region, or `None` if the scan is done.
     pub(crate) fn lookup_key(&self) -> Option<LookupKey<'_>> {
-        match self.reverse {
-            _ if self.done => None,
-            true => Some(LookupKey::Before(self.rest.end())),
-            false => Some(LookupKey::At(self.rest.start())),
+        if self.done {
+            None
+        } else if self.reverse {
+            Some(LookupKey::Before(self.rest.end()))
+        } else {
+            Some(LookupKey::At(self.rest.start()))
         }
     }
 
@@ -62,9 +64,11 @@ impl ScanCursor {
 
     /// Loads many regions with one request, if the scan has passed some and the next is unknown.
     pub(crate) async fn list_ahead(&mut self, cluster: &Cluster, call: &Call<'_>) {
-        let (regions, is_due) = (&cluster.regions, self.listing.is_due());
-        let position = self.lookup_key().filter(|_| is_due);
-        if position.is_some_and(|at| regions.is_unknown(at, call.now()))
+        let regions = &cluster.regions;
+        if self.listing.is_due()
+            && self
+                .lookup_key()
+                .is_some_and(|at| regions.is_unknown(at, call.now()))
             && !cluster.background.is_closed()
         {
             let options = call.options().for_one_attempt();
@@ -77,19 +81,25 @@ impl ScanCursor {
 
     /// Whether its position comes after that of `other`, in the direction of the scan.
     pub(crate) fn is_past(&self, other: &ScanCursor) -> bool {
-        match (self.reverse, self.rest.end(), other.rest.end()) {
-            (false, ..) => self.rest.start() > other.rest.start(),
-            (true, own, other) => own.is_some_and(|own| other.is_none_or(|other| own < other)),
+        if !self.reverse {
+            return self.rest.start() > other.rest.start();
         }
+        let Some(end) = self.rest.end() else {
+            return false;
+        };
+        other.rest.end().is_none_or(|other_end| end < other_end)
     }
 
     /// The keys that it has passed since it was `before`.
     pub(crate) fn covered_since(&self, before: &ScanCursor) -> KeyRange {
-        let (start, end) = (before.rest.start().clone(), before.rest.end().cloned());
-        match (self.done, before.reverse) {
-            (true, _) => KeyRange::new(start, end),
-            (false, false) => KeyRange::new(start, Some(self.rest.start().clone())),
-            (false, true) => KeyRange::new(self.rest.wire_end(), end),
+        let start = before.rest.start().clone();
+        let end = before.rest.end().cloned();
+        if self.done {
+            KeyRange::new(start, end)
+        } else if before.reverse {
+            KeyRange::new(self.rest.wire_end(), end)
+        } else {
+            KeyRange::new(start, Some(self.rest.start().clone()))
         }
     }
 
@@ -103,13 +113,16 @@ impl ScanCursor {
 
     /// Advances past a page of `part`: to its last key if it was full, else to the part's end.
     pub(crate) fn advance(&mut self, part: &KeyRange, last: Option<Key>, full: bool) {
-        let (start, end) = (self.rest.start().clone(), self.rest.end().cloned());
-        self.listing.ended = self.listing.ended.saturating_add(u32::from(!full));
-        self.rest = match (self.reverse, resume_key(last, full)) {
-            (false, Some(last)) => KeyRange::new(last.next(), end),
-            (true, Some(last)) => KeyRange::new(start, Some(reverse_end(&self.rest, last))),
-            (true, None) => KeyRange::new(start, Some(part.start().clone())),
-            (false, None) => match part.end() {
+        let start = self.rest.start().clone();
+        let end = self.rest.end().cloned();
+        if !full {
+            self.listing.ended = self.listing.ended.saturating_add(1);
+        }
+        self.rest = match resume_key(last, full) {
+            Some(last) if self.reverse => KeyRange::new(start, Some(reverse_end(&self.rest, last))),
+            Some(last) => KeyRange::new(last.next(), end),
+            None if self.reverse => KeyRange::new(start, Some(part.start().clone())),
+            None => match part.end() {
                 Some(part_end) => KeyRange::new(part_end.clone(), end),
                 None => {
                     self.done = true;
@@ -124,7 +137,7 @@ impl ScanCursor {
 /// The key after which the scan continues in the same region, if the region may have more rows.
 fn resume_key(last: Option<Key>, full: bool) -> Option<Key> {
     plant!(OnePageARegion => None);
-    last.filter(|_| full)
+    if full { last } else { None }
 }
 
 /// The exclusive end of a reverse scan of `rest` after a full page that ended with `last`.
@@ -139,7 +152,8 @@ mod tests {
 
     #[test]
     fn a_scan_moves_on_by_key_in_a_full_page_and_by_region_in_a_short_one() {
-        let (low, high) = (KeyRange::from("a".."m"), KeyRange::from("m"..));
+        let low = KeyRange::from("a".."m");
+        let high = KeyRange::from("m"..);
         for (reverse, region, last, full, rest) in [
             (false, &low, Some("k"), true, Some("k\0".."y")),
             (false, &low, Some("k"), false, Some("m".."y")),

@@ -31,9 +31,10 @@ impl ClientHandle {
     }
 
     pub(crate) fn check_open(&self) -> Result<()> {
-        match self.cluster.background.is_closed() {
-            true => Err(Error::Closed),
-            false => Ok(()),
+        if self.cluster.background.is_closed() {
+            Err(Error::Closed)
+        } else {
+            Ok(())
         }
     }
 

@@ -27,6 +27,7 @@ pub(super) fn on_request(call: &Call<'_>, command: &Command, ended: Result<Optio
         Command::BatchGet(_) => call.note(TxnMeasure::BatchGet(batch_get_result(ended))),
         _ => {}
     }
+
     let has_conflict = |errors: &[KeyError]| errors.iter().any(|error| error.conflict.is_some());
     match (command, ended.ok().flatten()) {
         (_, Some(Response::CheckTxnStatus(status))) if status.error.is_none() => {
@@ -43,7 +44,7 @@ pub(super) fn on_request(call: &Call<'_>, command: &Command, ended: Result<Optio
         {
             call.note(TxnMeasure::OnePhaseFallback);
         }
-        // Those of commits are counted when they end, since the client finds some of them itself.
+        // A commit's conflict is counted when it ends, since the client detects some itself.
         (_, Some(Response::PessimisticLock(response))) if has_conflict(&response.errors) => {
             call.note(TxnMeasure::WriteConflict);
         }
@@ -80,12 +81,11 @@ pub(super) struct RangeTaskMeter<'a> {
 
 impl<'a> RangeTaskMeter<'a> {
     pub(super) fn new(io: &'a Io<'a>, task: &'static str) -> Self {
-        let (completed, started) = Default::default();
         RangeTaskMeter {
             io,
             task,
-            completed,
-            started,
+            completed: AtomicUsize::new(0),
+            started: Mutex::new(None),
         }
     }
 
@@ -93,7 +93,8 @@ impl<'a> RangeTaskMeter<'a> {
     pub(super) async fn next_part<T>(&self, lookup: impl Future<Output = T>) -> T {
         let started = *self.started.lock();
         if let Some(started) = started {
-            let (task, time) = (self.task, self.io.now().since(started));
+            let task = self.task;
+            let time = self.io.now().since(started);
             self.io.note(AdminMeasure::RangeTaskWait { task, time });
         }
         let part = lookup.await;
@@ -110,10 +111,8 @@ impl<'a> RangeTaskMeter<'a> {
         let ended = work.await;
         let failed = if ended.is_ok() { 0 } else { regions };
         let added = regions - failed;
-        self.note(
-            self.completed.fetch_add(added, Ordering::Relaxed) + added,
-            failed,
-        );
+        let completed = self.completed.fetch_add(added, Ordering::Relaxed) + added;
+        self.note(completed, failed);
         ended
     }
 

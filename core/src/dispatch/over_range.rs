@@ -67,6 +67,18 @@ impl Progress {
     pub fn checkpoint(&self) -> KeyRange {
         self.remaining.clone().unwrap_or_else(KeyRange::empty)
     }
+
+    /// Records a finished part. `ahead` has the parts that have finished before an earlier one, by
+    /// their start.
+    fn add(&mut self, part: RangePart, ahead: &mut BTreeMap<Key, KeyRange>) {
+        self.regions += part.regions;
+        ahead.insert(part.range.start().clone(), part.range);
+        while let Some(rest) = &self.remaining
+            && let Some(first) = ahead.remove(rest.start())
+        {
+            self.remaining = remaining(std::slice::from_ref(rest), first.end()).pop();
+        }
+    }
 }
 
 /// Runs `work` on each part, at most `wanted` at once, and yields the results as they complete.
@@ -114,48 +126,42 @@ pub(crate) async fn for_each_part(
             let message = "concurrency and regions_per_task of a range task must not be zero";
             return Err(Error::invalid_argument(message));
         }
-        let range = Some(range).filter(|range| !range.is_empty());
+        let range = (!range.is_empty()).then_some(range);
         let mut progress = Progress {
             regions: 0,
             remaining: range.clone(),
         };
         let meter = RangeTaskMeter::new(call.io(), name);
-        let deadline = call
-            .deadline()
-            .filter(|_| timeout != RangeTimeout::EachStep);
+        let deadline = match timeout {
+            RangeTimeout::DropsTasks | RangeTimeout::EndsTasks => call.deadline(),
+            RangeTimeout::EachStep => None,
+        };
+
         let lookups = Gauge::default();
         let next = |rest| {
-            meter.next_part(next_part(
-                handle,
-                rest,
-                regions_per_part,
-                deadline,
-                &lookups,
-            ))
+            let lookup = next_part(handle, rest, regions_per_part, deadline, &lookups);
+            meter.next_part(lookup)
         };
-        let parts = stream::try_unfold((VecDeque::new(), range), next);
+        let parts = stream::try_unfold(Unstarted::new(range), next);
         let work = |part: RangePart| {
             let ended = meter.part(part.regions, task(part.range.clone(), deadline));
             ended.map_ok(move |()| part)
         };
         // Boxed, since the compiler can't prove `Send` for this stream inside an async function.
         let mut done = run_parts(&handle.call_options.config, concurrency, parts, work).boxed();
+
         let count = async {
-            // Parts that have ended before an earlier one, by their start.
-            let mut ahead: BTreeMap<Key, KeyRange> = BTreeMap::new();
+            let mut ahead = BTreeMap::new();
             while let Some(part) = done.try_next().await? {
-                progress.regions += part.regions;
-                ahead.insert(part.range.start().clone(), part.range);
-                while let Some(rest) = &progress.remaining
-                    && let Some(first) = ahead.remove(rest.start())
-                {
-                    progress.remaining = remaining(std::slice::from_ref(rest), first.end()).pop();
-                }
+                progress.add(part, &mut ahead);
                 on_progress(&progress);
             }
             Ok(progress.regions)
         };
-        let end = deadline.filter(|_| timeout == RangeTimeout::DropsTasks);
+        let end = match timeout {
+            RangeTimeout::DropsTasks => deadline,
+            RangeTimeout::EndsTasks | RangeTimeout::EachStep => None,
+        };
         match until(call.io(), end, Why::RangeTask, count).await {
             Err(late) if lookups.count() > 0 => Err(late.or_last(|| handle.cluster.pd.loss())),
             Ok(Err(Error::DeadlineExceeded(late))) if timeout == RangeTimeout::EndsTasks => {
@@ -168,28 +174,44 @@ pub(crate) async fn for_each_part(
 }
 
 /// The parts that are cut but not started, and the range behind them.
-type Unstarted = (VecDeque<RangePart>, Option<KeyRange>);
+struct Unstarted {
+    parts: VecDeque<RangePart>,
+    rest: Option<KeyRange>,
+}
+
+impl Unstarted {
+    fn new(range: Option<KeyRange>) -> Self {
+        Unstarted {
+            parts: VecDeque::new(),
+            rest: range,
+        }
+    }
+}
 
 /// Returns the next part of up to `limit` regions, and the remainder.
 async fn next_part(
     handle: &ClientHandle,
-    (mut parts, mut rest): Unstarted,
+    mut unstarted: Unstarted,
     limit: usize,
     deadline: Option<Instant>,
     lookups: &Gauge,
 ) -> Result<Option<(RangePart, Unstarted)>> {
-    if let Some(range) = rest.take_if(|_| parts.is_empty()) {
+    if unstarted.parts.is_empty()
+        && let Some(range) = unstarted.rest.take()
+    {
         let io = handle.begin_step("for_each")?;
         let call = Call::new(&io, &handle.call_options, budget::LOCATE_MS);
-        let (deadline, _counted) = (deadline.or(call.deadline()), lookups.add(1));
+        let deadline = deadline.or(call.deadline());
+        let _counted = lookups.add(1);
         let mut call = call.with_deadline(deadline);
         // A request to PD for each small part would limit the concurrency.
         let regions = limit * (REGIONS_PER_PART / limit).max(1);
         let cache = &handle.cluster.regions;
         let (loaded, after) = cache.first_part(&mut call, range, regions).await?;
-        (parts, rest) = (subdivide(loaded, limit), after);
+        unstarted.parts = subdivide(loaded, limit);
+        unstarted.rest = after;
     }
-    Ok(parts.pop_front().map(|part| (part, (parts, rest))))
+    Ok(unstarted.parts.pop_front().map(|part| (part, unstarted)))
 }
 
 /// Cuts a part into parts of up to `limit` regions.

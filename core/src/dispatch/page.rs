@@ -150,9 +150,11 @@ impl Page {
         };
         let beyond = self.key(limit as usize);
         reject(beyond, "is beyond the requested row limit")?;
-        let order = match reverse {
-            true => Ordering::Greater,
-            false => Ordering::Less,
+
+        let order = if reverse {
+            Ordering::Greater
+        } else {
+            Ordering::Less
         };
         let mut previous = None;
         let unordered = self.iter().position(|(key, _)| {
@@ -161,6 +163,7 @@ impl Page {
         });
         let unordered = unordered.and_then(|index| self.key(index));
         reject(unordered, "is out of order")?;
+
         let mut ends = self.key(0).into_iter().chain(self.last_key());
         let outside = ends.find(|key| !part.contains(key));
         reject(outside, "lies outside the requested range")
@@ -225,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_lie_in_the_part_and_follow_each_other() {
+    fn a_page_is_rejected_if_its_rows_are_unordered_out_of_range_or_too_many() {
         for (reverse, keys, fits) in [
             (false, &["b", "c", "x"][..], true),
             (true, &["x", "c", "b"], true),

@@ -17,7 +17,9 @@ impl SentItems {
 
     pub(crate) fn add(&self, items: &[usize]) {
         let mut sent = self.0.lock();
-        items.iter().for_each(|item| sent[*item] = true);
+        for item in items {
+            sent[*item] = true;
+        }
     }
 
     /// The items that were sent or that `is_locked` otherwise, in order. Later calls return none.

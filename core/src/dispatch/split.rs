@@ -66,7 +66,8 @@ async fn scatter_all(
     regions: &[u64],
     group: &str,
 ) -> Result<()> {
-    let (mut spent_ms, mut failed) = (0, None);
+    let mut spent_ms = 0;
+    let mut failed = None;
     for region in regions {
         let mut step = call.step(BUDGET_PER_KEY_MS).keeping_budget();
         let mut scattered = cluster.pd.scatter(&mut step, *region, group).await;
@@ -100,8 +101,8 @@ async fn split(
     keys: &[Key],
 ) -> (Vec<u64>, Result<()>) {
     for key in keys {
-        // Such a key would be skipped, although its region may have been merged since it was
-        // cached.
+        // A key at the start of a cached region would be skipped, although that region may have
+        // been merged since.
         cluster.regions.invalidate_if_starts_at(key, call.now());
     }
     let work = SplitWork {
@@ -229,9 +230,10 @@ impl BatchWork for SplitWork<'_> {
         response: kvrpcpb::SplitRegionResponse,
     ) -> Result<BatchOutcome<Infallible>> {
         if let Some(error) = response.errors.first() {
-            let reason = summary(match error.abort.is_empty() {
-                true => &error.retryable,
-                false => &error.abort,
+            let reason = summary(if error.abort.is_empty() {
+                &error.retryable
+            } else {
+                &error.abort
             });
             let region = batch.region.id();
             let message =

@@ -55,17 +55,18 @@ pub(crate) async fn require(
     {
         return Ok(());
     }
+
     let request = || kvrpcpb::RawBatchPutRequest {
         ttls: vec![1, 1],
         ..Default::default()
     };
     let response = match probe {
         CheckedStore::LeaderOf(key) => {
-            let (options, request) = (SendOptions::new(RequestKind::Write), |_: &CachedRegion| {
-                request()
-            });
-            let sent = send_to(cluster, call, LookupKey::At(key), &options, request);
-            sent.await?.1
+            let options = SendOptions::new(RequestKind::Write);
+            let request = |_: &CachedRegion| request();
+            let (_, response) =
+                send_to(cluster, call, LookupKey::At(key), &options, request).await?;
+            response
         }
         CheckedStore::Store(id) => {
             let to = cluster.stores.endpoint(call, id).await?;
@@ -79,6 +80,7 @@ pub(crate) async fn require(
             response_to::<kvrpcpb::RawBatchPutRequest>(response)?
         }
     };
+
     judge(need, &response.error)?;
     if need == StoreRequirement::Ttl {
         cluster.supports_ttl.store(true, Ordering::Relaxed);

@@ -11,6 +11,9 @@ use super::over_range::RegionPart;
 use crate::cluster::Cluster;
 use crate::task::Unordered;
 
+/// The id under which parts without a store are counted. No store has it.
+pub(super) const NO_STORE: u64 = 0;
+
 /// Runs `work` on each part, and yields the results as they complete. At most `wanted` run at once,
 /// and `per_store` of those whose cached leader is the same when this is called.
 pub(crate) fn run_parts_per_store<W, F>(
@@ -27,8 +30,10 @@ where
         let region = cluster.regions.cached(&part.next_key()?)?;
         Some(region.peers()[region.leader_index()].store.id())
     };
-    // The parts whose leader is unknown share the limit of store 0, which does not exist.
-    let parts = parts.into_iter().map(|it| (leader(&it).unwrap_or(0), it));
+    // The parts whose leader is unknown share one limit.
+    let parts = parts
+        .into_iter()
+        .map(|part| (leader(&part).unwrap_or(NO_STORE), part));
     let mut waiting = StoreQueues::new(parts, per_store);
     let at_once = concurrency(&cluster.call_options.config, wanted);
     let mut running = Unordered::new();
@@ -57,14 +62,16 @@ struct StoreQueues<P> {
 impl<P> StoreQueues<P> {
     /// Queues parts, each with the id of its store. Those of one store begin in their order.
     fn new(parts: impl IntoIterator<Item = (u64, P)>, per_store: usize) -> Self {
-        let (mut ready, mut held) = (VecDeque::new(), BTreeMap::<_, VecDeque<_>>::new());
+        let mut ready = VecDeque::new();
+        let mut held = BTreeMap::<_, VecDeque<_>>::new();
         let mut counts = BTreeMap::<u64, usize>::new();
         for (store, part) in parts {
             let count = counts.entry(store).or_default();
             *count += 1;
-            match *count <= per_store {
-                true => ready.push_back((store, part)),
-                false => held.entry(store).or_default().push_back(part),
+            if *count <= per_store {
+                ready.push_back((store, part));
+            } else {
+                held.entry(store).or_default().push_back(part);
             }
         }
         StoreQueues { ready, held }
@@ -109,7 +116,10 @@ impl<P> FairQueues<P> {
     /// Returns the next part, with its store.
     pub(super) fn begin(&mut self) -> Option<(u64, P)> {
         let count = |store: &u64| self.in_flight.get(store).copied().unwrap_or(0);
-        let (&store, queue) = self.waiting.iter_mut().min_by_key(|it| count(it.0))?;
+        let (&store, queue) = self
+            .waiting
+            .iter_mut()
+            .min_by_key(|(store, _)| count(store))?;
         let part = queue.pop_front()?;
         if queue.is_empty() {
             self.waiting.remove(&store);
@@ -132,7 +142,7 @@ mod tests {
 
     fn begin_all(queues: &mut StoreQueues<char>) -> String {
         std::iter::from_fn(|| queues.begin())
-            .map(|it| it.1)
+            .map(|(_, part)| part)
             .collect()
     }
 

@@ -1,4 +1,4 @@
-//! Decides whether a request without a response goes on elsewhere. No I/O and no clock.
+//! Decides whether a request without a response is sent to another store. No I/O and no clock.
 
 use crate::plant;
 use crate::wire::Command;
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_requests_that_may_be_executed_twice_go_on_elsewhere() {
+    fn an_overdue_request_is_resent_only_if_it_may_be_executed_twice() {
         for (command, expected) in [
             (Command::Get(Default::default()), FollowsLeader),
             (Command::Prewrite(Default::default()), FollowsLeader),

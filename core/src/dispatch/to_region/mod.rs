@@ -1,15 +1,17 @@
 //! Sends one request to one region: selects a replica, sends, handles errors, backs off, retries.
 //!
-//! `routing` classifies errors and `replica` selects the replica; this file applies their
+//! `routing` classifies errors and `replica` selects the replica; this module applies their
 //! decisions. If a retry to the same region cannot help, the caller must locate the region again.
 //! (client-go: `RegionRequestSender`)
 //!
 //! | file | contents |
 //! |---|---|
+//! | `failures` | the handling of region errors and transport errors |
 //! | `reroute` | the checks that an attempt without a useful response starts |
-//! | `leaving` | the results of those checks for which a request goes on elsewhere |
-//! | `resend` | a request that goes on elsewhere while its first attempt stays open |
+//! | `leaving` | the results of those checks for which a request is sent to another store |
+//! | `resend` | a request that is sent to another store while its first attempt stays open |
 
+mod failures;
 mod leaving;
 mod reroute;
 mod resend;
@@ -23,17 +25,17 @@ use self::leaving::WhenOverdue;
 use self::reroute::{BetterRoute, LastAttempt};
 use super::concurrency::feed_slot;
 use super::measure;
-use super::request::{Relocate, RequestKind, SendOptions, SendOutcome, Sent};
+use super::request::{RequestKind, SendOptions, SendOutcome, Sent};
 use crate::backoff::Service;
 use crate::base::error::limit;
-use crate::base::{BackoffKind, Error, Instant, Mutex, Result, TransportError, Why, boxed};
+use crate::base::{Counted, Error, Instant, Mutex, Result, TransportError, Why, boxed};
 use crate::call::{Call, ReadTarget, label_of_read};
 use crate::cluster::Cluster;
 use crate::driver::{Io, Rpc};
 use crate::health::{AccessKind, Signal};
 use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
-use crate::routing::{CachedRegion, Effect, Liveness, RegionError, RegionVerdict, RetryDecision};
+use crate::routing::CachedRegion;
 use crate::task::{BytePermit, join_all, until};
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::command::RequestEncoder;
@@ -181,6 +183,27 @@ async fn wait_for_bytes(call: &Call<'_>, permit: &BytePermit<'_>, max: usize) ->
     admitted.map_err(|_| limit::too_many_bytes(max))
 }
 
+/// Counts an attempt against `stores.max_in_flight` until the result is dropped, if that limit
+/// applies. Fails if the store has reached it.
+#[inline]
+fn count_in_flight(
+    call: &Call<'_>,
+    target: &SelectedReplica<'_>,
+    command: &Command,
+) -> Result<Option<Counted>> {
+    let limit = match call.config().stores.max_in_flight {
+        Some(limit) if !command.ignores_limit() => limit,
+        _ => return Ok(None),
+    };
+    let counted = target.store.count_in_flight(limit).inspect_err(|_| {
+        call.note(RoutingMeasure::StoreLimit {
+            store: target.store.id(),
+            address: target.endpoint.address(),
+        });
+    })?;
+    Ok(Some(counted))
+}
+
 /// Rare paths are boxed, so that the future of a successful request stays small.
 impl<'a> Attempts<'a> {
     fn new(
@@ -194,7 +217,8 @@ impl<'a> Attempts<'a> {
         let mut replicas = replica::SelectorOptions::default();
         if options.kind.is_read() {
             if call.config().next_gen {
-                (replicas.is_read, replicas.leader_only) = (true, true);
+                replicas.is_read = true;
+                replicas.leader_only = true;
             } else {
                 let reads = &call_options.reads;
                 replicas = reads.of_request(options.keys, options.met_lock);
@@ -231,32 +255,41 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Whether the request counts against `requests.max_queued_bytes` as a read.
+    fn needs_read_permit(&self, command: &Command) -> bool {
+        let is_read = self.options.kind.is_read() || matches!(command, Command::BufferBatchGet(_));
+        // A resend has the permit of its first attempt.
+        let is_resend = self.kept_open > 0;
+        // A scan that is not polled keeps its requests, whose permits would block other reads.
+        is_read && !is_resend && !matches!(self.io.label, "scan" | "raw_scan")
+    }
+
+    fn is_leader_suspected(&self) -> bool {
+        let leader = self.selector.region().leader_store();
+        leader.health().is_suspected(self.access)
+    }
+
+    /// Sends attempts until one has a response, the region must be located again, or the call
+    /// gives up.
     async fn send_with_retries(
         &mut self,
         call: &mut Call<'_>,
         command: &mut Command,
     ) -> Result<SendOutcome<Response>> {
-        let is_read = self.options.kind.is_read() || matches!(command, Command::BufferBatchGet(_));
-        // A scan that is not polled keeps its requests. A resend has the permit of its first attempt.
-        let is_limited =
-            is_read && self.kept_open == 0 && !matches!(call.io().label, "scan" | "raw_scan");
+        let is_limited = self.needs_read_permit(command);
         let reads = &self.cluster.background.reads;
         let permit = is_limited.then(|| reads.enter(RequestEncoder::new(None, command).len));
         if let Some(permit) = permit.as_ref().filter(|it| it.number.is_some()) {
             boxed(wait_for_bytes(call, permit, reads.max)).await?;
         }
-        if self
-            .selector
-            .region()
-            .leader_store()
-            .health()
-            .is_suspected(self.access)
-        {
+        if self.is_leader_suspected() {
             boxed(self.check_before_sending(call)).await;
         }
+
         loop {
             if self.selector.lost_stores().next().is_some() {
-                let (stores, lost) = (&self.cluster.stores, self.selector.lost_stores());
+                let stores = &self.cluster.stores;
+                let lost = self.selector.lost_stores();
                 join_all(lost.map(|store| stores.probe_needed(call, store))).await;
             }
             let mut now = call.now();
@@ -270,6 +303,7 @@ impl<'a> Attempts<'a> {
                 }
                 return Ok(SendOutcome::Relocate(self.out_of_replicas()));
             };
+
             if let Some(backoff) = &target.backoff {
                 if boxed(self.wait_for_busy_store(call, backoff.kind, backoff.cause.clone()))
                     .await?
@@ -282,21 +316,18 @@ impl<'a> Attempts<'a> {
                 checks.await?;
                 now = call.now();
             }
+
             let failure = match self.attempt(call, &target, command, now).await? {
                 Ok(mut response) => match self.accept(call, &target, command, &mut response) {
                     Ok(()) => {
-                        self.state = LastAttempt::Settled;
-                        call.on_served();
-                        self.report_recovery(call, &target);
-                        if self.options.is_divisible {
-                            call.row_limit.on_response();
-                        }
+                        self.on_served(call, &target);
                         return Ok(SendOutcome::Response(response));
                     }
                     Err(failure) => failure,
                 },
                 Err(error) => AttemptFailure::Transport(error),
             };
+
             self.selector.spent(call.ended_at().since(self.sent_at));
             match failure {
                 AttemptFailure::Region(error) => {
@@ -312,6 +343,17 @@ impl<'a> Attempts<'a> {
                     }
                 }
             }
+        }
+    }
+
+    /// Records the success of the request in its call, and for the calls that are in a backoff.
+    #[inline]
+    fn on_served(&mut self, call: &mut Call<'_>, target: &SelectedReplica<'_>) {
+        self.state = LastAttempt::Settled;
+        call.on_served();
+        self.report_recovery(call, target);
+        if self.options.is_divisible {
+            call.row_limit.on_response();
         }
     }
 
@@ -365,7 +407,8 @@ impl<'a> Attempts<'a> {
         }
         let mut units = None;
         if call.options().resource_group.is_some() {
-            let (groups, region) = (&self.cluster.resource_groups, self.selector.region());
+            let groups = &self.cluster.resource_groups;
+            let region = self.selector.region();
             let replicas = region.peers().len() + region.other_peers().len();
             units = boxed(groups.acquire(call, command, replicas)).await?;
             now = call.now();
@@ -382,39 +425,24 @@ impl<'a> Attempts<'a> {
             check.await?;
             now = call.now();
         }
+
         let timeout = self.timeout(call);
         let deadline = call.request_deadline(now, timeout)?;
-        let limit = call.config().stores.max_in_flight;
-        let limit = limit.filter(|_| !command.ignores_limit());
-        let in_flight = limit.map(|limit| target.store.count_in_flight(limit));
-        let in_flight = in_flight.transpose().inspect_err(|_| {
-            let (store, address) = (target.store.id(), &**target.endpoint.address());
-            call.note(RoutingMeasure::StoreLimit { store, address });
-        })?;
-        if self.selector.prefers_leader() {
-            let (store, is_leader) = (target.store.id(), target.is_leader);
-            call.note(RoutingMeasure::PreferLeader { store, is_leader });
-        }
-        if let Some((guard, parts)) = &self.options.commits
-            && !guard.try_start(parts)
-        {
-            return Err(call.deadline_exceeded(Why::CallerDeadline, self.last_error.take()));
-        }
-        self.sends += 1;
-        self.state = LastAttempt::InFlight;
-        self.sent_at = now;
-        self.is_at_suspect = target.store.health().is_suspected(self.access) && target.is_leader;
+        let in_flight = count_in_flight(call, target, command)?;
+        self.start_attempt(call, target, now)?;
+
         let sent = {
             let time = self.execution_time(call, now, deadline);
             let mut context = self.context(call, target, time);
             let mut rpc = Rpc::new(&target.endpoint, command, deadline);
-            if let (Some(units), Some(of)) = (&mut units, &call.options().resource_group) {
-                let (of, used) = units.send(target.store.id(), of);
+            if let (Some(units), Some(group)) = (&mut units, &call.options().resource_group) {
+                let (control, used) = units.send(target.store.id(), group);
                 call.record(&used.into());
-                rpc.priority = of.override_priority.try_into().unwrap_or_default();
-                context.attempt.resource_control_context = Some(Box::new(of));
+                rpc.priority = control.override_priority.try_into().unwrap_or_default();
+                context.attempt.resource_control_context = Some(Box::new(control));
             }
             rpc.via = target.via.as_ref().map(|via| &via.endpoint);
+
             if let Some(progress) = call.io().progress() {
                 progress.on_request(target.store.id(), now);
             }
@@ -423,6 +451,7 @@ impl<'a> Attempts<'a> {
             if let Some(progress) = call.io().progress() {
                 progress.on_request_ended(target.store.id());
             }
+
             if let (Some(units), Ok(response)) = (&units, &sent) {
                 let more = units.settle(call.ended_at(), target.store.id(), response);
                 call.record(&more.into());
@@ -434,11 +463,39 @@ impl<'a> Attempts<'a> {
             }
             sent
         };
+
         drop(in_flight);
         self.state = LastAttempt::Failed;
         let time = call.ended_at().since(self.sent_at);
         self.selector.record_latency(time);
         Ok(sent)
+    }
+
+    /// Records that an attempt is sent now, unless its commit has been forbidden. No step may fail
+    /// between this one and the sending: the commit guard counts the attempt as sent.
+    #[inline]
+    fn start_attempt(
+        &mut self,
+        call: &Call<'_>,
+        target: &SelectedReplica<'_>,
+        now: Instant,
+    ) -> Result<()> {
+        if self.selector.prefers_leader() {
+            let store = target.store.id();
+            let is_leader = target.is_leader;
+            call.note(RoutingMeasure::PreferLeader { store, is_leader });
+        }
+        if let Some((guard, parts)) = &self.options.commits
+            && !guard.try_start(parts)
+        {
+            return Err(call.deadline_exceeded(Why::CallerDeadline, self.last_error.take()));
+        }
+
+        self.sends += 1;
+        self.state = LastAttempt::InFlight;
+        self.sent_at = now;
+        self.is_at_suspect = target.store.health().is_suspected(self.access) && target.is_leader;
+        Ok(())
     }
 
     /// [Checks](check_response) a response, and records that its replica has served the request.
@@ -504,12 +561,14 @@ impl<'a> Attempts<'a> {
         let request_source = self.source_of_read(call, target);
         let options = self.options;
         // A write that is executed after its caller has given up could overwrite a later one.
-        let limit = match options.kind.is_read() {
-            true => time,
-            false => time.min(call.config().requests.write_execution_limit),
+        let limit = if options.kind.is_read() {
+            time
+        } else {
+            time.min(call.config().requests.write_execution_limit)
         };
         // To TiKV, zero means no limit.
         let limit = limit.max(Duration::from_millis(1));
+
         // The leader may have changed during a backoff since the replica was selected.
         let region = self.selector.region();
         let is_leader = region.peers()[region.leader_index()].peer.id == target.peer.id;
@@ -535,19 +594,11 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Records whether the failed attempt may have been executed.
-    fn record_failure(&mut self, may_be_applied: bool) {
-        self.may_be_applied |= may_be_applied;
-        if let Some((guard, parts)) = &self.options.commits {
-            guard.on_failure(parts, may_be_applied);
-        }
-    }
-
     /// The request source of a read, if the caller has set one. Writes send it unchanged.
     fn source_of_read(&mut self, call: &Call<'_>, target: &SelectedReplica<'_>) -> String {
-        let source = call.options().source.as_ref();
-        let Some(source) = source.filter(|_| self.options.kind.is_read()) else {
-            return String::new();
+        let source = match &call.options().source {
+            Some(source) if self.options.kind.is_read() => source,
+            _ => return String::new(),
         };
         let current = ReadTarget {
             is_leader: target.is_leader,
@@ -555,205 +606,5 @@ impl<'a> Attempts<'a> {
         };
         let first = *self.first_read.get_or_insert(current);
         label_of_read(source, first, (self.sends > 1).then_some(current))
-    }
-
-    /// Returns `None` if the request is to be sent again.
-    async fn on_region_error(
-        &mut self,
-        call: &mut Call<'_>,
-        target: &SelectedReplica<'_>,
-        error: errorpb::Error,
-    ) -> Result<Option<Relocate>> {
-        // A search may have ended just before the response came.
-        self.take_better_route();
-        let error = RegionError::classify(error);
-        self.record_failure(error.may_be_applied());
-        if let RegionError::NotLeader { leader: Some(peer) } = &error {
-            self.on_leader_hint(call, target.store, peer).await;
-        }
-        let verdict = self.selector.on_region_error(&error, call.now());
-        let has_new_regions = self.apply_effects(call, target, &verdict, &error);
-        let cause = error.to_error(self.selector.region().id(), target.store.id());
-        self.last_error = Some(cause.clone());
-        if self.options.is_once() && self.may_be_applied {
-            return Err(cause);
-        }
-        match verdict.then {
-            RetryDecision::Retry | RetryDecision::Postpone(_) | RetryDecision::Probe => Ok(None),
-            RetryDecision::Backoff(kind @ BackoffKind::TikvServerBusy) => {
-                self.wait_for_busy_store(call, kind, cause).await?;
-                Ok(None)
-            }
-            RetryDecision::Backoff(kind) => {
-                call.back_off(kind, cause).await?;
-                Ok(None)
-            }
-            RetryDecision::Relocate => {
-                let backoff = error.relocation_backoff(has_new_regions);
-                Ok(Some(Relocate { backoff, cause }))
-            }
-            RetryDecision::Fail => {
-                self.state = LastAttempt::Settled;
-                Err(cause)
-            }
-            RetryDecision::Close => Err(Error::Closed),
-        }
-    }
-
-    /// Returns the outcome of the request if the attempt was kept open beside a resend, and `None`
-    /// if the request is to be sent again.
-    async fn on_no_response(
-        &mut self,
-        call: &mut Call<'_>,
-        target: &SelectedReplica<'_>,
-        command: &Command,
-        error: TransportError,
-    ) -> Result<Option<SendOutcome<Response>>> {
-        let is_rerouted = match self.take_better_route() {
-            Some(BetterRoute::BesideOpen(first)) => {
-                return self
-                    .resend(call, target, command, first, error)
-                    .await
-                    .map(Some);
-            }
-            Some(BetterRoute::Known) => !error.may_have_been_sent(),
-            None => false,
-        };
-        self.on_transport_error(call, target, error, is_rerouted)
-            .await?;
-        Ok(None)
-    }
-
-    async fn on_transport_error(
-        &mut self,
-        call: &mut Call<'_>,
-        target: &SelectedReplica<'_>,
-        error: TransportError,
-        is_rerouted: bool,
-    ) -> Result<()> {
-        self.record_failure(error.may_have_been_sent());
-        // An attempt timeout is short on purpose, and leads to another replica instead.
-        if self.options.is_divisible
-            && call.attempt_timeout().is_none()
-            && error.is_response_timeout()
-        {
-            call.row_limit.on_timeout(call.rows_requested);
-        }
-        match error {
-            // Also if it is unsent: requests that hang may have filled the store's queue.
-            TransportError::Deadline { sent, .. } => self.on_timeout(sent),
-            _ if error.is_response_timeout() => self.on_timeout(true),
-            TransportError::Closed { .. } | TransportError::Refused(_) => {
-                self.state = LastAttempt::Settled
-            }
-            _ => {}
-        }
-        let verdict = if is_rerouted {
-            self.selector.on_rerouted(call.now())
-        } else {
-            self.selector.on_transport_error(&error, call.now())
-        };
-        let mut error = target.contacted().failure(error);
-        if let Error::Transport(failure) = &mut error {
-            failure.region = Some(self.selector.region().id());
-        }
-        let is_last = self.options.is_once() && self.may_be_applied;
-        self.last_error = Some(error.clone());
-        call.io().progress().inspect(|it| it.on_failure(&error));
-        match verdict.then {
-            // The store is still probed, or the next request would go there too.
-            then if is_last && then != RetryDecision::Probe => return Err(error),
-            RetryDecision::Close => return Err(Error::Closed),
-            RetryDecision::Fail => return Err(error),
-            // Started even without time left: otherwise calls with short timeouts would never
-            // detect an unresponsive store.
-            RetryDecision::Probe => {
-                let probe = self
-                    .cluster
-                    .stores
-                    .probe_briefly(call.io(), target.contacted());
-                let found = match call.wait(Why::StoreProbe, probe).await {
-                    Ok(found) => found,
-                    Err(Error::Closed) => return Err(Error::Closed),
-                    Err(_) => return Err(call.deadline_exceeded(Why::Response, Some(error))),
-                };
-                call.note(RoutingMeasure::Invalidation("send_fail"));
-                let epoch = target.contacted().fail_epoch();
-                self.selector.on_probed(found, call.now());
-                if target.contacted().fail_epoch() != epoch {
-                    call.note(RoutingMeasure::Invalidation("invalidate_store_regions"));
-                }
-                if is_last {
-                    return Err(error);
-                }
-                // An unreachable store is not tried again, so the next attempt needs no backoff.
-                if found != Liveness::Unreachable {
-                    call.back_off(BackoffKind::TikvRpc, error).await?;
-                }
-            }
-            RetryDecision::Backoff(kind) => call.back_off(kind, error).await?,
-            RetryDecision::Retry | RetryDecision::Postpone(_) | RetryDecision::Relocate => {
-                call.check(&error)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Applies the effects outside the selector. Returns whether newer regions were cached.
-    fn apply_effects(
-        &self,
-        call: &Call<'_>,
-        target: &SelectedReplica<'_>,
-        verdict: &RegionVerdict,
-        error: &RegionError,
-    ) -> bool {
-        let (io, regions, region) = (call.io(), &self.cluster.regions, self.selector.region());
-        let mut has_new_regions = false;
-        for effect in &verdict.effects {
-            match effect {
-                Effect::InsertRegions => {
-                    if let RegionError::EpochNotMatch { current } = error {
-                        let store = target.store.id();
-                        has_new_regions = regions.on_epoch_not_match(io, region, current, store);
-                    }
-                }
-                Effect::ReplaceBuckets => {
-                    if let RegionError::BucketVersionNotMatch { version, keys } = error {
-                        regions.on_bucket_version_not_match(region, *version, keys);
-                    }
-                }
-                Effect::NeedCheck => self.cluster.stores.recheck_later(call.io()),
-                Effect::Reconnect => call.io().reconnect(&target.endpoint),
-                // The selector has applied these.
-                Effect::Invalidate(_)
-                | Effect::SwitchLeader(_)
-                | Effect::Follow(_)
-                | Effect::Flag(_)
-                | Effect::UseLeader
-                | Effect::OnceMore
-                | Effect::DropBusyThreshold
-                | Effect::CountFastRetry
-                | Effect::EstimatedWait(_)
-                | Effect::MarkSlow => {}
-            }
-        }
-        has_new_regions
-    }
-
-    /// The best known cause when no replica is left, or the cached region is invalid.
-    fn out_of_replicas(&self) -> Relocate {
-        let region = self.selector.region();
-        // Errors of the other peers, such as `NotLeader`, explain less.
-        let cause = region.leader_loss().or_else(|| self.last_error.clone());
-        let mut cause = cause.or_else(|| region.loss());
-        if let Some(Error::Transport(failure)) = &mut cause {
-            failure.region = Some(region.id());
-        }
-        Relocate {
-            backoff: Some(BackoffKind::RegionMiss),
-            cause: cause.unwrap_or(Error::NoReplica {
-                region: region.id(),
-            }),
-        }
     }
 }

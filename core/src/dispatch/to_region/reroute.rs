@@ -1,4 +1,4 @@
-//! Has the route of an attempt checked if it gets no useful response: it waits long for its
+//! Checks the route of an attempt that gets no useful response: it waits long for its
 //! connection, is overdue, times out, is dropped, or is refused as busy.
 //!
 //! A slow link or an expensive request looks the same as a store that hangs. So only the result of
@@ -33,8 +33,11 @@ const CONNECT_TIME: Duration = Duration::from_millis(200);
 const SCAN_TIME: Duration = Duration::from_secs(1);
 /// The longest time for which a request waits for a check before it is sent.
 const CHECK_WAIT_MAX: Duration = Duration::from_millis(250);
-/// A check that takes this much longer than ten times the last one is not awaited.
+/// A check is awaited for this multiple of its expected time, plus [`CHECK_WAIT_MARGIN`].
+const CHECK_WAIT_FACTOR: u32 = 10;
 const CHECK_WAIT_MARGIN: Duration = Duration::from_millis(10);
+/// If an attempt ends within this multiple of its wait for a check, the wait counts as the cause.
+const LOST_TIME_FACTOR: u32 = 10;
 
 /// A store that needs this long only to name another leader is suspected.
 const SLOW_HINT_TIME: Duration = Duration::from_millis(150);
@@ -106,7 +109,7 @@ impl Attempts<'_> {
         self.better_route.lock().take().map(|route| *route)
     }
 
-    /// Has the leader checked before the first attempt, since its store is suspected. Otherwise
+    /// Checks the leader before the first attempt, since its store is suspected. Otherwise
     /// each region that has left the store would lose a call with a short timeout, or a raw write.
     ///
     /// The store may well serve the request. So this waits only for a check that is likely to end
@@ -121,26 +124,23 @@ impl Attempts<'_> {
         let Some(check) = self.cluster.check_leader(self.io, region, store) else {
             return;
         };
+
         let now = call.now();
         let left = call.deadline().map_or(Duration::MAX, |it| it.since(now));
         let limit = CHECK_WAIT_MAX.min(left / 4);
         if let Some(expected) = check.expected_time.filter(|time| *time < limit) {
-            let end = now + limit.min(expected * 10 + CHECK_WAIT_MARGIN);
+            let end = now + limit.min(expected * CHECK_WAIT_FACTOR + CHECK_WAIT_MARGIN);
             self.state = LastAttempt::AwaitsCheck;
             let _ = until(self.io, Some(end), Why::Response, check.ended()).await;
             self.state = LastAttempt::Settled;
-            self.check_wait_ms = call
-                .now()
-                .since(now)
-                .as_millis()
-                .try_into()
-                .unwrap_or(u8::MAX);
+            let waited = call.now().since(now);
+            self.check_wait_ms = u8::try_from(waited.as_millis()).unwrap_or(u8::MAX);
         }
     }
 
     /// Backs off after a store has refused an attempt as busy. TiKV does that before it checks
-    /// whether it leads, so the backoff for a leader ends once another store leads. Returns `true` if
-    /// another store leads now.
+    /// whether it leads, so the backoff for a leader ends once another store leads. Returns `true`
+    /// if another store leads now.
     pub(super) async fn wait_for_busy_store(
         &mut self,
         call: &mut Call<'_>,
@@ -155,6 +155,7 @@ impl Attempts<'_> {
             && !call.options().reads.busy_threshold.is_zero()
             && !self.store(leader).estimated_wait(call.now()).is_zero();
         let is_leader_busy = busy_store == Some(self.store(leader).id()) && !is_expected;
+
         // A check may have found the new leader while the refusal was on its way.
         let has_moved = self
             .selector
@@ -164,6 +165,7 @@ impl Attempts<'_> {
             self.leave_replaced_region();
             return Ok(true);
         }
+
         let backoff = call.back_off(kind, cause);
         if !is_leader_busy {
             return backoff.await.map(|()| false);
@@ -254,7 +256,9 @@ impl Attempts<'_> {
     /// Whether the attempt might have had its response by now, had it not waited for a check.
     fn has_lost_time_to_check(&self) -> bool {
         let waited = Duration::from_millis(self.check_wait_ms.into());
-        self.is_at_suspect && self.sends == 1 && self.io.now().since(self.sent_at) < waited * 10
+        self.is_at_suspect
+            && self.sends == 1
+            && self.io.now().since(self.sent_at) < waited * LOST_TIME_FACTOR
     }
 
     /// Lets the next request go to the leader at once. Otherwise the checks themselves could make
@@ -265,6 +269,7 @@ impl Attempts<'_> {
         health.on(Signal::Served(self.access, now), now);
     }
 
+    /// Starts the checks of a route on which a response has not come in time.
     fn on_missed(&self, route: AttemptRoute) {
         if route.needs_leader {
             self.suspect_leader(self.store(route.index));
@@ -311,7 +316,7 @@ impl Attempts<'_> {
         let route = self.selector.current()?;
         let store = self.store(route.contacted);
         let address = store.meta().address.clone();
-        let mut is_recorded = false;
+        let mut is_miss_recorded = false;
         loop {
             let now = self.io.now();
             let is_unsent = request.is_connecting();
@@ -323,18 +328,17 @@ impl Attempts<'_> {
                     .ok()?;
                 continue;
             }
+
             let health = self.store(route.index).health();
             // A scan may be late at a healthy store.
             let is_unusual = is_unsent
                 || self.when_overdue != WhenOverdue::LeavesUnresponsive
                 || health.is_out_of_service();
-            if is_late
-                && is_unusual
-                && route.needs_leader
-                && !std::mem::replace(&mut is_recorded, true)
-            {
+            if is_late && is_unusual && route.needs_leader && !is_miss_recorded {
+                is_miss_recorded = true;
                 health.on(Signal::Missed(self.access, self.sent_at), now);
             }
+
             let facts = RouteFacts {
                 is_unsent,
                 is_outdated: store.meta().address != address
@@ -346,21 +350,24 @@ impl Attempts<'_> {
                 self.leave_replaced_region();
                 return Some(address);
             }
-            let (checked, ()) = join(self.next_check(route, is_late), async {
-                // The address of a deleted pod drops packets.
-                if is_unsent && self.cluster.claim_link_check(store, now) {
-                    let resolved = self.cluster.stores.resolve(self.io, vec![store.id()]);
-                    let _ = until(
-                        self.io,
-                        Some(now + BRIEF_PD_TIMEOUT),
-                        Why::Response,
-                        resolved,
-                    )
-                    .await;
+
+            let address_check = async {
+                if is_unsent {
+                    self.check_address(store, now).await;
                 }
-            })
-            .await;
+            };
+            let (checked, ()) = join(self.next_check(route, is_late), address_check).await;
             checked.ok()?;
+        }
+    }
+
+    /// Reloads the address of a store that does not accept a connection. The address of a deleted
+    /// pod drops packets, so no error would show that it has changed.
+    async fn check_address(&self, store: &Arc<StoreEntry>, now: Instant) {
+        if self.cluster.claim_link_check(store, now) {
+            let resolved = self.cluster.stores.resolve(self.io, vec![store.id()]);
+            let deadline = Some(now + BRIEF_PD_TIMEOUT);
+            let _ = until(self.io, deadline, Why::Response, resolved).await;
         }
     }
 
@@ -379,9 +386,13 @@ impl Attempts<'_> {
         // Other requests do not act on the result, and a test would only add load.
         let needs_test = self.acts_on_read_test(route)
             || (self.when_overdue == WhenOverdue::LeavesUnresponsive && self.has_new_leader(route));
-        let test = (is_late && needs_test).then(|| self.test_reads(route));
+        let test = if is_late && needs_test {
+            self.test_reads(route)
+        } else {
+            None
+        };
         let leader_check = self.next_leader_check(route);
-        let Some(test) = test.flatten() else {
+        let Some(test) = test else {
             return leader_check.await;
         };
         match select(pin!(leader_check), test).await {

@@ -59,13 +59,20 @@ impl Attempts<'_> {
         let mut request = call.resume(request, Rpc::new(&target.endpoint, command, deadline));
         let first = FirstAttempt::keep_open(self.options);
         let cause = target.contacted().failure(error);
+
         boxed(async move {
             let first_response = async {
                 let received = request.response().await.map_err(AttemptFailure::Transport);
                 let checked = received.and_then(|mut response| {
                     check_response(self.cluster, target, command, &mut response).map(|()| response)
                 });
-                let response = checked.map_err(|failure| first.on_failure(failure)).ok();
+                let response = match checked {
+                    Ok(response) => Some(response),
+                    Err(failure) => {
+                        first.on_failure(failure);
+                        None
+                    }
+                };
                 plant!(IgnoreFirstResponse => None, else response)
             };
             let resend = self.send_again(call, command.clone(), &first, cause);
@@ -81,6 +88,7 @@ impl Attempts<'_> {
                 }
                 Winner::Resend(outcome) => outcome,
             };
+
             self.may_be_applied |= first.is_open() || first.is_any_lost.load(Ordering::Relaxed);
             // The commit now waits for a lock, and may time out. That is a definite failure only if
             // the first store has refused its attempt by then.
@@ -135,16 +143,7 @@ impl Attempts<'_> {
         let mut options = self.options.clone();
         options.is_retry = true;
         let original = self.selector.region();
-        let prefix_len = self
-            .cluster
-            .regions
-            .codec()
-            .prefix()
-            .map_or(0, |it| it.len());
-        let keys = keys_of(&command).into_iter();
-        let keys: Vec<Key> = keys
-            .map(|key| key.slice(prefix_len.min(key.len())..).into())
-            .collect();
+        let keys = self.keys_without_prefix(&command);
         let can_serve = |region: &CachedRegion| {
             let is_same = region.id() == original.id() && region.range() == original.range();
             is_same || (!keys.is_empty() && keys.iter().all(|key| region.contains(key)))
@@ -152,6 +151,7 @@ impl Attempts<'_> {
         // The application may have chosen a region that does not hold the keys.
         let key = keys.first().filter(|key| original.contains(key));
         let lookup = LookupKey::At(key.unwrap_or(original.start()));
+
         loop {
             let region = self.cluster.regions.locate(call, lookup).await?;
             if !can_serve(&region) {
@@ -160,6 +160,7 @@ impl Attempts<'_> {
                     cause,
                 }));
             }
+
             let mut attempts = Attempts::new(self.cluster, call, &region, &command, &options);
             attempts.kept_open = self.kept_open + 1;
             let outcome = attempts.send_with_retries(call, &mut command).await;
@@ -174,6 +175,14 @@ impl Attempts<'_> {
                 outcome => return outcome,
             }
         }
+    }
+
+    /// As [`keys_of`], in the form that the region cache uses.
+    fn keys_without_prefix(&self, command: &Command) -> Vec<Key> {
+        let codec = self.cluster.regions.codec();
+        let prefix_len = codec.prefix().map_or(0, |prefix| prefix.len());
+        let strip = |key: &Bytes| key.slice(prefix_len.min(key.len())..).into();
+        keys_of(command).into_iter().map(strip).collect()
     }
 }
 
