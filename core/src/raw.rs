@@ -40,6 +40,12 @@ const LARGE_BATCH_BYTES: usize = 1 << 20;
 const DELETED_KEY_BYTES_MIN: usize = 6;
 /// The maximum number of rows in one scan request (client-go: `MaxRawKVScanLimit`).
 const PAGE_MAX: u32 = 10_240;
+/// The default number of requests in flight for one call.
+const CONCURRENCY: usize = 128;
+/// The same for scans, and for all calls if `stores.max_in_flight` is set.
+const LOW_CONCURRENCY: usize = 16;
+/// The default of [`requests_per_store`].
+const REQUESTS_PER_STORE: usize = 24;
 
 /// The result of a compare-and-swap or compare-and-delete.
 #[derive(Clone, PartialEq, Eq)]
@@ -148,10 +154,10 @@ impl RawWork {
     pub(crate) fn concurrency(self, config: &ProtocolConfig) -> usize {
         match (config.requests.raw_concurrency, self) {
             (0, RawWork::Keys | RawWork::WholeRegions) if config.stores.max_in_flight.is_none() => {
-                128
+                CONCURRENCY
             }
             // A response may be large, or a request may take a slot that other calls need.
-            (0, _) => 16,
+            (0, _) => LOW_CONCURRENCY,
             (set, _) => set,
         }
     }
@@ -161,9 +167,16 @@ impl RawWork {
 /// They queue for the store's few threads, ahead of the requests of other calls.
 pub(crate) fn requests_per_store(config: &ProtocolConfig) -> usize {
     match config.requests.raw_concurrency {
-        0 => 24,
+        0 => REQUESTS_PER_STORE,
         set => set,
     }
+}
+
+/// The rule by which keys are cut into batches.
+struct KeyBatching {
+    weight: fn(&Key) -> usize,
+    /// The weight at which a batch is full.
+    limit: usize,
 }
 
 /// The raw requests of one client.
@@ -240,12 +253,15 @@ impl Raw<'_> {
     /// Atomic writes are sent once: a retry after a lost response could overwrite a later
     /// compare-and-swap.
     fn write_options(&self) -> SendOptions {
-        SendOptions::new(match self.options.atomic {
-            true => RequestKind::WriteOnce,
-            false => RequestKind::Write,
+        SendOptions::new(if self.options.atomic {
+            RequestKind::WriteOnce
+        } else {
+            RequestKind::Write
         })
     }
 
+    /// The error of a write without a response. That of an atomic write is undetermined if the
+    /// write may have been executed.
     fn write_failed(&self, failed: Failed) -> Error {
         if !(self.options.atomic && failed.may_be_applied) {
             return failed.error;
@@ -309,6 +325,7 @@ impl Raw<'_> {
         let previous_value = previous.clone().map(Value::into_bytes).unwrap_or_default();
         let new_len = new.as_ref().map_or(0, |new| new.len());
         let _queued = self.admit(key.len() + previous_value.len() + new_len)?;
+
         // Development builds that predate `delete` write the value instead: send the current one.
         let value = new.as_ref().map_or(&previous_value, Value::as_bytes);
         let request = |_: &CachedRegion| kvrpcpb::RawCasRequest {
@@ -338,7 +355,7 @@ impl Raw<'_> {
         keys: &[Key],
     ) -> Result<Vec<Option<Bytes>>> {
         let found = Mutex::new(vec![None; keys.len()]);
-        let (weight, limit) = self.key_batches();
+        let KeyBatching { weight, limit } = self.key_batching();
         let work = KeyWork {
             items: keys,
             key: key_of,
@@ -354,7 +371,8 @@ impl Raw<'_> {
                 ..Default::default()
             },
             on_response: |_, response: kvrpcpb::RawBatchGetResponse| {
-                let (mut found, mut next) = (found.lock(), 0);
+                let mut found = found.lock();
+                let mut next = 0;
                 for pair in response.pairs {
                     if let Some(error) = pair.error {
                         return Err(KeyFailure::from(*error).into_error());
@@ -372,9 +390,9 @@ impl Raw<'_> {
 
     /// Writes many pairs. The last value of a key wins. Each region's part is applied separately.
     pub(crate) async fn batch_put(&self, call: &mut Call<'_>, pairs: Vec<Pair>) -> Result<()> {
-        pairs
-            .iter()
-            .try_for_each(|pair| check_key(call.config(), &pair.key))?;
+        for pair in &pairs {
+            check_key(call.config(), &pair.key)?;
+        }
         let by_key = pairs.into_iter().map(|pair| (pair.key.clone(), pair));
         let pairs: Vec<Pair> = by_key.collect::<BTreeMap<_, _>>().into_values().collect();
         let work = KeyWork {
@@ -398,9 +416,11 @@ impl Raw<'_> {
 
     /// Deletes many keys. Each region's part is applied separately.
     pub(crate) async fn batch_delete(&self, call: &mut Call<'_>, keys: Vec<Key>) -> Result<()> {
-        keys.iter()
-            .try_for_each(|key| check_key(call.config(), key))?;
-        let (keys, (mut weight, limit)) = (sorted_keys(keys), self.key_batches());
+        for key in &keys {
+            check_key(call.config(), key)?;
+        }
+        let keys = sorted_keys(keys);
+        let KeyBatching { mut weight, limit } = self.key_batching();
         if self.options.has_large_batches && self.cluster.regions.codec().keyspace().is_some() {
             weight = |key| key.len().max(DELETED_KEY_BYTES_MIN);
         }
@@ -422,11 +442,17 @@ impl Raw<'_> {
         done.map_err(|failed| self.write_failed(failed))
     }
 
-    /// The weight of a key, and the weight at which a batch of keys is full.
-    fn key_batches(&self) -> (fn(&Key) -> usize, usize) {
-        match self.options.has_large_batches {
-            true => (|key| key.len(), LARGE_BATCH_BYTES),
-            false => (|_| 1, BATCH_KEYS),
+    fn key_batching(&self) -> KeyBatching {
+        if self.options.has_large_batches {
+            KeyBatching {
+                weight: |key| key.len(),
+                limit: LARGE_BATCH_BYTES,
+            }
+        } else {
+            KeyBatching {
+                weight: |_| 1,
+                limit: BATCH_KEYS,
+            }
         }
     }
 
@@ -457,6 +483,7 @@ impl Raw<'_> {
         let Some(lookup) = cursor.lookup_key() else {
             return Ok(Page::owned(Vec::new()));
         };
+
         let limit = limit.min(PAGE_MAX);
         call.keep_rows_encoded();
         let request = |region: &CachedRegion| {
@@ -476,6 +503,7 @@ impl Raw<'_> {
         options.is_divisible = true;
         call.row_limit = cursor.row_limit;
         let (region, response) = send_to(self.cluster, call, lookup, &options, request).await?;
+
         let page = match response {
             Response::RawScanPage(rows) => Page::encoded(rows),
             response => {
@@ -495,10 +523,12 @@ impl Raw<'_> {
 
 /// Checks the key's length: TiKV rejects long keys with a message that names no setting.
 fn check_key(config: &ProtocolConfig, key: &Key) -> Result<()> {
-    let (size, limit) = (key.len(), config.requests.max_key_bytes);
-    match size > limit {
-        true => Err(Error::KeyTooLarge { size, limit }),
-        false => Ok(()),
+    let size = key.len();
+    let limit = config.requests.max_key_bytes;
+    if size > limit {
+        Err(Error::KeyTooLarge { size, limit })
+    } else {
+        Ok(())
     }
 }
 
@@ -534,8 +564,8 @@ pub(crate) fn whole_seconds(ttl: Duration) -> Result<u64> {
         let message = "the time to live is zero; for a value that never expires, use the call without `_with_ttl`";
         return Err(Error::invalid_argument(message));
     }
-    let begun = u64::from(ttl.subsec_nanos() > 0);
-    Ok(ttl.as_secs().saturating_add(begun))
+    let partial_second = u64::from(ttl.subsec_nanos() > 0);
+    Ok(ttl.as_secs().saturating_add(partial_second))
 }
 
 /// A value to be written.

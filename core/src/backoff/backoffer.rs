@@ -1,5 +1,6 @@
 //! The backoff state of one call: the time waited, the failures so far, and the final error.
 
+use std::cmp::Reverse;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,9 +80,10 @@ impl Backoffer {
     ///
     /// The deadline has passed.
     pub(crate) fn check(&self, now: Instant, last: Option<&Error>) -> Result<()> {
-        match self.is_past_deadline(now) {
-            false => Ok(()),
-            true => Err(self.deadline_exceeded(Why::Response, last.cloned())),
+        if self.is_past_deadline(now) {
+            Err(self.deadline_exceeded(Why::Response, last.cloned()))
+        } else {
+            Ok(())
         }
     }
 
@@ -109,17 +111,18 @@ impl Backoffer {
         if self.is_exhausted(kind) {
             return Err(self.exhausted(kind, cause));
         }
+
         self.remember(cause, now);
         let completed = self.completed[kind as usize];
         let mut delay = Duration::from_millis(draw_ms(kind, completed, self.lock_base_ms, random));
         if let Some(cap) = cap {
             delay = self.capped(delay, cap);
         }
-        if let Some((early_kind, end)) = self.history.as_ref().and_then(|it| it.first_early_end)
-            && early_kind == kind
-            && now < end
+        if let Some(early) = self.history.as_ref().and_then(|h| h.first_early_end)
+            && early.kind == kind
+            && now < early.planned_end
         {
-            delay = delay.min(end - now);
+            delay = delay.min(early.planned_end - now);
         }
         if let Some(deadline) = self.deadline {
             delay = delay.min(deadline - now);
@@ -144,7 +147,7 @@ impl Backoffer {
             self.short_caps = 0;
             return delay.min(cap);
         }
-        let least_ms = (1_u64 << self.short_caps.min(10)) / 2;
+        let least_ms = (1_u64 << self.short_caps.min(SHORT_CAP_DOUBLINGS_MAX)) / 2;
         self.short_caps = self.short_caps.saturating_add(1);
         delay.min(cap.max(Duration::from_millis(least_ms)))
     }
@@ -188,7 +191,7 @@ impl Backoffer {
     pub(crate) fn on_ended_early(&mut self, kind: BackoffKind, planned_end: Instant) {
         let history = self.history.get_or_insert_default();
         if history.first_early_end.is_none() {
-            history.first_early_end = Some((kind, planned_end));
+            history.first_early_end = Some(EarlyEnd { kind, planned_end });
             let completed = &mut self.completed[kind as usize];
             *completed = completed.saturating_sub(1);
         }
@@ -257,9 +260,10 @@ impl Backoffer {
     /// `end`.
     pub(crate) fn retries_until(&mut self, is_lock: bool, end: Instant) -> Instant {
         let history = self.history.get_or_insert_default();
-        match is_lock {
-            true => *history.lock_retries_until.get_or_insert(end),
-            false => *history.retries_until.get_or_insert(end),
+        if is_lock {
+            *history.lock_retries_until.get_or_insert(end)
+        } else {
+            *history.retries_until.get_or_insert(end)
         }
     }
 
@@ -303,18 +307,24 @@ impl Backoffer {
             .then(|| budget.saturating_sub(used.unwrap_or_default()))
     }
 
+    /// The charged kind with the most backoff time, and the first of several equal ones. `None`
+    /// unless the budget is used up, so that an excluded kind is reported at its own limit.
+    fn dominant_kind(&self) -> Option<BackoffKind> {
+        let history = self.history.as_deref()?;
+        let budget = Duration::from_millis(self.budget_ms.into());
+        if history.total - history.excluded < budget {
+            return None;
+        }
+        BackoffKind::ALL
+            .into_iter()
+            .filter(|kind| !is_excluded(*kind) && !self.waited_for(*kind).is_zero())
+            .min_by_key(|kind| Reverse(self.waited_for(*kind)))
+    }
+
+    /// The error of a call that gives up instead of a backoff of this kind.
     fn exhausted(&self, kind: BackoffKind, last: Error) -> Error {
         let history = self.history.as_deref();
-        // The excluded kind is reported only if its own limit was reached.
-        let budget = Duration::from_millis(self.budget_ms.into());
-        let is_budget_used = history.is_some_and(|h| h.total - h.excluded >= budget);
-        let dominant = BackoffKind::ALL
-            .into_iter()
-            .filter(|kind| is_budget_used && !is_excluded(*kind))
-            .map(|kind| (self.waited_for(kind), kind))
-            .filter(|(waited, _)| !waited.is_zero())
-            .reduce(|most, other| if other.0 > most.0 { other } else { most })
-            .map_or(kind, |(_, kind)| kind);
+        let dominant = self.dominant_kind().unwrap_or(kind);
         let lock = history.and_then(|history| history.lock.clone());
         if is_lock(dominant)
             && let Some(mut lock) = lock
@@ -349,7 +359,10 @@ impl Backoffer {
 /// Whether the deadline passed while connecting to an address to which connecting has just failed.
 /// The `earlier` error has the reason.
 fn was_cut_short(last: &Error, earlier: &Error) -> bool {
-    let (Error::Transport(last), Error::Transport(earlier)) = (last, earlier) else {
+    let Error::Transport(last) = last else {
+        return false;
+    };
+    let Error::Transport(earlier) = earlier else {
         return false;
     };
     matches!(
@@ -366,7 +379,9 @@ fn was_cut_short(last: &Error, earlier: &Error) -> bool {
 pub(super) struct BackoffHistory {
     /// For the callers that wait for this work.
     shared: Option<LastCause>,
+    /// The time of all backoffs.
     pub(super) total: Duration,
+    /// The part of `total` that is not charged to the budget.
     pub(super) excluded: Duration,
     failures: u32,
     /// The end of the retry timeout, which begins with the first failure.
@@ -375,13 +390,21 @@ pub(super) struct BackoffHistory {
     lock_retries_until: Option<Instant>,
     /// The times at which the last two backoffs would have ended without recoveries.
     scheduled_ends: [Instant; 2],
-    /// The kind and the planned end of the first backoff that a recovery has ended.
-    first_early_end: Option<(BackoffKind, Instant)>,
+    /// The first backoff that a recovery has ended.
+    first_early_end: Option<EarlyEnd>,
     /// The most recent failures, oldest first.
     causes: SmallVec<[Cause; CAUSES_KEPT]>,
     /// The last lock that was waited for.
     lock: Option<Box<Locked>>,
+    /// The backoff time of each kind.
     pub(super) kinds: [Duration; BackoffKind::COUNT],
+}
+
+/// A backoff that a recovery has ended.
+#[derive(Clone, Copy, Debug)]
+struct EarlyEnd {
+    kind: BackoffKind,
+    planned_end: Instant,
 }
 
 #[derive(Clone, Debug)]
@@ -399,6 +422,11 @@ impl BackoffHistory {
     }
 }
 
+/// A cap below this counts as short: see [`Backoffer::capped`].
 const SHORT_CAP_MS: u64 = 500;
+/// After this many short caps in a row, the raised cap has passed [`SHORT_CAP_MS`].
+const SHORT_CAP_DOUBLINGS_MAX: u8 = 10;
+/// The limit of the backoffs that are not charged to the budget, unless the budget is larger.
 pub(super) const EXCLUDED_MS_MAX: u32 = 600_000;
+/// The number of recent failures that an error lists.
 const CAUSES_KEPT: usize = 3;

@@ -3,11 +3,20 @@
 
 use crate::base::{BackoffKind, Random};
 
-/// The base and the cap of a kind in milliseconds, and its jitter. Delay n (from 0) is the base
-/// doubled n times, limited to the cap, and jittered.
-const fn spec(kind: BackoffKind) -> (u32, u32, KindJitter) {
+/// The most doublings of a first delay. More would overflow a 32-bit factor.
+pub(super) const DELAY_DOUBLINGS_MAX: u8 = 31;
+
+/// The delays of one kind. Delay n (from 0) is the base doubled n times, limited to the cap, and
+/// jittered.
+struct KindDelays {
+    base_ms: u32,
+    cap_ms: u32,
+    jitter: KindJitter,
+}
+
+const fn delays_of(kind: BackoffKind) -> KindDelays {
     use KindJitter::{Equal, None};
-    match kind {
+    let (base_ms, cap_ms, jitter) = match kind {
         BackoffKind::TikvRpc => (100, 2_000, Equal),
         BackoffKind::TiflashRpc => (100, 2_000, Equal),
         BackoffKind::TxnLock => (100, 3_000, Equal),
@@ -26,18 +35,26 @@ const fn spec(kind: BackoffKind) -> (u32, u32, KindJitter) {
         BackoffKind::CommitTsLag => (2, 500, None),
         BackoffKind::RegionNotInitialized => (2, 1_000, None),
         BackoffKind::IsWitness => (1_000, 10_000, Equal),
+    };
+    KindDelays {
+        base_ms,
+        cap_ms,
+        jitter,
     }
 }
 
 /// The delay after `completed` backoffs of the same kind, in milliseconds. `lock_base_ms` replaces
 /// the base of [`BackoffKind::TxnLockFast`].
 pub(crate) fn draw_ms(kind: BackoffKind, completed: u8, lock_base_ms: u16, random: &Random) -> u64 {
-    let (mut base_ms, cap_ms, jitter) = spec(kind);
-    if kind == BackoffKind::TxnLockFast {
-        base_ms = lock_base_ms.into();
-    }
-    let ms = (u64::from(base_ms) << completed.min(31)).min(u64::from(cap_ms));
-    match jitter {
+    let delays = delays_of(kind);
+    let base_ms = if kind == BackoffKind::TxnLockFast {
+        u64::from(lock_base_ms)
+    } else {
+        u64::from(delays.base_ms)
+    };
+    let doubled = base_ms << completed.min(DELAY_DOUBLINGS_MAX);
+    let ms = doubled.min(u64::from(delays.cap_ms));
+    match delays.jitter {
         KindJitter::None => ms,
         KindJitter::Equal => ms / 2 + random.below(ms / 2),
     }
@@ -46,8 +63,7 @@ pub(crate) fn draw_ms(kind: BackoffKind, completed: u8, lock_base_ms: u16, rando
 /// The first delay of a kind, in milliseconds. Of several deferred backoffs, the one with the
 /// largest is used.
 pub(crate) const fn base_ms(kind: BackoffKind) -> u32 {
-    let (base_ms, ..) = spec(kind);
-    base_ms
+    delays_of(kind).base_ms
 }
 
 /// Whether backoffs of this kind are not charged to the budget.

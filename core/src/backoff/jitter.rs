@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::delays::DELAY_DOUBLINGS_MAX;
 use crate::base::Random;
 
 /// The random part of the delays of [`Backoff::wait_between`](crate::Backoff::wait_between). It
@@ -48,7 +49,8 @@ impl Delays {
             let micros = u64::try_from(end.as_micros()).unwrap_or(u64::MAX);
             Duration::from_micros(random.below(micros))
         };
-        let doubled = self.first.saturating_mul(1 << self.completed.min(31));
+        let doublings = self.completed.min(DELAY_DOUBLINGS_MAX);
+        let doubled = self.first.saturating_mul(1 << doublings);
         let full = doubled.min(self.longest);
         self.completed = self.completed.saturating_add(1);
         self.previous = match jitter {

@@ -79,6 +79,7 @@ impl Recoveries {
             waker: None,
         };
         state.backoffs.insert(number, backoff);
+
         let mut has_recovered = false;
         for service in &services {
             let watch = self.watch(&mut state, *service, until);
@@ -125,8 +126,10 @@ impl Recoveries {
         };
         watch.served_at = Some(now);
         let waiting = std::mem::take(&mut watch.waiting);
-        let release = |number| state.release(number, now);
-        let wakers: Vec<Waker> = waiting.into_iter().filter_map(release).collect();
+        let mut wakers = Vec::new();
+        for number in waiting {
+            wakers.extend(state.release(number, now));
+        }
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }

@@ -96,9 +96,10 @@ fn backoff_error_type() {
     let blamed = dominant(error);
     let kinds = backoffer.history.as_ref().unwrap().kinds;
     let [by_probe, by_witness] = [MaxTsNotSynced, IsWitness].map(|kind| kinds[kind as usize]);
-    let longest = match by_probe > by_witness {
-        true => MaxTsNotSynced,
-        false => IsWitness,
+    let longest = if by_probe > by_witness {
+        MaxTsNotSynced
+    } else {
+        IsWitness
     };
     assert_eq!(blamed, longest);
 }
@@ -164,10 +165,8 @@ fn backoff_errors_keep() {
     assert_eq!((backoffer.failures(), backoffer.last_cause()), (0, None));
     let mut texts = Vec::new();
     for count in 1..=32 {
-        let (cause, now) = (
-            Error::protocol(format!("cause {count}")),
-            1_000 + u64::from(count),
-        );
+        let cause = Error::protocol(format!("cause {count}"));
+        let now = 1_000 + u64::from(count);
         texts.push(format!("at {now} ms: {cause}"));
         let delay = backoffer.next(RegionMiss, cause, None, Instant::from_millis(now), &RANDOM);
         backoffer.slept(RegionMiss, delay.unwrap());
@@ -185,7 +184,7 @@ fn backoff_errors_keep() {
 }
 
 #[test]
-fn a_store_that_stays_busy_is_the_reason_in_spite_of_other_short_pauses() {
+fn a_store_that_stays_busy_is_reported_despite_other_short_backoffs() {
     let mut backoffer = Backoffer::new(20_000, TWO);
     back_off(&mut backoffer, RegionMiss).unwrap();
     let error = (0..200).find_map(|_| back_off(&mut backoffer, TikvServerBusy).err());
@@ -193,7 +192,7 @@ fn a_store_that_stays_busy_is_the_reason_in_spite_of_other_short_pauses() {
 }
 
 #[test]
-fn pauses_double_up_to_their_cap() {
+fn delays_double_up_to_their_cap() {
     let mut backoffer = Backoffer::new(0, ONE);
     let mut ms = || back_off(&mut backoffer, RegionMiss).unwrap().as_millis();
     let delays: Vec<u128> = std::iter::repeat_with(&mut ms).take(11).collect();
@@ -212,7 +211,7 @@ fn pauses_double_up_to_their_cap() {
 }
 
 #[test]
-fn another_cluster_is_not_waited_for() {
+fn a_cluster_id_mismatch_fails_without_a_backoff() {
     let foreign = Error::ClusterIdMismatch {
         expected: 1,
         got: 2,
@@ -224,7 +223,7 @@ fn another_cluster_is_not_waited_for() {
 }
 
 #[test]
-fn a_deadline_trims_the_pause_and_says_what_was_waited_for() {
+fn a_deadline_shortens_the_backoff_and_its_error_names_the_kind() {
     let deadline = Instant::from_millis(30);
     let mut backoffer = Backoffer::new(0, ONE).with_deadline(Some(deadline));
     let delay = backoffer
@@ -242,7 +241,7 @@ fn a_deadline_trims_the_pause_and_says_what_was_waited_for() {
 }
 
 #[test]
-fn the_error_tells_the_last_causes() {
+fn the_error_of_an_exhausted_budget_lists_the_last_causes() {
     let mut backoffer = Backoffer::new(20, ONE);
     let error = (0..).find_map(|n: u32| {
         let cause = Error::protocol(format!("cause {n}"));
@@ -271,7 +270,7 @@ fn the_error_tells_the_last_causes() {
 }
 
 #[test]
-fn a_cap_by_a_clock_that_stands_still_is_not_asked_without_end() {
+fn the_delay_grows_after_several_short_caps_in_a_row() {
     let mut backoffer = Backoffer::new(0, ONE);
     let millis = Duration::from_millis;
     let lock = BackoffKind::TxnLock;
@@ -306,7 +305,7 @@ fn steps() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn a_budget_is_overshot_by_at_most_one_pause(
+    fn a_budget_is_exceeded_by_at_most_one_backoff(
         budget_ms in 1..60_000_u32,
         steps in vec(steps(), 1..200),
     ) {
@@ -344,7 +343,7 @@ proptest! {
 }
 
 #[test]
-fn a_lock_that_stays_is_named_with_how_long_was_waited() {
+fn a_lock_that_exhausts_the_budget_is_reported_with_the_waiting_time() {
     let mut backoffer = Backoffer::new(10, ONE);
     let wait = || back_off_for(&mut backoffer, TxnLockFast, locked(Duration::ZERO), None);
     let error = std::iter::repeat_with(wait).find_map(Result::err).unwrap();
@@ -384,7 +383,7 @@ fn no_request_starts_at_the_deadline() {
 }
 
 #[test]
-fn the_pauses_of_a_part_go_on_growing() {
+fn the_delays_of_a_forked_backoffer_keep_growing() {
     let mut backoffer = Backoffer::new(0, ONE);
     let first = back_off(&mut backoffer, RegionMiss).unwrap();
     assert_eq!(back_off(&mut backoffer.split(), RegionMiss), Ok(2 * first));
