@@ -77,9 +77,9 @@ pub(crate) struct Grouped {
 /// Ranges by region, as far as the regions are cached.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cover {
-    /// Cached, in order.
+    /// The cached regions, in order.
     pub(crate) regions: Vec<Arc<CachedRegion>>,
-    /// To be loaded, in order.
+    /// The ranges whose regions must be loaded, in order.
     pub(crate) holes: Vec<KeyRange>,
 }
 
@@ -166,6 +166,7 @@ impl RegionCache {
         if !current.iter().any(same_epoch) {
             old.invalidate(InvalidReason::EpochNotMatch, now);
         }
+
         let old_leader = old.peers()[old.leader_index()].peer;
         let mode = InsertMode {
             invalidate_old: true,
@@ -175,7 +176,11 @@ impl RegionCache {
         for mut data in current {
             data.leader = guess_leader(&data.meta, &old_leader, from_store);
             // Bucket versions are per region.
-            data.buckets = old.buckets().filter(|_| data.meta.id == old.id());
+            data.buckets = if data.meta.id == old.id() {
+                old.buckets()
+            } else {
+                None
+            };
             // A region that can't be built is loaded when it is needed.
             let inserted = self.load(data, stores, mode, now);
             if let Ok(Inserted::Added(region) | Inserted::Kept(region)) = inserted {
@@ -191,7 +196,8 @@ impl RegionCache {
         let mut grouped = Grouped::default();
         for (index, key) in keys.iter().enumerate() {
             let key = key.as_ref();
-            if let Some((_, indexes)) = grouped.groups.last_mut().filter(|(it, _)| it.contains(key))
+            if let Some((region, indexes)) = grouped.groups.last_mut()
+                && region.contains(key)
             {
                 indexes.end = index + 1;
                 continue;
@@ -224,6 +230,7 @@ impl RegionCache {
             },
             None => range.clone(),
         };
+
         while !rest.is_empty() {
             let page = self.page(&rest);
             let is_last = page.len() < PAGE;
@@ -234,9 +241,10 @@ impl RegionCache {
                 }
                 let part = region.range().intersect(&rest);
                 // A region that is due for a reload is used until then.
-                match region.is_valid(now) {
-                    true => cover.regions.push(region.clone()),
-                    false => push_hole(&mut cover.holes, part),
+                if region.is_valid(now) {
+                    cover.regions.push(region.clone());
+                } else {
+                    push_hole(&mut cover.holes, part);
                 }
                 match after(&rest, region.end()) {
                     Some(remaining) => rest = remaining,
@@ -268,7 +276,7 @@ impl RegionCache {
         let index = self.index.read();
         let mut found = Vec::new();
         for (scanned, region) in index.from(cursor).enumerate() {
-            if found.len() == limit || scanned == 8 * PAGE {
+            if found.len() == limit || scanned == LEADER_SCAN_MAX {
                 *cursor = region.start().clone();
                 return found;
             }
@@ -287,20 +295,22 @@ impl RegionCache {
         let index = self.index.read();
         let scanned: Vec<Arc<CachedRegion>> = index.from(cursor).take(limit).cloned().collect();
         drop(index);
-        let mut dead = Vec::new();
+
+        let mut expired = Vec::new();
         for region in &scanned {
             if region.is_expired(now) {
-                dead.push(region);
+                expired.push(region);
             } else {
-                age(region);
+                advance_reload(region);
             }
         }
-        if !dead.is_empty() {
+        if !expired.is_empty() {
             let mut index = self.index.write();
-            for region in dead {
+            for region in expired {
                 index.remove(region);
             }
         }
+
         match scanned.last() {
             Some(last) if scanned.len() == limit => last.start().next(),
             _ => Key::EMPTY,
@@ -321,15 +331,16 @@ fn to_lookup(found: Option<&Arc<CachedRegion>>, now: Instant) -> Lookup {
             None => MissReason::Expired,
         });
     }
-    match region.take_reload() {
-        true => Lookup::Reload(region.clone()),
-        false => Lookup::Hit(region.clone()),
+    if region.take_reload() {
+        Lookup::Reload(region.clone())
+    } else {
+        Lookup::Hit(region.clone())
     }
 }
 
 /// Moves a region one step towards its reload, so that a store's failure does not reload all its
 /// regions at once.
-fn age(region: &CachedRegion) {
+fn advance_reload(region: &CachedRegion) {
     if region.has_flag(Flag::DelayedReady) {
         return;
     }
@@ -340,9 +351,9 @@ fn age(region: &CachedRegion) {
     if region.has_flag(Flag::ExpireAfterTtl) {
         return;
     }
-    let doubtful =
+    let has_failed =
         |peer: &super::RegionPeer| peer.is_stale() || peer.store.liveness() != Liveness::Reachable;
-    if region.peers().iter().any(doubtful) {
+    if region.peers().iter().any(has_failed) {
         region.set_flag(Flag::ExpireAfterTtl);
     }
 }
@@ -382,3 +393,5 @@ fn guess_leader(
 pub(crate) const GC_REGIONS: usize = 50;
 /// The number of regions read under one hold of the lock.
 const PAGE: usize = 128;
+/// The most regions that one call of [`RegionCache::led_by`] scans.
+const LEADER_SCAN_MAX: usize = 8 * PAGE;

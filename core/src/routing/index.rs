@@ -128,10 +128,10 @@ impl RegionIndex {
         mode: InsertMode,
         now: Instant,
     ) -> Inserted {
-        let counts = |old: &CachedRegion| blocks_older_versions(old, mode, now);
+        let takes_precedence = |old: &CachedRegion| blocks_older_versions(old, mode, now);
         let same_id = self.by_id.get(&new.id()).cloned();
         if let Some(old) = &same_id {
-            if new.ver_id().is_behind(old.ver_id()) && counts(old) {
+            if new.ver_id().is_behind(old.ver_id()) && takes_precedence(old) {
                 return Inserted::Stale(new);
             }
             if old.ver_id() == new.ver_id() && !old.is_expired(now) && old.has_peers_of(&new) {
@@ -139,9 +139,11 @@ impl RegionIndex {
                 return Inserted::Kept(old.clone());
             }
         }
+
         let mut replaced: SmallVec<[Arc<CachedRegion>; 4]> = SmallVec::new();
         replaced.extend(self.overlapping(new.range()).cloned());
-        let is_newer = |old: &Arc<CachedRegion>| old.ver_id().ver > new.ver_id().ver && counts(old);
+        let is_newer =
+            |old: &Arc<CachedRegion>| old.ver_id().ver > new.ver_id().ver && takes_precedence(old);
         if replaced.iter().any(is_newer) {
             return Inserted::Stale(new);
         }
@@ -154,6 +156,7 @@ impl RegionIndex {
                 replaced.push(old.clone());
             }
         }
+
         for old in &replaced {
             self.remove(old);
             if mode.invalidate_old {
@@ -168,7 +171,7 @@ impl RegionIndex {
 
     /// Removes a region, unless another object has replaced it.
     pub(crate) fn remove(&mut self, region: &Arc<CachedRegion>) {
-        let same = |there: &Arc<CachedRegion>| Arc::ptr_eq(there, region);
+        let same = |cached: &Arc<CachedRegion>| Arc::ptr_eq(cached, region);
         if self.sorted.get(region.start()).is_some_and(same) {
             self.sorted.remove(region.start());
         }

@@ -54,21 +54,24 @@ pub(crate) fn adjoin<'a>(
     range: &KeyRange,
     regions: impl IntoIterator<Item = &'a KeyRange>,
 ) -> bool {
-    let mut reached: Option<Option<&Key>> = None;
+    let mut previous: Option<&KeyRange> = None;
     for region in regions {
-        let follows = match reached {
+        let follows = match previous {
             None => region.contains(range.start()),
-            Some(reached) => reached == Some(region.start()),
+            Some(previous) => previous.end() == Some(region.start()),
         };
         if !follows {
             return false;
         }
-        reached = Some(region.end());
+        previous = Some(region);
     }
-    match reached {
-        None => range.is_empty(),
-        Some(None) => true,
-        Some(Some(reached)) => range.end().is_some_and(|end| end <= reached),
+
+    let Some(last) = previous else {
+        return range.is_empty();
+    };
+    match last.end() {
+        None => true,
+        Some(last_end) => range.end().is_some_and(|end| end <= last_end),
     }
 }
 
@@ -81,30 +84,30 @@ pub(crate) fn merge(
 ) -> Vec<Arc<CachedRegion>> {
     let mut merged: Vec<Arc<CachedRegion>> = Vec::with_capacity(cached.len() + loaded.len());
     let mut cached = cached.into_iter().peekable();
-    let mut reached: Option<Arc<CachedRegion>> = None;
+    let mut last_loaded: Option<Arc<CachedRegion>> = None;
     for next in loaded {
         // No cached region fits between two adjacent loaded ones.
-        let adjoins = reached
+        let adjoins = last_loaded
             .as_ref()
-            .is_some_and(|r| r.end().is_none_or(|e| next.start() <= e));
+            .is_some_and(|last| last.end().is_none_or(|end| next.start() <= end));
         while !adjoins && let Some(region) = cached.next_if(|region| region.start() < next.start())
         {
-            if !is_covered(&region, reached.as_deref()) {
+            if !is_covered(&region, last_loaded.as_deref()) {
                 merged.push(region);
             }
         }
-        reached = Some(next.clone());
+        last_loaded = Some(next.clone());
         merged.push(next);
     }
-    merged.extend(cached.filter(|region| !is_covered(region, reached.as_deref())));
+    merged.extend(cached.filter(|region| !is_covered(region, last_loaded.as_deref())));
     merged
 }
 
-fn is_covered(region: &CachedRegion, reached: Option<&CachedRegion>) -> bool {
-    reached.is_some_and(|reached| match (region.end(), reached.end()) {
+fn is_covered(region: &CachedRegion, last_loaded: Option<&CachedRegion>) -> bool {
+    last_loaded.is_some_and(|last_loaded| match (region.end(), last_loaded.end()) {
         (_, None) => true,
         (None, Some(_)) => false,
-        (Some(end), Some(reached)) => end <= reached,
+        (Some(end), Some(loaded_end)) => end <= loaded_end,
     })
 }
 

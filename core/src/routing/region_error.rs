@@ -129,7 +129,8 @@ impl RegionError {
         }
         if let Some(error) = error.key_not_in_region {
             // TiKV's message has the keys as they are stored.
-            let (key, region) = (Key::from(error.key), error.region_id);
+            let key = Key::from(error.key);
+            let region = error.region_id;
             let range = KeyRange::from_wire(error.start_key, error.end_key);
             let message = format!("key {key} is not in {range:?}, the range of region {region}");
             return RegionError::KeyNotInRegion {
@@ -141,8 +142,10 @@ impl RegionError {
             return RegionError::EpochNotMatch { current };
         }
         if let Some(buckets) = error.bucket_version_not_match {
-            let (version, keys) = (buckets.version, buckets.keys);
-            return RegionError::BucketVersionNotMatch { version, keys };
+            return RegionError::BucketVersionNotMatch {
+                version: buckets.version,
+                keys: buckets.keys,
+            };
         }
         if let Some(busy) = error.server_is_busy {
             if ServerText::IncompatibleProtocol.is_in(&busy.reason) {
@@ -184,8 +187,10 @@ impl RegionError {
             return RegionError::DeadlineExceeded { message };
         }
         if let Some(peers) = error.mismatch_peer_id {
-            let (requested, actual) = (peers.request_peer_id, peers.store_peer_id);
-            return RegionError::MismatchPeerId { requested, actual };
+            return RegionError::MismatchPeerId {
+                requested: peers.request_peer_id,
+                actual: peers.store_peer_id,
+            };
         }
         if ServerText::InvalidMaxTs.is_in(&message) {
             return RegionError::InvalidMaxTsUpdate { message };
@@ -236,8 +241,10 @@ impl RegionError {
     /// The backoff before the caller locates the region again. `None` if the error named the
     /// current regions, and they are cached. (client-go: `MayBackoffForRegionError`)
     pub(crate) fn relocation_backoff(&self, has_new_regions: bool) -> Option<BackoffKind> {
+        if has_new_regions {
+            return None;
+        }
         Some(match self {
-            _ if has_new_regions => return None,
             RegionError::IsWitness => BackoffKind::IsWitness,
             RegionError::RecoveryInProgress => BackoffKind::RegionRecoveryInProgress,
             _ => BackoffKind::RegionMiss,
@@ -559,10 +566,10 @@ fn follow(hint: Hint) -> RegionVerdict {
 
 fn epoch_not_match(current: &[metapb::Region], cached: RegionVerId) -> RegionVerdict {
     plant!(IgnoreEpochChange => verdict(Backoff(BackoffKind::RegionMiss), &[]));
+    if is_not_newer(current, cached) {
+        return verdict(Backoff(BackoffKind::RegionMiss), &[]);
+    }
     let effect = match current {
-        _ if is_not_newer(current, cached) => {
-            return verdict(Backoff(BackoffKind::RegionMiss), &[]);
-        }
         [] => Effect::Invalidate(InvalidReason::EpochNotMatch),
         _ => Effect::InsertRegions,
     };
@@ -573,27 +580,30 @@ fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> R
     if is_deadline && route.has_attempt_timeout {
         return too_slow();
     }
+
     let mut effects = SmallVec::new();
-    let mut avoids = false;
+    let mut avoids_busy_replica = false;
     match estimated_wait {
         Some(wait) => {
             effects.push(Effect::EstimatedWait(wait));
-            avoids = route.has_busy_threshold;
-            if avoids && route.is_batched {
+            avoids_busy_replica = route.has_busy_threshold;
+            if avoids_busy_replica && route.is_batched {
                 return verdict(Relocate, &effects);
             }
         }
         None => effects.push(Effect::MarkSlow),
     }
+
     // A leader that is known to be busy is skipped, so the request does not wait for it.
-    let waits_for_leader = route.can_retry_leader && !(avoids && route.on_leader);
-    if avoids || !waits_for_leader {
+    let waits_for_leader = route.can_retry_leader && !(avoids_busy_replica && route.on_leader);
+    if avoids_busy_replica || !waits_for_leader {
         effects.push(Effect::Flag(ReplicaFlag::ServerBusy));
     }
     let kind = BackoffKind::TikvServerBusy;
-    let then = match waits_for_leader {
-        true => Backoff(kind),
-        false => Postpone(kind),
+    let then = if waits_for_leader {
+        Backoff(kind)
+    } else {
+        Postpone(kind)
     };
     RegionVerdict { then, effects }
 }
@@ -608,9 +618,10 @@ fn too_slow() -> RegionVerdict {
 fn fast_retry(route: &Route, flag: Option<ReplicaFlag>) -> RegionVerdict {
     let mut effects = SmallVec::from_slice(&[Effect::CountFastRetry]);
     effects.extend(flag.map(Effect::Flag));
-    let then = match route.is_repeated {
-        true => Backoff(BackoffKind::RegionMiss),
-        false => Retry,
+    let then = if route.is_repeated {
+        Backoff(BackoffKind::RegionMiss)
+    } else {
+        Retry
     };
     RegionVerdict { then, effects }
 }

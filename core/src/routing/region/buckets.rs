@@ -25,9 +25,12 @@ impl Buckets {
     pub(crate) fn exceed(&self, region: &KeyRange) -> bool {
         let is_outside = |key: &Key| !region.contains(key) && Some(key) != region.end();
         // An empty last key stands for no upper bound.
-        let is_unbounded = matches!(&self.keys[..], [_, .., last] if last.is_empty());
-        let bounds = &self.keys[..self.keys.len() - usize::from(is_unbounded)];
-        bounds.iter().any(is_outside) || (is_unbounded && region.end().is_some())
+        match &self.keys[..] {
+            [bounds @ .., last] if last.is_empty() && !bounds.is_empty() => {
+                bounds.iter().any(is_outside) || region.end().is_some()
+            }
+            bounds => bounds.iter().any(is_outside),
+        }
     }
 
     /// The buckets of `region`, which they cover without a gap. Boundaries outside it are ignored.
@@ -70,7 +73,7 @@ mod tests {
             ("a-", "f ", "a-f f-"),
             ("f-m", " ", "f-m"),
             ("-", "a z", "-a a-z z-"),
-            // What an honest store does not send.
+            // Invalid boundaries, which a store should not send.
             ("a-z", "m f m", "a-m m-z"),
             ("a-z", "a", "a-z"),
         ] {

@@ -87,17 +87,22 @@ impl CachedRegion {
         }
         let usable = Usable::among(&data, stores);
         if usable.tikv.is_empty() {
-            return Err(match usable.unresolved.is_empty() {
-                true => BuildError::NoAvailablePeers(ver_id.id),
-                false => BuildError::Unresolved {
+            return Err(if usable.unresolved.is_empty() {
+                BuildError::NoAvailablePeers(ver_id.id)
+            } else {
+                BuildError::Unresolved {
                     region: ver_id.id,
                     stores: usable.unresolved,
-                },
+                }
             });
         }
-        let leader = data
-            .known_leader()
-            .and_then(|leader| usable.tikv.iter().position(|own| same(&own.peer, leader)));
+
+        let leader = data.known_leader().and_then(|leader| {
+            usable
+                .tikv
+                .iter()
+                .position(|own| is_same_peer(&own.peer, leader))
+        });
         let mut flags = 0;
         if !data.down.is_empty() || !usable.unresolved.is_empty() {
             flags |= Flag::ExpireAfterTtl as u8;
@@ -105,6 +110,7 @@ impl CachedRegion {
         if leader.is_none() {
             flags |= Flag::Leaderless as u8;
         }
+
         let range = in_one_buffer(&data.range);
         Ok(Arc::new(CachedRegion {
             expires: AtomicU64::new(ttl.fresh(ver_id.id, now).as_nanos()),
@@ -136,9 +142,11 @@ impl Usable {
     fn among(data: &RegionData, stores: &StoreTable) -> Self {
         let mut usable = Usable::default();
         for peer in &data.meta.peers {
-            let is_down = data.down.iter().any(|down| same(down, peer));
-            let leads = data.known_leader().is_some_and(|leader| same(leader, peer));
-            if is_down || peer.is_witness && !leads {
+            let is_down = data.down.iter().any(|down| is_same_peer(down, peer));
+            let leads = data
+                .known_leader()
+                .is_some_and(|leader| is_same_peer(leader, peer));
+            if is_down || (peer.is_witness && !leads) {
                 continue;
             }
             let store = stores.get_or_add(peer.store_id);
@@ -155,8 +163,8 @@ impl Usable {
     }
 }
 
-/// A peer is the same only on the same store.
-pub(super) fn same(a: &metapb::Peer, b: &metapb::Peer) -> bool {
+/// Whether both the peer id and the store id match.
+pub(super) fn is_same_peer(a: &metapb::Peer, b: &metapb::Peer) -> bool {
     a.id == b.id && a.store_id == b.store_id
 }
 

@@ -108,12 +108,12 @@ impl RegionPeer {
         self.epoch.load(Acquire)
     }
 
-    /// Whether the store has failed since.
+    /// Whether the store has failed since this peer was last known to be good.
     pub(crate) fn is_stale(&self) -> bool {
         self.epoch() != self.store.fail_epoch()
     }
 
-    fn trust(&self) {
+    fn refresh_epoch(&self) {
         self.epoch.store(self.store.fail_epoch(), Release);
     }
 }
@@ -256,7 +256,7 @@ impl CachedRegion {
     pub(crate) fn index_of(&self, peer: &metapb::Peer) -> Option<usize> {
         self.peers
             .iter()
-            .position(|own| build::same(&own.peer, peer))
+            .position(|own| build::is_same_peer(&own.peer, peer))
     }
 
     /// Makes the peer at `index` the leader. If that is a change, its store epoch is refreshed.
@@ -266,7 +266,7 @@ impl CachedRegion {
             return;
         };
         if self.leader_index() != index {
-            peer.trust();
+            peer.refresh_epoch();
             self.leader.store(index as u32, Release);
         }
         self.clear_flag(Flag::Leaderless);
@@ -385,11 +385,12 @@ impl CachedRegion {
             }
         }
         for peer in &self.peers {
-            peer.trust();
+            peer.refresh_epoch();
         }
         if let Some(buckets) = newer.buckets() {
             self.update_buckets(buckets);
         }
+
         let leaderless = self.flags.load(Acquire) & Flag::Leaderless as u8;
         let newer_flags = newer.flags.load(Acquire) & !(Flag::Leaderless as u8);
         self.flags.store(newer_flags | leaderless, Release);
@@ -411,7 +412,7 @@ pub(crate) enum Flag {
     DelayedReady = 4,
     /// PD knew no leader.
     Leaderless = 8,
-    /// It lacks a replica that reads prefer, and is in the next round of the search for one.
+    /// The region lacks a replica that reads prefer. The next search for such replicas includes it.
     LacksReplica = 16,
 }
 
@@ -454,17 +455,20 @@ impl ShortKey {
     }
 }
 
-/// Spreads a number over all bits.
+/// Hashes a number with the finalizer of SplitMix64.
 fn mix(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     x ^ (x >> 31)
 }
 
-/// Before every time, so an invalid region is an expired one.
+/// The expiry of an invalid region: the earliest time, so that it also counts as expired.
 const INVALID: u64 = 0;
 const REASON_NONE: u8 = 0;
 const NO_PROXY: u32 = u32::MAX;
+/// The number of bytes that a [`ShortKey`] stores.
 const SHORT_LEN: usize = 23;
+/// The `len` of a [`ShortKey`] whose key has at least this many bytes.
 const LONG: u8 = 254;
+/// The `len` of a [`ShortKey`] for the end of all keys.
 const UNBOUNDED: u8 = 255;

@@ -141,9 +141,10 @@ impl StoreEntry {
 
     /// As [`endpoint`](Self::endpoint), without a lock or a clone unless the store has moved.
     pub(crate) fn borrow_endpoint(&self) -> Option<Cow<'_, Arc<Endpoint>>> {
-        match self.has_moved.load(Ordering::Acquire) {
-            false => self.first_endpoint.get().map(Cow::Borrowed),
-            true => self.endpoint().map(Cow::Owned),
+        if self.has_moved.load(Ordering::Acquire) {
+            self.endpoint().map(Cow::Owned)
+        } else {
+            self.first_endpoint.get().map(Cow::Borrowed)
         }
     }
 
@@ -235,14 +236,20 @@ impl StoreEntry {
     /// within `gap`.
     pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<DueProbe> {
         plant!(LostStoreUnwatched => None);
-        self.health
-            .claim_probe(now, gap)
-            .filter(|_| !self.is_removed())
+        let probe = self.health.claim_probe(now, gap)?;
+        if self.is_removed() {
+            return None;
+        }
+        Some(probe)
     }
 
     /// The time since which the store is unresponsive or lost; `None` also if it is removed.
     pub(crate) fn watched_since(&self) -> Option<Instant> {
-        self.health.watched_since().filter(|_| !self.is_removed())
+        let since = self.health.watched_since()?;
+        if self.is_removed() {
+            return None;
+        }
+        Some(since)
     }
 
     fn is_removed(&self) -> bool {
@@ -297,9 +304,12 @@ impl StoreEntry {
     ///
     /// [`Error::TooManyRequests`]: there are `limit` already.
     pub(crate) fn count_in_flight(&self, limit: NonZeroU32) -> Result<Counted> {
-        let (store, limit) = (self.id, limit.get());
+        let limit = limit.get();
         let counted = self.in_flight.try_increment(limit as usize);
-        counted.ok_or(Error::TooManyRequests { store, limit })
+        counted.ok_or(Error::TooManyRequests {
+            store: self.id,
+            limit,
+        })
     }
 
     /// The slots that all change feeds share. Other calls fail if they find no slot, so three
@@ -338,6 +348,7 @@ impl StoreEntry {
         if meta.address.is_empty() {
             return;
         }
+
         let before = record.state;
         record.state = ResolveState::Resolved;
         if before == ResolveState::Tombstone {
@@ -347,13 +358,21 @@ impl StoreEntry {
         if *record.meta == meta && before != ResolveState::Tombstone {
             return;
         }
+
         let is_safe = has_safe_latest_reads(&meta.version);
         self.has_safe_latest_reads.store(is_safe, Ordering::Release);
+        self.update_endpoint(&mut record, &meta);
+        record.meta = Arc::new(meta);
+    }
+
+    /// Replaces the endpoint if `meta` has another address or engine, and updates its zone.
+    fn update_endpoint(&self, record: &mut StoreRecord, meta: &StoreMeta) {
         if record.meta.address != meta.address
             || record.meta.engine != meta.engine
             || record.endpoint.is_none()
         {
-            let (address, health) = (meta.address.clone(), self.health.clone());
+            let address = meta.address.clone();
+            let health = self.health.clone();
             let endpoint =
                 Endpoint::with_health(self.id, address, health, meta.engine == Engine::Tikv);
             if self.first_endpoint.set(endpoint.clone()).is_err() {
@@ -365,7 +384,6 @@ impl StoreEntry {
             let zone = meta.labels.iter().find(|label| &*label.key == "zone");
             endpoint.set_zone(zone.map(|label| label.value.clone()));
         }
-        record.meta = Arc::new(meta);
     }
 
     fn mark_tombstone(&self, record: &mut StoreRecord) {
@@ -439,7 +457,7 @@ pub(crate) struct StoreTable {
 struct Updates {
     /// Whether PD has listed all stores recently.
     is_listed: bool,
-    /// Whether it has done so earlier, but not recently.
+    /// Whether PD's last list of all stores is too old to rely on.
     is_outdated: bool,
 }
 
@@ -480,9 +498,11 @@ impl StoreTable {
     fn apply(&self, id: u64, found: Option<&metapb::Store>) {
         let alive = found.filter(|store| store.state() != metapb::StoreState::Tombstone);
         let meta = alive.map(StoreMeta::from_pd);
-        // First, so that no request can reach the store with a feature that it lacks.
+        // Record the missing features before the address, so that no request can reach the store
+        // with a feature that it lacks.
         self.missing
             .add(meta.iter().map(|meta| meta.missing).collect());
+
         let entry = self.get_or_add(id);
         if let Some(store) = alive {
             let nanos = u64::try_from(store.last_heartbeat).unwrap_or(0);
@@ -503,7 +523,10 @@ impl StoreTable {
     /// Assumes, until the next list, that a store of any version may have joined.
     pub(crate) fn mark_outdated(&self) {
         let mut updates = self.updates.lock();
-        updates.is_outdated |= std::mem::take(&mut updates.is_listed);
+        if updates.is_listed {
+            updates.is_listed = false;
+            updates.is_outdated = true;
+        }
         self.recompute_missing(&updates);
     }
 
@@ -514,11 +537,14 @@ impl StoreTable {
     /// Relies on an outdated list again, as a client does whenever PD fails to list the stores.
     pub(crate) fn accept_outdated(&self) {
         let mut updates = self.updates.lock();
-        updates.is_listed |= std::mem::take(&mut updates.is_outdated);
+        if updates.is_outdated {
+            updates.is_outdated = false;
+            updates.is_listed = true;
+        }
         self.recompute_missing(&updates);
     }
 
-    /// The features that a store lacks. Until PD has listed the stores, all that one may lack.
+    /// The features that any store lacks: all optional ones until PD has listed the stores.
     pub(crate) fn missing(&self) -> Missing {
         self.missing.load()
     }
@@ -543,9 +569,11 @@ impl StoreTable {
             }
             self.apply(store.id, Some(store));
         }
-        (updates.is_listed, updates.is_outdated) = (true, false);
+        updates.is_listed = true;
+        updates.is_outdated = false;
         self.recompute_missing(&updates);
         drop(updates);
+
         let listed: BTreeSet<u64> = listed.iter().map(|store| store.id).collect();
         self.stores
             .read()

@@ -92,7 +92,7 @@ fn the_responses_of_pd_decide_the_state_of_a_store() {
 }
 
 #[test]
-fn a_new_address_is_seen_by_whoever_holds_the_store() {
+fn a_new_address_updates_the_existing_store_entry() {
     let stores = StoreTable::new();
     stores.resolve(1, Some(&pd_store(1, "a", &[("zone", "z1")])));
     let held = stores.get(1).unwrap();
@@ -120,7 +120,7 @@ fn a_store_must_have_all_wanted_labels() {
 }
 
 #[test]
-fn labels_tell_the_kind_of_a_store() {
+fn the_engine_label_determines_the_engine_of_a_store() {
     for (labels, kind) in [
         (vec![], Engine::Tikv),
         (vec![("zone", "tiflash")], Engine::Tikv),
@@ -138,7 +138,7 @@ fn labels_tell_the_kind_of_a_store() {
 }
 
 #[test]
-fn a_listing_adds_updates_revives_and_notes_who_is_missing() {
+fn a_store_list_updates_the_table_and_returns_the_unlisted_stores() {
     let stores = StoreTable::new();
     stores.update(&[pd_store(1, "a", &[]), pd_store(2, "b", &[]), tombstone(9)]);
     assert!(stores.get(9).is_none());
@@ -159,7 +159,7 @@ fn a_listing_adds_updates_revives_and_notes_who_is_missing() {
 }
 
 #[test]
-fn failures_at_one_time_count_once() {
+fn failures_at_the_same_fail_epoch_count_once() {
     let stores = StoreTable::new();
     stores.resolve(1, Some(&pd_store(1, "a", &[])));
     let store = stores.get(1).unwrap();
@@ -171,7 +171,7 @@ fn failures_at_one_time_count_once() {
 }
 
 #[test]
-fn one_caller_watches_for_the_return_of_a_lost_store() {
+fn probes_report_the_start_and_the_end_of_an_outage_once() {
     let store = StoreEntry::new(1);
     let probe = |found| store.on_probed(found, NOW);
     let lost = || Probed::Lost(store.timeout_error());
@@ -190,8 +190,9 @@ fn one_caller_watches_for_the_return_of_a_lost_store() {
 }
 
 #[test]
-fn one_caller_probes_a_lost_store_in_each_gap() {
-    let (store, gap) = (StoreEntry::new(1), Duration::from_secs(1));
+fn an_unreachable_store_is_probed_once_per_interval() {
+    let store = StoreEntry::new(1);
+    let gap = Duration::from_secs(1);
     let claim = |at| Some(store.claim_probe(at, gap)?.number);
     assert_eq!(claim(NOW + gap), None);
     store.on_probed(Liveness::Unreachable, NOW);
@@ -200,7 +201,7 @@ fn one_caller_probes_a_lost_store_in_each_gap() {
 }
 
 #[test]
-fn an_estimated_wait_runs_off() {
+fn an_estimated_wait_decreases_to_zero_over_time() {
     let store = StoreEntry::new(1);
     assert_eq!(store.estimated_wait(NOW), Duration::ZERO);
     store.set_estimated_wait(Duration::from_millis(30), NOW);
@@ -214,7 +215,8 @@ fn an_estimated_wait_runs_off() {
 
 #[test]
 fn a_store_that_returns_from_tombstone_is_reachable() {
-    let (stores, up) = (StoreTable::new(), pd_store(1, "a", &[]));
+    let stores = StoreTable::new();
+    let up = pd_store(1, "a", &[]);
     stores.resolve(1, Some(&up));
     let store = stores.get_or_add(1);
     store.on_probed(Liveness::Unreachable, NOW);

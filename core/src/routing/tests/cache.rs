@@ -91,7 +91,7 @@ fn contains_by_end() {
 }
 
 #[test]
-fn long_ends_that_begin_alike_are_told_apart() {
+fn an_end_key_longer_than_its_inline_prefix_is_compared_in_full() {
     let stores = stores();
     let end = "0123456789012345678901234567890123456789";
     let region = build(data(1, "0", end, 1, 1), &stores);
@@ -137,7 +137,7 @@ fn keys_in_a_hole_are_missing() {
 }
 
 #[test]
-fn use_prolongs_the_term() {
+fn a_lookup_renews_the_ttl() {
     let f = Fixture::cut(&["", ""]);
     for ms in [9_000, 18_000, 27_000] {
         assert_eq!(f.hit("a", ms), Some(1));
@@ -146,7 +146,7 @@ fn use_prolongs_the_term() {
 }
 
 #[test]
-fn terms_begun_together_do_not_end_together() {
+fn regions_loaded_together_expire_at_different_times() {
     let ttl = RegionTtl {
         jitter_ms: 5_000,
         ..TTL
@@ -191,7 +191,7 @@ fn an_invalid_region_stays_out_of_use_until_it_is_replaced() {
 }
 
 #[test]
-fn of_many_callers_one_reloads() {
+fn only_the_first_lookup_starts_a_due_reload() {
     let f = Fixture::cut(&["", ""]);
     let region = f.region(1);
     region.set_flag(Flag::DelayedReady);
@@ -217,7 +217,7 @@ fn an_older_epoch_does_not_replace_the_cached_one() {
 }
 
 #[test]
-fn a_newer_neighbour_in_the_way_makes_a_region_stale() {
+fn a_region_that_overlaps_a_newer_one_is_stale() {
     let f = Fixture::new();
     f.load(data(1, "", "g", 1, 3), REPLACE, 0);
     f.load(data(2, "g", "", 1, 3), REPLACE, 0);
@@ -247,7 +247,7 @@ fn a_loaded_region_removes_those_that_it_overlaps_in_part() {
 }
 
 #[test]
-fn loads_of_many_regions_leave_requests_under_way_alone() {
+fn a_batch_load_does_not_invalidate_the_region_that_it_replaces() {
     let f = Fixture::cut(&["", ""]);
     let old = f.region(1);
     f.load(data(1, "", "", 1, 2), KEEP, 0);
@@ -258,7 +258,7 @@ fn loads_of_many_regions_leave_requests_under_way_alone() {
 }
 
 #[test]
-fn an_id_that_moved_leaves_its_old_range() {
+fn a_region_with_a_new_range_is_removed_from_its_old_range() {
     let f = Fixture::cut(&["", "g", ""]);
     f.load(data(1, "g", "", 1, 5), REPLACE, 0);
     assert_eq!(f.cache.len(), 1);
@@ -266,7 +266,7 @@ fn an_id_that_moved_leaves_its_old_range() {
 }
 
 #[test]
-fn the_same_region_again_keeps_the_object() {
+fn reloading_the_same_epoch_updates_the_cached_entry() {
     let f = Fixture::cut(&["", ""]);
     let old = f.region(1);
     old.set_flag(Flag::DelayedPending);
@@ -286,7 +286,7 @@ fn the_same_region_again_keeps_the_object() {
 }
 
 #[test]
-fn the_same_region_with_other_peers_is_another_object() {
+fn reloading_a_region_with_other_peers_replaces_the_cached_entry() {
     let f = Fixture::cut(&["", ""]);
     let old = f.region(1);
     let mut without_third = data(1, "", "", 1, 1);
@@ -299,7 +299,7 @@ fn the_same_region_with_other_peers_is_another_object() {
 }
 
 #[test]
-fn pd_leader_is_believed_over_what_has_been_invalid_for_two_seconds() {
+fn an_older_epoch_from_the_pd_leader_replaces_a_region_invalid_for_two_seconds() {
     let f = Fixture::cut(&["", "g", ""]);
     f.load(data(1, "", "g", 1, 5), REPLACE, 0);
     f.region(1).invalidate(InvalidReason::Other, at(100));
@@ -309,7 +309,7 @@ fn pd_leader_is_believed_over_what_has_been_invalid_for_two_seconds() {
 }
 
 #[test]
-fn region_epoch_not_match_brings_the_parts() {
+fn an_epoch_mismatch_caches_the_current_regions() {
     let f = Fixture::cut(&["", ""]);
     let old = f.region(1);
     old.switch_leader(1);
@@ -326,7 +326,7 @@ fn region_epoch_not_match_brings_the_parts() {
     let relocated = f.cache.on_epoch_not_match(&old, parts, 3, &f.stores, at(0));
     assert_eq!(relocated.len(), 3);
     assert_eq!(old.invalid_reason(), Some(InvalidReason::EpochNotMatch));
-    // The peer that led goes on to lead, also in the part beside it.
+    // The old leader's store is kept as the leader of each part that has a peer there.
     assert_eq!(f.region(1).leader_index(), 1);
     assert_eq!(
         f.region(3).peers()[f.region(3).leader_index()]
@@ -360,9 +360,9 @@ fn a_new_tiflash_peer_that_reports_an_epoch_does_not_lead() {
 fn regions_that_no_request_can_use_are_refused() {
     let stores = stores();
     let build = |data| CachedRegion::build(data, &stores, TTL, at(0)).map(|region| region.id());
-    let mut nobody = data(1, "", "", 1, 1);
-    nobody.meta.peers.clear();
-    assert_eq!(build(nobody), Err(BuildError::NoPeers(1)));
+    let mut without_peers = data(1, "", "", 1, 1);
+    without_peers.meta.peers.clear();
+    assert_eq!(build(without_peers), Err(BuildError::NoPeers(1)));
     let mut all_down = data(1, "", "", 1, 1);
     all_down.down.clone_from(&all_down.meta.peers);
     assert_eq!(build(all_down), Err(BuildError::NoAvailablePeers(1)));
@@ -395,7 +395,7 @@ fn a_witness_is_left_out_unless_it_leads() {
 }
 
 #[test]
-fn a_region_without_a_leader_is_usable_and_says_so() {
+fn a_region_without_a_leader_is_marked_leaderless_and_uses_its_first_peer() {
     let stores = stores();
     for leader in [None, Some(metapb::Peer::default())] {
         let mut data = data(1, "", "", 1, 1);
@@ -409,7 +409,7 @@ fn a_region_without_a_leader_is_usable_and_says_so() {
 }
 
 #[test]
-fn an_unknown_store_is_done_without_for_one_term() {
+fn a_peer_on_an_unresolved_store_is_omitted_until_the_ttl_expires() {
     let f = Fixture::new();
     let mut data = data(1, "", "", 1, 1);
     data.meta.peers.push(peer(1, 7));
@@ -441,7 +441,8 @@ fn each_sweep_visits_the_next_part_of_the_cache() {
     for id in [1, 40, 100] {
         f.region(id).invalidate(InvalidReason::Other, at(0));
     }
-    let (due, expiring) = (f.region(50), f.region(51));
+    let due = f.region(50);
+    let expiring = f.region(51);
     due.set_flag(Flag::DelayedPending);
     expiring.set_flag(Flag::DelayedPending);
     expiring.set_flag(Flag::ExpireAfterTtl);
@@ -451,9 +452,9 @@ fn each_sweep_visits_the_next_part_of_the_cache() {
         assert_eq!(f.cache.len(), left);
     }
     assert!(due.has_flag(Flag::DelayedReady));
-    // A region that expires is loaded again no later for that.
+    // `ExpireAfterTtl` does not delay a pending reload.
     assert!(expiring.has_flag(Flag::DelayedReady));
-    // Past the last one it begins again.
+    // After the last region, the cursor wraps around.
     assert_eq!(f.cache.collect(&cursor, GC_REGIONS, at(0)), Key::EMPTY);
     let store = f.stores.get(3).unwrap();
     store.on_probed(Liveness::Unreachable, at(0));
@@ -612,7 +613,7 @@ fn an_outdated_region_from_a_store_is_not_reported_as_cached() {
 }
 
 #[test]
-fn no_other_peer_is_named_in_place_of_a_leader_on_an_unknown_store() {
+fn a_region_whose_leader_is_on_an_unresolved_store_is_leaderless() {
     let mut data = data(1, "", "", 1, 1);
     data.meta.peers.push(peer(1, 7));
     data.leader = Some(peer(1, 7));

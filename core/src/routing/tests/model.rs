@@ -129,7 +129,7 @@ fn text(byte: u8) -> String {
 
 proptest! {
     #[test]
-    fn the_cache_is_a_list_of_regions(steps in vec(steps(), 1..80)) {
+    fn the_cache_behaves_like_a_list_of_regions(steps in vec(steps(), 1..80)) {
         let stores = stores();
         let cache = RegionCache::new(RegionTtl { base_ms: 1_000_000, jitter_ms: 0, seed: 7 });
         let mut model = Model::default();

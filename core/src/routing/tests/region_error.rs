@@ -94,7 +94,8 @@ fn check(error: &RegionError, route: Route, then: RetryDecision, effects: &[Effe
 
 #[test]
 fn every_region_error_has_its_verdict() {
-    let (leader, follower) = (to_leader(), to_follower());
+    let leader = to_leader();
+    let follower = to_follower();
     let timed = Route {
         has_attempt_timeout: true,
         ..leader
@@ -111,7 +112,8 @@ fn every_region_error_has_its_verdict() {
         is_repeated: true,
         ..leader
     };
-    let (miss, scheduling) = (Backoff(RegionMiss), Backoff(RegionScheduling));
+    let miss = Backoff(RegionMiss);
+    let scheduling = Backoff(RegionScheduling);
     let too_slow = Effect::Flag(ReplicaFlag::DeadlineExceeded);
 
     let flag = Effect::Flag(ReplicaFlag::NotLeader);
@@ -171,7 +173,8 @@ fn every_region_error_has_its_verdict() {
     check(&epoch(&[(9, 4, 5)]), leader, miss, &[]);
     check(&epoch(&[(10, 6, 6), (9, 6, 4)]), leader, miss, &[]);
 
-    let (backoff, postpone) = (Backoff(TikvServerBusy), Postpone(TikvServerBusy));
+    let backoff = Backoff(TikvServerBusy);
+    let postpone = Postpone(TikvServerBusy);
     let flag = Effect::Flag(ReplicaFlag::ServerBusy);
     let stalled = busy(0, "raftstore");
     check(&stalled, leader, backoff, &[MarkSlow]);
@@ -216,7 +219,7 @@ fn every_region_error_has_its_verdict() {
 }
 
 #[test]
-fn of_several_errors_in_one_the_first_of_the_table_counts() {
+fn an_error_with_several_fields_is_classified_by_the_first_in_the_table() {
     let all = error(|e| {
         e.message = "Deadline is exceeded".into();
         e.not_leader = set();
@@ -281,7 +284,7 @@ fn every_transport_error_has_its_verdict() {
 }
 
 #[test]
-fn a_store_fails_unless_it_answers_a_probe_or_can_be_reached_through_another() {
+fn a_store_counts_as_failed_unless_it_is_reachable_directly_or_by_forwarding() {
     for (found, can_forward, expected) in [
         (Liveness::Reachable, false, false),
         (Liveness::Reachable, true, false),
@@ -311,7 +314,8 @@ fn may_backoff_for_region_error() {
     }
 
     // That backoff takes time. After the caller's deadline it fails, and names the cause.
-    let (now, cause) = (crate::base::Instant::ZERO, Error::protocol("region error"));
+    let now = crate::base::Instant::ZERO;
+    let cause = Error::protocol("region error");
     let back_off = |deadline| {
         let backoffer = crate::backoff::Backoffer::new(1, std::num::NonZeroU32::MIN);
         let random = crate::base::Random::new(1);
@@ -360,7 +364,7 @@ fn a_mismatch_names_both_peers() {
 }
 
 #[test]
-fn witnesses_and_recoveries_have_pauses_of_their_own() {
+fn witness_and_recovery_errors_have_their_own_backoff_kinds() {
     for (error, kind) in [
         (RegionError::IsWitness, BackoffKind::IsWitness),
         (

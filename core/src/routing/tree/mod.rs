@@ -123,7 +123,7 @@ impl<T: Keyed> KeyTree<T> {
                     node = &children[index];
                 }
                 Body::Leaf(items) => {
-                    fetch(items);
+                    prefetch(items);
                     return match node.rank(probe, bound) {
                         0 => left_of_path.and_then(Node::last),
                         rank => items[rank - 1].as_ref(),
@@ -253,7 +253,7 @@ impl<T: Keyed> Node<T> {
             Ok(rank) => return rank,
             Err(equal) => equal,
         };
-        // Only keys equal so far have to be read.
+        // Only the keys whose head and tail equal the probe's have to be read.
         let mut indexes = self
             .tails
             .equal(equal, probe.word(self.heads.prefix_len() + WORD));
@@ -266,9 +266,10 @@ impl<T: Keyed> Node<T> {
                     Ordering::Equal => bound == Bound::Included,
                     Ordering::Greater => false,
                 });
-            match comes_before {
-                true => indexes.start = middle + 1,
-                false => indexes.end = middle,
+            if comes_before {
+                indexes.start = middle + 1;
+            } else {
+                indexes.end = middle;
             }
         }
         indexes.start
@@ -294,12 +295,12 @@ impl<T: Keyed> Node<T> {
             debug_assert!(false, "an item goes into a leaf");
             return Put::Done;
         };
-        match items.get_mut(index) {
-            Some(Some(there)) if there.key() == item.key() => {
-                return Put::Replaced(std::mem::replace(there, item));
-            }
-            _ => {}
+        if let Some(Some(existing)) = items.get_mut(index)
+            && existing.key() == item.key()
+        {
+            return Put::Replaced(std::mem::replace(existing, item));
         }
+
         if !is_full {
             let fits = self.heads.insert(index, item.key(), &mut self.tails);
             items[index..].rotate_right(1);
@@ -309,6 +310,7 @@ impl<T: Keyed> Node<T> {
             }
             return Put::Done;
         }
+
         let middle = split_index(index);
         let mut right = Node::leaf(items[middle..].iter_mut().filter_map(Option::take));
         self.rebuild();
@@ -354,6 +356,7 @@ impl<T: Keyed> Node<T> {
             }
             return Put::Done;
         }
+
         let middle = split_index(index);
         let mut right = Node::new(Body::Inner {
             children: children.drain(middle..).collect(),
@@ -404,11 +407,12 @@ impl<T: Keyed> Node<T> {
             let Body::Inner { children, .. } = &self.body else {
                 return;
             };
-            let Some([a, b]) = children.get(left..left + 2) else {
+            let Some([first, second]) = children.get(left..left + 2) else {
                 continue;
             };
-            let (a, b) = (a.len(), b.len());
-            if a.min(b) >= FANOUT / 4 || a + b > FANOUT * 3 / 4 {
+            let smaller_len = first.len().min(second.len());
+            let merged_len = first.len() + second.len();
+            if smaller_len >= MERGED_BELOW || merged_len > MERGED_LEN_MAX {
                 continue;
             }
             let right = self.remove_child(left + 1);
@@ -431,12 +435,12 @@ impl<T: Keyed> Node<T> {
             (
                 Body::Inner { children, keys },
                 Body::Inner {
-                    children: c,
-                    keys: k,
+                    children: right_children,
+                    keys: right_keys,
                 },
             ) => {
-                children.extend(c);
-                keys.extend(k);
+                children.extend(right_children);
+                keys.extend(right_keys);
             }
             (Body::Leaf(_), Body::Inner { .. }) | (Body::Inner { .. }, Body::Leaf(_)) => {
                 debug_assert!(false, "neighbours are of one depth");
@@ -446,18 +450,20 @@ impl<T: Keyed> Node<T> {
     }
 
     fn rebuild(&mut self) {
-        (self.heads, self.tails) = match &self.body {
+        let (heads, tails) = match &self.body {
             Body::Leaf(items) => {
                 let items = items.iter().map_while(Option::as_ref);
                 Heads::of(items.map(|item| &**item.key()))
             }
             Body::Inner { keys, .. } => Heads::of(keys.iter().map(|key| &**key)),
         };
+        self.heads = heads;
+        self.tails = tails;
     }
 }
 
 /// Prefetches the items of a leaf while its heads are being loaded.
-fn fetch<T>(items: &[Option<T>; FANOUT]) {
+fn prefetch<T>(items: &[Option<T>; FANOUT]) {
     let of_each_line = items.iter().step_by(WORDS_PER_LINE);
     black_box(of_each_line.filter(|item| item.is_some()).count());
 }
@@ -491,7 +497,8 @@ impl<'k> Probe<'k> {
 
     /// The eight bytes from `at` on.
     fn word(&self, at: usize) -> u64 {
-        let (index, shift) = (at / WORD, at % WORD * 8);
+        let index = at / WORD;
+        let shift = at % WORD * 8;
         let pair = u128::from(self.words[index]) << 64 | u128::from(self.words[index + 1]);
         (pair >> (64 - shift)) as u64
     }
@@ -542,7 +549,8 @@ impl Default for Tails {
 impl Heads {
     /// Builds the heads and tails of sorted keys.
     fn of<'k>(keys: impl Iterator<Item = &'k [u8]> + Clone) -> (Heads, Tails) {
-        let (mut heads, mut tails) = (Heads::default(), Tails::default());
+        let mut heads = Heads::default();
+        let mut tails = Tails::default();
         if let (Some(first), Some(last)) = (keys.clone().next(), keys.clone().last()) {
             let same = first.iter().zip(last.iter()).take_while(|(a, b)| a == b);
             let len = same.take(PREFIX_MAX).count();
@@ -594,9 +602,10 @@ impl Heads {
             return words.cmp(&self.prefix);
         }
         // A word is padded with zeros, so a key that ends early may only look equal.
-        match probe.key.len() < self.prefix_len() {
-            true => Ordering::Less,
-            false => Ordering::Equal,
+        if probe.key.len() < self.prefix_len() {
+            Ordering::Less
+        } else {
+            Ordering::Equal
         }
     }
 
@@ -608,6 +617,7 @@ impl Heads {
         let mut index = firsts.fold(0, |index, first| {
             index + WORDS_PER_LINE * usize::from(words[first] <= word)
         });
+        // A branchless binary search among the eight words of that line.
         for half in [4, 2, 1, 1] {
             index += half * usize::from(words[(index + half - 1) % FANOUT] <= word);
         }
@@ -657,8 +667,10 @@ fn word(key: &[u8], at: usize) -> u64 {
         return u64::from_be_bytes(*bytes);
     }
     let left = key.len().saturating_sub(at);
+    if left == 0 {
+        return 0;
+    }
     match key.last_chunk() {
-        _ if left == 0 => 0,
         Some(bytes) => u64::from_be_bytes(*bytes) << (8 * (WORD - left)),
         None => {
             let short = key[at..]
@@ -670,6 +682,10 @@ fn word(key: &[u8], at: usize) -> u64 {
 }
 
 const FANOUT: usize = 32;
+/// A node with fewer entries is merged with a neighbour.
+const MERGED_BELOW: usize = FANOUT / 4;
+/// The most entries of a merged node, so that the next insertion does not split it again.
+const MERGED_LEN_MAX: usize = FANOUT * 3 / 4;
 const WORD: usize = size_of::<u64>();
 const WORDS_PER_LINE: usize = 64 / WORD;
 const PREFIX_WORDS: usize = 3;

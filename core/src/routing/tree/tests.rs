@@ -70,7 +70,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn it_is_an_ordered_map(
+    fn the_tree_behaves_like_an_ordered_map(
         steps in vec(steps(), 1..60),
         probes in vec(keys(), 1..20),
     ) {

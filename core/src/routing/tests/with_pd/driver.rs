@@ -50,7 +50,8 @@ impl TimedDriver {
 
     /// Runs a future, and background tasks beside it, to the future's end.
     pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        let (mut future, waker) = (pin!(future), Waker::from(self.woken.clone()));
+        let mut future = pin!(future);
+        let waker = Waker::from(self.woken.clone());
         let mut cx = Context::from_waker(&waker);
         loop {
             if let Poll::Ready(output) = future.as_mut().poll(&mut cx) {
@@ -72,7 +73,8 @@ impl TimedDriver {
     }
 
     pub(super) fn reply_at(&self, due: Instant, responder: Responder, reply: Reply) {
-        let (due, mut timers) = (due.max(self.now()), self.timers.lock());
+        let due = due.max(self.now());
+        let mut timers = self.timers.lock();
         let index = timers.partition_point(|(other, ..)| *other <= due);
         timers.insert(index, (due, responder, reply));
     }

@@ -241,6 +241,7 @@ fn stores_of(region: &CachedRegion) -> Vec<u64> {
 }
 
 fn label(key: &str, value: &str) -> Label {
-    let (key, value) = (key.into(), value.into());
+    let key = key.into();
+    let value = value.into();
     Label { key, value }
 }

@@ -182,7 +182,8 @@ fn read_with_late_lookup(world: &World, key: &'static str) -> impl FnOnce() -> O
 fn stale_get_region() {
     let world = World::new(1);
     let delayed = world.fresh();
-    let (whole, same) = (world.locate("a"), delayed.locate("a"));
+    let whole = world.locate("a");
+    let same = delayed.locate("a");
     assert_eq!(whole.ver_id(), same.ver_id());
     delayed.invalidate(&same);
     let late = read_with_late_lookup(&delayed, "b");
@@ -317,7 +318,8 @@ fn should_not_retry_flashback() {
     let region = world.driver.block_on(regions.locate("a")).unwrap();
     let old_buckets = Fault::region(|error| {
         let newer = error.bucket_version_not_match.get_or_insert_default();
-        (newer.version, newer.keys) = (1, vec![encoded("a")]);
+        newer.version = 1;
+        newer.keys = vec![encoded("a")];
     });
     let in_progress = Fault::region(|it| it.flashback_in_progress = Some(Default::default()));
     let not_prepared = Fault::region(|it| it.flashback_not_prepared = Some(Default::default()));

@@ -113,7 +113,8 @@ fn send_failed_in_hibernate_region() {
     let world = three_replicas();
     world.servers().stopped.insert(1);
     let attempts = read_with(&world, [Fault::not_leader(None)]);
-    let (asleep, awake) = (attempts[1], other(attempts[1]));
+    let asleep = attempts[1];
+    let awake = other(attempts[1]);
     assert_eq!(attempts, [1, asleep, awake]);
     world.assert_roles("a", awake, &[asleep]);
     recover(&world, awake);
@@ -132,7 +133,8 @@ fn send_failed_in_multiple_node() {
     let world = three_replicas();
     world.servers().stopped.insert(1);
     let attempts = world.read("a", Leader);
-    let (second, third) = (attempts[1], other(attempts[1]));
+    let second = attempts[1];
+    let third = other(attempts[1]);
     assert_eq!(attempts, [1, second]);
     world.assert_roles("a", second, &[third]);
     world.servers().stopped.insert(second);

@@ -83,7 +83,9 @@ impl Servers {
     /// Region 1 on the stores from 1 to `stores`, led by the first.
     pub(super) fn new(stores: u64) -> Self {
         let mut first = PdEntry::default();
-        (first.meta.id, first.leader, first.epoch().version) = (1, Some(1), 1);
+        first.meta.id = 1;
+        first.leader = Some(1);
+        first.epoch().version = 1;
         let mut servers = Servers {
             regions: vec![first],
             last_region: 1,
@@ -113,7 +115,8 @@ impl Servers {
     }
 
     pub(super) fn label(&mut self, store: u64, key: &str, value: &str) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let labels = &mut self.store(store).labels;
         labels.push(metapb::StoreLabel { key, value });
     }
@@ -137,7 +140,8 @@ impl Servers {
         left.epoch().version += 1;
         let mut right = left.clone();
         left.meta.end_key = bound.clone();
-        (right.meta.id, right.meta.start_key) = (self.last_region, bound);
+        right.meta.id = self.last_region;
+        right.meta.start_key = bound;
         for own in &mut right.meta.peers {
             *own = peer(self.last_region, own.store_id);
         }

@@ -26,7 +26,8 @@ fn recheck(world: &World, store: &StoreEntry) {
 
 /// Stops store 1, and lets a health check find that out.
 fn lose_first_store(world: &World) -> Arc<StoreEntry> {
-    let (stores, store) = (&world.cluster.stores, world.store(1));
+    let stores = &world.cluster.stores;
+    let store = world.store(1);
     assert_eq!(store.resolve_state(), Resolved);
     assert_eq!(store.liveness(), Liveness::Reachable);
     world.servers().stopped.insert(1);
@@ -82,7 +83,8 @@ fn label_selector_tikv_peer() {
         assert_eq!(world.targets(read), [store], "{replicas:?} {zone}");
     }
     // The API refuses labels for a leader read, and the selector ignores them.
-    let (region, random) = (world.locate("a"), Random::new(7));
+    let region = world.locate("a");
+    let random = Random::new(7);
     let options = SelectorOptions {
         labels: &[label("zone", "dc-2")],
         ..Default::default()
@@ -159,7 +161,8 @@ fn issue_1401() {
 #[test]
 fn store_restart_with_new_labels() {
     let world = World::new(2);
-    let (region, random) = (world.locate("a"), Random::new(7));
+    let region = world.locate("a");
+    let random = Random::new(7);
     let store = lose_first_store(&world);
     let mut selector = Selector::new(&region, SelectorOptions::default(), &random);
     assert!(Arc::ptr_eq(&selector.region().peers()[0].store, &store));

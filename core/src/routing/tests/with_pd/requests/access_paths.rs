@@ -320,7 +320,8 @@ fn replica_selector_basic() {
     sender.stores.answer(|_| "U");
     sender.expect("stale", "1s 2R 3R", "again x");
     // The region becomes invalid during the first attempt.
-    let (region, now) = (sender.world.locate("key"), sender.world.now());
+    let region = sender.world.locate("key");
+    let now = sender.world.now();
     sender.stores.answer(move |_| {
         region.invalidate(InvalidReason::Other, now);
         "U"

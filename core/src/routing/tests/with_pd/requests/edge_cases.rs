@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn unreachable_stores_are_passed_over() {
+fn unreachable_stores_are_skipped() {
     check(
         "
         mixed lost2    |   | 1L    | ok
@@ -66,7 +66,7 @@ fn only_a_replica_read_at_a_follower_falls_back_to_the_leader() {
 }
 
 #[test]
-fn what_client_go_repeats_without_sleeping_is_capped() {
+fn repeated_errors_and_circular_leader_hints_cause_a_backoff() {
     check(
         "
         read | K,K,K             | 1L 1L 1L 1L          | ok miss*2
@@ -77,14 +77,16 @@ fn what_client_go_repeats_without_sleeping_is_capped() {
 }
 
 #[test]
-fn a_store_that_lives_but_does_not_respond_is_left_after_ten_attempts() {
-    let (errors, attempts) = (["D!"; 10].join(","), "1L ".repeat(10));
+fn a_request_tries_another_replica_after_ten_timeouts_at_a_live_store() {
+    let errors = ["D!"; 10].join(",");
+    let attempts = "1L ".repeat(10);
     check(&format!("write | {errors} | {attempts}2L | ok rpc*10"));
 }
 
 #[test]
 fn a_hint_gives_an_exhausted_leader_one_more_attempt() {
-    let (errors, attempts) = ("K,".repeat(10), "1L ".repeat(10));
+    let errors = "K,".repeat(10);
+    let attempts = "1L ".repeat(10);
     check(&format!(
         "write | {errors}N1,K | {attempts}2L 1L 3L | ok miss*10"
     ));
@@ -112,7 +114,8 @@ fn an_invalid_region_gets_no_request() {
 fn a_leader_is_avoided_above_the_busy_threshold() {
     for (wait_ms, attempts) in [(10, "1L"), (11, "2R")] {
         let sender = Sender::new("");
-        let (wait, now) = (Duration::from_millis(wait_ms), sender.world.now());
+        let wait = Duration::from_millis(wait_ms);
+        let now = sender.world.now();
         sender.world.store(1).set_estimated_wait(wait, now);
         sender.expect("read thr10", attempts, "ok");
     }
@@ -142,7 +145,8 @@ fn only_leader_requests_with_another_replica_are_forwarded() {
 #[test]
 fn forwarding_ends_with_the_outage() {
     let sender = Sender::new("fwd");
-    let (region, leader) = (sender.world.locate("key"), sender.world.store(1));
+    let region = sender.world.locate("key");
+    let leader = sender.world.store(1);
     sender.stores.fail_with("D");
     sender.expect("write", "1L 2>1L", "ok lost*1");
     assert_eq!((leader.fail_epoch(), region.proxy_index()), (0, Some(1)));

@@ -92,7 +92,8 @@ impl Sender {
             servers.label(4, "engine", "tiflash");
         }
         let world = World::connect(TimedDriver::new(servers), |config| {
-            (config.forwarding, config.next_gen) = (has("fwd"), has("nextgen"));
+            config.forwarding = has("fwd");
+            config.next_gen = has("nextgen");
             config.stores.max_in_flight = std::num::NonZeroU32::new(MAX_IN_FLIGHT);
         });
         world.locate("key");
@@ -167,11 +168,13 @@ impl Sender {
         check_response: impl FnOnce(C::Response),
     ) -> (&'static str, Option<Error>) {
         let driver: Arc<dyn Driver> = self.stores.clone();
-        let (io, options) = (Io::new(&driver, "test"), self.options(request));
+        let io = Io::new(&driver, "test");
+        let options = self.options(request);
         let budget = number(request, "budget").unwrap_or(40_000);
         let deadline = has_word(request, "expired").then(|| self.world.now());
         let mut call = Call::new(&io, &options, budget as u32).with_deadline(deadline);
-        let (cluster, how) = (&self.world.cluster, SendOptions::new(kind));
+        let cluster = &self.world.cluster;
+        let how = SendOptions::new(kind);
         let sending = send(cluster, &mut call, region, message, &how);
         if has_word(request, "dropped") {
             assert!(sending.now_or_never().is_none());
@@ -283,15 +286,17 @@ fn number(words: &str, prefix: &str) -> Option<u64> {
 /// Runs the lines of a table.
 #[track_caller]
 fn check(table: &str) {
-    let (mut last, mut wrong) = (None, Vec::new());
+    let mut last = None;
+    let mut wrong = Vec::new();
     for line in table.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
         let [request, errors, attempts, outcome] = columns[..] else {
             panic!("not a line: {line}");
         };
-        let sender = match request.starts_with('+') {
-            true => last.as_ref().unwrap(),
-            false => &*last.insert(Sender::new(request)),
+        let sender = if request.starts_with('+') {
+            last.as_ref().unwrap()
+        } else {
+            &*last.insert(Sender::new(request))
         };
         sender.stores.fail_with(errors);
         let report = sender.send(request.trim_start_matches('+'));

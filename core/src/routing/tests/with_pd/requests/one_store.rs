@@ -101,7 +101,8 @@ fn on_max_timestamp_not_synced_error() {
 #[test]
 fn get_region_by_id_from_cache() {
     let sender = Sender::new("");
-    let (world, first) = (&sender.world, sender.world.locate_id(1));
+    let world = &sender.world;
+    let first = sender.world.locate_id(1);
     sender.stores.fail_with("Epoch");
     sender.expect("read", "1L", "again:epoch_not_match x");
     assert!(!first.is_valid(world.now()));
@@ -110,8 +111,10 @@ fn get_region_by_id_from_cache() {
     let old = first.ver_id().epoch();
     let conf_ver = old.conf_ver + 1;
     for (start, version) in [("a", old.version), ("b", conf_ver + 1)] {
-        let (cached, newer) = (world.locate_id(1), data(1, start, "", conf_ver, version));
-        let (cache, stores) = (world.cache(), &world.cluster.stores.table);
+        let cached = world.locate_id(1);
+        let newer = data(1, start, "", conf_ver, version);
+        let cache = world.cache();
+        let stores = &world.cluster.stores.table;
         cache.on_epoch_not_match(&cached, vec![newer], 1, stores, world.now());
         let found = world.locate_id(1).ver_id().epoch();
         assert_eq!((found.conf_ver, found.version), (conf_ver, version));
@@ -218,9 +221,10 @@ fn region_request_validate_read_ts() {
             let refusal = (!valid).then_some(ErrorKind::InvalidArgument);
             let error = read.err();
             assert_eq!(error.as_ref().map(Error::kind), refusal, "{version:?}");
-            let reason = match version == future {
-                true => "is in the future",
-                false => "a stale read needs the version of a timestamp",
+            let reason = if version == future {
+                "is in the future"
+            } else {
+                "a stale read needs the version of a timestamp"
             };
             assert!(error.is_none_or(|it| it.to_string().contains(reason)));
             let sent = std::mem::take(&mut world.servers().attempts);

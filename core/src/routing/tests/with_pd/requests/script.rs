@@ -45,12 +45,16 @@ pub(super) struct Attempt {
 
 impl fmt::Display for Attempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let how = match (self.context.replica_read, self.context.stale_read) {
-            (false, false) => "L",
-            (true, false) => "R",
-            (false, true) => "S",
-            (true, true) => "RS",
-        };
+        let mut how = String::new();
+        if self.context.replica_read {
+            how.push('R');
+        }
+        if self.context.stale_read {
+            how.push('S');
+        }
+        if how.is_empty() {
+            how.push('L');
+        }
         let via = self.via.map(|via| format!("{via}>")).unwrap_or_default();
         write!(f, "{via}{}{how}", self.store)
     }
@@ -202,7 +206,8 @@ fn response(command: &Command, region_error: Option<Box<errorpb::Error>>) -> Res
 }
 
 fn transport_error(name: &str, address: Arc<str>) -> Option<TransportError> {
-    let (message, sent) = ("refused".into(), true);
+    let message = "refused".into();
+    let sent = true;
     Some(match name {
         "D" | "D!" | "H" => TransportError::Deadline { address, sent },
         "C" | "C!" => TransportError::Connect { address, message },

@@ -7,16 +7,20 @@ use crate::base::BackoffKind;
 
 /// Lets `leader` fail with `error`, and the other stores name it as the leader.
 fn lead(sender: &Sender, leader: u64, error: &'static str) {
-    sender.stores.answer(move |at| match at.store == leader {
-        true => error.to_owned(),
-        false => format!("N{leader}"),
+    sender.stores.answer(move |at| {
+        if at.store == leader {
+            error.to_owned()
+        } else {
+            format!("N{leader}")
+        }
     });
 }
 
 /// (client-go: TestStoreTokenLimit)
 #[test]
 fn store_token_limit() {
-    let (sender, limit) = (Sender::new(""), MAX_IN_FLIGHT);
+    let sender = Sender::new("");
+    let limit = MAX_IN_FLIGHT;
     let store = sender.world.store(1);
     let count = |_| {
         store
@@ -326,7 +330,8 @@ fn prefer_leader() {
     let sender = Sender::new("");
     for (store, attempt) in [(1, "1L"), (2, "2R"), (3, "3R")] {
         sender.expect("prefer T", attempt, "ok");
-        let (store, now) = (sender.world.store(store), sender.world.now());
+        let store = sender.world.store(store);
+        let now = sender.world.now();
         store.on_probed(Liveness::Unreachable, now);
     }
     sender.expect("prefer T", "", "again x");
