@@ -75,7 +75,7 @@ impl RequestContext {
         self.shared.len() + self.attempt.encoded_len()
     }
 
-    /// The fields of a message may come in any order.
+    /// Writes the attempt's fields last: in protobuf, a later value overrides an earlier one.
     pub(crate) fn encode(&self, buf: &mut impl bytes::BufMut) {
         buf.put_slice(&self.shared);
         self.attempt.encode_raw(buf);
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_parts_together_are_the_message() {
+    fn shared_and_attempt_fields_encode_to_the_whole_context() {
         let shared = kvrpcpb::Context {
             priority: kvrpcpb::CommandPri::High.into(),
             not_fill_cache: true,

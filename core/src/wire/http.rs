@@ -10,6 +10,11 @@ use crate::base::key::are_redacted;
 use crate::base::{Error, Result};
 
 const PATH_BYTES_MAX: usize = 32 << 10;
+const HEADER_NAME_BYTES_MAX: usize = 256;
+/// The most bytes of a body that an error shows.
+const ERROR_BODY_BYTES_MAX: usize = 512;
+/// The segments that a redacted path keeps: one for each slash of `/pd/api/v1/region/`.
+const SHOWN_SEGMENTS: usize = 5;
 /// The headers that frame a message or control its connection. The driver sets them.
 const RESERVED: [&str; 10] = [
     "connection",
@@ -135,10 +140,10 @@ impl HttpRequest {
                 return refused(format!("the header {name:?} {problem}"));
             }
         }
-        match self.attempt_timeout.is_zero() {
-            true => refused("HttpRequest::attempt_timeout is 0".into()),
-            false => Ok(()),
+        if self.attempt_timeout.is_zero() {
+            return refused("HttpRequest::attempt_timeout is 0".into());
         }
+        Ok(())
     }
 }
 
@@ -189,7 +194,8 @@ impl HttpResponse {
     }
 
     pub(crate) fn to_error(&self) -> Error {
-        let mut start = String::from_utf8_lossy(&self.body[..self.body.len().min(512)]);
+        let mut start =
+            String::from_utf8_lossy(&self.body[..self.body.len().min(ERROR_BODY_BYTES_MAX)]);
         if are_redacted() {
             start = redacted(&start).into();
         }
@@ -228,14 +234,22 @@ fn shown_path(path: &str) -> String {
         .next()
         .unwrap_or_default()
         .split_inclusive('/');
-    let count = if path.starts_with("/pd/api/") { 5 } else { 0 };
+    let count = if path.starts_with("/pd/api/") {
+        SHOWN_SEGMENTS
+    } else {
+        0
+    };
     let mut shown: String = segments.take(count).collect();
-    shown.extend((shown != path).then_some('?'));
+    if shown != path {
+        shown.push('?');
+    }
     shown
 }
 
 fn find<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    let found = headers.iter().find(|it| it.0.eq_ignore_ascii_case(name));
+    let found = headers
+        .iter()
+        .find(|(header, _)| header.eq_ignore_ascii_case(name));
     found.map(|(_, value)| value.as_str())
 }
 
@@ -259,7 +273,7 @@ fn path_problem(path: &str) -> Option<&'static str> {
 
 fn header_problem(name: &str, value: &str) -> Option<&'static str> {
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-    if !(1..=256).contains(&name.len()) || !name.bytes().all(is_token) {
+    if !(1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_token) {
         Some("has an invalid name")
     } else if RESERVED.iter().any(|it| it.eq_ignore_ascii_case(name)) {
         Some("is reserved by the protocol")

@@ -21,6 +21,7 @@ struct Requirement {
     since: &'static str,
     /// The first release of an older line that has it.
     backported_to: Option<&'static str>,
+    /// The requirement as an error states it.
     needed: &'static str,
 }
 
@@ -33,14 +34,14 @@ const STORE_FEATURES: [Requirement; 7] = [
         needed: "TiKV and PD 8.5.0 or later",
     },
     Requirement {
-        // Before, the store's cache of transaction states can deadlock.
+        // In older versions, the store's cache of transaction states can deadlock.
         feature: Feature::PipelinedTransactions,
         since: "9.0.0-beta.2",
         backported_to: Some("8.5.2"),
         needed: "TiKV 8.5.2 or a later 8.5, or 9.0.0-beta.2 or later, on all stores",
     },
     Requirement {
-        // Before, assertions on the locks of a watched region can crash the store.
+        // In older versions, assertions on the locks of a watched region can crash the store.
         feature: Feature::ChangeFeed,
         since: "9.0.0-beta.2",
         backported_to: Some("8.5.4"),
@@ -92,7 +93,7 @@ fn parse(version: &str) -> Option<Version> {
 
 /// Whether a store of this version blocks a read at the maximum timestamp while it applies a
 /// one-phase commit of the key. Older ones return the value from before a commit that may have been
-/// acknowledged (tikv/tikv#18117). This is no [`Feature`]: no call is refused for its lack.
+/// acknowledged (tikv/tikv#18117). It is not a [`Feature`], since no call requires it.
 pub(crate) fn has_safe_latest_reads(version: &str) -> bool {
     parse(version).is_some_and(|version| has_change(&version, "9.0.0-beta.2", Some("8.5.2")))
 }
@@ -224,7 +225,7 @@ impl PdSupport {
     }
 }
 
-/// Whether the client tries this request on every PD, and has another for one that rejects it.
+/// Whether the client tries this request on every PD, and has a fallback if PD rejects it.
 pub(crate) fn is_missing_in_8_5(command: &Command) -> bool {
     matches!(
         command,

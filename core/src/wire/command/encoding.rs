@@ -11,7 +11,8 @@ const CONTEXT_FIELD: u32 = 1;
 
 /// A request with its context, whose length has been calculated.
 pub(crate) struct RequestEncoder<'a> {
-    context: Option<(&'a RequestContext, usize)>,
+    context: Option<&'a RequestContext>,
+    context_len: usize,
     command: &'a Command,
     /// The number of bytes that [`encode`](Self::encode) writes.
     pub(crate) len: usize,
@@ -19,22 +20,26 @@ pub(crate) struct RequestEncoder<'a> {
 
 impl<'a> RequestEncoder<'a> {
     pub(crate) fn new(context: Option<&'a RequestContext>, command: &'a Command) -> Self {
-        let context = context.map(|context| (context, context.encoded_len()));
-        let field_len = |(_, len)| key_len(CONTEXT_FIELD) + encoded_len_varint(len as u64) + len;
-        let len = command.body_len() + context.map_or(0, field_len);
+        let mut len = command.body_len();
+        let mut context_len = 0;
+        if let Some(context) = context {
+            context_len = context.encoded_len();
+            len += key_len(CONTEXT_FIELD) + encoded_len_varint(context_len as u64) + context_len;
+        }
         RequestEncoder {
             context,
+            context_len,
             command,
             len,
         }
     }
 
-    /// Writes the context, then the body that has none. prost writes into a vector three times as
-    /// fast as into `BytesMut`.
+    /// Writes the context, then the body. prost writes into a vector three times as fast as
+    /// into `BytesMut`.
     pub(crate) fn encode(&self, buf: &mut Vec<u8>) {
-        if let Some((context, len)) = self.context {
+        if let Some(context) = self.context {
             encode_key(CONTEXT_FIELD, WireType::LengthDelimited, buf);
-            encode_varint(len as u64, buf);
+            encode_varint(self.context_len as u64, buf);
             context.encode(buf);
         }
         self.command.encode_body(buf);
@@ -57,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_context_beside_the_body_encodes_like_one_within() {
+    fn a_separate_context_encodes_like_one_inside_the_request() {
         let context = kvrpcpb::Context {
             region_id: 7,
             cluster_id: 9,
@@ -95,7 +100,8 @@ mod tests {
             |context| kvrpcpb::GetLockWaitInfoRequest { context }.into(),
         ];
         for with in commands {
-            let (body, mut attached) = (with(None), with(None));
+            let body = with(None);
+            let mut attached = with(None);
             for (region_id, keyspace, name) in [(123, 456, "first"), (789, 101_112, "next")] {
                 let context = kvrpcpb::Context {
                     region_id,

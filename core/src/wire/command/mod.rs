@@ -326,7 +326,7 @@ macro_rules! catalogue {
                     $( Response::$pd_variant(_response) => {
                         [None, $( header_error(&_response.$header) )?].into_iter().flatten().next()
                     } )*
-                    // Those of stores have a region error instead.
+                    // The responses of stores have a region error instead.
                     _ => None,
                 }
             }
@@ -554,23 +554,23 @@ impl Command {
             Command::Cleanup(request) => &[request.start_version],
             _ => return None,
         };
-        // The highest number stands for the latest version.
+        // `u64::MAX` stands for the latest version.
         let known = timestamps.iter().filter(|ts| **ts != u64::MAX);
         known.max().map(|ts| Timestamp::from_u64(*ts))
     }
 
-    /// Lowers the row limit of a scan to `most`, or keeps only so many keys of a batch get. Returns
+    /// Lowers the row limit of a scan to `max_rows`, or truncates the keys of a batch get. Returns
     /// the number of rows that the request may then read; `u32::MAX` for other requests.
-    pub(crate) fn limit_rows(&mut self, most: u32) -> u32 {
+    pub(crate) fn limit_rows(&mut self, max_rows: u32) -> u32 {
         match self {
             Command::Scan(kvrpcpb::ScanRequest { limit, .. })
             | Command::RawScan(kvrpcpb::RawScanRequest { limit, .. }) => {
-                *limit = most.min(*limit);
+                *limit = max_rows.min(*limit);
                 *limit
             }
             Command::BatchGet(kvrpcpb::BatchGetRequest { keys, .. })
             | Command::RawBatchGet(kvrpcpb::RawBatchGetRequest { keys, .. }) => {
-                keys.truncate(most as usize);
+                keys.truncate(max_rows as usize);
                 keys.len() as u32
             }
             _ => u32::MAX,
@@ -668,7 +668,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_and_answers_come_back_as_they_went() {
+    fn requests_and_responses_are_unchanged_by_encoding_and_decoding() {
         let request = Command::from(kvrpcpb::GetRequest {
             key: "k".into(),
             ..Default::default()
@@ -685,18 +685,21 @@ mod tests {
         assert!(Command::decode_batched(5, bytes.clone()).is_none());
         assert!(Command::decode_request("/tikvpb.Tikv/KvNothing", bytes).is_none());
 
-        let answer = Response::Get(kvrpcpb::GetResponse {
+        let response = Response::Get(kvrpcpb::GetResponse {
             not_found: true,
             ..Default::default()
         });
-        assert_eq!(request.decode_response(answer.encode()), Ok(answer.clone()));
+        assert_eq!(
+            request.decode_response(response.encode()),
+            Ok(response.clone())
+        );
         assert!(
             request
                 .decode_response(Bytes::from_static(&[0xFF]))
                 .is_err()
         );
-        assert_eq!(answer.batch_arm(), request.batch_arm());
-        assert!(kvrpcpb::GetRequest::response(answer).is_some());
+        assert_eq!(response.batch_arm(), request.batch_arm());
+        assert!(kvrpcpb::GetRequest::response(response).is_some());
         assert!(kvrpcpb::GetRequest::response(Response::Scan(Default::default())).is_none());
     }
 }

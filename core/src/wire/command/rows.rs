@@ -1,5 +1,5 @@
 //! Decodes the rows of scans and batch gets. The generated code changes the reference count of the
-//! message several times for each key and value, which was most of the cost of a scan.
+//! message several times for each key and value, which would be most of the cost of a scan.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,11 +13,15 @@ const ROW: u8 = 2 << 3 | 2;
 const KEY: u8 = ROW;
 const VALUE: u8 = 3 << 3 | 2;
 
+/// The most rows for which memory is reserved before they are decoded.
+const RESERVED_ROWS_MAX: usize = 4096;
+
 /// Decodes and removes the leading plain rows (only a key and a value). The rest is left to prost's
 /// decoder, which also reports what is malformed.
 pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
     *bytes = with_own_refcount(std::mem::take(bytes));
-    let (mut rows, mut at) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut at = 0;
     while let Some((key, value)) = plain_row(bytes, at) {
         at = value.end;
         if rows.is_empty() {
@@ -53,7 +57,9 @@ impl EncodedRows {
     pub(super) fn parse(message: &Bytes) -> Option<Self> {
         u32::try_from(message.len()).ok()?;
         let narrow = |range: Range<usize>| range.start as u32..range.end as u32;
-        let (bytes, mut rows, mut at) = (&message[..], Vec::new(), 0);
+        let bytes = &message[..];
+        let mut rows = Vec::new();
+        let mut at = 0;
         while at < bytes.len() {
             let (key, value) = plain_row(bytes, at)?;
             at = value.end;
@@ -78,11 +84,13 @@ impl EncodedRows {
 
     /// Removes a prefix from every key. `false` if a key does not have it.
     pub(super) fn strip_prefix<const N: usize>(&mut self, prefix: &[u8; N]) -> bool {
-        self.rows.iter_mut().all(|row| {
-            let has_prefix = self.message[widen(&row.key)].starts_with(prefix);
-            row.key.start += if has_prefix { N as u32 } else { 0 };
-            has_prefix
-        })
+        for row in &mut self.rows {
+            if !self.message[widen(&row.key)].starts_with(prefix) {
+                return false;
+            }
+            row.key.start += N as u32;
+        }
+        true
     }
 
     #[inline]
@@ -93,7 +101,8 @@ impl EncodedRows {
     /// The key and the value of a row.
     #[inline(always)]
     pub(crate) fn row(&self, index: usize) -> (&[u8], &[u8]) {
-        let (row, bytes) = (&self.rows[index], &self.message[..]);
+        let row = &self.rows[index];
+        let bytes = &self.message[..];
         (&bytes[widen(&row.key)], &bytes[widen(&row.value)])
     }
 
@@ -139,7 +148,7 @@ fn with_own_refcount(response: Bytes) -> Bytes {
 
 /// Estimates the row count from the first row's size, capped in case that row is unusually small.
 fn expected_rows(bytes: &[u8], first_row_len: usize) -> usize {
-    (bytes.len() / first_row_len).min(4096)
+    (bytes.len() / first_row_len).min(RESERVED_ROWS_MAX)
 }
 
 /// The positions of the key and the value of the row at `at`, if it is plain: it has only a key and

@@ -334,7 +334,7 @@ fn slices_share_the_memory_of_their_frame() {
 }
 
 #[test]
-fn what_is_no_frame_is_refused() {
+fn a_malformed_frame_is_refused() {
     use FrameError::*;
     let wrong_type = |field, wire_type| WireType { field, wire_type };
     let table: [(&[u8], FrameError); 18] = [
@@ -380,7 +380,7 @@ fn what_is_no_frame_is_refused() {
 }
 
 #[test]
-fn a_frame_that_was_refused_leaves_nothing_behind() {
+fn a_malformed_frame_leaves_the_split_frame_empty() {
     let mut split = SplitFrame::default();
     split.read(build_response(&[(1, 1, Bytes::new())])).unwrap();
     assert_eq!(split.items.len(), 1);
@@ -392,7 +392,7 @@ fn a_frame_that_was_refused_leaves_nothing_behind() {
 
 // client-go: TestBatchResponse
 #[test]
-fn an_item_without_a_command_is_seen_as_such() {
+fn an_item_without_a_command_has_arm_zero() {
     let message = BatchCommandsResponse {
         responses: vec![Reply { cmd: None }],
         request_ids: vec![9],
@@ -404,7 +404,7 @@ fn an_item_without_a_command_is_seen_as_such() {
 }
 
 #[test]
-fn an_answer_is_read_by_whoever_asked() {
+fn a_response_decodes_only_with_the_right_arm_and_a_valid_body() {
     let address: Arc<str> = Arc::from("tikv-1:20160");
     let command = Command::from(get(b"k"));
     let expected = response(false, "v".into());
@@ -416,7 +416,8 @@ fn an_answer_is_read_by_whoever_asked() {
         sent_at,
         slow_score: None,
     };
-    let (mut wrong, mut broken) = (right.clone(), right.clone());
+    let mut wrong = right.clone();
+    let mut broken = right.clone();
     wrong.arm = 255;
     broken.body = Bytes::from_static(&[0xFF]);
 
@@ -434,7 +435,7 @@ fn an_answer_is_read_by_whoever_asked() {
 }
 
 #[test]
-fn the_empty_command_of_a_test_server_is_an_arm_like_others() {
+fn the_response_to_an_empty_request_is_split_like_any_other() {
     let message = BatchCommandsResponse {
         responses: vec![Reply {
             cmd: Some(Cmd::Empty(BatchCommandsEmptyResponse { test_id: 7 })),

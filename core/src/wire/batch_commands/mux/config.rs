@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The limits of a [`Mux`](super::Mux).
 #[derive(Clone, Debug)]
 pub struct MuxConfig {
-    /// The most connections to the address, at least 1. Further ones than the first open under
+    /// The most connections to the address, at least 1. All but the first open only under
     /// load. Default 4 (client-go: `grpc-connection-count`).
     pub connections: usize,
     /// Requests in one frame, at least 1. Default 128 (client-go: `max-batch-size`).

@@ -16,8 +16,7 @@ pub(super) struct MuxConnection {
     pub(super) has_received: bool,
     /// The highest id of a response in this generation.
     pub(super) highest_response_id: u64,
-    /// The last frame that left a response outstanding, or the first request after one that left
-    /// none.
+    /// The time since which a response has been outstanding and no frame has arrived.
     pub(super) silent_since: Option<Instant>,
     pub(super) sent: SlotList,
     /// The numbers of sent and of cancelled requests that do not count towards the limit.
@@ -62,6 +61,7 @@ impl MuxConnection {
         }
     }
 
+    /// Starts a new generation, and returns its number.
     pub(super) fn begin(&mut self) -> u32 {
         self.life = self.life.wrapping_add(1);
         self.state = ConnectionState::Connecting;
@@ -71,7 +71,7 @@ impl MuxConnection {
         self.life
     }
 
-    /// A frame was received, and its responses were retired.
+    /// Records a received frame. Call it after the requests of its responses have been retired.
     pub(super) fn on_received(&mut self, now: Instant) {
         self.has_received = true;
         self.failures = 0;
@@ -91,6 +91,12 @@ impl MuxConnection {
             && self.silent_since.is_some_and(|since| now >= since + time)
     }
 
+    /// Whether it is closed, and its reconnect backoff has ended.
+    pub(super) fn may_connect(&self, now: Instant) -> bool {
+        matches!(self.state, ConnectionState::Down { retry_at } if retry_at <= now)
+    }
+
+    /// Whether it is closed, and in its reconnect backoff.
     pub(super) fn must_wait(&self, now: Instant) -> bool {
         matches!(self.state, ConnectionState::Down { retry_at } if retry_at > now)
     }
@@ -110,8 +116,8 @@ impl MuxConnection {
 /// frame. Without jitter: an attempt is made when a request is waiting, and requests are retried
 /// with jitter.
 fn reconnect_delay(failures: u32) -> Duration {
-    // × 1.6 each time; the tenth is beyond the limit.
-    let factor = (0..failures.min(10)).fold(1.0, |factor, _| factor * 1.6);
+    let steps = failures.min(RECONNECT_STEPS_MAX);
+    let factor = (0..steps).fold(1.0, |factor, _| factor * RECONNECT_DELAY_FACTOR);
     RECONNECT_DELAY_BASE
         .mul_f64(factor)
         .min(RECONNECT_DELAY_MAX)
@@ -119,13 +125,16 @@ fn reconnect_delay(failures: u32) -> Duration {
 
 const RECONNECT_DELAY_BASE: Duration = Duration::from_millis(100);
 const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(3);
+const RECONNECT_DELAY_FACTOR: f64 = 1.6;
+/// Enough steps to exceed the maximum delay. The limit keeps the product from overflowing.
+const RECONNECT_STEPS_MAX: u32 = 10;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn connections_rest_longer_after_each_failure() {
+    fn the_reconnect_backoff_grows_with_each_failure_up_to_a_limit() {
         let delays: Vec<_> = (0..12).map(|n| reconnect_delay(n).as_millis()).collect();
         assert_eq!(
             delays,

@@ -28,6 +28,14 @@ pub(super) const LARGE_BYTES: usize = 64 << 10;
 /// The time without a response after which a connection may be holding up requests.
 pub(super) const STALL: Duration = Duration::from_millis(250);
 
+/// The reasons why a request may have to wait on a connection. The lowest value is preferred, so
+/// the more serious reason is the first field.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct DelayRisk {
+    is_silent: bool,
+    may_carry_large_message: bool,
+}
+
 impl<T> Mux<T> {
     pub(super) fn in_use(&self) -> &[MuxConnection] {
         &self.connections[..self.used]
@@ -50,12 +58,13 @@ impl<T> Mux<T> {
         is_loaded || self.in_use().iter().all(is_stalled)
     }
 
-    /// Whether a request may have to wait on this connection: because it is silent, and because it
-    /// may be carrying a large message. The first is worse.
-    pub(super) fn may_delay(&self, connection: &MuxConnection) -> (bool, bool) {
+    pub(super) fn delay_risk(&self, connection: &MuxConnection) -> DelayRisk {
         // `last_used` is no earlier than the time at which the newest request was queued.
         let is_silent = connection.is_silent_for(STALL, self.last_used);
         let is_busy = connection.silent_since.is_some();
-        (is_silent, self.has_large_messages && is_busy)
+        DelayRisk {
+            is_silent,
+            may_carry_large_message: self.has_large_messages && is_busy,
+        }
     }
 }

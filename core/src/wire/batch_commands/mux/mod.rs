@@ -49,15 +49,14 @@ mod readings;
 mod request;
 mod slab;
 mod stats;
+mod transitions;
 
 use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
-use hashbrown::hash_map::Entry as MapEntry;
 
 pub use self::config::MuxConfig;
 pub use self::readings::{ConnectionReading, ConnectionStatus};
@@ -69,6 +68,7 @@ use self::load::LARGE_BYTES;
 use self::queue::{SendQueue, level};
 use self::request::QueuedRequest;
 use self::slab::Slab;
+use self::transitions::Retired;
 use super::frame::{Answer, RequestFrame, SplitFrame};
 use crate::base::invariants::CheckInterval;
 use crate::base::{Instant, TransportError};
@@ -154,6 +154,7 @@ impl<T> Mux<T> {
         if self.in_use().iter().all(|c| c.must_wait(now)) {
             return Err(Rejected(entry, self.connect_error()));
         }
+
         self.last_used = now;
         self.has_large_messages |= entry.part.len() >= LARGE_BYTES;
         let level = level(entry.priority);
@@ -234,8 +235,7 @@ impl<T> Mux<T> {
         } else if self.queue.len == 0 {
             return None;
         }
-        let is_due = |c: &MuxConnection| matches!(c.state, ConnectionState::Down { retry_at } if retry_at <= now);
-        let connection = self.in_use().iter().position(is_due)?;
+        let connection = self.in_use().iter().position(|c| c.may_connect(now))?;
         let life = self.connections[connection].begin();
         Some(Link { connection, life })
     }
@@ -294,6 +294,7 @@ impl<T> Mux<T> {
         if matches!(connection.state, ConnectionState::Connecting) {
             return self.on_connect_failed(now, link, &error.to_string().into(), done);
         }
+
         if connection.has_received {
             connection.failures = 0;
             connection.state = ConnectionState::Down { retry_at: now };
@@ -316,14 +317,17 @@ impl<T> Mux<T> {
         if self.queue.len <= woken.saturating_mul(self.config.frame_entries_max) {
             return None;
         }
-        let (count, in_flight_max) = (self.used, self.config.in_flight_max);
+
+        let count = self.used;
+        let in_flight_max = self.config.in_flight_max;
         let in_turn = (1..=count).map(|step| (self.last_woken + step) % count);
         let ready = in_turn.filter(|index| {
             let connection = &self.connections[*index];
             matches!(connection.state, ConnectionState::Up(WriterState::Parked))
                 && (highest >= level(PRIORITY_HIGH) || connection.available(in_flight_max) > 0)
         });
-        self.last_woken = ready.min_by_key(|index| self.may_delay(&self.connections[*index]))?;
+        self.last_woken = ready.min_by_key(|index| self.delay_risk(&self.connections[*index]))?;
+
         let connection = &mut self.connections[self.last_woken];
         connection.state = ConnectionState::Up(WriterState::Woken);
         Some(Link {
@@ -351,6 +355,7 @@ impl<T> Mux<T> {
         if !matches!(connection.state, ConnectionState::Up(_)) {
             return None;
         }
+
         let available = connection.available(in_flight_max);
         let parts = self.take_parts(now, link.connection, available, done);
         let connection = &mut self.connections[link.connection];
@@ -359,6 +364,7 @@ impl<T> Mux<T> {
             return None;
         }
         connection.state = ConnectionState::Up(WriterState::Awake);
+
         let first_id = self.next_id;
         self.next_id += parts.len() as u64;
         self.stats.frames += 1;
@@ -384,6 +390,7 @@ impl<T> Mux<T> {
         if let Some(feedback) = frame.health_feedback {
             self.slow_score = feedback.valid_score();
         }
+
         for item in frame.items.drain(..) {
             self.has_large_messages |= item.body.len() >= LARGE_BYTES;
             let Some(retired) = self.retire(link.connection, item.id) else {
@@ -392,7 +399,11 @@ impl<T> Mux<T> {
             };
             let highest = &mut self.connections[link.connection].highest_response_id;
             *highest = item.id.max(*highest);
-            let Some((completion, sent_at)) = retired else {
+            let Retired::Awaited {
+                completion,
+                sent_at,
+            } = retired
+            else {
                 self.stats.discarded += 1;
                 continue;
             };
@@ -415,6 +426,10 @@ impl<T> Mux<T> {
     /// frame; `None` if it has none. It walks the requests, so call it at intervals of seconds.
     pub fn silence(&self, link: Link) -> Option<Silence> {
         let connection = self.connections.get(link.connection)?;
+        if connection.life != link.life {
+            return None;
+        }
+        let since = connection.silent_since?;
         let deadlines = self
             .requests
             .iter(&connection.sent)
@@ -423,9 +438,7 @@ impl<T> Mux<T> {
                 _ => None,
             });
         Some(Silence {
-            since: connection
-                .silent_since
-                .filter(|_| connection.life == link.life)?,
+            since,
             last_deadline: deadlines.max().unwrap_or(Instant::ZERO),
         })
     }
@@ -443,14 +456,7 @@ impl<T> Mux<T> {
     /// Frees the slots of requests that were cancelled long ago.
     pub fn tick(&mut self, now: Instant) {
         for index in 0..self.connections.len() {
-            while let connection = &self.connections[index]
-                && self.abandoned_until(connection).is_some_and(|at| at <= now)
-                && let Some(QueuedRequest::Abandoned { id, .. }) = connection
-                    .abandoned
-                    .front()
-                    .and_then(|front| self.requests.get(front))
-            {
-                let id = *id;
+            while let Some(id) = self.expired_abandoned(&self.connections[index], now) {
                 self.retire(index, id);
                 self.stats.abandoned += 1;
             }
@@ -558,164 +564,20 @@ impl<T> Mux<T> {
         (connection.life == link.life && !is_over).then_some(connection)
     }
 
-    fn take_parts(
-        &mut self,
-        now: Instant,
-        connection: usize,
-        mut available: usize,
-        done: &mut Vec<Done<T>>,
-    ) -> Vec<Bytes> {
-        let count_max = self.config.frame_entries_max.max(1);
-        let mut parts = Vec::new();
-        let mut bytes = 0;
-        while parts.len() < count_max
-            && let Some(index) = self.queue.front()
-            && let Some(QueuedRequest::Queued {
-                part,
-                level: its_level,
-                deadline,
-                ..
-            }) = self.requests.get(index)
-        {
-            let (its_level, deadline) = (*its_level, *deadline);
-            let part_len = part.len();
-            let expired = deadline <= now;
-            let is_normal = its_level < level(PRIORITY_HIGH);
-            if !expired {
-                let too_large = bytes + part_len > self.config.frame_bytes_max;
-                if (is_normal && available == 0) || (too_large && !parts.is_empty()) {
-                    break;
-                }
-            }
-            self.queue.unlink(&mut self.requests, index, its_level);
-            let Some(QueuedRequest::Queued {
-                completion, part, ..
-            }) = self.requests.take(index)
-            else {
-                break;
-            };
-            if expired {
-                self.requests.free(index);
-                done.push(Done {
-                    completion,
-                    result: Err(TransportError::Deadline {
-                        address: self.address.clone(),
-                        sent: false,
-                    }),
-                });
-                continue;
-            }
-            let id = self.next_id + parts.len() as u64;
-            let sent = QueuedRequest::Sent {
-                completion,
-                id,
-                connection,
-                is_limited: is_normal,
-                at: now,
-                deadline,
-            };
-            self.requests.replace(index, sent);
-            let list = &mut self.connections[connection].sent;
-            self.requests.push_back(list, index);
-            self.connections[connection].silent_since.get_or_insert(now);
-            self.by_id.insert(id, index);
-            if is_normal {
-                available -= 1;
-            } else {
-                self.connections[connection].unlimited += 1;
-            }
-            if parts.is_empty() {
-                parts.reserve(count_max.min(self.queue.len + 1));
-            }
-            bytes += part_len;
-            parts.push(part);
-        }
-        parts
-    }
-
-    /// Removes a request that was sent on this connection, and returns its completion and send
-    /// time. The inner `None` means that it was cancelled, the outer one that it is unknown.
-    fn retire(&mut self, connection: usize, id: u64) -> Option<Option<(T, Instant)>> {
-        let MapEntry::Occupied(entry) = self.by_id.entry(id) else {
-            return None;
-        };
-        let index = *entry.get();
-        // An id that arrives on another connection than its request is ignored.
-        match self.requests.get(index)? {
-            QueuedRequest::Sent { connection: c, .. }
-            | QueuedRequest::Abandoned { connection: c, .. }
-                if *c == connection => {}
-            _ => return None,
-        }
-        entry.remove();
-        let connection = &mut self.connections[connection];
-        let completion = match self.requests.take(index)? {
-            QueuedRequest::Sent {
-                completion,
-                at,
-                is_limited,
-                ..
-            } => {
-                self.requests.unlink(&mut connection.sent, index);
-                connection.unlimited -= usize::from(!is_limited);
-                Some((completion, at))
-            }
-            QueuedRequest::Abandoned { is_limited, .. } => {
-                connection.unlimited_abandoned -= usize::from(!is_limited);
-                self.requests.unlink(&mut connection.abandoned, index);
-                None
-            }
-            // Ruled out above.
-            QueuedRequest::Queued { .. } => None,
-        };
-        self.requests.free(index);
-        Some(completion)
-    }
-
-    fn fail_queue(&mut self, error: &TransportError, done: &mut Vec<Done<T>>) {
-        while let Some(index) = self.queue.front()
-            && let Some(QueuedRequest::Queued {
-                completion, level, ..
-            }) = self.requests.take(index)
-        {
-            self.queue.unlink(&mut self.requests, index, level);
-            self.requests.free(index);
-            done.push(Done {
-                completion,
-                result: Err(error.clone()),
-            });
-        }
-    }
-
-    fn fail_sent(&mut self, connection: usize, error: &TransportError, done: &mut Vec<Done<T>>) {
-        let connection = &mut self.connections[connection];
-        (connection.unlimited, connection.unlimited_abandoned) = (0, 0);
-        while let Some(index) = connection.sent.front() {
-            self.requests.unlink(&mut connection.sent, index);
-            if let Some(QueuedRequest::Sent { completion, id, .. }) = self.requests.take(index) {
-                self.by_id.remove(&id);
-                self.stats.failed += 1;
-                done.push(Done {
-                    completion,
-                    result: Err(error.clone()),
-                });
-            }
-            self.requests.free(index);
-        }
-        while let Some(index) = connection.abandoned.front() {
-            self.requests.unlink(&mut connection.abandoned, index);
-            if let Some(QueuedRequest::Abandoned { id, .. }) = self.requests.take(index) {
-                self.by_id.remove(&id);
-                self.stats.abandoned += 1;
-            }
-            self.requests.free(index);
-        }
-    }
-
     /// The time at which the connection's oldest cancelled request expires.
     fn abandoned_until(&self, connection: &MuxConnection) -> Option<Instant> {
         match self.requests.get(connection.abandoned.front()?)? {
             QueuedRequest::Abandoned { at, .. } => Some(*at + self.config.abandoned_ttl),
+            _ => None,
+        }
+    }
+
+    /// The id of the connection's oldest cancelled request, if that has expired.
+    fn expired_abandoned(&self, connection: &MuxConnection, now: Instant) -> Option<u64> {
+        match self.requests.get(connection.abandoned.front()?)? {
+            QueuedRequest::Abandoned { id, at, .. } if *at + self.config.abandoned_ttl <= now => {
+                Some(*id)
+            }
             _ => None,
         }
     }
@@ -760,6 +622,7 @@ fn as_sent(error: &TransportError) -> TransportError {
     error
 }
 
+/// The waiting times from which [`Pending`] counts a request as slow, and as hanging.
 const SLOW: Duration = Duration::from_secs(30);
 const HANGING: Duration = Duration::from_secs(90);
 

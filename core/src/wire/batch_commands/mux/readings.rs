@@ -32,14 +32,14 @@ pub enum ConnectionStatus {
 impl<T> Mux<T> {
     /// The state of each connection, by its index.
     pub fn connections(&self) -> impl Iterator<Item = ConnectionReading> {
-        self.connections.iter().map(|it| ConnectionReading {
-            status: match it.state {
-                ConnectionState::Down { .. } if it.failures == 0 => ConnectionStatus::Idle,
+        self.connections.iter().map(|connection| ConnectionReading {
+            status: match connection.state {
+                ConnectionState::Down { .. } if connection.failures == 0 => ConnectionStatus::Idle,
                 ConnectionState::Down { .. } => ConnectionStatus::TransientFailure,
                 ConnectionState::Connecting => ConnectionStatus::Connecting,
                 ConnectionState::Up(_) => ConnectionStatus::Ready,
             },
-            in_flight: it.sent.len() + it.abandoned.len(),
+            in_flight: connection.sent.len() + connection.abandoned.len(),
         })
     }
 
@@ -54,9 +54,13 @@ impl<T> Mux<T> {
     /// The send times of the cancelled requests that a frame responds to. Call it before
     /// [`handle_frame`](Self::handle_frame).
     pub fn cancelled_in(&self, frame: &SplitFrame) -> impl Iterator<Item = Instant> {
-        let has_any = self.connections.iter().any(|it| !it.abandoned.is_empty());
-        let items = frame.items.iter().filter(move |_| has_any);
-        items.filter_map(
+        // Without a cancelled request, the lookup of each item is skipped.
+        let has_cancelled = self
+            .connections
+            .iter()
+            .any(|connection| !connection.abandoned.is_empty());
+        let items = if has_cancelled { &frame.items[..] } else { &[] };
+        items.iter().filter_map(
             |item| match self.requests.get(*self.by_id.get(&item.id)?)? {
                 QueuedRequest::Abandoned { sent_at, .. } => Some(*sent_at),
                 _ => None,

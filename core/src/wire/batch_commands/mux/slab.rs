@@ -159,7 +159,8 @@ impl<V> Slab<V> {
         let Some(slot) = self.slots.get_mut(index as usize) else {
             return;
         };
-        let (prev, next) = (slot.prev, slot.next);
+        let prev = slot.prev;
+        let next = slot.next;
         slot.prev = NIL;
         slot.next = NIL;
         match self.slots.get_mut(prev as usize) {

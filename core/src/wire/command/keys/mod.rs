@@ -29,7 +29,7 @@ trait Visitor {
     /// it and returns `false`.
     fn bound(&mut self, bound: &mut Bytes) -> bool;
 
-    /// Whether a key is in the caller's keyspace. Where others are expected, they are left out.
+    /// Whether a key is in the caller's keyspace. Used for fields that may hold foreign keys.
     fn is_own(&self, _: &Bytes) -> bool {
         true
     }
@@ -47,10 +47,12 @@ trait Visitor {
 fn visit_request(command: &mut Command, v: &mut impl Visitor) {
     match command {
         Command::Get(request) => v.key(&mut request.key),
-        Command::Scan(request) => match request.reverse {
-            false => v.range(&mut request.start_key, &mut request.end_key),
-            true => v.range(&mut request.end_key, &mut request.start_key),
-        },
+        Command::Scan(request) => scan_range(
+            &mut request.start_key,
+            &mut request.end_key,
+            request.reverse,
+            v,
+        ),
         Command::Prewrite(request) => {
             mutations(&mut request.mutations, v);
             v.key(&mut request.primary_lock);
@@ -76,27 +78,14 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         }
         Command::RawDelete(request) => v.key(&mut request.key),
         Command::RawBatchDelete(request) => keys(&mut request.keys, v),
-        Command::RawScan(request) => match request.reverse {
-            false => v.range(&mut request.start_key, &mut request.end_key),
-            true => v.range(&mut request.end_key, &mut request.start_key),
-        },
+        Command::RawScan(request) => scan_range(
+            &mut request.start_key,
+            &mut request.end_key,
+            request.reverse,
+            v,
+        ),
         Command::RawDeleteRange(request) => v.range(&mut request.start_key, &mut request.end_key),
-        Command::RawBatchScan(request) => {
-            // To TiKV, a range without an end goes on to the start of the next one.
-            let starts = request.ranges.iter().map(|range| range.start_key.clone());
-            let starts: Vec<Bytes> = starts.skip(1).collect();
-            for (range, next) in request.ranges.iter_mut().zip(starts) {
-                if range.end_key.is_empty() {
-                    range.end_key = next;
-                }
-            }
-            for range in &mut request.ranges {
-                match request.reverse {
-                    false => v.range(&mut range.start_key, &mut range.end_key),
-                    true => v.range(&mut range.end_key, &mut range.start_key),
-                }
-            }
-        }
+        Command::RawBatchScan(request) => raw_batch_scan(request, v),
         Command::Coprocessor(request) | Command::CoprocessorStream(request) => {
             ranges(&mut request.ranges, v);
             versioned(&mut request.versioned_ranges, v);
@@ -234,7 +223,7 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
             optional(&mut response.key, v);
             mvcc_info(response.info.as_deref_mut(), v);
         }
-        // TiKV knows of waits in all keyspaces.
+        // TiKV returns the lock waits of all keyspaces.
         Response::GetLockWaitInfo(response) => response.entries.retain_mut(|wait| {
             let is_own = v.is_own(&wait.key);
             if is_own {
@@ -277,6 +266,29 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
     }
 }
 
+/// The bounds of a scan. A reverse scan starts at its upper bound.
+fn scan_range(start: &mut Bytes, end: &mut Bytes, is_reverse: bool, v: &mut impl Visitor) {
+    if is_reverse {
+        v.range(end, start);
+    } else {
+        v.range(start, end);
+    }
+}
+
+fn raw_batch_scan(request: &mut kvrpcpb::RawBatchScanRequest, v: &mut impl Visitor) {
+    // To TiKV, a range without an end goes on to the start of the next one.
+    let starts = request.ranges.iter().map(|range| range.start_key.clone());
+    let starts: Vec<Bytes> = starts.skip(1).collect();
+    for (range, next) in request.ranges.iter_mut().zip(starts) {
+        if range.end_key.is_empty() {
+            range.end_key = next;
+        }
+    }
+    for range in &mut request.ranges {
+        scan_range(&mut range.start_key, &mut range.end_key, request.reverse, v);
+    }
+}
+
 /// An optional key; empty means absent.
 fn optional(key: &mut Bytes, v: &mut impl Visitor) {
     if !key.is_empty() {
@@ -285,10 +297,11 @@ fn optional(key: &mut Bytes, v: &mut impl Visitor) {
 }
 
 /// An informational key. One of another keyspace is cleared, and is not an error.
-fn shown(key: &mut Bytes, v: &mut impl Visitor) {
-    match v.is_own(key) {
-        true => optional(key, v),
-        false => key.clear(),
+fn informational(key: &mut Bytes, v: &mut impl Visitor) {
+    if v.is_own(key) {
+        optional(key, v);
+    } else {
+        key.clear();
     }
 }
 
@@ -399,7 +412,7 @@ fn in_key_error(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
         v.key(&mut deadlock.lock_key);
         v.key(&mut deadlock.deadlock_key);
         let waits = deadlock.wait_chain.iter_mut();
-        waits.for_each(|wait| shown(&mut wait.key, v));
+        waits.for_each(|wait| informational(&mut wait.key, v));
     }
     if let Some(mismatch) = primary_mismatch {
         locks(mismatch.lock_info.as_deref_mut(), v);
@@ -415,7 +428,7 @@ fn in_key_error(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
     ];
     keys.into_iter().flatten().for_each(|key| v.key(key));
     for info in debug_info.iter_mut().flat_map(|info| &mut info.mvcc_info) {
-        shown(&mut info.key, v);
+        informational(&mut info.key, v);
         mvcc_info(info.mvcc.as_deref_mut(), v);
     }
 }
@@ -431,7 +444,9 @@ fn locks<'a>(found: impl IntoIterator<Item = &'a mut kvrpcpb::LockInfo>, v: &mut
 
 fn mvcc_info(info: Option<&mut kvrpcpb::MvccInfo>, v: &mut impl Visitor) {
     if let Some(lock) = info.and_then(|info| info.lock.as_mut()) {
-        shown(&mut lock.primary, v);
-        lock.secondaries.iter_mut().for_each(|key| shown(key, v));
+        informational(&mut lock.primary, v);
+        lock.secondaries
+            .iter_mut()
+            .for_each(|key| informational(key, v));
     }
 }

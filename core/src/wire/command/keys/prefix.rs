@@ -20,9 +20,9 @@ impl Command {
     /// Converts the caller's keys to stored keys. Called once per request, not per attempt.
     pub(crate) fn add_prefixes(&mut self, codec: KeyCodec) {
         if let (Some(prefix), Some(end)) = (codec.prefix(), codec.end()) {
-            let mut size = Size(0);
+            let mut size = Size { bytes: 0 };
             visit_request(self, &mut size);
-            let buffer = BytesMut::with_capacity(size.0);
+            let buffer = BytesMut::with_capacity(size.bytes);
             let mut add = Add {
                 codec,
                 prefix,
@@ -57,29 +57,31 @@ impl Response {
             found_foreign: false,
         };
         visit_response(self, &mut remove);
-        match remove.found_foreign {
-            false => Ok(()),
-            true => Err(TransportError::Decode {
+        if remove.found_foreign {
+            return Err(TransportError::Decode {
                 address: address.clone(),
                 message: format!("{} with a key of another keyspace", self.label()).into(),
-            }),
+            });
         }
+        Ok(())
     }
 }
 
 /// Counts the bytes that [`Add`] will write, except for the longer ends of the last keyspace.
-struct Size(usize);
+struct Size {
+    bytes: usize,
+}
 
 impl Visitor for Size {
     fn key(&mut self, key: &mut Bytes) {
-        self.0 += PREFIX_LEN + key.len();
+        self.bytes += PREFIX_LEN + key.len();
     }
 
     fn range(&mut self, start: &mut Bytes, end: &mut Bytes) {
         self.key(start);
-        self.0 += PREFIX_LEN;
+        self.bytes += PREFIX_LEN;
         if !is_end_of_all(end) {
-            self.0 += end.len();
+            self.bytes += end.len();
         }
     }
 
@@ -92,12 +94,13 @@ impl Visitor for Size {
     }
 }
 
+/// Adds the prefix to the keys of a request.
 struct Add {
     codec: KeyCodec,
     prefix: [u8; PREFIX_LEN],
     /// The first key after the keyspace.
     end: [u8; PREFIX_LEN],
-    /// All keys of the request share one.
+    /// One allocation for all keys of the request.
     buffer: BytesMut,
 }
 
@@ -105,10 +108,11 @@ impl Add {
     fn write(&mut self, prefix: [u8; PREFIX_LEN], key: &[u8]) -> Bytes {
         self.buffer.put_slice(&prefix);
         self.buffer.put_slice(key);
-        match self.buffer.len() == self.buffer.capacity() {
+        if self.buffer.len() == self.buffer.capacity() {
             // The last key, and often the only one, takes the buffer itself.
-            true => std::mem::take(&mut self.buffer).freeze(),
-            false => self.buffer.split().freeze(),
+            std::mem::take(&mut self.buffer).freeze()
+        } else {
+            self.buffer.split().freeze()
         }
     }
 }
@@ -120,12 +124,15 @@ impl Visitor for Add {
 
     fn range(&mut self, start: &mut Bytes, end: &mut Bytes) {
         self.key(start);
-        *end = match end.is_empty() || is_end_of_all(end) {
-            // TiKV wants both bounds to begin with the same byte. Those of the last keyspace would
-            // not.
-            true if self.end[0] != self.prefix[0] => self.write(self.prefix, &LAST),
-            true => self.write(self.end, &[]),
-            false => self.write(self.prefix, end),
+        let is_unbounded = end.is_empty() || is_end_of_all(end);
+        *end = if !is_unbounded {
+            self.write(self.prefix, end)
+        } else if self.end[0] == self.prefix[0] {
+            self.write(self.end, &[])
+        } else {
+            // TiKV requires both bounds to begin with the same byte, but the first key after the
+            // last keyspace begins with another.
+            self.write(self.prefix, &LAST)
         };
     }
 
@@ -153,6 +160,7 @@ impl Visitor for Add {
     }
 }
 
+/// Removes the prefix from the keys of a response.
 struct Remove {
     codec: KeyCodec,
     prefix: [u8; PREFIX_LEN],
@@ -162,10 +170,11 @@ struct Remove {
 
 impl Visitor for Remove {
     fn key(&mut self, key: &mut Bytes) {
-        match key.starts_with(&self.prefix) {
-            true => key.advance(PREFIX_LEN),
-            // TiKV leaves keys out that do not matter.
-            false => self.found_foreign |= !key.is_empty(),
+        if key.starts_with(&self.prefix) {
+            key.advance(PREFIX_LEN);
+        } else if !key.is_empty() {
+            // An empty key is a field that TiKV has not set.
+            self.found_foreign = true;
         }
     }
 
@@ -176,7 +185,7 @@ impl Visitor for Remove {
             self.key(end);
         }
         let is_last_keyspace = self.codec.end().is_some_and(|end| end[0] != self.prefix[0]);
-        if is_after_all || is_last_keyspace && **end == LAST {
+        if is_after_all || (is_last_keyspace && **end == LAST) {
             end.clear();
         }
     }
@@ -211,7 +220,8 @@ impl Visitor for DecodeBounds {
         let range = range.filter(|range| !range.is_empty());
         let has_keys = range.is_some();
         let range = range.unwrap_or_default();
-        (*start, *end) = (range.start().clone().into(), range.wire_end().into());
+        *start = range.start().clone().into();
+        *end = range.wire_end().into();
         has_keys
     }
 

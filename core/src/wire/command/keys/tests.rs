@@ -50,9 +50,10 @@ fn filled(of: &MessageDescriptor, bytes: &Bytes, depth: usize) -> DynamicMessage
             Kind::Message(inner) => Value::Message(filled(&inner, bytes, depth - 1)),
             _ => continue,
         };
-        let value = match field.is_list() {
-            true => Value::List(vec![value]),
-            false => value,
+        let value = if field.is_list() {
+            Value::List(vec![value])
+        } else {
+            value
         };
         message.set_field(&field, value);
     }
@@ -90,7 +91,9 @@ fn every_field_of_bytes_is_a_key_or_known_to_be_none() {
     let service = pool.get_service_by_name("tikvpb.Tikv").unwrap();
     let mut checked = 0;
     for method in service.methods() {
-        let (name, request, response) = (method.name(), method.input(), method.output());
+        let name = method.name();
+        let request = method.input();
+        let response = method.output();
         let path = format!("/tikvpb.Tikv/{name}");
         let filled_request = filled(&request, &"k".into(), 8).encode_to_vec();
         let Some(command) = Command::decode_request(&path, filled_request.into()) else {
@@ -219,7 +222,8 @@ fn encode_v2_key_ranges() {
     };
     for (start, stored_start) in [("", stored("")), ("a", stored("a"))] {
         for (bound, stored_end) in [("", end()), ("z", stored("z"))] {
-            let (start, bound) = (Bytes::from(start), Bytes::from(bound));
+            let start = Bytes::from(start);
+            let bound = Bytes::from(bound);
             assert_eq!(
                 sent(scan(start.clone(), bound.clone(), false)),
                 scan(stored_start.clone(), stored_end.clone(), false).into()
@@ -237,7 +241,8 @@ fn encode_v2_key_ranges() {
         let Command::Scan(sent) = command else {
             panic!("{command:?}");
         };
-        let (mut start, mut end) = (sent.start_key, sent.end_key);
+        let mut start = sent.start_key;
+        let mut end = sent.end_key;
         if reverse {
             std::mem::swap(&mut start, &mut end);
         }
@@ -258,7 +263,8 @@ fn encode_v2_key_ranges() {
     };
     let [none, a, c, e] = ["", "a", "c", "e"].map(Bytes::from);
     let [first, stored_a, stored_c, stored_e] = ["", "a", "c", "e"].map(stored);
-    let (z, stored_z) = (Bytes::from("z"), stored("z"));
+    let z = Bytes::from("z");
+    let stored_z = stored("z");
     for (start, stored_start) in [(&none, &first), (&a, &stored_a)] {
         for (bound, stored_end) in [(&none, &end()), (&z, &stored_z)] {
             assert_eq!(
@@ -554,8 +560,12 @@ fn decode_epoch_not_match() {
             ..Default::default()
         })
     };
-    let (before, start, inside) = ("x\0\0\x01", "x\0\0\x07", "x\0\0\x07a");
-    let (more, end, after) = ("x\0\0\x07b", "x\0\0\x08", "x\x01\0\0");
+    let before = "x\0\0\x01";
+    let start = "x\0\0\x07";
+    let inside = "x\0\0\x07a";
+    let more = "x\0\0\x07b";
+    let end = "x\0\0\x08";
+    let after = "x\x01\0\0";
     let current = [
         (1, start, end),
         (2, before, after),
@@ -586,9 +596,12 @@ fn decode_bucket_keys() {
         [&before[..], &own, &[""]].concat(),
         [&[""], &before[..], &own, &[""]].concat(),
     ] {
-        let keys = keys.iter().map(|key| match key.is_empty() {
-            true => Bytes::new(),
-            false => codec::encode(key.as_bytes()),
+        let keys = keys.iter().map(|key| {
+            if key.is_empty() {
+                Bytes::new()
+            } else {
+                codec::encode(key.as_bytes())
+            }
         });
         let error = errorpb::BucketVersionNotMatch {
             version: 1,

@@ -37,7 +37,8 @@ fn a_silent_connection_gets_a_second_one_if_it_holds_up_a_request() {
         ("cancellation", 249, 0),
         ("cancellation", 250, 1),
     ] {
-        let (mut mux, now) = (Mux::new("a".into(), Default::default()), after(silent_ms));
+        let mut mux = Mux::new("a".into(), Default::default());
+        let now = after(silent_ms);
         let ticket = push(&mut mux, 0..1)[0];
         let link = connect(&mut mux, NOW)[0];
         assert_eq!(tags(&mut mux, NOW, link), [0]);

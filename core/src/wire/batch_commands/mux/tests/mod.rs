@@ -5,6 +5,8 @@ mod model;
 
 use std::num::NonZeroU8;
 
+use bytes::Bytes;
+
 use super::*;
 use crate::wire::batch_commands::frame::{
     HealthFeedback, Item, build_response, split_request, split_response,
@@ -208,7 +210,7 @@ fn batch_commands_builder() {
     // Ids go on.
     push(&mut mux, 10..20);
     assert_eq!(frame(&mut mux, NOW, link)[0], (11, 10));
-    // Those that were cancelled use none.
+    // Cancelled requests use no id.
     let tickets = push(&mut mux, 20..25);
     for cancelled in [0, 2, 4] {
         mux.cancel(NOW, tickets[cancelled]).unwrap();
@@ -334,7 +336,7 @@ fn a_broken_stream_fails_only_its_own_requests_once() {
         assert_eq!(done, [expected]);
     }
     assert_eq!(mux.in_flight(), 0);
-    // Each comes back in a new life, and serves.
+    // Each reconnects as a new generation, and carries requests.
     mux.push(NOW, entry(9, 0)).unwrap();
     let second = connect(&mut mux, NOW);
     assert_eq!(second.len(), 4);
@@ -342,7 +344,7 @@ fn a_broken_stream_fails_only_its_own_requests_once() {
         assert_eq!(old.connection(), new.connection());
         assert_ne!(old, new);
     }
-    assert_eq!(tags(&mut mux, NOW, first[0]), [0; 0], "that life is over");
+    assert_eq!(tags(&mut mux, NOW, first[0]), [0; 0], "an old generation");
     assert_eq!(frame(&mut mux, NOW, second[3]), [(5, 9)]);
     assert_eq!(respond(&mut mux, NOW, first[3], &[5]), []);
     assert_eq!(
@@ -367,8 +369,8 @@ fn reconnects_back_off_and_requests_between_them_fail_fast() {
     assert_eq!(respond(&mut mux, now, link, &[1]), [(0, 1)]);
     mux.on_broken(now, link, &broken(true), &mut done);
 
-    // The server is gone. The first attempt is made at once, later ones ever more rarely; those
-    // who come in between learn it at once.
+    // The server is gone. The first attempt is made at once, later ones ever more rarely.
+    // Requests between the attempts fail at once.
     let mut delays = Vec::new();
     for _ in 0..12 {
         mux.push(now, entry(1, 0)).unwrap();
@@ -402,7 +404,7 @@ fn reconnects_back_off_and_requests_between_them_fail_fast() {
         mux.on_broken(now, link, &broken(true), &mut done);
         now = now + Duration::from_secs(3);
     }
-    // Two lives without a frame per round.
+    // Two generations without a frame per round.
     assert_eq!(delays[..5], [100, 256, 656, 1678, 3000]);
     assert_eq!(delays[5..], [3000; 7]);
 
@@ -412,7 +414,7 @@ fn reconnects_back_off_and_requests_between_them_fail_fast() {
     assert_eq!(respond(&mut mux, now, link, &[2]), [(5, 2)]);
     mux.on_broken(now, link, &broken(true), &mut done);
     mux.push(now, entry(6, 0)).unwrap();
-    assert!(mux.poll_connect(now).is_some(), "it has proved itself");
+    assert!(mux.poll_connect(now).is_some(), "the backoff was reset");
 }
 
 fn entry_at(tag: u32, deadline: Instant) -> Entry<u32> {
@@ -437,7 +439,7 @@ fn a_request_that_waits_for_a_connection_is_cancelled_as_unsent() {
 }
 
 #[test]
-fn a_failed_attempt_harms_nobody_while_another_connection_is_up() {
+fn a_failed_connect_fails_no_request_while_another_connection_is_up() {
     let mut mux = mux(MuxConfig {
         connections: 2,
         ..Default::default()
@@ -451,7 +453,7 @@ fn a_failed_attempt_harms_nobody_while_another_connection_is_up() {
     assert_eq!(mux.next_deadline(), Some(after(100)));
     assert_eq!(tags(&mut mux, NOW, up), [1]);
     assert_eq!(mux.next_deadline(), None, "nothing waits for it");
-    // What is over is over.
+    // Later events of the failed attempt are ignored.
     mux.on_connected(failing);
     mux.on_connect_failed(NOW, failing, &"refused".into(), &mut done);
     assert_eq!(mux.poll_frame(NOW, failing, &mut done), None);
@@ -484,7 +486,7 @@ fn health_feedback_goes_with_the_first_response_of_a_frame() {
 }
 
 #[test]
-fn a_slow_score_beside_answers_to_cancelled_requests_goes_with_the_next_answer() {
+fn a_slow_score_in_a_frame_without_waiters_is_delivered_with_the_next_response() {
     let mut mux = mux(one_connection());
     let tickets = [1, 2].map(|tag| mux.push(NOW, entry(tag, 0)).unwrap());
     let link = connect(&mut mux, NOW)[0];
@@ -537,7 +539,7 @@ fn inspect_pending_batch_requests() {
 }
 
 #[test]
-fn a_cancelled_request_that_was_sent_keeps_its_place() {
+fn a_request_cancelled_after_sending_still_counts_as_in_flight() {
     let mut mux = limited_mux(3);
     let mut done = Vec::new();
     let tickets = [1, 2, 3, 4].map(|tag| mux.push(NOW, entry(tag, 0)).unwrap());
@@ -572,7 +574,7 @@ fn a_cancelled_request_that_was_sent_keeps_its_place() {
 }
 
 #[test]
-fn cancelled_requests_of_high_priority_take_no_place() {
+fn cancelled_requests_of_high_priority_do_not_count_towards_the_limit() {
     let mut mux = limited_mux(3);
     let urgent = [1, 2, 3].map(|tag| mux.push(NOW, entry(tag, PRIORITY_HIGH)).unwrap());
     let link = connect(&mut mux, NOW)[0];
@@ -587,7 +589,7 @@ fn cancelled_requests_of_high_priority_take_no_place() {
 }
 
 #[test]
-fn cancelled_requests_leave_a_place_to_others() {
+fn cancelled_requests_never_take_the_last_slot() {
     let mut mux = limited_mux(2);
     let tickets = [1, 2, 3, 4].map(|tag| mux.push(NOW, entry(tag, 0)).unwrap());
     let link = connect(&mut mux, NOW)[0];
@@ -629,7 +631,7 @@ fn frames_are_bounded() {
 }
 
 #[test]
-fn writers_take_turns_and_sleep_when_there_is_too_little() {
+fn writers_are_woken_in_turn_and_only_as_many_as_the_queue_needs() {
     let mut mux = mux(MuxConfig {
         connections: 3,
         frame_entries_max: 2,
@@ -660,7 +662,7 @@ fn writers_take_turns_and_sleep_when_there_is_too_little() {
 // client-go: TestSendRequestAsyncAndCloseClientOnHandle,
 // TestSendRequestAsyncAndCloseClientBeforeSend
 #[test]
-fn close_ends_every_stage() {
+fn closing_fails_queued_sent_and_later_requests() {
     let mut mux = mux(one_connection());
     let mut done = Vec::new();
     let cancelled = mux.push(NOW, entry(1, 0)).unwrap();
@@ -688,7 +690,7 @@ fn close_ends_every_stage() {
 
 // client-go: TestBatchResponse
 #[test]
-fn an_answer_without_a_command_fails_its_request_only() {
+fn a_response_without_a_command_fails_only_its_request() {
     let mut mux = mux(one_connection());
     push(&mut mux, 1..3);
     let link = connect(&mut mux, NOW)[0];
@@ -706,7 +708,7 @@ fn an_answer_without_a_command_fails_its_request_only() {
 }
 
 #[test]
-fn a_store_is_idle_when_nothing_is_asked_of_it() {
+fn a_store_is_idle_when_no_request_is_queued_or_in_flight() {
     let mut mux = mux(one_connection());
     assert_eq!(mux.idle_since(), Some(Instant::ZERO));
     mux.push(after(1), entry(1, 0)).unwrap();
@@ -719,7 +721,7 @@ fn a_store_is_idle_when_nothing_is_asked_of_it() {
 }
 
 #[test]
-fn the_steady_path_keeps_its_memory() {
+fn a_steady_load_does_not_grow_the_slab_or_the_id_map() {
     let mut mux = mux(one_connection());
     mux.push(NOW, entry(0, 0)).unwrap();
     let link = connect(&mut mux, NOW)[0];
@@ -743,7 +745,7 @@ fn the_steady_path_keeps_its_memory() {
 }
 
 #[test]
-fn an_error_of_something_sent_says_so() {
+fn the_error_of_a_sent_request_is_marked_as_sent() {
     let status = TransportError::Status {
         address: "a".into(),
         code: 14,
@@ -764,7 +766,7 @@ fn an_error_of_something_sent_says_so() {
 }
 
 #[test]
-fn a_ticket_from_before_idleness_names_nothing_afterwards() {
+fn tickets_and_links_from_before_an_idle_close_have_no_effect() {
     let mut mux = mux(MuxConfig::default());
     let mut done = Vec::new();
     let old = mux.push(NOW, entry(1, 0)).unwrap();
@@ -780,7 +782,7 @@ fn a_ticket_from_before_idleness_names_nothing_afterwards() {
     mux.on_connected(link);
     assert!(
         mux.poll_frame(NOW, link, &mut done).is_none(),
-        "an old life"
+        "an old generation"
     );
     mux.on_connected(next);
     assert!(mux.poll_frame(NOW, next, &mut done).is_some());

@@ -128,9 +128,10 @@ impl World {
                 self.mux
                     .on_connect_failed(self.now, link, &"refused".into(), &mut done);
                 let ended = self.end(done, |stage, _| stage == Stage::Queued);
-                let expected = match self.up.is_empty() {
-                    true => self.queued().len(),
-                    false => 0,
+                let expected = if self.up.is_empty() {
+                    self.queued().len()
+                } else {
+                    0
                 };
                 assert_eq!(ended.len(), expected);
                 self.apply(ended);

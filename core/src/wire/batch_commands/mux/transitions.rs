@@ -1,0 +1,197 @@
+//! Moves requests from the queue to a connection, and removes them when they end.
+
+use bytes::Bytes;
+use hashbrown::hash_map::Entry as MapEntry;
+
+use super::Mux;
+use super::queue::level;
+use super::request::{Done, PRIORITY_HIGH, QueuedRequest};
+use crate::base::{Instant, TransportError};
+
+/// A request that is no longer in flight.
+pub(super) enum Retired<T> {
+    /// Its caller waits for the response.
+    Awaited { completion: T, sent_at: Instant },
+    /// It was cancelled after it had been sent.
+    Abandoned,
+}
+
+impl<T> Mux<T> {
+    /// Takes the requests for one frame from the queue, and records them as sent. At most
+    /// `available` of them have normal priority. Expired requests go to `done`.
+    pub(super) fn take_parts(
+        &mut self,
+        now: Instant,
+        connection: usize,
+        mut available: usize,
+        done: &mut Vec<Done<T>>,
+    ) -> Vec<Bytes> {
+        let count_max = self.config.frame_entries_max.max(1);
+        let mut parts = Vec::new();
+        let mut bytes = 0;
+        while parts.len() < count_max
+            && let Some(index) = self.queue.front()
+            && let Some(&QueuedRequest::Queued {
+                ref part,
+                level: queue_level,
+                deadline,
+                ..
+            }) = self.requests.get(index)
+        {
+            let is_expired = deadline <= now;
+            let is_limited = queue_level < level(PRIORITY_HIGH);
+            let has_slot = !is_limited || available > 0;
+            let fits = parts.is_empty() || bytes + part.len() <= self.config.frame_bytes_max;
+            let can_send = has_slot && fits;
+            if !can_send && !is_expired {
+                break;
+            }
+
+            self.queue.unlink(&mut self.requests, index, queue_level);
+            let Some(QueuedRequest::Queued {
+                completion, part, ..
+            }) = self.requests.take(index)
+            else {
+                break;
+            };
+            if is_expired {
+                self.requests.free(index);
+                done.push(self.expired_in_queue(completion));
+                continue;
+            }
+
+            let id = self.next_id + parts.len() as u64;
+            let sent = QueuedRequest::Sent {
+                completion,
+                id,
+                connection,
+                is_limited,
+                at: now,
+                deadline,
+            };
+            self.requests.replace(index, sent);
+            self.track_sent(now, connection, index, id);
+            if is_limited {
+                available -= 1;
+            } else {
+                self.connections[connection].unlimited += 1;
+            }
+
+            if parts.is_empty() {
+                parts.reserve(count_max.min(self.queue.len + 1));
+            }
+            bytes += part.len();
+            parts.push(part);
+        }
+        parts
+    }
+
+    /// Adds the request in slot `index` to the requests in flight on a connection.
+    fn track_sent(&mut self, now: Instant, connection: usize, index: u32, id: u64) {
+        let connection = &mut self.connections[connection];
+        self.requests.push_back(&mut connection.sent, index);
+        connection.silent_since.get_or_insert(now);
+        self.by_id.insert(id, index);
+    }
+
+    fn expired_in_queue(&self, completion: T) -> Done<T> {
+        Done {
+            completion,
+            result: Err(TransportError::Deadline {
+                address: self.address.clone(),
+                sent: false,
+            }),
+        }
+    }
+
+    /// Removes a request that was sent on this connection. Returns `None` if it has no such id.
+    pub(super) fn retire(&mut self, connection: usize, id: u64) -> Option<Retired<T>> {
+        let MapEntry::Occupied(entry) = self.by_id.entry(id) else {
+            return None;
+        };
+        let index = *entry.get();
+        // An id that arrives on another connection than its request is ignored.
+        match self.requests.get(index)? {
+            QueuedRequest::Sent { connection: c, .. }
+            | QueuedRequest::Abandoned { connection: c, .. }
+                if *c == connection => {}
+            _ => return None,
+        }
+
+        entry.remove();
+        let connection = &mut self.connections[connection];
+        let retired = match self.requests.take(index)? {
+            QueuedRequest::Sent {
+                completion,
+                at,
+                is_limited,
+                ..
+            } => {
+                self.requests.unlink(&mut connection.sent, index);
+                connection.unlimited -= usize::from(!is_limited);
+                Retired::Awaited {
+                    completion,
+                    sent_at: at,
+                }
+            }
+            QueuedRequest::Abandoned { is_limited, .. } => {
+                connection.unlimited_abandoned -= usize::from(!is_limited);
+                self.requests.unlink(&mut connection.abandoned, index);
+                Retired::Abandoned
+            }
+            // Ruled out above.
+            QueuedRequest::Queued { .. } => Retired::Abandoned,
+        };
+        self.requests.free(index);
+        Some(retired)
+    }
+
+    /// Fails all queued requests.
+    pub(super) fn fail_queue(&mut self, error: &TransportError, done: &mut Vec<Done<T>>) {
+        while let Some(index) = self.queue.front()
+            && let Some(QueuedRequest::Queued {
+                completion, level, ..
+            }) = self.requests.take(index)
+        {
+            self.queue.unlink(&mut self.requests, index, level);
+            self.requests.free(index);
+            done.push(Done {
+                completion,
+                result: Err(error.clone()),
+            });
+        }
+    }
+
+    /// Fails the requests in flight on a connection, and removes its cancelled ones.
+    pub(super) fn fail_sent(
+        &mut self,
+        connection: usize,
+        error: &TransportError,
+        done: &mut Vec<Done<T>>,
+    ) {
+        let connection = &mut self.connections[connection];
+        connection.unlimited = 0;
+        connection.unlimited_abandoned = 0;
+        while let Some(index) = connection.sent.front() {
+            self.requests.unlink(&mut connection.sent, index);
+            if let Some(QueuedRequest::Sent { completion, id, .. }) = self.requests.take(index) {
+                self.by_id.remove(&id);
+                self.stats.failed += 1;
+                done.push(Done {
+                    completion,
+                    result: Err(error.clone()),
+                });
+            }
+            self.requests.free(index);
+        }
+
+        while let Some(index) = connection.abandoned.front() {
+            self.requests.unlink(&mut connection.abandoned, index);
+            if let Some(QueuedRequest::Abandoned { id, .. }) = self.requests.take(index) {
+                self.by_id.remove(&id);
+                self.stats.abandoned += 1;
+            }
+            self.requests.free(index);
+        }
+    }
+}
